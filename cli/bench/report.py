@@ -29,6 +29,25 @@ class Section:
     """Options that are appended for a trial run."""
     only: str = ""
     """A pattern for the rows to show, where another section already has the others."""
+    command: str = ""
+    """The subcommand of a section that runs only if `--only` names it. Otherwise the section's name."""
+
+
+_KINDS: Final = {
+    "64-json": "64 bytes of JSON",
+    "64-random": "64 random bytes",
+    "1k-json": "1 KB of JSON",
+    "1k-random": "1 KB of random bytes",
+}
+_BULK: Final = (
+    "All servers have the same keys and values, and a GB is what these take in shmcache's memory. "
+    "Each row names the better of Redis and Valkey. "
+    "[The method](../../internals/benchmarking.md#bulk-operations) "
+    "has the servers' options."
+)
+_MOVES: Final = (
+    "Half of the slots move to an empty replica set, while a client writes. Each set has one replica."
+)
 
 
 SECTIONS: Final = {
@@ -76,6 +95,37 @@ SECTIONS: Final = {
     ),
     "contention": Section("Reads under write load", "One process reads the keys that another overwrites."),
     "growth": Section("Pauses during growth", "One shard grows from empty, measured in the engine."),
+    "bulk": Section(
+        "Bulk operations, 1 GB",
+        _BULK,
+        "--gb 1 --rows snapshot,restore,aof,sync,latency,shards",
+        "--gb 0.002 --kinds 64-json",
+        command="bulk",
+    ),
+    **{
+        f"bulk-{kind}": Section(
+            f"Bulk operations, 10 GB, values of {values}",
+            _BULK,
+            f"--gb 10 --kinds {kind}",
+            "--gb 0.002",
+            command="bulk",
+        )
+        for kind, values in _KINDS.items()
+    },
+    "moves": Section(
+        "Slot moves, 1 GB",
+        _MOVES,
+        f"--gb 1 --kinds {','.join(_KINDS)} --rounds 1",
+        "--gb 0.002 --kinds 64-json",
+        command="moves",
+    ),
+    "moves-large": Section(
+        "Slot moves, 5 GB",
+        _MOVES,
+        "--gb 5 --kinds 64-json,1k-json --rounds 1",
+        "--gb 0.002 --kinds 64-json",
+        command="moves",
+    ),
 }
 
 GROUPS: Final = {
@@ -108,7 +158,8 @@ def report(
         typer.Option(
             "--only",
             help="Run only these benchmarks (comma-separated) and keep the directory's other results. "
-            "An empty list only redraws.",
+            "An empty list only redraws. The long ones run only this way: bulk, bulk-64-json, "
+            "bulk-64-random, bulk-1k-json, bulk-1k-random, moves and moves-large.",
         ),
     ] = None,
     trial: Annotated[
@@ -118,7 +169,8 @@ def report(
 ) -> None:
     """Run the headline benchmarks (about 20 minutes) and write their tables, plots and hardware."""
     require_matplotlib()
-    names = list(SECTIONS) if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []
+    headlines = [name for name, section in SECTIONS.items() if not section.command]
+    names = headlines if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []
     file = directory / "results.json"
     setup = _setup()
     results: dict[str, Any] = {"setup": setup, "benchmarks": {}}
@@ -162,16 +214,25 @@ def _measure(name: str, trial: bool, libraries: Path | None) -> dict[str, Any] |
     options = section.options or (f"--keys {BENCHMARKS[name][1]}" if name in BENCHMARKS else "")
     if trial:
         options = section.trial if name in BENCHMARKS else f"{options} {section.trial}"
-    words = ["bench", name, *options.split()]
+    words = ["bench", section.command or name, *options.split()]
     command, began = " ".join(["shmcache", *words]), time.monotonic()
     if libraries and name == "commands":
         words += ["--libraries", str(libraries)]  # a local path, so the page omits it
-    print(command, end=" ... ", file=sys.stderr, flush=True)
-    done = subprocess.run([sys.executable, "-m", "shmcache.cli", *words, "--json"], stdout=subprocess.PIPE)
-    print("failed" if done.returncode else f"{time.monotonic() - began:.0f} s", file=sys.stderr)
-    if done.returncode:
+    # The long benchmarks print their results as they come.
+    print(command, end="\n" if section.command else " ... ", file=sys.stderr, flush=True)
+    with subprocess.Popen(
+        [sys.executable, "-m", "shmcache.cli", *words, "--json"], stdout=subprocess.PIPE
+    ) as run:
+        try:
+            output, _ = run.communicate()
+        except KeyboardInterrupt:
+            # Ctrl-C has reached the benchmark too, which needs time to stop its servers.
+            run.communicate()
+            raise
+    print("failed" if run.returncode else f"{time.monotonic() - began:.0f} s", file=sys.stderr)
+    if run.returncode:
         return None
-    return {"command": command, "trial": trial, "rows": json.loads(done.stdout)["rows"]}
+    return {"command": command, "trial": trial, "rows": json.loads(output)["rows"]}
 
 
 def _rows(results: dict[str, Any], name: str) -> list[Row]:

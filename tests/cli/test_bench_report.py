@@ -34,7 +34,8 @@ def bench(*words: object) -> tuple[int, str]:
 def test_the_published_page_is_that_of_its_results() -> None:
     """If not, run `shmcache bench report docs/reference/benchmark-results --only ""`."""
     results = json.loads((PUBLISHED / "results.json").read_text())
-    assert results["benchmarks"].keys() == report.SECTIONS.keys()
+    headlines = {name for name, section in report.SECTIONS.items() if not section.command}
+    assert headlines <= results["benchmarks"].keys() <= report.SECTIONS.keys()
     assert (PUBLISHED / "README.md").read_text() == report.page(results)
 
 

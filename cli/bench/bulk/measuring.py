@@ -7,18 +7,16 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ..common.dataset import GB, Dataset
+from ..common.dataset import GB, Dataset, NoMemory, require_memory
 from ..common.launcher import PeerMissing
 from ..common.timing import Percentiles
-from .operations import Cost, NoMemory, Run, require_memory
+from .operations import Cost, Run
 from .servers import Ours, Peer
 
 OURS: Final = "shmcache"
 PEERS: Final = {"redis": "Redis", "valkey": "Valkey"}
 OPERATIONS: Final = {"snapshot": "snapshot", "restore": "restore", "aof": "AOF replay", "sync": "full sync"}
 """The titles by the names in `--rows`."""
-_PEER_EXTRA_BYTES: Final = 48
-"""What a key may take in a peer beyond its size in shmcache."""
 
 
 @dataclass(slots=True)
@@ -54,7 +52,7 @@ def measure(name: str, data: Dataset, work: Collection[str], parent: Path | None
         say(f"{OPERATIONS[operation]} in {cost.seconds:.2f} s; CPU s per GB: {cpu}")
 
     try:
-        require_memory(data.size_bytes + (0 if is_ours else data.keys * _PEER_EXTRA_BYTES), "a server")
+        require_memory(data.size_bytes if is_ours else data.peer_bytes, "a server")
         with Run(found.title, Ours if is_ours else partial(Peer, f"{name}-server"), data, parent) as run:
             record("aof", run.replay)
             found.memory_bytes = run.server.memory_bytes()

@@ -14,13 +14,10 @@ from typing import Any, Final, Self
 
 import psutil
 
-from shmcache.errors import Unavailable
-
 from ..common.cores import on_cores
-from ..common.dataset import GB, Dataset
-from ..common.launcher import Process, wait_for
+from ..common.dataset import Dataset, require_memory
+from ..common.launcher import OPERATION_S_MAX, Process, wait_for
 from ..common.timing import Percentiles, percentiles, without_garbage_collection
-from .servers import OPERATION_S_MAX
 from .usage import Cpu, cpu_of, memory_growth
 
 CALM_S = 3.0
@@ -29,13 +26,7 @@ EMPTY_STARTS = 2
 _PROBE_S_MAX: Final = 20.0
 _PROBE_PAUSE_S: Final = 0.001
 _POLL_S: Final = 0.02
-_SPARE_BYTES: Final = 512 << 20
-"""What the host must still have available with one more server."""
 _SECONDS_MIN: Final = 0.001
-
-
-class NoMemory(Unavailable):
-    """The host has no room for another server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,13 +46,6 @@ class Cost:
     @property
     def cpu_s(self) -> float:
         return max(_SECONDS_MIN, sum(end.total for end in self.ends))
-
-
-def require_memory(needed_bytes: int, what: str) -> None:
-    """Raises NoMemory."""
-    available = psutil.virtual_memory().available
-    if needed_bytes + _SPARE_BYTES > available:
-        raise NoMemory(f"{what} of {needed_bytes / GB:.1f} GB does not fit into {available / GB:.1f} GB")
 
 
 class Run:

@@ -2,11 +2,14 @@
 
 from typing import Final
 
+from shmcache.limits import STREAM_THREADS_MAX
+
 from .operations import Cost
 
 NODE_GB: Final = 256
 NODE_WORKERS: Final = 64
-_THREADS: Final = 32
+_THREADS: Final = min(STREAM_THREADS_MAX, NODE_WORKERS // 2)
+"""What `stream_threads` gives on that node."""
 _LINK: Final = "a 10 Gbit/s link", 10e9 / 8
 _DISK: Final = "a 1 GB/s disk", 1e9
 """The name, and bytes per second."""

@@ -18,10 +18,9 @@ from shmcache.protocol.shm.persistence import PersistenceRegion, Row
 from ...common.connection import ControlChannel, call_process, process_endpoint
 from ..common.dataset import Dataset, WrongData
 from ..common.durable_servers import RedisServer
-from ..common.launcher import HOST, free_port, wait_for
+from ..common.launcher import HOST, OPERATION_S_MAX, free_port, wait_for
 from ..common.temporary import Instance, snapshot_of, tcp_endpoint
 
-OPERATION_S_MAX: Final = 3600.0
 _AOF_LAG_BYTES_MAX: Final = 4 << 20
 """A quarter of a write log with the default size."""
 
@@ -54,10 +53,13 @@ class Ours(Instance):
 
     def __exit__(self, *_: object) -> None:
         with self._sockets:
-            self.client.close()
             try:
+                self.client.close()
                 super().__exit__()
+                self.purge()
             finally:
+                # An interrupt of the first attempt would leave gigabytes in shared memory.
+                self.end()
                 self.purge()
 
     @property

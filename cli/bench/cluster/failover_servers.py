@@ -11,7 +11,7 @@ from shmcache.limits import FAILOVER_AFTER_MS
 from shmcache.protocol.shm.cluster import ClusterRegion, Memory
 from shmcache.server.common.paths import ipc_endpoint
 
-from ..common.launcher import HOST, Process, free_port, program, wait_for
+from ..common.launcher import HOST, WAIT_S_MAX, Process, free_port, program, wait_for
 from ..common.temporary import Instance
 
 
@@ -39,7 +39,7 @@ class Node(Instance):
         self.purge()
 
 
-def settled(nodes: list[Node]) -> Node:
+def settled(nodes: list[Node], timeout_s: float = WAIT_S_MAX) -> Node:
     """Waits until the primary has a standby and all replicas are close. Returns the primary."""
 
     def find() -> Node | None:
@@ -52,7 +52,7 @@ def settled(nodes: list[Node]) -> Node:
                     return node
         return None
 
-    return wait_for("a primary with a standby", find)
+    return wait_for("a primary with a standby", find, timeout_s=timeout_s)
 
 
 class EtcdMember(Process):

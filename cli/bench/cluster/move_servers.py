@@ -47,14 +47,16 @@ def ask(port: int, *words: object) -> Any:
 
 
 @contextlib.contextmanager
-def shmcache_sets(replicas: int) -> Iterator[TwoSets]:
+def shmcache_sets(replicas: int, timeout_s: float, memory_bytes: int) -> Iterator[TwoSets]:
     """Raises PeerMissing, Unavailable."""
     sets = {name + letter: name for name in ("s0", "s1") for letter in "abc"[: replicas + 1]}
-    cluster = shmcache_cluster(sets, 1, initial_sets="s0", resp="127.0.0.1:0", resp_cluster="true")
+    options = {"resp": "127.0.0.1:0", "resp_cluster": "true", "memory": max(memory_bytes, 1 << 30)}
+    cluster = shmcache_cluster(sets, 1, initial_sets="s0", **options)
     with cluster as (nodes, (etcd,)), contextlib.ExitStack() as stack:
 
         def primaries() -> list[Node]:
-            return [settled(nodes[: replicas + 1]), settled(nodes[replicas + 1 :])] if replicas else nodes
+            halves = nodes[: replicas + 1], nodes[replicas + 1 :]
+            return [settled(one, timeout_s) for one in halves] if replicas else nodes
 
         source, target = primaries()
         access = Access(None, {"cluster": "bench", "etcd": etcd.url}, CLIENT_TIMEOUT_S)
@@ -69,7 +71,7 @@ def shmcache_sets(replicas: int) -> Iterator[TwoSets]:
 
 
 @contextlib.contextmanager
-def valkey_sets(replicas: int) -> Iterator[TwoSets]:
+def valkey_sets(replicas: int, timeout_s: float) -> Iterator[TwoSets]:
     """Raises PeerMissing, Unavailable."""
     path = program("valkey-server")
     with contextlib.ExitStack() as stack:
@@ -109,4 +111,5 @@ def valkey_sets(replicas: int) -> Iterator[TwoSets]:
 
         wait_for("Valkey's cluster", is_settled)
         wait_for("Valkey's nodes to meet", lambda: ids[1] in ask(source, "CLUSTER", "NODES"))
-        yield TwoSets(source, target, start_move, lambda: wait_for("Valkey's replicas", is_settled))
+        await_replicas = partial(wait_for, "Valkey's replicas", is_settled, timeout_s=timeout_s)
+        yield TwoSets(source, target, start_move, await_replicas)

@@ -2,21 +2,24 @@
 
 import random
 import statistics
+import sys
 import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
 from ...common.options import Json
-from ..common import load
-from ..common.launcher import HOST, PeerMissing, wait_for
-from ..common.results import Row, emit, missing
+from ..common.launcher import HOST, WAIT_S_MAX, PeerMissing, one_interrupt, wait_for
+from ..common.results import Row, chosen_rows, emit, missing
 from .failover import Writer
 
 if TYPE_CHECKING:
+    from ..common.dataset import Dataset
     from .move_servers import TwoSets
 
-_VALUE: Final = "v" * 64
 _BATCH: Final = 100
 _PEER: Final = "valkey-server"
 
@@ -31,29 +34,85 @@ def moves(
     keys: Annotated[
         int, typer.Option("--keys", "-n", help="Keys, of which half move.", min=_BATCH)
     ] = 2_000_000,
+    gb: Annotated[
+        float,
+        typer.Option(
+            "--gb", help="Instead of --keys: the size of the data in shmcache's memory.", min=0, max=100_000
+        ),
+    ] = 0,
+    kinds: Annotated[
+        str,
+        typer.Option(
+            "--kinds", help="Values, each measured on its own: 64-json, 64-random, 1k-json, 1k-random."
+        ),
+    ] = "64-json",
     replicas: Annotated[int, typer.Option("--replicas", help="Replicas in each set.", min=0, max=2)] = 1,
     rounds: Annotated[int, typer.Option("--rounds", help="Alternating rounds.", min=1, max=100)] = 3,
     as_json: Json = False,
 ) -> None:
     """Compare moving half of the slots to a new set with Valkey 9's atomic slot migration. Needs etcd."""
-    from .move_servers import shmcache_sets, valkey_sets
+    from ..common.dataset import KINDS, Dataset
 
-    keys -= keys % _BATCH
-    clusters = {"etcd": shmcache_sets, _PEER: valkey_sets}
+    chosen, rows = chosen_rows(kinds, tuple(KINDS)), []
+    with one_interrupt():
+        for kind in chosen:
+            data = Dataset.of_size(KINDS[kind], gb) if gb > 0 else Dataset(KINDS[kind], keys - keys % _BATCH)
+            for row in _compare(data, replicas, rounds, kind):
+                rows.append(replace(row, work=f"{kind}: {row.work}") if len(chosen) > 1 else row)
+    size = f"{gb:g} GB" if gb > 0 else f"{data.keys:,} keys"
+    about: dict[str, object] = {
+        "benchmark": "moves",
+        "keys": data.keys,
+        "replicas": replicas,
+        "rounds": rounds,
+    }
+    emit(about, f"slot moves, {size}, replicas per set: {replicas}", rows, as_json)
+
+
+def _compare(data: "Dataset", replicas: int, rounds: int, label: str) -> list[Row]:
+    """Raises NoMemory if shmcache's nodes do not fit."""
+    from shmcache._engine import key_slot
+
+    from ..common.dataset import NoMemory, require_memory
+    from ..common.region import key_of
+    from .move_servers import MOVED_SLOTS, shmcache_sets, valkey_sets
+
+    def require(size_bytes: int) -> None:
+        """The source keeps its keys until the target has half of them."""
+        require_memory((replicas + 1) * size_bytes * 3 // 2, "both sets")
+
+    require(data.size_bytes)
+    moved = sum(key_slot(key_of(number)) < MOVED_SLOTS for number in range(data.keys))
+    witness = next((key for key in data.sample if key_slot(key) < MOVED_SLOTS), None)
+    if witness is None:
+        raise typer.BadParameter("too few keys would move: raise --keys or --gb")
+    clusters: dict[str, Any] = {
+        "etcd": partial(shmcache_sets, memory_bytes=data.memory_limit),
+        _PEER: valkey_sets,
+    }
     found: dict[str, list[_Result]] = {name: [] for name in clusters}
     absent: dict[str, str] = {}
+    try:
+        require(data.peer_bytes)
+    except NoMemory as error:
+        absent[_PEER] = str(error)
     for _ in range(rounds):
         for name, cluster in clusters.items():
             if absent.keys().isdisjoint(("etcd", name)):
                 try:
-                    with cluster(replicas) as sets:
-                        found[name].append(_measure(sets, keys))
+                    with cluster(replicas, _timeout_s(data)) as sets:
+                        found[name].append(one := _measure(sets, data, moved, witness))
+                    text = f"moved in {one.seconds:.2f} s; slowest call: {one.slowest_ms:,.0f} ms"
+                    print(f"{label}, {_PEER if name == _PEER else 'shmcache'}: {text}", file=sys.stderr)
                 except PeerMissing as error:
                     absent[name] = str(error)
     rows = [] if "etcd" in absent else _rows(*found.values())
-    rows += [missing("all", name, reason) for name, reason in absent.items()]
-    about: dict[str, object] = {"benchmark": "moves", "keys": keys, "replicas": replicas, "rounds": rounds}
-    emit(about, f"slot moves, {keys:,} keys, replicas per set: {replicas}", rows, as_json)
+    return rows + [missing("all", name, reason) for name, reason in absent.items()]
+
+
+def _timeout_s(data: "Dataset") -> float:
+    """Of each step."""
+    return WAIT_S_MAX * (1 + data.size_bytes / 2**30)
 
 
 def _rows(ours: list[_Result], theirs: list[_Result]) -> list[Row]:
@@ -68,43 +127,33 @@ def _rows(ours: list[_Result], theirs: list[_Result]) -> list[Row]:
     note += f", the peer {sum(one.failures for one in theirs)}" if theirs else ""
     return [
         row("moving half of the keys", "s", ">= 1x", "seconds"),
-        row("slowest call during the move", "ms", "<= 500", "slowest_ms", note),
+        row("slowest call during the move", "ms", "<= 100", "slowest_ms", note),
     ]
 
 
-def _measure(sets: "TwoSets", keys: int) -> _Result:
-    """The time ends when the target serves the slots. The client also sees the source delete its keys."""
+def _measure(sets: "TwoSets", data: "Dataset", moved: int, witness: bytes) -> _Result:
+    """The time ends when the target serves `witness`. The client also sees the source delete its keys."""
     import redis
 
-    from shmcache._engine import key_slot
+    from .move_servers import ask
 
-    from .move_servers import MOVED_SLOTS, ask
+    def wait(what: str, find: Callable[[], object]) -> None:
+        wait_for(what, find, timeout_s=_timeout_s(data))
 
-    _fill(sets.source, keys)
+    data.fill(sets.source)
     sets.await_replicas()
-    moved = [number for number in range(keys) if key_slot(_key(number)) < MOVED_SLOTS]
+    pairs = list(data.sample.items())
     cluster: Any = redis.RedisCluster
     with cluster(HOST, sets.source) as client:
-        writer = Writer(lambda: client.set(_key(random.randrange(keys)), _VALUE), Exception)
+        writer = Writer(lambda: client.set(*random.choice(pairs)), Exception)
         with writer.running():
             began = time.monotonic()
             sets.start_move()
-            wait_for("the move", lambda: ask(sets.target, "EXISTS", _key(moved[0])))
+            wait("the move", lambda: ask(sets.target, "EXISTS", witness))
             seconds = time.monotonic() - began
-            for port, count in ((sets.target, len(moved)), (sets.source, keys - len(moved))):
-                wait_for(f"a set to have {count} keys", lambda: ask(port, "DBSIZE") == count)  # noqa: B023
+            for port, count in ((sets.target, moved), (sets.source, data.keys - moved)):
+                wait(f"a set to have {count} keys", lambda: ask(port, "DBSIZE") == count)  # noqa: B023
             sets.await_replicas()
             writer.await_write(time.monotonic())
     slowest_s = max(end - start for start, end in writer.calls if end > began)
     return _Result(seconds, slowest_s * 1000, len(writer.failures))
-
-
-def _key(number: int) -> str:
-    return f"key:{number:012}"
-
-
-def _fill(port: int, keys: int) -> None:
-    batch = load.encode([["SET", _key(0), _VALUE]]).replace(b"0" * 12, b"%012d") * _BATCH
-    packets = [batch % tuple(range(first, first + _BATCH)) for first in range(0, keys, _BATCH)]
-    with load.connections(port, 4) as sockets:
-        load.drive(sockets, packets, _BATCH, len(packets))

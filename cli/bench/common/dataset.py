@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Any, Final, Self
 
 import numpy as np
+import psutil
 
 from shmcache.errors import ShmcacheError
 
@@ -19,6 +20,10 @@ _BATCH: Final = 1000
 _KEY_BYTES: Final = len(key_of(0))
 _OVERHEAD_BYTES: Final = 24
 """What shmcache needs for a key in addition to its name and value; see `shmcache bench memory`."""
+_PEER_OVERHEAD_BYTES: Final = 72
+"""An upper estimate of the same for Redis 8 and Valkey 9."""
+_SPARE_BYTES: Final = 512 << 20
+"""What the host must still have available with one more server."""
 _IN_FLIGHT_BYTES: Final = 1 << 20
 _SAMPLE_BATCHES: Final = 50
 _SAMPLE_STEP: Final = 37
@@ -46,6 +51,19 @@ class WrongData(ShmcacheError):
     """A server lacks a key of the data set, or has another value."""
 
 
+class NoMemory(ShmcacheError):
+    """The host has no room for another server."""
+
+
+def require_memory(needed_bytes: int, what: str) -> None:
+    """Raises NoMemory, which is better than the kernel's OOM killer."""
+    available = max(0, psutil.virtual_memory().available - _SPARE_BYTES)
+    if needed_bytes > available:
+        raise NoMemory(
+            f"no memory for {what}: {needed_bytes / GB:.1f} GB needed, {available / GB:.1f} GB free"
+        )
+
+
 @dataclass(frozen=True)
 class Dataset:
     template: str
@@ -60,6 +78,10 @@ class Dataset:
     def size_bytes(self) -> int:
         """What it takes in shmcache's memory, within a few percent."""
         return self.keys * (_KEY_BYTES + len(self.template) + _OVERHEAD_BYTES)
+
+    @property
+    def peer_bytes(self) -> int:
+        return self.size_bytes + self.keys * (_PEER_OVERHEAD_BYTES - _OVERHEAD_BYTES)
 
     @property
     def memory_limit(self) -> int:

@@ -17,6 +17,8 @@ from shmcache.errors import ShmcacheError, Unavailable
 
 HOST: Final = "127.0.0.1"
 WAIT_S_MAX: Final = 120.0
+OPERATION_S_MAX: Final = 3600.0
+"""For an operation on all data of a large server."""
 _Found = TypeVar("_Found")
 
 

@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from ...common.options import Json
+from ..common.launcher import one_interrupt
 from ..common.results import chosen_rows, emit
 
 ROWS = ("idle", "sizes")
@@ -43,6 +44,7 @@ def host(
     chosen = chosen_rows(rows, ROWS)
     if large_gb <= small_gb:
         raise typer.BadParameter("--large-gb must be above --small-gb")
-    found = idle.run(workers, folder) if "idle" in chosen else []
-    found += projection.run(small_gb, large_gb, folder) if "sizes" in chosen else []
+    with one_interrupt():
+        found = idle.run(workers, folder) if "idle" in chosen else []
+        found += projection.run(small_gb, large_gb, folder) if "sizes" in chosen else []
     emit({"benchmark": "host"}, "a large host", found, as_json)

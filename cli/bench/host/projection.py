@@ -1,34 +1,27 @@
 """What grows with the data of a node: measured at two sizes with one worker, and projected along a line."""
 
-import itertools
-import os
+import contextlib
 import re
-import tempfile
-import time
-from contextlib import closing
+import signal
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
-
-import numpy as np
-import psutil
+from typing import Final
 
 import shmcache
-from shmcache.protocol.wire.codec import encode_commands
 
-from ..common.durable_servers import OurServer
-from ..common.region import BATCH, key_of
+from ..bulk.operations import Run
+from ..bulk.servers import Ours
+from ..common.dataset import Dataset, NoMemory
+from ..common.region import key_of
 from ..common.results import Row
-from ..common.temporary import replica_of
 
 PROJECTED_GB: Final = 256
-_VALUE_BYTES: Final = 200
+_VALUE: Final = "?" * 200
+"""Random bytes, which do not compress."""
 _RESTARTS: Final = 3
 """The fastest counts, because the projection multiplies any noise."""
-_CHECK_BATCHES: Final = 20
 _READ_STEP: Final = 16
 """Neighbouring keys share a page, so reading one in so many maps all pages."""
-_SPARE_BYTES: Final = 512 << 20
-"""What the host must still have available with the replica."""
 _UNITS: Final = {
     "page tables of a client": "MB",
     "warm restart": "s",
@@ -39,7 +32,7 @@ _UNITS: Final = {
 
 
 def run(small_gb: float, large_gb: float, folder: Path | None) -> list[Row]:
-    measured = {gb: _measure(int(gb * 2**30), folder) for gb in (small_gb, large_gb)}
+    measured = {gb: _measure(Dataset.of_size(_VALUE, gb), folder) for gb in (small_gb, large_gb)}
     rows = []
     for work, unit in _UNITS.items():
         for gb, (keys, found) in measured.items():
@@ -57,61 +50,25 @@ def project(small: tuple[float, float], large: tuple[float, float]) -> float:
     return large[1] + slope * (PROJECTED_GB - large[0])
 
 
-def _measure(data_bytes: int, parent: Path | None) -> tuple[int, dict[str, float]]:
+def _measure(data: Dataset, parent: Path | None) -> tuple[int, dict[str, float]]:
     """Returns the number of keys, and the results."""
-    options: dict[str, Any] = {"memory": data_bytes * 9 // 8 + (64 << 20), "log_size": "16MB"}
-    with (
-        tempfile.TemporaryDirectory(dir=parent) as folder,
-        OurServer(Path(folder, "data"), 0, aof="off", relay_listen="tcp://127.0.0.1:0", **options) as server,
-    ):
-        keys = _fill(server, data_bytes)
-        found = {"page tables of a client": _page_table_bytes(server.name, keys) / 2**20}
-        if server.region_bytes() + _SPARE_BYTES < psutil.virtual_memory().available:
-            began = time.perf_counter()
-            with (
-                replica_of(server.name, workers=1, **options) as name,
-                shmcache.Client(f"shm://{name}") as replica,
-            ):
-                found["full sync"] = time.perf_counter() - began
-                assert replica.dbsize() == keys
-        began = time.perf_counter()
-        server.save()
-        found["snapshot"] = time.perf_counter() - began
-        found["warm restart"] = min(_restart_s(server) for _ in range(_RESTARTS))
-        server.end()
-        server.purge()
-        _drop_from_page_cache(Path(folder, "data"))
-        found["restore from disk"] = server.start()
-        assert server.client.dbsize() == keys
-    return keys, found
+    with Run("shmcache", partial(Ours, workers=1), data, parent) as steps:
+        steps.replay()
+        # Clients of one process share their mapping, and this one has read from it.
+        steps.server.client.close()
+        found = {"page tables of a client": _page_table_bytes(steps.server.name, data.keys) / 2**20}
+        with contextlib.suppress(NoMemory):
+            found["full sync"] = steps.sync().seconds
+        found["snapshot"] = steps.snapshot().seconds
+        restore = steps.restore()
+        found["restore from disk"] = restore.seconds + restore.start_s
+        found["warm restart"] = min(_restart_s(steps.server) for _ in range(_RESTARTS))
+    return data.keys, found
 
 
-def _restart_s(server: OurServer) -> float:
-    server.end()
+def _restart_s(server: Ours) -> float:
+    server.end(signal.SIGTERM)
     return server.start()
-
-
-def _fill(server: OurServer, data_bytes: int) -> int:
-    """Write random values, which do not compress, until they use that much. Returns the number of keys."""
-    batch = bytearray(encode_commands([(b"SET", key_of(n), b"v" * _VALUE_BYTES) for n in range(BATCH)]))
-    first = batch.index(key_of(0))
-    stride = batch.index(key_of(1)) - first
-
-    def field(at: int, width: int) -> np.ndarray:
-        return np.ndarray((BATCH, width), np.uint8, batch, at, (stride, 1))
-
-    # The last three digits of a key are its place in the batch.
-    prefixes, values = field(first, len(key_of(0)) - 3), field(batch.index(b"v" * _VALUE_BYTES), _VALUE_BYTES)
-    chance = np.random.default_rng(0)
-    with closing(server.generator(0)) as generator:
-        for keys in itertools.count(0, BATCH):
-            if keys % (_CHECK_BATCHES * BATCH) == 0 and server.client.info()["used_memory"] >= data_bytes:
-                break
-            prefixes[:] = np.frombuffer(key_of(keys)[:-3], np.uint8)
-            values[:] = np.frombuffer(chance.bytes(values.size), np.uint8).reshape(values.shape)
-            generator.send(bytes(batch))
-        generator.settle()
-    return keys
 
 
 def _page_table_bytes(name: str, keys: int) -> int:
@@ -125,9 +82,3 @@ def _page_table_bytes(name: str, keys: int) -> int:
         for number in range(0, keys, _READ_STEP):
             client.get(key_of(number))
         return own_bytes() - before
-
-
-def _drop_from_page_cache(folder: Path) -> None:
-    for path in filter(Path.is_file, folder.rglob("*")):
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
