@@ -615,12 +615,20 @@ MANIFEST_BYTES_MAX: Final = 32 << 20
 STREAM_THREADS_MIN: Final = 2
 STREAM_THREADS_MAX: Final = 32
 """Shards that one process streams at a time: half of the cores, within these limits."""
-SNAPSHOT_SLICE_BYTES: Final = 64 << 10
-"""Entries that the keeper reads at a time: it does nothing else meanwhile."""
 SNAPSHOT_BLOCK_BYTES: Final = 1 << 20
-"""Entries in one block of a snapshot, before compression."""
-SNAPSHOT_QUEUE_BLOCKS: Final = 8
-"""Blocks that wait to be compressed and written; with more the walk waits."""
+"""Records in one block of a snapshot, before compression."""
+SNAPSHOT_LARGE_VALUE_BYTES: Final = 2 << 20
+"""The threads of a snapshot take turns for larger values."""
+SNAPSHOT_COMPRESSORS_BYTES_MAX: Final = 128 << 20
+"""The working memory of zstd in all threads of a snapshot."""
+SNAPSHOT_FLUSH_BYTES: Final = 8 << 20
+"""After so much of a file the kernel is told to write it, so that the final sync is short."""
+SNAPSHOT_POLL_MS: Final = 5
+"""How often a snapshot reads the logs of the shards that it has walked."""
+BLOCK_COMPRESSED_BYTES_MAX: Final = 16 << 20
+"""A large value that does not compress to this is stored as it is, so that it is in memory only once."""
+EXPORT_FRAME_BYTES: Final = 256 << 10
+"""Entries that an export reads at a time."""
 RESTORE_QUEUE_BLOCKS: Final = 8
 """Blocks that are read and decompressed ahead of what is applied."""
 ROUND_LOOKS: Final = 8

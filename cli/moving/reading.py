@@ -9,7 +9,7 @@ from pathlib import Path
 
 from shmcache import Client, _engine
 from shmcache.errors import ConfigError, DamagedFile, InstanceNotFound, ShmcacheError, Unavailable
-from shmcache.limits import EXPORT_TIMEOUT_S, SNAPSHOT_SLICE_BYTES
+from shmcache.limits import EXPORT_FRAME_BYTES, EXPORT_TIMEOUT_S
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.recovery import Restore, find_restore, load
 from shmcache.persistence.segments import open_segment, segment_path
@@ -40,10 +40,10 @@ class SlotsMoved(ShmcacheError):
 def entries(reader: _engine.Reader, shard: int, dump: Dump, slots: int = ALL_SLOTS) -> Iterator[Record]:
     """The living keys of a shard that are in the mask `slots`. One that is moved while the index grows may come twice, the newer state last."""
     unserved = {slot for slot, bit in enumerate(reversed(f"{ALL_SLOTS ^ slots:b}")) if bit == "1"}
-    cursor, patience = 0, time.monotonic() + _BUSY_S_MAX
+    stream, patience = _engine.ShardStream(reader, shard), time.monotonic() + _BUSY_S_MAX
     while True:
         try:
-            cursor, _, records = reader.sync_slice(shard, cursor, SNAPSHOT_SLICE_BYTES)
+            frame = stream.read(EXPORT_FRAME_BYTES)
         except _engine.Busy:
             if time.monotonic() > patience:
                 raise Unavailable(f"shard {shard} has no worker, and its last worker left a write incomplete") from None
@@ -53,7 +53,7 @@ def entries(reader: _engine.Reader, shard: int, dump: Dump, slots: int = ALL_SLO
             raise Unavailable("the instance was restarted with new shared memory during the export") from None
         patience = time.monotonic() + _BUSY_S_MAX
         now_ms = time.time_ns() // 1_000_000
-        for record in _engine.decode_records(records):
+        for record in _engine.decode_records(frame.records):
             if record.kind == "set" and not 0 < record.expiry_ms <= now_ms:
                 if unserved and _engine.key_slot(record.key) in unserved:
                     continue
@@ -64,7 +64,7 @@ def entries(reader: _engine.Reader, shard: int, dump: Dump, slots: int = ALL_SLO
                         yield from pages(record.key, record.type, payload, record.expiry_ms)
                 elif record.type == "string":
                     yield Record(record.key, "string", record.value, record.expiry_ms)
-        if not cursor:
+        if frame.is_walked:
             return
 
 

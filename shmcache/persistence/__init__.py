@@ -5,7 +5,7 @@
     blocks.py     the format that all files share: blocks with checksums
     segments.py   the append-only file: numbered segments, their torn ends
     snapshots.py  a snapshot: one file for each shard, and a manifest
-    appending.py walking.py   how both are written
+    appending.py walking.py snapshot_job.py   how both are written
     encryption.py             what seals the blocks
     archive.py archiving.py fetching.py   an object store: its calls, what goes there, what comes from there
     recovery.py   what a start has to read, and reading it into a shard

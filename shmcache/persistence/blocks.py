@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, Final, NamedTuple, Protocol
 import zstandard
 
 from ..errors import DamagedFile, WrongKey
-from ..limits import BLOCK_BYTES_MAX, FILE_META_BYTES_MAX
+from ..limits import BLOCK_BYTES_MAX, BLOCK_COMPRESSED_BYTES_MAX, FILE_META_BYTES_MAX
 
 FORMAT_VERSION: Final = 2
 """Of what is written. Version 1, which is read as well, has no strings that changed in part."""
@@ -41,7 +41,7 @@ class FileKind(IntEnum):
 
 class BlockKind(IntEnum):
     SLICE = 1
-    """Entries of a snapshot, as records."""
+    """Of a snapshot: entries as records, and log records between them."""
     LOG = 2
     """Records of a write log."""
     END = 3
@@ -132,11 +132,13 @@ class BlockWriter:
 
     def block(self, head: Head, raw: bytes) -> bytes:
         """The next block; `head`'s codec, but for GOES_ON, number and size are filled in here."""
+        return b"".join(self.parts(head, raw))
+
+    def parts(self, head: Head, raw: bytes) -> tuple[bytes, bytes]:
+        """As `block`, without a copy: its head and its bytes."""
         codec, stored = head.codec & Codec.GOES_ON, raw
-        if self.level and len(raw) >= 512:
-            packed = zstandard.ZstdCompressor(level=self.level).compress(raw)
-            if len(packed) < len(raw):
-                codec, stored = codec | Codec.ZSTD, packed
+        if self.level and len(raw) >= 512 and (packed := _compressed(raw, self.level)):
+            codec, stored = codec | Codec.ZSTD, packed
         if self.cipher is not None:
             codec |= Codec.SEALED
         head = head._replace(codec=codec, number=self.number, raw_bytes=len(raw))
@@ -146,7 +148,21 @@ class BlockWriter:
         # Packed once with a crc of zero, to take the crc of the rest.
         bare = _pack(head, len(stored), 0)
         checksum = _checksum(self.file_id, bare[8:], stored)
-        return _pack(head, len(stored), checksum) + stored
+        return _pack(head, len(stored), checksum), stored
+
+
+def _compressed(raw: bytes, level: int) -> bytes | None:
+    """None if that saves nothing, or would take more than BLOCK_COMPRESSED_BYTES_MAX."""
+    compressor = zstandard.ZstdCompressor(level=level)
+    if len(raw) <= BLOCK_COMPRESSED_BYTES_MAX:
+        packed = compressor.compress(raw)
+        return packed if len(packed) < len(raw) else None
+    parts, size = [], 0
+    for part in compressor.read_to_iter(raw, size=len(raw)):
+        parts.append(part)
+        if (size := size + len(part)) > BLOCK_COMPRESSED_BYTES_MAX:
+            return None
+    return b"".join(parts)
 
 
 def _pack(head: Head, stored: int, checksum: int) -> bytes:

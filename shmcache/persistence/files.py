@@ -18,6 +18,9 @@ class File(Protocol):
     def sync(self) -> None:
         """Everything written so far survives a power cut. After an error nobody knows what does: the file must not be used any more."""
 
+    def start_flush(self) -> None:
+        """Begin to write it to the disk without waiting, and drop from the page cache what is there already."""
+
     def truncate(self, size: int) -> None: ...
 
     def close(self) -> None: ...
@@ -58,6 +61,10 @@ class OsFile:
 
     def sync(self) -> None:
         os.fdatasync(self._fd)
+
+    def start_flush(self) -> None:
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._fd, size)

@@ -3,7 +3,7 @@
     snapshots/0000000007/manifest.json
     snapshots/0000000007/shard-0000.snap
 
-A shard's file is what a full copy is: slices of the index, each followed by the log that had been written when it was read; applied in this
+A shard's file holds its shard stream (`engine/shm/src/stream.rs`): entries and log records. Applied in this
 order they are the shard as it was at one point of its log (`end`), while writes went on. It is written in a folder beside and
 renamed when everything in it is on the disk.
 """
@@ -18,9 +18,15 @@ from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
-from .._engine import LogFrame
+import zstandard
+
 from ..errors import ConfigError, DamagedFile
-from ..limits import MANIFEST_BYTES_MAX
+from ..limits import (
+    MANIFEST_BYTES_MAX,
+    SNAPSHOT_BLOCK_BYTES,
+    SNAPSHOT_COMPRESSORS_BYTES_MAX,
+    SNAPSHOT_FLUSH_BYTES,
+)
 from .blocks import FORMAT_VERSION, Block, BlockKind, BlockReader, BlockWriter, Cipher, FileKind, Head
 from .files import OS_FILES, File, Files, write_synced
 
@@ -147,42 +153,43 @@ class ShardWriter:
     def __init__(self, files: Files, path: Path, shard: int, meta: dict[str, Any], blocks: BlockWriter) -> None:
         self._file: File = files.create(path)
         self._path, self._shard, self._blocks = path, shard, blocks
-        self._crc = self._bytes = self._raw = 0
-        self._last_stamp = 0
-        self._put(blocks.header(FileKind.SNAPSHOT, meta | {"shard": shard}))
+        self._crc = self._bytes = self._flushed = 0
+        self.raw_bytes = self.last_stamp = 0
+        try:
+            self._put(blocks.header(FileKind.SNAPSHOT, meta | {"shard": shard}))
+        except OSError:
+            self.close()
+            raise
 
     def _put(self, data: bytes) -> None:
         self._file.write(data)
         self._bytes += len(data)
         self._crc = zlib.crc32(data, self._crc)
 
-    def slices(self, records: bytes) -> None:
-        """Slices of the index, one after the other, with no log to be applied in between."""
-        self._raw += len(records)
-        self._put(self._blocks.block(Head(BlockKind.SLICE, 0, 0, 0, 0, self._shard), records))
-
-    def log(self, frame: LogFrame) -> None:
-        """Log that follows the slices so far."""
-        self._raw += len(frame.records)
-        self._last_stamp = max(self._last_stamp, frame.last_stamp)
-        head = Head(
-            BlockKind.LOG, 0, 0, 0, frame.count, self._shard, frame.from_position, frame.to_position, frame.first_seq,
-            frame.last_seq, frame.last_stamp,
-        )  # fmt: skip
-        self._put(self._blocks.block(head, frame.records))
+    def write(self, records: bytes, last_stamp: int) -> None:
+        """The next frame of the shard's stream."""
+        self.last_stamp = max(self.last_stamp, last_stamp)
+        if not records:
+            return
+        for part in self._blocks.parts(Head(BlockKind.SLICE, 0, 0, 0, 0, self._shard), records):
+            self._put(part)
+        self.raw_bytes += len(records)
+        if self._bytes - self._flushed >= SNAPSHOT_FLUSH_BYTES:
+            self._flushed = self._bytes
+            self._file.start_flush()
 
     def finish(self, end: int, last_stamp: int, keys: int) -> ShardFile:
         """On the disk, whole. `end`: the log position that it is the state of; `last_stamp`, `keys`: the shard's then."""
-        stamp = max(self._last_stamp, last_stamp)
+        stamp = max(self.last_stamp, last_stamp)
         self._put(self._blocks.block(Head(BlockKind.END, 0, 0, 0, 0, self._shard, to_position=end, last_stamp=stamp), b""))
         self._file.sync()
         self._file.close()
         return ShardFile(
-            self._shard, self._path.name, self._bytes, self._crc, self._blocks.number, keys, self._raw, end, stamp,
+            self._shard, self._path.name, self._bytes, self._crc, self._blocks.number, keys, self.raw_bytes, end, stamp,
             self._blocks.file_id.hex(),
         )
 
-    def abandon(self) -> None:
+    def close(self) -> None:
         self._file.close()
 
 
@@ -198,6 +205,12 @@ class SnapshotWriter:
         if self._path.exists():
             files.remove_tree(self._path)
         files.make_folder(self._path)
+
+    @property
+    def threads_max(self) -> int:
+        """High compression levels take tens of megabytes in each thread."""
+        parameters = zstandard.ZstdCompressionParameters.from_level(self._level, source_size=2 * SNAPSHOT_BLOCK_BYTES)
+        return max(1, SNAPSHOT_COMPRESSORS_BYTES_MAX // int(parameters.estimated_compression_context_size()))
 
     def shard(self, shard: int) -> ShardWriter:
         """Begin the file of a shard."""

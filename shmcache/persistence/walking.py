@@ -1,199 +1,153 @@
-"""A snapshot as it is being made: the index is walked in slices beside everything else, and a thread compresses and writes them.
+"""The steps of one snapshot, from its first block to its manifest. `snapshot_job.py` runs them in threads.
 
-What makes a shard's file one state, although writes go on, is told at `shmcache.replication.shipping.Copy`: a slice has all effects up to a log position
-`applied`; the log follows up to there; the next slice is read when the data have all of the log that was written to the file.
+Each shard's file is a shard stream (`engine/shm/src/stream.rs`). A shard that has been walked goes on with
+its log until all have, and all files end at one consistent cut (`protocol/shm/rounds.py`). So a snapshot has
+a cross-shard transaction completely or not at all.
 
-The shards are walked one after the other, and all files end together: each has its shard's log up to the end of the round (shmcache/protocol/shm/rounds.py) in which
-the last walk ends. So no transaction over several shards is in a snapshot in part.
+A step yields True if the next one can follow at once, and False if it waits for something.
 """
 
-import queue
+import contextlib
 import threading
 import time
-from collections.abc import Callable
-from pathlib import Path
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
-from .._engine import Busy, LogFrame, Reader
-from ..limits import SNAPSHOT_BLOCK_BYTES, SNAPSHOT_QUEUE_BLOCKS, SNAPSHOT_SLICE_BYTES
-from .blocks import Cipher
-from .files import Files
-from .snapshots import Manifest, ShardFile, ShardWriter, SnapshotWriter
+from .._engine import Busy, LogFrame, LogTailer, Overtaken, Reader, ShardStream, StreamFrame
+from ..limits import SNAPSHOT_BLOCK_BYTES, SNAPSHOT_LARGE_VALUE_BYTES
+from ..protocol.shm.rounds import Rounds
+from .snapshots import Manifest, ShardWriter, SnapshotWriter
 
-Task = Callable[[], None]
+Steps = Iterator[bool]
 
 
-class WriterThread:
-    """Carries out tasks in order; after the first that fails only the failure."""
+@dataclass(slots=True)
+class _Shard:
+    """The thread that copies it owns it until `is_walked`, and then the thread that finishes."""
 
-    def __init__(self, prepare: Callable[[], None] = lambda: None) -> None:
-        """`prepare` is called first, in the thread."""
-        self._tasks: queue.Queue[Task | None] = queue.Queue(SNAPSHOT_QUEUE_BLOCKS)
-        self.error: BaseException | None = None
-        self._prepare = prepare
-        self._thread = threading.Thread(target=self._run, name="snapshot", daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        self._prepare()
-        while (task := self._tasks.get()) is not None:
-            if self.error is None:
-                try:
-                    task()
-                except BaseException as error:
-                    self.error = error
-
-    @property
-    def is_full(self) -> bool:
-        return self._tasks.full()
-
-    def put(self, task: Task) -> None:
-        """Waits while the queue is full."""
-        self._tasks.put(task)
-
-    def stop(self) -> None:
-        """After what is queued."""
-        self._tasks.put(None)
-        self._thread.join()
+    number: int
+    tailer: LogTailer
+    stream: ShardStream
+    writer: ShardWriter
+    permille: int = 0
+    next_value_bytes: int = 0
+    is_walked: bool = False
 
 
 class Walk:
-    """One snapshot, from the first slice to its manifest. `done` and `error` say how it ended."""
+    """Steps raise OSError, and EngineError if a log or a region cannot be read."""
 
     def __init__(
         self,
-        files: Files,
-        folder: Path,
-        number: int,
+        snapshot: SnapshotWriter,
         reader: Reader,
         shards: int,
-        *,
-        level: int,
-        cipher: Cipher | None,
-        first_segment: int,
+        open_tailer: Callable[[int], LogTailer],
         fields: dict[str, Any],
-        prepare: Callable[[], None] = lambda: None,
     ) -> None:
-        """`fields` of the manifest: its instance, lineage, release, key.
-
-        Raises OSError.
-        """
-        self.number, self.base_of = number, first_segment
-        self._snapshot = SnapshotWriter(files, folder, number, level=level, cipher=cipher)
-        self._reader, self._shards, self._fields = reader, shards, fields
-        self._thread = WriterThread(prepare)
-        self._shard = -1
-        self._writers: list[ShardWriter] = []
-        self._cursor = self._applied = 0
-        self._slice_is_last = self._is_ended = False
-        self._buffer: list[bytes] = []
-        self._buffered = 0
-        self._files: list[ShardFile] = []
-        self.done = False
+        """`open_tailer` starts at the end of a shard's log. `fields` go into the manifest."""
+        self._snapshot, self._reader, self._open_tailer, self._fields = snapshot, reader, open_tailer, fields
+        self.shards, self.number = shards, snapshot.number
+        self._shards: list[_Shard | None] = [None] * shards
+        self._weights = [1 + reader.shard_info(shard)["used_bytes"] for shard in range(shards)]
+        self._large_value = threading.Lock()
+        """Only one thread at a time holds a large value in memory."""
+        self._written: Manifest | None = None
         self.manifest: Manifest | None = None
-        self.began = time.monotonic()
-        self.walked_bytes = 0
-        self._next_shard()
+        """Once the snapshot is published."""
+
+    def copy(self, number: int) -> Steps:
+        """Walk one shard, a block at a time. Several shards may be copied at once."""
+        with contextlib.ExitStack() as failed:
+            tailer = failed.enter_context(contextlib.closing(self._open_tailer(number)))
+            stream = ShardStream(self._reader, number, tailer, flushes=True)
+            shard = self._shards[number] = _Shard(number, tailer, stream, self._snapshot.shard(number))
+            failed.pop_all()
+        while shard.permille < 1000:
+            if shard.next_value_bytes <= SNAPSHOT_LARGE_VALUE_BYTES:
+                goes_on = self._write(shard, stream.read) is not None
+            elif goes_on := self._large_value.acquire(blocking=False):
+                try:
+                    goes_on = self._write(shard, stream.read) is not None
+                finally:
+                    self._large_value.release()
+            else:
+                self._write(shard, stream.read_log)
+            yield goes_on
+        shard.is_walked = True
+
+    def _write(self, shard: _Shard, read: Callable[[int], StreamFrame]) -> int | None:
+        """Returns how much log is left, or None if the shard cannot be read just now."""
+        with _naming_overruns(shard.number), contextlib.suppress(Busy):
+            frame = read(SNAPSHOT_BLOCK_BYTES)
+            shard.writer.write(frame.records, frame.last_stamp)
+            shard.permille, shard.next_value_bytes = frame.permille, frame.next_value_bytes
+            return frame.head - frame.position
+        return None
+
+    def finish(self) -> Steps:
+        """Follow the logs of the walked shards until all are walked, then end and sync all files."""
+        while len(shards := [shard for shard in self._shards if shard and shard.is_walked]) < self.shards:
+            yield any([self._write(shard, shard.stream.read_log) for shard in shards])
+        yield from self._read_to_a_cut(shards)
+        infos = [self._reader.shard_info(shard.number) for shard in shards]
+        files = []
+        for shard, info in zip(shards, infos, strict=True):
+            files.append(shard.writer.finish(shard.tailer.position, info["last_stamp"], info["keys"]))
+            yield True
+        began_ms, ended_ms = self._snapshot.began_ms, time.time_ns() // 1_000_000
+        self._written = Manifest(
+            number=self.number, began_ms=began_ms, ended_ms=ended_ms, shards=tuple(files), **self._fields
+        )
+
+    def _read_to_a_cut(self, shards: list[_Shard]) -> Steps:
+        def read(number: int, until: int) -> LogFrame | None:
+            shard = shards[number]
+            with _naming_overruns(number), contextlib.suppress(Busy):
+                if frame := shard.tailer.poll_frame(SNAPSHOT_BLOCK_BYTES, self._reader, number, until=until):
+                    shard.writer.write(frame.records, frame.last_stamp)
+                return frame
+            return None
+
+        stamp = max(shard.writer.last_stamp for shard in shards)
+        rounds = Rounds(self._reader, [shard.tailer for shard in shards], read, is_whole=False, stamp=stamp)
+        while rounds.lacking:
+            yield bool(rounds.step())
+
+    def publish(self) -> None:
+        """After `finish`: make it the newest snapshot."""
+        assert self._written is not None
+        self._snapshot.finish(self._written)
+        self.manifest = self._written
 
     @property
     def shard(self) -> int:
-        """Which is being walked; -1: none any more."""
-        return self._shard if self._shard < self._shards else -1
+        """The first shard that is not walked yet; -1 if all are."""
+        return next((number for number, each in enumerate(self._shards) if not (each and each.is_walked)), -1)
 
     @property
-    def error(self) -> BaseException | None:
-        return self._thread.error
+    def walked_bytes(self) -> int:
+        """Before compression."""
+        return sum(shard.writer.raw_bytes for shard in self._shards if shard)
 
-    def _next_shard(self) -> None:
-        self._shard += 1
-        self._cursor = self._applied = 0
-        self._slice_is_last = False
-        if self._shard < self._shards:
-            shard = self._shard
-            self._thread.put(lambda: self._open(shard))
-
-    # In the thread: the writers of the shards are its alone.
-    def _open(self, shard: int) -> None:
-        self._writers.append(self._snapshot.shard(shard))
-
-    def _finish(self, ends: list[tuple[int, int, int]]) -> None:
-        """`ends`: of each shard the position, the largest stamp, the number of keys."""
-        for writer, (end, last_stamp, keys) in zip(self._writers, ends, strict=True):
-            self._files.append(writer.finish(end, last_stamp, keys))
-        self._writers = []
-        self._write_manifest()
-
-    def _write_manifest(self) -> None:
-        ended_ms = time.time_ns() // 1_000_000
-        manifest = Manifest(
-            number=self.number,
-            began_ms=self._snapshot.began_ms,
-            ended_ms=ended_ms,
-            shards=tuple(self._files),
-            first_segment=self.base_of,
-            **self._fields,
-        )
-        self._snapshot.finish(manifest)
-        self.manifest = manifest
-        self.done = True
-
-    # --- in the keeper's loop -----------------------------------------------------------------------
-    def log(self, shard: int, frame: LogFrame) -> None:
-        """What a shard's log has, in order. Waits if the disk is slower than the log."""
-        if shard > self._shard or self._is_ended or (shard == self._shard and self._cursor == 0 and not self._slice_is_last):
-            return
-        if shard == self._shard:
-            self._flush()
-        self._thread.put(lambda: self._writers[shard].log(frame))
-
-    def step(self, positions: list[int]) -> bool:
-        """Go on with a slice, if it is time; True if one was read. `positions`: up to where each log was given to `log`, the end of a round."""
-        if self._is_ended or self._thread.error is not None or self._thread.is_full:
-            return False
-        if self._shard == self._shards:
-            infos = [self._reader.shard_info(shard) for shard in range(self._shards)]
-            ends = [(position, info["last_stamp"], info["keys"]) for position, info in zip(positions, infos, strict=True)]
-            self._is_ended = True
-            self._thread.put(lambda: self._finish(ends))
-            return True
-        position = positions[self._shard]
-        if position < self._applied:
-            return False
-        if self._slice_is_last:
-            self._flush()
-            self._next_shard()
-            return True
-        try:
-            if self._cursor == 0:
-                # What it remembers of flushes, among two-way peers: an older write that comes late stays deleted.
-                self._add(self._reader.flush_records(self._shard))
-            cursor, applied, records = self._reader.sync_slice(self._shard, self._cursor, SNAPSHOT_SLICE_BYTES)
-        except Busy:
-            return False
-        if applied < position:
-            # The owner is between a log record and its effect (or was killed there): the slice may lack it.
-            return False
-        self._cursor, self._applied, self._slice_is_last = cursor, applied, cursor == 0
-        self._add(records)
-        self.walked_bytes += len(records)
-        if self._buffered >= SNAPSHOT_BLOCK_BYTES:
-            self._flush()
-        return True
-
-    def _add(self, records: bytes) -> None:
-        self._buffer.append(records)
-        self._buffered += len(records)
-
-    def _flush(self) -> None:
-        if self._buffered:
-            records, shard = b"".join(self._buffer), self._shard
-            self._buffer, self._buffered = [], 0
-            self._thread.put(lambda: self._writers[shard].slices(records))
+    @property
+    def permille(self) -> int:
+        done = sum(shard.permille * self._weights[shard.number] for shard in self._shards if shard)
+        return int(done // sum(self._weights))
 
     def close(self) -> None:
-        """End the thread, and remove what is not finished."""
-        self._thread.stop()
-        if not self.done:
-            for writer in self._writers:
-                writer.abandon()
+        """When no step runs any more. Removes the snapshot unless it was published."""
+        for shard in filter(None, self._shards):
+            shard.tailer.close()
+            shard.writer.close()
+        if self.manifest is None:
             self._snapshot.abandon()
+
+
+@contextlib.contextmanager
+def _naming_overruns(shard: int) -> Iterator[None]:
+    try:
+        yield
+    except Overtaken:
+        raise Overtaken(f"log overrun: writes to shard {shard} outran the snapshot") from None

@@ -120,8 +120,9 @@ def _reads_no_further(rule: pytest.MonkeyPatch) -> None:
 
 
 def _ends_its_files_apart(rule: pytest.MonkeyPatch) -> None:
-    log = Walk.log
-    rule.setattr(Walk, "log", lambda walk, shard, frame: log(walk, shard, frame) if shard == walk.shard else None)
+    write = Walk._write
+    rule.setattr(Walk, "_write", lambda walk, shard, read: None if shard.is_walked else write(walk, shard, read))
+    rule.setattr(Walk, "_read_to_a_cut", lambda walk, shards: iter(()))
 
 
 @pytest.mark.slow_after_first

@@ -1,6 +1,5 @@
 """The keeper's loop (shmcache/server/keeper/process.py) without sockets, processes and clocks, over the real append-only file and snapshots."""
 
-import threading
 from typing import TYPE_CHECKING
 
 from shmcache import _engine
@@ -8,7 +7,7 @@ from shmcache.limits import FRAME_BYTES_MAX, ROUND_BYTES_MAX
 from shmcache.persistence.appending import Appender
 from shmcache.persistence.recovery import prepare_folder
 from shmcache.persistence.retention import retire
-from shmcache.persistence.snapshots import remove_unfinished, snapshot_numbers
+from shmcache.persistence.snapshots import SnapshotWriter, remove_unfinished, snapshot_numbers
 from shmcache.persistence.walking import Walk
 from shmcache.protocol.shm.persistence import Word
 from shmcache.protocol.shm.rounds import Rounds, WholeRounds
@@ -70,13 +69,11 @@ class SmallKeeper:
         walk = self._walk
         if walk is None:
             return
-        if self._rounds.has_begun:
-            walk.step(self._rounds.positions)
-        self._wait(walk)
-        if walk.error is not None:
-            assert isinstance(walk.error, OSError), walk.error
-            self._drop_walk()
-        elif walk.done:
+        try:
+            self._step(walk)
+        except (OSError, _engine.Overtaken):
+            return self._drop_walk()
+        if walk.manifest is not None:
             walk.close()
             self._walk = None
             if self._walk_is_base:
@@ -96,20 +93,18 @@ class SmallKeeper:
                 self._drop_walk()
             self._rebase()
             return True
-        if self._walk is not None:
-            for shard, frame in frames:
-                self._walk.log(shard, frame)
         if frames and self.aof.takes:
             self.aof.append(frames)
         return bool(frames)
 
-    def _wait(self, walk: Walk) -> None:
-        """Until its thread has written what it was given, so that a run is the same each time."""
-        if walk.error is None:
-            written = threading.Event()
-            walk._thread.put(written.set)
-            while not written.wait(0.01) and walk.error is None:
-                pass
+    def _step(self, walk: Walk) -> None:
+        """In place of its threads, so that a run is the same each time: the first shard that is left, and the logs."""
+        while self._copies and next(self._copies[0], None) is None:
+            del self._copies[0]
+        while (goes_on := next(self._finishing, None)) and not self._copies:
+            pass
+        if goes_on is None:
+            walk.publish()
 
     def snapshot(self) -> None:
         """By hand, if none is being made."""
@@ -129,16 +124,17 @@ class SmallKeeper:
 
     def _start_walk(self, segment: int, *, is_base: bool) -> None:
         numbers = snapshot_numbers(self._folder)
-        fields = {"instance": "test", "lineage": self._life.region.word(Word.LINEAGE)}
+        fields = {"instance": "test", "first_segment": segment, "lineage": self._life.region.word(Word.LINEAGE)}
         self._walk_is_base = is_base
         try:
-            self._walk = Walk(
-                self._files, self._folder, (numbers[-1] if numbers else 0) + 1, self._life.shards.reader, self._shards, level=1,
-                cipher=None, first_segment=segment, fields=fields,
-            )  # fmt: skip
+            writer = SnapshotWriter(self._files, self._folder, (numbers[-1] if numbers else 0) + 1, level=1, cipher=None)
         except OSError:
             if is_base:
                 self._retry_at = self._life.now + 1
+            return
+        shards = self._life.shards
+        walk = self._walk = Walk(writer, shards.reader, self._shards, lambda n: _engine.LogTailer(shards.regions[n].log, "snapshot"), fields)
+        self._copies, self._finishing = [walk.copy(shard) for shard in range(self._shards)], walk.finish()
 
     def _drop_walk(self) -> None:
         assert self._walk is not None
@@ -148,9 +144,8 @@ class SmallKeeper:
     def kill(self) -> None:
         """As SIGKILL: nothing more is done on the disk."""
         if self._walk is not None:
-            self._walk._thread.error = KeyboardInterrupt()
-            self._walk._thread.stop()
-            self._walk = None
+            self._walk._snapshot.abandon = lambda: None
+            self._drop_walk()
         self.aof._abandon()
         self.aof._pool.shutdown()
         for tailer in self.tailers:

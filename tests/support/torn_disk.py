@@ -340,6 +340,9 @@ class TornFile:
         with self._disk.doing("sync", self._path, file=self._number):
             pass
 
+    def start_flush(self) -> None:
+        """It promises nothing."""
+
     def close(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)

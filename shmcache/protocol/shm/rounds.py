@@ -26,15 +26,15 @@ Frames = list[tuple[int, LogFrame]]
 class Rounds:
     """Of the tailers of one reader. `lacking`: shard -> stamp up to which its log is still to be read before the round is whole."""
 
-    def __init__(self, reader: Reader, tailers: list[LogTailer], read: Read, *, is_whole: bool) -> None:
-        """`is_whole`: whether the places of the tailers are known to be the end of a round."""
+    def __init__(self, reader: Reader, tailers: list[LogTailer], read: Read, *, is_whole: bool, stamp: int = 0) -> None:
+        """`is_whole`: whether the places of the tailers are known to be the end of a round. `stamp`: the largest that was read before them."""
         self._reader, self._tailers, self._read = reader, tailers, read
         self._stamps = [0] * len(tailers)
         self.lacking: dict[int, int] = {}
         self._since = 0.0
         if not is_whole:
             # A transaction may be there in part before these places: its other parts are needed, whichever it was.
-            newest = max(int(reader.shard_info(shard)["last_stamp"]) for shard in range(len(tailers)))
+            newest = max(stamp, *(int(reader.shard_info(shard)["last_stamp"]) for shard in range(len(tailers))))
             self.lacking = dict.fromkeys(range(len(tailers)), newest)
             self._since = time.monotonic()
 
@@ -86,14 +86,13 @@ class Rounds:
 
 
 class WholeRounds:
-    """Hands on whole rounds only. `positions`: up to where each log was handed on; the end of a round once `has_begun`."""
+    """Hands on whole rounds only. `positions`: up to where each log was handed on."""
 
     def __init__(self, rounds: Rounds, positions: list[int], bytes_max: int) -> None:
         """`bytes_max`: with more than that at hand nothing but what is lacking is read."""
         self._rounds, self.positions, self._bytes_max = rounds, positions, bytes_max
         self._held: Frames = []
         self._held_bytes = 0
-        self.has_begun = not rounds.lacking
 
     @property
     def held_bytes(self) -> int:
@@ -109,7 +108,6 @@ class WholeRounds:
             if self._rounds.lacking:
                 return []
             found, self._held, self._held_bytes = self._held, [], 0
-        self.has_begun = True
         for shard, frame in found:
             self.positions[shard] = frame.to_position
         return found

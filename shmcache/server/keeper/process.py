@@ -3,14 +3,12 @@
     admin   ROUTER at ipc://   operators on this host: save, status
     bell    rung by workers after a write while the keeper sleeps
 
-All reading of the logs is in one place, so that a snapshot and the append-only file see the same frames: where a snapshot ends, a frame ends, and a round
-(shmcache/protocol/shm/rounds.py).
+A snapshot has its own threads and log readers (persistence/snapshot_job.py), so a slow one does not hold up the append-only file.
 
 Nothing of a full sync is written while it runs: the disk keeps the previous complete state until a snapshot of the new one has finished.
 """
 
 import contextlib
-import os
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -39,8 +37,10 @@ from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
 from ...persistence.recovery import prepare_folder
 from ...persistence.retention import retire
+from ...persistence.snapshot_job import SnapshotJob
 from ...persistence.snapshots import (
     Manifest,
+    SnapshotWriter,
     read_manifest,
     remove_unfinished,
     snapshot_numbers,
@@ -53,6 +53,7 @@ from ...protocol.shm.full_syncs import INCOMPLETE, FullSyncs
 from ...protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
 from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.rounds import Rounds, WholeRounds
+from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
@@ -71,8 +72,6 @@ if TYPE_CHECKING:
 
 NAME: Final = "keeper"
 """Of its tailers, by which workers know whom to wake (protocol/doorbell)."""
-_NICE: Final = 10
-"""Of the thread that compresses, unless its snapshot restarts the append-only file: writes may wait for that."""
 
 Reply = Callable[[Any], None]
 
@@ -101,8 +100,8 @@ class Keeper:
         self._selector = Selector()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, NAME), settings.gid)
         self._ringer = Ringer()
-        self._walk: Walk | None = None
-        self._walk_is_base = False
+        self._job: SnapshotJob | None = None
+        self._job_is_base = False
         self._owes_snapshot = settings.saves_first
         self._waiting: list[Reply] = []
         self._times = SnapshotTimes(settings)
@@ -159,7 +158,7 @@ class Keeper:
         self._tailers: list[_engine.LogTailer] = []
         if starts is None or not self._open_tailers(starts):
             self._rebase("the files on disk do not match the data in memory")
-        if self._settings.saves_first and self._walk is None:
+        if self._settings.saves_first and self._job is None:
             self._begin_snapshot("the data were recovered to a point before the newest on disk")
         self._selector.add(self._admin, self._on_call)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
@@ -213,7 +212,7 @@ class Keeper:
         while not stop.set:
             busy = self._turn()
             may_sleep = not busy and all([tailer.prepare_wait() for tailer in self._tailers])
-            polls = self._walk is not None or self._rounds.held_bytes or (self._aof is not None and self._aof.is_syncing)
+            polls = self._job is not None or self._rounds.held_bytes or (self._aof is not None and self._aof.is_syncing)
             self._selector.run(0 if not may_sleep else KEEPER_POLL_MS if polls else LIBRARIES_LOOK_MS)
         # In a rolling restart the workers go on, and the next keeper writes what this one leaves.
         is_last = self._directory.snapshot().state == "stopping"
@@ -239,19 +238,20 @@ class Keeper:
         """The workers have ended: go on until the disk has everything, or does not take it."""
         self._follow_syncs()
         if self._aof is None:
-            if self._settings.saves_last and self._walk is not None:
+            if self._settings.saves_last and self._job is not None:
                 # It may end before the last writes.
-                self._walk.close()
-                self._walk = None
-            self._owes_snapshot |= self._settings.saves_last or self._walk is not None
+                self._job.close()
+                self._job = None
+            self._owes_snapshot |= self._settings.saves_last or self._job is not None
         failed_max = self._region.word(Word.SNAPSHOTS_FAILED) + KEEPER_STOP_FAILED_SNAPSHOTS_MAX
-        self._retry_at, idle_since = 0.0, time.monotonic()
+        self._retry_at, idle_since, walked = 0.0, time.monotonic(), 0
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
-            if self._owes_snapshot and self._walk is None and time.monotonic() >= self._retry_at:
+            if self._owes_snapshot and self._job is None and time.monotonic() >= self._retry_at:
                 self._begin_snapshot("the instance is stopping")
-            if busy := self._turn():
+            busy, walked_before, walked = self._turn(), walked, self._job.walk.walked_bytes if self._job else 0
+            if busy or walked != walked_before:
                 self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
-            if busy or self._walk is not None:
+            if busy or self._job is not None:
                 idle_since = time.monotonic()
             elif time.monotonic() - idle_since > KEEPER_STOP_IDLE_S:
                 return
@@ -287,13 +287,10 @@ class Keeper:
             self._aof.step(now)
             if self._gathering is not None:
                 self._gathering.synced(records)
-            if not self._aof.is_based and self._walk is None and now >= self._retry_at and not self._syncs.is_running:
+            if not self._aof.is_based and self._job is None and now >= self._retry_at and not self._syncs.is_running:
                 self._rebase(self._aof.last_error or "a full sync has ended")
-        walk = self._walk
-        if walk is not None:
-            busy |= self._rounds.has_begun and walk.step(self._rounds.positions)
-            if walk.done or walk.error is not None:
-                self._finish_snapshot()
+        if self._job is not None:
+            self._watch_snapshot(self._job)
         elif self._times.is_due(now) and not self._syncs.is_running:
             self._begin_snapshot("scheduled")
         if self._archive is not None:
@@ -320,11 +317,8 @@ class Keeper:
             self._overtaken(lost.shard, lost.reason)
             return True
         self._follow_syncs()
-        walk = self._walk
-        for shard, frame in frames:
+        for _, frame in frames:
             self._times.records += frame.last_seq - frame.first_seq + 1
-            if walk is not None:
-                walk.log(shard, frame)
         if frames and aof is not None and aof.takes:
             aof.append(frames)
         return bool(frames)
@@ -333,8 +327,8 @@ class Keeper:
         """Stop all writing if the logs may contain a part of a full sync. Call it after reading them, and before writing."""
         if not self._syncs.poll():
             return
-        if self._walk is not None:
-            self._drop_walk("a full sync has begun")
+        if self._job is not None:
+            self._drop_snapshot("a full sync has begun")
         if self._aof is not None:
             self._aof.suspend()
         self._retry_at = 0.0
@@ -349,8 +343,6 @@ class Keeper:
             return
         self.overtaken += 1
         self._log.error("log overrun: a shard's write log was overwritten before it was saved", shard=shard, reason=reason)
-        if self._walk is not None:
-            self._drop_walk(f"log overrun: writes to shard {shard} outran the snapshot")
         if self._aof is None:
             self._open_tailers({})
         else:
@@ -396,8 +388,8 @@ class Keeper:
         assert self._aof is not None
         self._follow_syncs()
         self._retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
-        if self._walk is not None:
-            self._drop_walk("the append-only file is restarting")
+        if self._job is not None:
+            self._drop_snapshot("the append-only file is restarting")
         self._open_tailers({})
         if self._syncs.is_running:
             return self._aof.suspend()
@@ -407,7 +399,7 @@ class Keeper:
         except OSError as error:
             return self._snapshot_failed(error)
         self._region.store(Word.FULL_SYNCS, self._syncs.count)
-        self._start_walk(segment, is_base=True)
+        self._start_snapshot(segment, is_base=True)
 
     def _begin_snapshot(self, reason: str) -> None:
         """Does nothing during a full sync."""
@@ -424,13 +416,14 @@ class Keeper:
                 return self._snapshot_failed(OSError(self._aof.last_error or "the append-only file is not writable"))
         else:
             self._open_tailers({})
-        self._start_walk(segment, is_base=False)
+        self._start_snapshot(segment, is_base=False)
 
-    def _start_walk(self, segment: int, *, is_base: bool) -> None:
+    def _start_snapshot(self, segment: int, *, is_base: bool) -> None:
         numbers = snapshot_numbers(self._folder)
         number = max(numbers[-1] if numbers else 0, self._last.number if self._last else 0) + 1
         fields = {
             "instance": self._settings.instance,
+            "first_segment": segment,
             "lineage": self._region.word(Word.LINEAGE),
             "is_spread": self._snapshot.table.is_spread,
             "release": version("shmcache"),
@@ -439,21 +432,13 @@ class Keeper:
             "libraries": self._libraries.for_manifest(),
         }
         try:
-            self._walk = Walk(
-                OS_FILES,
-                self._folder,
-                number,
-                self._reader,
-                self._shards,
-                level=self._settings.snapshot_level,
-                cipher=self._cipher,
-                first_segment=segment,
-                fields=fields,
-                prepare=lambda: None if is_base else os.setpriority(os.PRIO_PROCESS, 0, _NICE),
-            )
+            writer = SnapshotWriter(OS_FILES, self._folder, number, level=self._settings.snapshot_level, cipher=self._cipher)
         except OSError as error:
             return self._snapshot_failed(error)
-        self._walk_is_base = is_base
+        logs = [record.log_name for record in self._snapshot.shards]
+        walk = Walk(writer, self._reader, self._shards, lambda shard: open_tailer(logs[shard], "snapshot", None), fields)
+        self._job = SnapshotJob(walk, min(stream_threads(self._shards), writer.threads_max))
+        self._job_is_base = is_base
         self._times.begun()
         self._region.store(Word.SNAPSHOTTING, number)
 
@@ -467,33 +452,37 @@ class Keeper:
         region.close()
         return {"history": identity.history, "epoch": identity.epoch, "role": identity.role} if identity else {}
 
-    def _finish_snapshot(self) -> None:
-        walk = self._walk
-        assert walk is not None
-        if walk.error is not None:
-            return self._drop_walk(str(walk.error))
-        walk.close()
-        self._walk, self._last, self.last_error = None, walk.manifest, ""
+    def _watch_snapshot(self, job: SnapshotJob) -> None:
+        if job.error is not None:
+            self._drop_snapshot(str(job.error))
+        elif job.walk.manifest is not None:
+            self._finish_snapshot(job, job.walk.manifest)
+        elif job.is_written:
+            self._follow_syncs()
+            job.publish()
+
+    def _finish_snapshot(self, job: SnapshotJob, manifest: Manifest) -> None:
+        job.close()
+        self._job, self._last, self.last_error = None, manifest, ""
         self._region.store(Word.SNAPSHOTTING, 0)
-        assert self._last is not None
         self._region.store(Word.LAST_SNAPSHOT_MS, self._last.ended_ms)
         self._times.made()
         self.made += 1
         self._owes_snapshot = False
-        if self._aof is not None and self._walk_is_base:
+        if self._aof is not None and self._job_is_base:
             self._aof.based()
             self._tell_workers()
         self._log.info(
-            "snapshot finished", number=walk.number, bytes=self._last.bytes, keys=self._last.keys,
-            seconds=round(time.monotonic() - walk.began, 3),
+            "snapshot finished", number=manifest.number, bytes=self._last.bytes, keys=self._last.keys,
+            seconds=round(time.monotonic() - job.began, 3),
         )  # fmt: skip
         self._retire()
         self._answer_waiting({"number": self._last.number, "bytes": self._last.bytes, "keys": self._last.keys})
 
-    def _drop_walk(self, reason: str) -> None:
-        walk, self._walk = self._walk, None
-        assert walk is not None
-        walk.close()
+    def _drop_snapshot(self, reason: str) -> None:
+        job, self._job = self._job, None
+        assert job is not None
+        job.close()
         self._snapshot_failed(OSError(reason))
 
     def _snapshot_failed(self, error: OSError) -> None:
@@ -525,7 +514,7 @@ class Keeper:
         """One step towards a disk and an archive that have the data of the first call. The relay repeats it."""
         if self._move is None or self._move.attempt != attempt:
             ends = [tailer.position + tailer.lag_bytes for tailer in self._tailers]
-            begun = self._walk.number if self._walk else self._last.number if self._last else 0
+            begun = self._job.walk.number if self._job else self._last.number if self._last else 0
             self._move = MoveSave(attempt, ends, begun, self._region.word(Word.SNAPSHOTS_FAILED))
         move = self._move
         if move.to_archive is None:
@@ -547,7 +536,7 @@ class Keeper:
             return self._aof.is_based and all(self._region.row(shard, Row.DURABLE) >= end for shard, end in enumerate(move.ends))
         if self._last is not None and self._last.number > move.snapshot_before:
             return True
-        if self._walk is None and time.monotonic() >= self._retry_at:
+        if self._job is None and time.monotonic() >= self._retry_at:
             self._begin_snapshot("slots are moving to this node")
         return False
 
@@ -572,13 +561,13 @@ class Keeper:
 
         match call:
             case "save":
-                if self._walk is None:
+                if self._job is None:
                     self._begin_snapshot("asked for")
-                    if self._walk is None:
+                    if self._job is None:
                         return reply(ShmcacheError(f"snapshot failed: {INCOMPLETE if self._syncs.is_running else self.last_error}"))
                 if arguments.get("wait", True):
                     return self._waiting.append(reply)
-                reply({"number": self._walk.number})
+                reply({"number": self._job.walk.number})
             case "sync":
                 self._sync()
                 reply({})
@@ -604,14 +593,14 @@ class Keeper:
 
     def status(self) -> dict[str, Any]:
         """For operators: what is on disk, what is being done."""
-        walk = self._walk
         infos = [self._reader.shard_info(shard) for shard in range(self._shards)]
         total, used = sum(info["keys"] for info in infos), sum(info["used_bytes"] for info in infos)
         making = None
-        if walk is not None:
+        if self._job is not None:
             # How much it will be in the end is an estimate: records in place of entries.
-            seconds = time.monotonic() - walk.began
+            walk, seconds = self._job.walk, time.monotonic() - self._job.began
             making = {"number": walk.number, "shard": walk.shard, "bytes": walk.walked_bytes, "expected_bytes": used, "seconds": seconds}
+            making["permille"] = walk.permille
         last = self._last
         return {
             "instance": self._settings.instance,
@@ -636,8 +625,8 @@ class Keeper:
 
     def close(self) -> None:
         """Stop listening."""
-        if self._walk is not None:
-            self._walk.close()
+        if self._job is not None:
+            self._job.close()
         self._syncs.close()
         self._selector.close()
         self._bell.close()
