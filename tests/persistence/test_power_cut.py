@@ -120,9 +120,14 @@ def _reads_no_further(rule: pytest.MonkeyPatch) -> None:
 
 
 def _ends_its_files_apart(rule: pytest.MonkeyPatch) -> None:
-    write = Walk._write
-    rule.setattr(Walk, "_write", lambda walk, shard, read: None if shard.is_walked else write(walk, shard, read))
-    rule.setattr(Walk, "_read_to_a_cut", lambda walk, shards: iter(()))
+    copy = Walk.copy
+
+    def copy_without_the_later_log(walk: Walk, number: int) -> Iterator[bool]:
+        yield from copy(walk, number)
+        if number == 0:
+            walk._shards[0].writer.write = lambda records, last_stamp: None
+
+    rule.setattr(Walk, "copy", copy_without_the_later_log)
 
 
 @pytest.mark.slow_after_first
@@ -137,7 +142,8 @@ def test_a_forgotten_rule_of_rounds_is_found_out(base: Path, forget: Callable[[p
             with contextlib.closing(Life(root, seed, "always", 2, spans=True)) as life:
                 life.run(10)
                 if lost := lost_cuts(base, life, seed):
-                    assert all("there in part" in text for text in lost), lost
+                    # A file that ends early loses ordinary writes too.
+                    assert forget is _ends_its_files_apart or all("there in part" in text for text in lost), lost
                     return
         shutil.rmtree(root)
     pytest.fail("nothing was lost")

@@ -115,14 +115,17 @@ def test_a_base_that_is_begun_between_two_parts(life: Life) -> None:
     assert found_after_kill(life) == [b"1", b"1"]
 
 
-def test_a_snapshot_alone_has_it_whole(life: Life) -> None:
-    """Without the log behind it, as after `shmcache snapshot restore`."""
+@pytest.mark.parametrize("first", [0, 1])
+def test_a_snapshot_alone_has_it_whole(life: Life, first: int) -> None:
+    """Without the log behind it, as after `shmcache snapshot restore`. The snapshot waits for the second part."""
     life.keeper.snapshot()
     while life.keeper._walk is not None and life.keeper._walk.shard == 0:
         turn(life)
     life.prepare_span(0)
-    for shard in range(2):
-        life.commit_span(shard)
+    life.commit_span(first)
+    turn(life, 20)
+    assert not snapshot_numbers(life.folder)
+    life.commit_span(1 - first)
     turn(life, 20)
     restore = find_restore(life.folder)
     assert restore is not None

@@ -80,7 +80,7 @@ class Shards:
         self.owners = []
         for shard, region in enumerate(self.regions):
             owner = region.create(
-                memory_bytes, shard=shard, shards=count, log_bytes=_LOG_BYTES, capacity_bytes=_MEMORY_BYTES, policy=policy
+                memory_bytes, shard=shard, shards=count, log_bytes=_LOG_BYTES, capacity_bytes=max(memory_bytes, _MEMORY_BYTES), policy=policy
             )
             owner.set_slots(slot_bitmap(shard, count))
             self.owners.append(owner)
