@@ -291,8 +291,9 @@ PROCESS_BYTES: Final = 16 << 20
 """What a process of the instance takes at least for itself: an estimate, to say early that a container is too small."""
 RESHARD_PARTS: Final = 16
 """Data of an earlier run move to another number of workers in so many parts: beside them so much memory is needed for a moment."""
-RESHARD_SLICE_BYTES: Final = 8 << 20
-"""Copied at a time; a part is no smaller."""
+RESHARD_PART_BYTES_MIN: Final = 8 << 20
+RESHARD_FRAME_BYTES: Final = 2 << 20
+"""Copied at a time by each thread."""
 PAGE_BYTES: Final = 4_096
 """Write logs are whole pages."""
 METRICS_CONNECTIONS_MAX: Final = 16

@@ -9,28 +9,26 @@ import contextlib
 import itertools
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 from .... import _engine
 from ....config import Config
 from ....errors import NoSpace
-from ....limits import RESHARD_PARTS, RESHARD_SLICE_BYTES
-from ....protocol.shm.directory import SHARDS_MAX, even_slots
+from ....protocol.shm.directory import SHARDS_MAX
 from ....protocol.shm.names import REGION_KINDS, persistence_name, region_name
-from ....protocol.shm.regions import opened, remove_region, unlink_region
+from ....protocol.shm.regions import unlink_region
 from ....protocol.shm.replication import ReplicationRegion
 from ...common.settings import WorkerSettings
 from ...common.shard_regions import open_regions, own, was_decided
 from ..plan import Plan, worker_settings
 from ..regions import SHM, Leftover, fits
+from .shard_mover import ShardMover
 
-_SAY_S: Final = 5.0
 
-
-def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, moves_all: bool = False) -> None:
-    """Move what was `found` and does not fit, or all of it. Raises NoSpace, EngineError, OSError."""
+def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, moves_all: bool = False, progress: Callable[[int], None] = lambda _: None) -> None:
+    """Move what was `found` and does not fit, or all of it. `progress` is told the permille. Raises NoSpace, EngineError, OSError."""
     began = time.monotonic()
     settings = [replace(worker_settings(config, plan, shard), create=False, data_dir="") for shard in range(plan.workers)]
     unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.table, plan.shard_memory_bytes))]
@@ -45,8 +43,7 @@ def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, move
         # What is above the limit is the workers' to say, or to evict.
         for owner, _ in targets:
             owner.configure(replica=True)
-        for shard in sorted(_numbers(plan.instance)):
-            _move(plan, shard, [owner for owner, _ in targets], log)
+        ShardMover(plan, [owner for owner, _ in targets], progress).move(sorted(_numbers(plan.instance)))
         for owner, _ in targets:
             owner.configure(replica=is_replica)
     except _engine.EngineError as error:
@@ -124,37 +121,3 @@ def _forget_positions(plan: Plan) -> None:
     with contextlib.suppress(FileNotFoundError):
         unlink_region(persistence_name(plan.instance))
     ReplicationRegion.reshard(plan.instance, plan.workers)
-
-
-def _move(plan: Plan, shard: int, targets: list[_engine.Owner], log: Any) -> None:
-    """One old shard, and remove it."""
-    data, hints, written = (region_name(plan.instance, shard, kind) for kind in REGION_KINDS)
-    with opened(data, writable=True) as data_fd, opened(hints, writable=True) as hints_fd:
-        with contextlib.suppress(FileNotFoundError):
-            remove_region(written)
-        _engine.retire_region(data_fd)
-        info = _engine.region_info(data_fd)
-        reader = _engine.Reader([(data_fd, hints_fd)], even_slots(1))
-        splitter = _engine.RecordSplitter(plan.table.packed, plan.workers)
-
-        def apply(records: bytes) -> None:
-            for owner, part in zip(targets, splitter.split(records), strict=True):
-                if part:
-                    owner.apply(part)
-
-        apply(reader.flush_records(0))
-        base, end = info["heap_base"], info["heap_end"]
-        step = max(RESHARD_SLICE_BYTES, -(-(end - base) // RESHARD_PARTS))
-        said = time.monotonic()
-        for start in range(base, end, step):
-            within = start, min(start + step, end)
-            cursor = -1
-            while cursor:
-                cursor, _, records = reader.sync_slice(0, max(cursor, 0), RESHARD_SLICE_BYTES, within)
-                apply(records)
-            _engine.release_entries(data_fd, hints_fd, *within)
-            if time.monotonic() - said > _SAY_S:
-                said = time.monotonic()
-                log.info("moving", shard=shard - SHARDS_MAX, percent=round(100 * (within[1] - base) / (end - base)))
-    for name in (hints, data):
-        remove_region(name)
