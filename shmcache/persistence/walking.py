@@ -53,6 +53,7 @@ class Walk:
         self._weights = [1 + reader.shard_info(shard)["used_bytes"] for shard in range(shards)]
         self._large_value = threading.Lock()
         """Only one thread at a time holds a large value in memory."""
+        self.synced_files = 0
         self._written: Manifest | None = None
         self.manifest: Manifest | None = None
         """Once the snapshot is published."""
@@ -95,6 +96,7 @@ class Walk:
         files = []
         for shard, info in zip(shards, infos, strict=True):
             files.append(shard.writer.finish(shard.tailer.position, info["last_stamp"], info["keys"]))
+            self.synced_files += 1
             yield True
         began_ms, ended_ms = self._snapshot.began_ms, time.time_ns() // 1_000_000
         self._written = Manifest(

@@ -7,9 +7,18 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from tests.support.instance import instance_folder
+from shmcache.protocol.shm.progress import read_progress
+from tests.support.instance import instance_folder, wait_until
 
 KEYS = 400
+
+
+def await_estimate(name, operation):
+    def estimate():
+        found = read_progress(name)
+        return found and found.operation == operation and found.seconds_left and found
+
+    return wait_until(estimate, 60, f"an estimate for the {operation}")
 
 
 class Slowed:

@@ -13,21 +13,13 @@ from shmcache.cli.cluster import probes
 from shmcache.errors import CacheTimeout
 from shmcache.limits import PROGRESS_TIMEOUT_S
 from shmcache.protocol.shm.progress import read_progress
-from tests.progress.conftest import KEYS
+from tests.progress.conftest import KEYS, await_estimate
 from tests.support.instance import running_instance, wait_until
 from tests.support.words import in_process, refused
 
 pytestmark = pytest.mark.slow
 stopping = importlib.import_module("shmcache.server.supervisor.stop")
 EXTEND = f"EXTEND_TIMEOUT_USEC={PROGRESS_TIMEOUT_S * 10**6}\nSTATUS="
-
-
-def await_estimate(name, operation):
-    def estimate():
-        found = read_progress(name)
-        return found and found.operation == operation and found.seconds_left and found
-
-    return wait_until(estimate, 60, f"an estimate for the {operation}")
 
 
 def test_a_restore_keeps_its_time_only_while_it_advances(slowed, capsys, monkeypatch):
@@ -60,15 +52,16 @@ def test_a_restore_keeps_its_time_only_while_it_advances(slowed, capsys, monkeyp
     assert any(line.get("operation") == "restore" and line["event"].endswith(" left") for line in lines)
 
 
-def test_a_killed_start_is_not_live(slowed, capsys):
-    with shmcache.connect(slowed.instance.url) as client:
-        client.save()
+def test_a_supervisor_that_moves_the_data_is_live_until_it_is_killed(slowed, capsys):
+    probe = "cluster", "probe", "live", "--name", slowed.name
+    slowed.restart(workers=3)
+    assert 0 < await_estimate(slowed.name, "resharding").fraction < 1
     slowed.hold.touch()
-    slowed.restart(cold=True)
-    wait_until(lambda: (found := read_progress(slowed.name)) and found.operation == "restore", 60)
+    assert in_process(capsys, *probe).stdout.startswith(b"live: starting (resharding: ")
+    assert slowed.notifications()[0].startswith(EXTEND + "resharding: ")
     slowed.instance.kill()
-    wait_until(lambda: read_progress(slowed.name) is None)
-    assert in_process(capsys, "cluster", "probe", "live", "--name", slowed.name).returncode != 0
+    assert read_progress(slowed.name) is None
+    assert in_process(capsys, *probe).returncode != 0
 
 
 def test_stop_gives_up_without_progress(monkeypatch):

@@ -76,7 +76,7 @@ class Word(IntEnum):
     UNSAVED = 10
     """1: the instance has stopped with acknowledged writes that are not on disk. `Text.SNAPSHOT_ERROR` has the cause."""
     STOP_PROGRESS = 11
-    """Grows while the keeper writes during a stop; the supervisor waits as long as it does."""
+    """Grows while the keeper writes a snapshot, or anything during a stop; a stop waits as long as it does."""
     SNAPSHOT_PROGRESS = 12
     """Of the snapshot that is being made, packed as in progress.py; 0: not said."""
     FULL_SYNCS = 16

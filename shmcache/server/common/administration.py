@@ -71,8 +71,11 @@ class Administration(ABC):
                 return
             except (CacheTimeout, OutcomeUnknown):
                 progress = read_progress(self._instance)
-                if not wait or progress is None or progress.idle_s + 1 >= time.monotonic() - began:
+                if not wait or progress is None:
                     raise
+                if progress.idle_s + 1 >= time.monotonic() - began:
+                    text = f"the snapshot has made no progress for {progress.idle_s} s: check the disk"
+                    raise CommandFailed("ERR", text) from None
 
     def last_save_s(self, keeper_status: Mapping[str, Any]) -> int:
         last = keeper_status.get("last_snapshot")

@@ -48,9 +48,11 @@ from ...persistence.snapshots import (
 from ...persistence.walking import Walk
 from ...protocol.attach import open_reader, open_tailer
 from ...protocol.connections.doorbell import Doorbell, Ringer
+from ...protocol.progress import Progress
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.full_syncs import INCOMPLETE, FullSyncs
 from ...protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
+from ...protocol.shm.progress import pack_progress
 from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.rounds import Rounds, WholeRounds
 from ...protocol.shm.streams import stream_threads
@@ -60,6 +62,7 @@ from ..common import exit_codes
 from ..common.network.poller import Selector
 from ..common.network.sockets import limit_router, listen, send_now
 from ..common.paths import bell_path, remove_socket
+from ..common.progress import LoggedProgress
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import KeeperSettings
 from ..common.stats import process_stats
@@ -244,13 +247,12 @@ class Keeper:
                 self._job = None
             self._owes_snapshot |= self._settings.saves_last or self._job is not None
         failed_max = self._region.word(Word.SNAPSHOTS_FAILED) + KEEPER_STOP_FAILED_SNAPSHOTS_MAX
-        self._retry_at, idle_since, walked = 0.0, time.monotonic(), 0
+        self._retry_at, idle_since = 0.0, time.monotonic()
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
             if self._owes_snapshot and self._job is None and time.monotonic() >= self._retry_at:
                 self._begin_snapshot("the instance is stopping")
-            busy, walked_before, walked = self._turn(), walked, self._job.walk.walked_bytes if self._job else 0
-            if busy or walked != walked_before:
-                self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+            if busy := self._turn():
+                self._count_progress()
             if busy or self._job is not None:
                 idle_since = time.monotonic()
             elif time.monotonic() - idle_since > KEEPER_STOP_IDLE_S:
@@ -439,6 +441,8 @@ class Keeper:
         walk = Walk(writer, self._reader, self._shards, lambda shard: open_tailer(logs[shard], "snapshot", None), fields)
         self._job = SnapshotJob(walk, min(stream_threads(self._shards), writer.threads_max))
         self._job_is_base = is_base
+        self._progress = LoggedProgress("snapshot", self._log, self._publish_progress)
+        self._progress.note(0, 1000)
         self._times.begun()
         self._region.store(Word.SNAPSHOTTING, number)
 
@@ -452,7 +456,15 @@ class Keeper:
         region.close()
         return {"history": identity.history, "epoch": identity.epoch, "role": identity.role} if identity else {}
 
+    def _count_progress(self) -> None:
+        self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+
+    def _publish_progress(self, progress: Progress) -> None:
+        self._region.store(Word.SNAPSHOT_PROGRESS, pack_progress(progress))
+        self._count_progress()
+
     def _watch_snapshot(self, job: SnapshotJob) -> None:
+        self._progress.note(job.walk.permille, 1000, (job.walk.walked_bytes, job.walk.synced_files))
         if job.error is not None:
             self._drop_snapshot(str(job.error))
         elif job.walk.manifest is not None:

@@ -15,7 +15,7 @@ from ...protocol.shm.progress import pack_progress
 from ..common.progress import LoggedProgress
 from ..common.systemd import extend_timeout
 
-Note = Callable[..., object]
+Note = Callable[..., Any]
 """`Estimator.note`."""
 
 

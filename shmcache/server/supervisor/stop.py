@@ -14,7 +14,6 @@ from ...protocol.connections import kernel
 from ...protocol.shm.directory import Directory, DirectorySnapshot
 from ...protocol.shm.names import directory_name
 from ...protocol.shm.persistence import PersistenceRegion, Text, Word, unsaved_message
-from ...protocol.shm.progress import read_progress
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.paths import socket_folder
 from . import unsaved
@@ -112,19 +111,26 @@ def _has_unlocked(instance: str) -> bool:
     return not supervisor_alive(instance)
 
 
+def _sign_of_progress(instance: str) -> tuple[int, int]:
+    """It changes while the keeper writes, or the supervisor frees regions, for the stop."""
+    with contextlib.suppress(ShmcacheError, OSError):
+        directory = Directory.open(instance)
+        if directory.snapshot().state == "stopping":
+            return unsaved.progress(instance), directory.progress_word
+    return 0, 0
+
+
 def _await_end(instance: str, pid: int, timeout: float | None, has_ended: Callable[[], bool]) -> None:
     """`has_ended` waits for a moment."""
-    since, written = time.monotonic(), 0
+    since, seen = time.monotonic(), (0, 0)
     while not has_ended():
         now = time.monotonic()
         if timeout is not None:
             if now - since > timeout:
                 raise CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped within {timeout:g} s")
             continue
-        before, written = written, unsaved.progress(instance)
-        if written != before:
+        before, seen = seen, _sign_of_progress(instance)
+        if seen != before:
             since = now
-        elif (progress := read_progress(instance)) and progress.operation == "cleanup":
-            since = max(since, now - progress.idle_s)
         if now - since > STOP_TIMEOUT_S:
             raise CacheTimeout(f"instance {instance!r} (pid {pid}) has not stopped, and has made no progress for {STOP_TIMEOUT_S:g} s")

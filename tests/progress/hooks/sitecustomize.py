@@ -13,13 +13,28 @@ limits.PROGRESS_TIMEOUT_S = int(os.environ.get("PROGRESS_TIMEOUT_S", limits.PROG
 
 
 def pause():
-    time.sleep(0.1)
+    time.sleep(float(os.environ.get("PROGRESS_PAUSE_S", 0.1)))
     while os.path.exists(os.environ["PROGRESS_HOLD"]):
         time.sleep(0.01)
 
 
+def slow_down(owner, name):
+    original = getattr(owner, name)
+
+    def slowly(*given, **named):
+        pause()
+        return original(*given, **named)
+
+    setattr(owner, name, slowly)
+
+
 def install():
+    from shmcache.persistence.snapshots import ShardWriter
     from shmcache.protocol.shm.persistence import PersistenceRegion, Row
+    from shmcache.server.supervisor.startup_data.shard_mover import ShardMover
+
+    slow_down(ShardWriter, "write")
+    slow_down(ShardMover, "_apply")
 
     store_row = PersistenceRegion.store_row
 

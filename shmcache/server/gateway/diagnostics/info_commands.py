@@ -140,6 +140,7 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
     status = await client.gateway.administration.keeper_status_or_empty()
     last, aof, making = status.get("last_snapshot") or {}, status.get("aof") or {}, status.get("making") or {}
     is_basing = aof.get("state") == "basing"
+    permille = making.get("permille", 0)
     making_s = int(making.get("seconds", -1))
     fields = {
         "loading": 0,
@@ -148,8 +149,8 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "current_cow_peak": 0,
         "current_cow_size": 0,
         "current_cow_size_age": 0,
-        "current_fork_perc": "0.00",
-        "current_save_keys_processed": 0,
+        "current_fork_perc": f"{permille / 10:.2f}",
+        "current_save_keys_processed": status.get("keys", 0) * permille // 1000,
         "current_save_keys_total": status.get("keys", 0) if making else 0,
         "rdb_changes_since_last_save": status.get("records_since_snapshot", _total(shards, "log_seq")),
         "rdb_bgsave_in_progress": int(bool(making)),

@@ -2,6 +2,7 @@
 
 import contextlib
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -228,6 +229,7 @@ def _fitted(
     config: Config, plan: Plan, left: list[Leftover], warm: frozenset[int], forbidden: bytes | None, log: Any, steps: Steps
 ) -> frozenset[int]:
     """Shards that start warm, after what is there has moved if it does not fit the workers. Raises ConfigError, NoSpace."""
+    moved = partial(steps.begin("resharding"), total=1000)
     if warm and forbidden is not None:
         repair(config, plan, [item for item in left if item.shard in warm], log)
         note = steps.begin("key check")
@@ -235,13 +237,13 @@ def _fitted(
             note(checked, len(warm))
             refuse_foreign_keys(plan.instance, shard, forbidden, "/dev/shm")
         # A client that still maps these regions would report the keys of other sets as missing.
-        reshard(config, plan, left, log, moves_all=True)
+        reshard(config, plan, left, log, moves_all=True, progress=moved)
     elif config.memory.layout == 1 and any(item.info and item.info["has_short_headers"] for item in left):
-        reshard(config, plan, left, log, moves_all=True)
+        reshard(config, plan, left, log, moves_all=True, progress=moved)
     elif all(fits(item, plan.table, plan.shard_memory_bytes) for item in left):
         return warm
     else:
-        reshard(config, plan, left, log)
+        reshard(config, plan, left, log, progress=moved)
     return frozenset(range(plan.workers))
 
 
