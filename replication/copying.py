@@ -1,164 +1,316 @@
-"""The source's side of a full sync: one shard as numbered slices."""
+"""The source's side of full syncs and slot moves: a shard stream (`_engine.ShardStream`) as numbered slices.
 
+Threads read, compress and checksum the slices. The relay's main thread only queues requests and sends
+replies. A copy belongs to one thread at a time: it has at most one job in progress.
+"""
+
+import secrets
+import threading
 import time
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple
 
-from shmcache._engine import Busy, LogFrame, LogTailer, Overtaken
-from shmcache.errors import ResponseError
+import zstandard
+
+from shmcache._engine import Busy, EngineError, LogTailer, Overtaken, ShardStream, StreamFrame, slice_checksum
+from shmcache.errors import ResponseError, ShmcacheError
 from shmcache.limits import (
-    FRAME_BYTES_MAX,
+    COPIES_BYTES_MAX,
+    COPY_BYTES_MAX,
+    COPY_IDLE_S_MAX,
+    COPY_PRESSED_IDLE_S_MAX,
+    PIECE_BYTES_MAX,
+    SLICE_BYTES,
     SLICE_BYTES_MAX,
-    SLICE_PART_BYTES_MAX,
+    SLICE_BYTES_MIN,
+    SLICE_COMPRESSED_BYTES_MAX,
     SLICES_IN_FLIGHT,
-    SLICES_KEPT_BYTES_MAX,
 )
 from shmcache.protocol.wire.slot_owners import bitmap_of
 
-from .pieces import piece
+from .pieces import piece, start_of
 from .shipping import OwnLogs
 from .siblings import PartialSync
+from .wires import Offload, run_at_once
+
+Reply = Callable[[Any], None]
+"""Takes a result or an exception."""
+
+
+class Request(NamedTuple):
+    """For one slice. A slice may be requested again, because a reply may be lost."""
+
+    number: int
+    start: int | None = None
+    """The first byte of the piece (`pieces.piece`)."""
+    first: int = 0
+    """All slices before this one have arrived."""
+    most: int | None = None
+    """The wanted size. Earlier releases name none, and get the records uncompressed inside the reply."""
+
+    @classmethod
+    def read(cls, arguments: dict[str, Any]) -> "Request":
+        """Raises KeyError, TypeError, ValueError."""
+        most = int(arguments["most"]) if "most" in arguments else None
+        return cls(int(arguments["number"]), start_of(arguments), int(arguments.get("next", 0)), most)
+
+
+class CopyPool:
+    """What the copies of one relay share: threads, and COPIES_BYTES_MAX of memory."""
+
+    def __init__(self, offload: Offload = run_at_once, *, compress: bool = False) -> None:
+        self.offload, self.compress = offload, compress
+        self._held: dict[Copy, int] = {}
+        self._lock = threading.Lock()
+        self.is_short = False
+        """A copy was refused memory."""
+
+    @property
+    def slice_bytes(self) -> int:
+        """Slices shrink as copies are added, so that replicas that stall leave room for the others."""
+        share = COPIES_BYTES_MAX // 2 // (SLICES_IN_FLIGHT + 1) // max(1, len(self._held))
+        return min(SLICE_BYTES_MAX, max(SLICE_BYTES_MIN, share))
+
+    def reserve(self, copy: "Copy", size: int) -> bool:
+        """As `hold`, if there is room. The largest holder does not count, so that any value can be sent."""
+        with self._lock:
+            sizes = (self._held | {copy: size}).values()
+            if sum(sizes) - max(sizes) > COPIES_BYTES_MAX:
+                self.is_short = True
+                return False
+            self._held[copy] = size
+            return True
+
+    def hold(self, copy: "Copy", size: int) -> None:
+        with self._lock:
+            self._held[copy] = size
+            if not size:
+                del self._held[copy]
 
 
 class Copy:
-    """A full copy of one shard for one replica: parts of the index, each followed by the log that had been
-    written when it was read; slices of several parts.
-
-    What makes it right, at whatever speed either side goes: a part has every effect up to `applied`, a
-    position that was read before
-    the part was. The log follows up to there, and the next part is read only when the data have all of the
-    log that was sent. So a replica that
-    applies everything in this order never applies a part after a log record that the part does not know:
-    nothing that was deleted comes
-    back. Records that the part has already are older or equal by stamp, and change nothing.
-    """
+    """A full sync of one shard for one replica."""
 
     def __init__(
-        self, logs: OwnLogs, shard: int, token: int, *, flushes: bool, partial: PartialSync | None = None
+        self,
+        logs: OwnLogs,
+        pool: CopyPool,
+        shard: int,
+        *,
+        flushes: bool = False,
+        partial: PartialSync | None = None,
     ) -> None:
-        """`flushes`: also what the shard remembers of flushes, for those that remember it too (two-way
-        peers). Others mark and sweep."""
-        self._logs, self.shard, self.token, self._flushes = logs, shard, token, flushes
-        self._slots = partial.slots if partial else None
-        self._start = partial.position if partial else None
-        """A partial sync has the entries of some slots, and the log of all from an earlier position."""
-        self._next = 0
-        self._kept: dict[int, dict[str, Any]] = {}
-        """The latest slices by number: an answer may get lost."""
-        self._cursor = 0
-        self.done = self._is_walked = False
-        self._tailer: LogTailer | None = None
-        self.used_at = time.monotonic()
+        """`flushes`: also the flushes that the shard remembers, for active-active peers.
 
-    def slice(self, number: int, start: int | None = None, first: int = 0) -> dict[str, Any]:
-        """A slice by its number, also once more; from the byte `start` of its records on (`pieces.piece`).
-        `first`: all before that one have come.
-
-        Raises ResponseError: GONE if writes overtook it, BUSY to ask again, DONE after the last and for one
-        that has arrived.
+        A `partial` sync has the entries of some slots, and the log of all slots from an earlier position.
         """
+        self._logs, self._pool, self.shard = logs, pool, shard
+        self._options: dict[str, Any] = {"flushes": flushes, "slots": partial.slots if partial else None}
+        self._start = partial.position if partial else None
+        self._run = secrets.randbits(48)
+        """In each slice, so that the receiver never mixes those of two copies."""
+        self._tailer: LogTailer | None = None
+        self._stream: ShardStream | None = None
+        self._next = self._next_value_bytes = 0
+        self._kept: dict[int, dict[str, Any]] = {}
+        """The slices that may not have arrived, by number."""
+        self._requests: dict[int, tuple[Request, Reply]] = {}
+        self._is_working = self.is_closed = self.done = False
+        self.permille = 0
         self.used_at = time.monotonic()
-        for taken in [kept for kept in self._kept if kept < first]:
-            del self._kept[taken]
-        if number >= self._next + SLICES_IN_FLIGHT:
-            raise ResponseError("GONE", f"slice {number} of shard {self.shard} was requested too early")
-        while self._next <= number:
-            if self.done:
-                raise ResponseError("DONE", "this full sync is already complete")
-            if (
-                start is not None
-                and sum(len(kept["records"]) for kept in self._kept.values()) > SLICES_KEPT_BYTES_MAX
-            ):
-                raise ResponseError("BUSY", "earlier slices are not acknowledged yet")
-            self._kept[self._next] = self._read()
-            self._next += 1
-            self._kept.pop(self._next - 1 - SLICES_IN_FLIGHT, None)
-        if number not in self._kept:
-            # The replica has it: this request comes late, over an earlier connection.
-            raise ResponseError("DONE", f"slice {number} of shard {self.shard} is no longer available")
-        found = self._kept[number]
-        return found | piece(found["records"], start)
 
-    def _open(self) -> LogTailer:
-        if self._tailer is None:
-            # From the log's end before the first slice is read.
-            try:
-                self._tailer = self._logs.tailer(self.shard, "copy", self._start)
-            except Overtaken:
-                raise ResponseError(
-                    "GONE", f"the log of shard {self.shard} no longer has position {self._start}"
-                ) from None
-        return self._tailer
-
-    def _read(self) -> dict[str, Any]:
-        """Several parts: each message costs both relays as much as reading a part does."""
-        tailer, unserved = self._open(), self._logs.unserved()
-        records: list[bytes] = []
-        last_stamp = read_bytes = 0
-        while not self._is_walked and read_bytes < SLICE_BYTES_MAX:
-            try:
-                entries, log = self._read_part()
-            except ResponseError as error:
-                if error.code != "BUSY" or not records:
-                    raise
-                break
-            read_bytes += max(len(entries), SLICE_PART_BYTES_MAX) + sum(len(frame.records) for frame in log)
-            records += [entries, *(frame.records for frame in log)]
-            last_stamp = max([last_stamp, *(frame.last_stamp for frame in log)])
-        # The entries may include writes up to the end of the log.
-        ends: dict[str, Any] = {"position": tailer.position, "head": tailer.position + tailer.lag_bytes}
-        if unserved := unserved | self._logs.unserved():
-            # A slot move may have been importing or dropping their keys.
-            ends["unserved"] = bitmap_of(unserved)
-        self.done = self._is_walked
-        if self.done:
-            self.close()
-        return {
-            "records": records[0] if len(records) == 1 else b"".join(records),
-            "done": self.done,
-            "last_stamp": last_stamp,
-            **ends,
-        }
-
-    def _read_part(self) -> tuple[bytes, list[LogFrame]]:
-        """Entries of some buckets, and the log that had been written when they were read. Raises
-        ResponseError."""
-        assert self._tailer is not None
-        self._logs.yield_core()
-        try:
-            cursor, applied, records = self._logs.reader.sync_slice(
-                self.shard, self._cursor, SLICE_PART_BYTES_MAX, slots=self._slots
-            )
-        except Busy:
-            raise ResponseError("BUSY", f"shard {self.shard} is being repaired") from None
-        if applied < self._tailer.position:
-            # The owner is between a log record and its effect (or was killed there): the slice may lack it.
-            raise ResponseError("BUSY", f"shard {self.shard} is in the middle of a write")
-        if self._flushes and self._cursor == 0:
-            # The log may not have them any more. In front: it costs less to drop everything first.
-            records = self._logs.reader.flush_records(self.shard) + records
-        log = self._read_log(applied)
-        self._cursor, self._is_walked = cursor, cursor == 0
-        return records, log
-
-    def _read_log(self, end: int) -> list[LogFrame]:
-        """Up to that position, or to a large value that is being changed. Raises ResponseError."""
-        assert self._tailer is not None
-        log = []
-        try:
-            while self._tailer.position < end:
-                most = min(FRAME_BYTES_MAX, end - self._tailer.position)
-                frame = self._logs.frame(self._tailer, self.shard, most)
-                if frame is None:
-                    break
-                log.append(frame)
-        except Overtaken:
-            raise ResponseError(
-                "GONE", f"log overrun: writes to shard {self.shard} outran its full sync"
-            ) from None
-        return log
+    # --- in the main thread -------------------------------------------------------------------------
+    def request(self, request: Request, reply: Reply) -> None:
+        """Replies in order, with the result or the error of `slice`. A repeated request replaces its twin."""
+        self.used_at = time.monotonic()
+        if len(self._requests) > 2 * SLICES_IN_FLIGHT:
+            return reply(ResponseError("BUSY", f"too many requests for slices of shard {self.shard}"))
+        self._requests[request.number] = request, reply
+        self._continue()
 
     def close(self) -> None:
-        """No further slice is read."""
+        """Frees the slices and the tailer, as soon as no thread uses them."""
+        self.is_closed = True
+        self._continue()
+
+    def _continue(self) -> None:
+        while self._requests and not self._is_working:
+            request, reply = self._requests.pop(next(iter(self._requests)))
+            if self.is_closed:
+                reply(ResponseError("GONE", f"the copy of shard {self.shard} has ended"))
+            else:
+                self._work(partial(self.slice, *request), reply, is_quick=self._is_quick(request))
+        if self.is_closed and not self._is_working:
+            self._kept.clear()
+            self._close_stream()
+            self._note_memory()
+
+    def _is_quick(self, request: Request) -> bool:
+        """Whether the reply costs less than waking a thread."""
+        return self.done and request.number >= self._next
+
+    def _work(self, job: Callable[[], Any], reply: Reply, *, is_quick: bool = False) -> None:
+        def attempt() -> Any:
+            try:
+                return job()
+            except (ShmcacheError, EngineError) as error:
+                # Its traceback would keep records in a reference cycle.
+                return error.with_traceback(None)
+
+        def finished(result: Any) -> None:
+            self._is_working, self.used_at = False, time.monotonic()
+            reply(result)
+            self._continue()
+
+        self._is_working = True
+        (run_at_once if is_quick else self._pool.offload)(attempt, finished)
+
+    # --- in the thread that has the job -------------------------------------------------------------
+    def slice(
+        self, number: int, start: int | None = None, first: int = 0, most: int | None = None
+    ) -> dict[str, Any]:
+        """Answers a `Request`.
+
+        Raises ResponseError: GONE after a log overrun, BUSY to be asked again, and DONE for a slice that
+        follows the last or has arrived.
+        """
+        self._kept = {kept: found for kept, found in self._kept.items() if kept >= first}
+        try:
+            if number >= self._next + SLICES_IN_FLIGHT:
+                raise ResponseError("GONE", f"slice {number} of shard {self.shard} was requested too early")
+            while self._next <= number:
+                self._add_slice(most, is_acknowledged=start is not None)
+        finally:
+            self._note_memory()
+        if number not in self._kept:
+            # The request comes late, over an earlier connection.
+            raise ResponseError("DONE", f"slice {number} of shard {self.shard} is no longer available")
+        found = self._kept[number]
+        if most is None:
+            return found | piece(found["records"], start)
+        # A slice may exceed its size by a bucket or a transaction.
+        piece_bytes = 2 * max(PIECE_BYTES_MAX // 2, min(most, SLICE_BYTES_MAX))
+        part = piece(memoryview(found["records"]), start or 0, piece_bytes)
+        return found | part | {"bytes": len(part["records"]), "checksum": slice_checksum(part["records"])}
+
+    def _add_slice(self, most: int | None, *, is_acknowledged: bool) -> None:
+        """`is_acknowledged`: the receiver says which slices it has, so waiting for it frees memory."""
+        if self.done:
+            raise ResponseError("DONE", "this full sync is already complete")
+        size = min(max(most or SLICE_BYTES, SLICE_BYTES_MIN), self._pool.slice_bytes)
+        needed = self._kept_bytes + size + max(size, self._next_value_bytes)
+        if is_acknowledged and self._kept and needed > COPY_BYTES_MAX:
+            raise ResponseError("BUSY", "earlier slices are not acknowledged yet")
+        if not self._pool.reserve(self, needed) and is_acknowledged:
+            raise ResponseError("BUSY", "other copies hold all memory for slices")
+        found: dict[str, Any] = self._read(size) | {"run": self._run, "permille": self.permille}
+        self.done = found["done"]
+        if self.done:
+            self._close_stream()
+        if (
+            most
+            and self._pool.compress
+            and 0 < len(records := found["records"]) <= SLICE_COMPRESSED_BYTES_MAX
+        ):
+            packed = zstandard.ZstdCompressor(level=1).compress(records)
+            if len(packed) < len(records):
+                found |= {"records": packed, "uncompressed": len(records)}
+        self._kept[self._next] = found
+        self._kept.pop(self._next - SLICES_IN_FLIGHT, None)
+        self._next += 1
+
+    def _read(self, size: int) -> dict[str, Any]:
+        unserved = self._logs.unserved()
+        frame = self._frame(size)
+        found = {"records": frame.records, "done": frame.is_walked, "last_stamp": frame.last_stamp}
+        if unserved := unserved | self._logs.unserved():
+            # A slot move may have been importing or dropping their keys.
+            found["unserved"] = bitmap_of(unserved)
+        return found | {"position": frame.position, "head": frame.head}
+
+    def _frame(self, size: int, *, is_log_only: bool = False) -> StreamFrame:
+        """Raises ResponseError."""
+        try:
+            if self._stream is None:
+                self._tailer = self._logs.tailer(self.shard, "copy", self._start)
+                self._stream = ShardStream(self._logs.reader, self.shard, self._tailer, **self._options)
+            frame = (self._stream.read_log if is_log_only else self._stream.read)(size, self._logs.whole)
+        except Busy:
+            raise ResponseError("BUSY", f"shard {self.shard} is in the middle of a write or repair") from None
+        except Overtaken:
+            if self._stream is None:
+                reason = f"the log of shard {self.shard} no longer has position {self._start}"
+            else:
+                reason = f"log overrun: writes to shard {self.shard} outran its full sync"
+            raise ResponseError("GONE", reason) from None
+        self.permille, self._next_value_bytes = frame.permille, frame.next_value_bytes
+        return frame
+
+    @property
+    def _kept_bytes(self) -> int:
+        return sum(len(found["records"]) for found in self._kept.values())
+
+    def _note_memory(self) -> None:
+        # The stream has a buffer for one slice.
+        self._pool.hold(self, self._kept_bytes + (self._pool.slice_bytes if self._stream else 0))
+
+    def _close_stream(self) -> None:
         if self._tailer is not None:
             self._tailer.close()
-            self._tailer = None
+        self._stream = self._tailer = None
+
+
+class Copies:
+    """The full syncs that a relay serves, by replica and shard."""
+
+    def __init__(self, logs: OwnLogs, pool: CopyPool) -> None:
+        self._logs, self.pool = logs, pool
+        self._copies: dict[tuple[str, int], tuple[int, Copy]] = {}
+        """With the token by which the replica tells one from the next."""
+
+    def request(
+        self, replica: str, shard: int, token: int, request: Request, reply: Reply, **options: Any
+    ) -> bool:
+        """Returns whether a copy began: slice 0 with a new token begins one, with the `options` of `Copy`."""
+        known, copy = self._copies.get((replica, shard), (None, None))
+        is_new = known != token
+        if copy is None or is_new:
+            if request.number != 0:
+                raise ResponseError("GONE", "no such full sync is in progress")
+            if copy is not None:
+                copy.close()
+            copy = Copy(self._logs, self.pool, shard, **options)
+            self._copies[replica, shard] = token, copy
+
+        def answered(result: Any) -> None:
+            if isinstance(result, Exception) and getattr(result, "code", "") not in ("BUSY", "DONE"):
+                copy.close()
+            reply(result)
+
+        copy.request(request, answered)
+        return is_new
+
+    def unfinished(self) -> list[str]:
+        """The replica of each copy that has more to read."""
+        return [
+            replica for (replica, _), (_, copy) in self._copies.items() if not (copy.done or copy.is_closed)
+        ]
+
+    def permille(self, replica: str, shard: int) -> int:
+        """Of a shard whose sync has begun. A finished copy may be forgotten already."""
+        return self._copies[replica, shard][1].permille if (replica, shard) in self._copies else 1000
+
+    def forget(self, replica: str) -> None:
+        for key in [key for key in self._copies if key[0] == replica]:
+            self._copies.pop(key)[1].close()
+
+    def review(self, now: float) -> None:
+        """End the copies whose replicas have stopped asking; sooner if others wait for their memory."""
+        is_short, self.pool.is_short = self.pool.is_short, False
+        for key, (_, copy) in list(self._copies.items()):
+            idle_s = now - copy.used_at
+            if idle_s > (COPY_PRESSED_IDLE_S_MAX if is_short else COPY_IDLE_S_MAX):
+                copy.close()
+            if idle_s > COPY_IDLE_S_MAX:
+                del self._copies[key]

@@ -61,10 +61,11 @@ def decode(message: bytes) -> Frame:
         raise ProtocolError(str(error)) from None
     if uncompressed_bytes is None:
         return Frame(*fields, is_marked)
-    return Frame(*fields[:9], _decompressed(fields[9], uncompressed_bytes), is_marked)
+    return Frame(*fields[:9], decompressed(fields[9], uncompressed_bytes), is_marked)
 
 
-def _decompressed(records: bytes, size: int) -> bytes:
+def decompressed(records: bytes | memoryview, size: int) -> bytes:
+    """Raises ProtocolError."""
     if size > RECORD_BYTES_MAX:
         raise ProtocolError(f"a replication frame of {size} bytes is over the limit")
     try:

@@ -9,11 +9,20 @@ from typing import Any
 from shmcache.limits import PIECE_BYTES_MAX
 
 
-def piece(records: bytes, start: int | None) -> dict[str, Any]:
+def piece(records: bytes | memoryview, start: int | None, piece_bytes: int = PIECE_BYTES_MAX) -> dict[str, Any]:
     """What an answer says of its records, from there on; all of them for who does not ask for pieces."""
     if start is None:
         return {"records": records}
-    return {"records": records[start : start + PIECE_BYTES_MAX], "from": start, "size": len(records)}
+    return {"records": records[start : start + piece_bytes], "from": start, "size": len(records)}
+
+
+def start_of(arguments: dict[str, Any]) -> int | None:
+    """From which byte of the records on; None asks for all of them at once."""
+    if arguments.get("from") is None:
+        return None
+    if (start := int(arguments["from"])) < 0:
+        raise ValueError("the start offset must not be negative")
+    return start
 
 
 class Pieces:
@@ -29,9 +38,14 @@ class Pieces:
 
     def take(self, answer: dict[str, Any], of: Any = None) -> bytes | None:
         """All records, once they are here. `of` tells an answer from another: then it begins anew."""
+        come = self.collect(answer, of)
+        return None if come is None else b"".join(come)
+
+    def collect(self, answer: dict[str, Any], of: Any = None) -> list[bytes] | None:
+        """As `take`, without joining the pieces."""
         records: bytes = answer["records"]
         if "size" not in answer:
-            return records
+            return [records]
         if answer["from"] == 0 or of != self._of:
             self._come, self._of, self.size = [], of, 0
         if answer["from"] == self.size:
@@ -40,4 +54,4 @@ class Pieces:
         if self.size < answer["size"]:
             return None
         come, self._come, self.size = self._come, [], 0
-        return come[0] if len(come) == 1 else b"".join(come)
+        return come

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from math import inf
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from shmcache._engine import LOG_VERSION, EngineError, unpack_acks
 from shmcache.errors import ResponseError
@@ -26,9 +26,9 @@ from shmcache.protocol.shm.directory import DirectorySnapshot
 from shmcache.protocol.shm.replication import INDIRECT, Fork, Identity, ReplicationRegion, Word, new_identity
 from shmcache.protocol.shm.slots import slot_ranges
 
-from .acks import Acknowledgements
+from .acks import Acknowledgements, Follower
 from .backlog import Backlog
-from .copying import Copy
+from .copying import Copies, CopyPool, Reply, Request
 from .greeting import Welcome, fork_for, lost_writes
 from .libraries import Libraries, Store
 from .lineage import Lineage
@@ -42,6 +42,8 @@ from .shipping import OwnLogs, Publisher
 from .siblings import CatchUp, PartialSync
 from .timeline import Timeline
 from .wires import Wires
+
+HISTORY_CHANGED: Final = "the replication history has changed: repeat the handshake"
 
 
 class Host(Protocol):
@@ -71,6 +73,7 @@ class Relay:
         host: Host,
         libraries: Store,
         settings: RelayOptions,
+        pool: CopyPool,
         log: Any,
     ) -> None:
         self.snapshot, self.region, self.logs, self.publisher, self.applier = snapshot, region, logs, publisher, applier
@@ -84,7 +87,7 @@ class Relay:
         self.lineage = Lineage(identity.replica_id, lambda: self.identity.upstream if self.identity.role == "replica" else "", host.ask)
         self.arrivals = Arrivals(region, self.heads)
         self.backlog = Backlog() if settings.in_cluster else None
-        self._copies: dict[tuple[str, int], Copy] = {}
+        self.copies = Copies(logs, pool)
         self.roles = Roles(self, settings, host.ask, host.request, log)
         self._save_at = self._review_at = 0.0
         self.source: Link | None = None
@@ -206,6 +209,7 @@ class Relay:
             objection=lambda *upstream: self.objection(*upstream),
             backlog=self.backlog,
             retry_ms=CLUSTER_LINK_RETRY_MS if self._settings.in_cluster else LINK_RETRY_MS,
+            links=len(self._settings.peers) if merge else 1,
         )
         self.links[address] = link
         return link
@@ -217,9 +221,15 @@ class Relay:
     def followers(self, now: float) -> list[dict[str, Any]]:
         """One row per follower, with what it lacks."""
         rows = self.acks.table(self._note_logs(now), now, lambda shard, position: self._timelines[shard].behind(position, now))
-        copying = {replica for (replica, _), copy in self._copies.items() if not copy.done}
-        copying |= {follower.replica_id for follower in self.acks.followers.values() if follower.syncing}
-        return [row | {"copying": row["replica"] in copying} for row in rows]
+        syncing = {follower.replica_id: self._sync_permille(follower) for follower in self.acks.followers.values() if follower.syncing}
+        copying = syncing.keys() | self.copies.unfinished()
+        return [row | {"copying": row["replica"] in copying, "sync_permille": syncing.get(row["replica"])} for row in rows]
+
+    def _sync_permille(self, follower: Follower) -> int:
+        """Over the shards whose log it does not follow yet."""
+        waiting = set(range(self.logs.shards)) - follower.positions.keys()
+        begun = sum(self.copies.permille(follower.replica_id, shard) for shard in follower.syncing)
+        return begun // len(follower.syncing | waiting)
 
     def _note_logs(self, now: float) -> dict[int, int]:
         """Add the ends of the logs to their timelines, and return them."""
@@ -360,9 +370,8 @@ class Relay:
         if not self.acks.hello(arguments["replica"], arguments["name"], arguments["router"], route, now, log, is_read_replica=is_read_replica):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         self.logs.whole = any(follower.log < LOG_VERSION for follower in self.acks.followers.values())
-        for key in [key for key in self._copies if key[0] == arguments["replica"]]:
-            # Whoever greets begins anew.
-            self.end_copy(key)
+        # A replica that repeats the handshake begins its copies again.
+        self.copies.forget(arguments["replica"])
         fork = self.identity.fork
         self.publisher.attend(True)
         self.applier.everywhere("nothing", {}, lambda: None, lambda told: self.publisher.tell(told["shard"], told["position"], told["stamp"]))
@@ -378,6 +387,7 @@ class Relay:
             "slots": slot_ranges(self.logs.snapshot.slots),
             "heads": {str(k): v for k, v in ends.items()},
             "oldest": {str(k): v for k, v in oldest.items()},
+            "keys": self.logs.keys(),
             "fork": fork_for(fork, arguments),
             "router": self._settings.announce,
             "node": self._settings.node,
@@ -401,34 +411,21 @@ class Relay:
     def fetch(self, shard: int, position: int, most: int, start: int | None = None) -> dict[str, Any]:
         return self.publisher.fetches.fetch(shard, position, most, start, self.identity.history, self.identity.epoch)
 
-    def slice(
-        self, replica: str, shard: int, token: int, number: int, flushes: bool, start: int | None = None, first: int = 0, partial: PartialSync | None = None
-    ) -> dict[str, Any]:
-        """A slice of a full copy, which begins with number 0 and a new token; `Copy.slice` says the rest. Raises ResponseError."""
-        key = (replica, shard)
-        copy = self._copies.get(key)
-        if copy is None or copy.token != token:
-            if number != 0:
-                raise ResponseError("GONE", "no such full sync is in progress")
-            self.end_copy(key)
-            copy = self._copies[key] = Copy(self.logs, shard, token, flushes=flushes, partial=partial)
-            if replica in self.acks.followers:
-                self.acks.followers[replica].syncing.add(shard)
-        try:
-            return copy.slice(number, start, first)
-        except ResponseError as error:
-            if error.code == "GONE":
-                self.end_copy(key)
-            raise
+    def slice(self, replica: str, shard: int, token: int, request: Request, reply: Reply, flushes: bool, partial: PartialSync | None) -> None:
+        """A slice of a full sync (`Copies.request`). Raises ResponseError."""
+        history = self.identity.history
 
-    def end_copy(self, key: tuple[str, int]) -> None:
-        copy = self._copies.pop(key, None)
-        if copy is not None:
-            copy.close()
+        def answered(result: Any) -> None:
+            # This instance may have begun a full sync of its own while a thread read the slice.
+            reply(result if history == self.identity.history else ResponseError("STRANGER", HISTORY_CHANGED))
+
+        is_new = self.copies.request(replica, shard, token, request, answered, flushes=flushes, partial=partial)
+        if is_new and replica in self.acks.followers:
+            self.acks.followers[replica].syncing.add(shard)
 
     def _is_awaited(self, now: float) -> bool:
         """Whether a follower applies what is published: one that copies all shards does not."""
-        copying = Counter(replica for (replica, _), copy in self._copies.items() if not copy.done)
+        copying = Counter(self.copies.unfinished())
         followers = self.acks.followers.values()
         return any(copying[follower.replica_id] < self.logs.shards for follower in followers if follower.is_connected(now))
 
@@ -457,9 +454,7 @@ class Relay:
         self.publisher.fetches.review(now)
         self.acks.review(self._note_logs(now) if self.acks.followers else {}, now)
         self.publisher.attend(self.acks.anyone(now), awaited=self._is_awaited(now))
-        for key, copy in list(self._copies.items()):
-            if now - copy.used_at > 30:
-                self.end_copy(key)
+        self.copies.review(now)
         if now >= self._save_at:
             self._save_at = now + IDENTITY_SAVE_MS / 1000
             self.save()

@@ -1,6 +1,5 @@
 """The sending side: an instance's own logs as published frames, and as answers to those who missed some."""
 
-import os
 import time
 from collections.abc import Callable
 from math import inf
@@ -21,8 +20,6 @@ from shmcache.limits import (
     PUBLISH_RATE_S,
     PUBLISHED_BYTES_MAX,
     UNAWAITED_PAUSE_MS,
-    YIELD_BACKOFF,
-    YIELD_MS_MAX,
 )
 from shmcache.protocol.attach import open_reader, open_tailer
 from shmcache.protocol.shm.directory import DirectorySnapshot
@@ -45,7 +42,6 @@ class OwnLogs:
         """Whether somebody follows who does not know strings that change in part: then all get whole values."""
         self.unserved: Callable[[], int] = int
         """In a cluster: the slots that this node does not serve, as the bits of a number."""
-        self._yield_at = 0.0
 
     @property
     def shards(self) -> int:
@@ -54,17 +50,6 @@ class OwnLogs:
     def keys(self) -> list[int]:
         """How many there are in each shard."""
         return [int(self.reader.shard_info(shard)["keys"]) for shard in range(self.shards)]
-
-    def yield_core(self) -> None:
-        """Let a worker on the same core serve its requests.
-
-        On an overloaded host each yield waits for all other processes, and a full sync would hardly advance.
-        """
-        began = time.monotonic()
-        if began >= self._yield_at:
-            os.sched_yield()
-            if (waited_s := time.monotonic() - began) > YIELD_MS_MAX / 1000:
-                self._yield_at = began + waited_s * YIELD_BACKOFF
 
     def tailer(self, shard: int, name: str, position: int | Literal["oldest"] | None) -> LogTailer:
         return open_tailer(self.snapshot.shards[shard].log_name, name, position)

@@ -5,6 +5,13 @@ from typing import Any, Protocol
 
 Request = Callable[[list[bytes], str, dict[str, Any]], None]
 """(Route, call, arguments): a call to a replica, over the connection that the replica has made."""
+Offload = Callable[[Callable[[], Any], Callable[[Any], None]], None]
+"""(Work, done): calls `work` in another thread, and then `done` with its result in this one."""
+
+
+def run_at_once(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+    """An `Offload` without a thread."""
+    done(work())
 
 
 class Wires(Protocol):
@@ -25,11 +32,19 @@ class Wires(Protocol):
 
     def ask(self, call: str, arguments: dict[str, Any]) -> int: ...
     def acknowledge(self, data: bytes) -> None: ...
+    def ask_slice(self, lane: int, call: str, arguments: dict[str, Any]) -> int:
+        """As `ask`, over a connection for slices. Requests with the same `lane` keep their order."""
+
+    def close_slices(self) -> None:
+        """Close those connections. Earlier requests get no reply, and the next one connects again."""
+
+    def offload(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        """See `Offload`."""
 
 
 class Listener(Protocol):
     """Gets what arrives on `Wires`: see `Link`."""
 
     def answer(self, request_id: int, result: Any) -> None: ...
-    def damaged(self) -> None: ...
+    def damaged(self, *, is_slice: bool = False) -> None: ...
     def log(self, message: bytes) -> None: ...

@@ -1220,8 +1220,8 @@ class ShardStream:
     def read_log(self, max_bytes: int, whole: bool = False) -> StreamFrame:
         """As `read`, but only the log. It keeps the ring from overrunning a stream that pauses."""
 
-def count_keys(entries: bytes) -> int:
-    """The keys in a result of `Reader.sync_slice`, without subkeys."""
+def slice_checksum(data: bytes | memoryview) -> int:
+    """CRC-32C of a large buffer, without the GIL."""
 
 def dropped_slots(records: bytes) -> bytes | None:
     """A bitmap of the slots that a slot move empties with these records, if any. Checksums are not verified."""
@@ -1238,6 +1238,10 @@ class RecordSplitter:
         A group becomes one group in each shard that has a part of it. A flush goes to each shard that owns one of its slots. Records of node
         `drop_node` are left out, if it is not 0. Raises `EngineError` with the offset of a corrupt record, or of the end of records that end within a
         group. For one shard and no node it is the input itself, checked. Other threads run meanwhile."""
+    def steps(self, records: bytes | memoryview, head: bytes, max_bytes: int) -> tuple[list[tuple[int, bytes]], bytes | None]:
+        """As `split`, as calls for the workers: pairs of a shard and of `head` followed by a msgpack `bin` of records. Also `dropped_slots`.
+
+        A call has at most `max_bytes` of records, or one larger group. Records that all belong to one shard are checked only by its worker."""
 
 # --- values of shmcache.Cache -----------------------------------------------------------------------
 VALUE_BYTES: Final[int]

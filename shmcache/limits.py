@@ -363,14 +363,32 @@ FETCH_BYTES_MAX: Final = 1 << 20
 """Log records in one answer to a replica that has a gap."""
 FETCH_BYTES_MIN: Final = 16 << 10
 """A replica that gets no answer asks for half as much, down to this: the less is on the wire, the sooner it comes undamaged."""
-SLICE_BYTES_MAX: Final = 192 << 10
-"""One slice of a full copy, but for its last part: with room to spare it goes through a worker's ring in one piece."""
-SLICE_PART_BYTES_MAX: Final = 64 << 10
-"""Entries that are read at a time: a worker on the same core waits for so long."""
+SLICE_BYTES: Final = 192 << 10
+"""A slice of a full sync or slot move on a slow link, and for a receiver of an earlier release."""
+SLICE_BYTES_MAX: Final = 2 << 20
+"""The same on a fast link. A slice may exceed its size by a bucket or a transaction; a larger value goes alone."""
+SLICE_BYTES_MIN: Final = 32 << 10
+"""The same while a relay serves very many copies."""
+SLICE_COMPRESSED_BYTES_MAX: Final = 16 << 20
+"""A larger slice is not compressed, because it would be in memory twice."""
+SLICE_RETRY_MS: Final = 3
+"""Pause before a slice that the source could not read is requested again."""
+SLICES_AHEAD_S: Final = 0.5
+"""A receiver chooses the size of slices so that all its requests are answered in about this time."""
+SLICES_UNAPPLIED_BYTES_MAX: Final = 128 << 20
+"""A replica requests no slices while its workers have so much of them to apply."""
+STEP_BYTES_MAX: Final = 240 << 10
+"""Records of a slice that a worker applies between two requests. They fit into the ring of its channel."""
 PIECE_BYTES_MAX: Final = 1 << 20
 """Records in one answer of a relay: larger ones, as a value may be, go in pieces."""
-SLICES_KEPT_BYTES_MAX: Final = 64 << 20
-"""Slices that are read ahead for one copy, a larger one excepted."""
+COPY_BYTES_MAX: Final = 48 << 20
+"""Slices that a source keeps for one shard and receiver. A larger value is kept alone."""
+COPIES_BYTES_MAX: Final = 320 << 20
+"""The same for all shards and receivers together, without the one that has the most."""
+COPY_IDLE_S_MAX: Final = 30.0
+"""A source ends the full sync of a shard that gets no request for so long."""
+COPY_PRESSED_IDLE_S_MAX: Final = 8.0
+"""The same while other copies wait for memory."""
 FETCHES_KEPT_MAX: Final = 4
 """Large parts of the logs that a relay keeps while replicas fetch them piece by piece."""
 FETCH_KEPT_S: Final = 10.0
@@ -379,9 +397,11 @@ SLICES_IN_FLIGHT: Final = 4
 """Slices that a replica asks for ahead."""
 COPIES_MAX: Final = 8
 """Shards that a replica copies at a time. With more, a log has longer to be overrun between two slices."""
-YIELD_MS_MAX: Final = 5
-YIELD_BACKOFF: Final = 20
-"""A relay whose yield of the core took longer than that does not yield for so many times as long."""
+FAST_LINK_BYTES_PER_S: Final = 32 << 20
+FAST_COPIES_MAX: Final = 16
+"""The same on a link that is at least so fast."""
+SLICE_CONNECTIONS_MAX: Final = 8
+"""Connections that carry the slices of a fast link. ZeroMQ encrypts each in one thread."""
 BACKLOG_BYTES_MAX: Final = 32 << 20
 """The latest frames of its primary that a cluster node keeps, for its siblings after a failover."""
 BACKLOG_FRAME_BYTES: Final = 200
@@ -527,7 +547,8 @@ assert ACK_PAUSE_MS_MAX < AWAY_MS * 2
 assert FETCH_BYTES_MIN < FETCH_BYTES_MAX
 assert ANSWER_S_MIN < ANSWER_S_MAX
 assert ACK_PAUSE_MS_MAX * 4 < LINK_SILENCE_MS_MAX
-assert SLICE_PART_BYTES_MAX <= SLICE_BYTES_MAX <= FRAME_BYTES_MAX
+assert SLICE_BYTES_MIN <= SLICE_BYTES <= STEP_BYTES_MAX <= SLICE_BYTES_MAX
+assert SLICES_AHEAD_S < ANSWER_S_MIN
 # --- pub/sub channels -------------------------------------------------------------------------------
 CHANNEL_NAME_BYTES_MAX: Final = 4_096
 """Of a channel's name or a pattern."""
@@ -1029,6 +1050,8 @@ MOVE_LAG_BYTES_MAX: Final = 2 << 20
 """A move's target imports nothing while its standby lacks this much, or a quarter of a log's ring."""
 MOVE_QUEUE_BYTES_MAX: Final = 64 << 20
 """Log records that a move's source keeps for a target that pauses. Then the ring may overtake the copy."""
+MOVE_READ_AHEAD_MS: Final = 10
+"""It reads them after such a pause, or when an eighth of the ring is unread."""
 MOVE_CLOSE_MS: Final = 50
 """A target is close if it has caught up with its source within this time, or gets no faster."""
 MOVE_SILENCE_S: Final = 60.0

@@ -9,10 +9,16 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from shmcache._engine import RecordSplitter, dropped_slots
-from shmcache.limits import APPLY_BYTES_IN_FLIGHT_MAX, APPLY_PARTS_IN_FLIGHT, FRAME_BYTES_MAX
+from shmcache.limits import (
+    APPLY_BYTES_IN_FLIGHT_MAX,
+    APPLY_PARTS_IN_FLIGHT,
+    FRAME_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    STEP_BYTES_MAX,
+)
 from shmcache.protocol.shm.directory import DirectorySnapshot
 from shmcache.protocol.wire import codec, frames
 
@@ -28,6 +34,15 @@ Send = Callable[[int, list[bytes]], None]
 """(Own shard, message): hands a message to the shard's worker, if there is one; what is lost is sent again."""
 
 
+class Steps(NamedTuple):
+    """A slice, ready for the workers."""
+
+    calls: list[tuple[int, bytes]]
+    """Own shard and payload."""
+    dropped: bytes | None
+    """The slots that its records empty."""
+
+
 class Batch:
     """Something that was applied when all its parts were: `done` is called with it then."""
 
@@ -40,12 +55,14 @@ class Batch:
 class _Part:
     """What one worker is to do: a call, or records to apply, which are gathered until they are sent."""
 
-    __slots__ = ("batches", "number", "on_error", "on_result", "payload", "records", "size")
+    __slots__ = ("batches", "is_step", "number", "on_error", "on_result", "payload", "records", "size")
 
     def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", on_result: Any = None) -> None:
         self.number, self.size, self.batches = number, size, [batch]
         self.records, self.payload, self.on_result = records, payload, on_result
         self.on_error: OnError | None = None
+        self.is_step = False
+        """Of a full sync."""
 
     def message(self) -> list[bytes]:
         payload = self.payload or b"".join((_APPLY, _BYTES.pack(0xC6, self.size), *self.records))
@@ -96,6 +113,10 @@ class Applier:
         self._send, self._own_node = send, own_node
         self._numbers = count(1)
         self.bytes_in_flight = 0
+        self.slice_bytes = 0
+        """The part of those that belongs to full syncs."""
+        self.message_bytes = min(shard.message_bytes or MESSAGE_BYTES_MAX for shard in snapshot.shards)
+        """A worker closes the channel of a larger call."""
         self.on_drop: Callable[[bytes], None] | None = None
         """In a cluster: hears of slots that are about to lose their keys, and may set `is_held`."""
         self.is_held = False
@@ -112,19 +133,19 @@ class Applier:
 
     @property
     def is_full(self) -> bool:
-        """Whether no more should be taken in for now."""
-        return self.bytes_in_flight > APPLY_BYTES_IN_FLIGHT_MAX
+        """Whether no more of the log should be taken in for now."""
+        return self.bytes_in_flight - self.slice_bytes > APPLY_BYTES_IN_FLIGHT_MAX
 
     @property
     def idle(self) -> bool:
         return self.bytes_in_flight == 0
 
-    def records(self, records: bytes, batch: Batch, *, own_too: bool = False) -> None:
+    def records(self, records: bytes, batch: Batch) -> None:
         """Apply records, which are `batch` together. Raises EngineError if they are damaged.
 
-        What this instance wrote itself and a peer sends back is left out, but for a copy (`own_too`): this instance may have lost it.
+        What this instance wrote itself and a peer sends back is left out.
         """
-        parts = self._splitter.split(records, 0 if own_too else self._own_node)
+        parts = self._splitter.split(records, self._own_node)
         if self.on_drop is not None and (slots := dropped_slots(records)):
             self.on_drop(slots)
         batch.parts_left = len(parts)
@@ -134,15 +155,29 @@ class Applier:
             else:
                 self._count_down(batch)
 
-    def import_records(self, records: bytes, slots: bytes, done: Callable[[], None], on_error: OnError) -> None:
-        """Apply another replica set's records of slots that move here. Raises EngineError if they are damaged."""
-        parts = {shard: part for shard, part in enumerate(self._splitter.split(records)) if part}
-        batch = Batch(lambda _: done())
-        batch.parts_left = len(parts)
-        # Msgpack would copy a large value twice.
-        head = codec.encode_control("import", {"slots": slots, "records": b""})[:-2]
-        for shard, part in parts.items():
-            self._submit_call(shard, b"".join((head, _BYTES.pack(0xC6, len(part)), part)), batch, None, on_error, len(part))
+    def cut(self, records: bytes | memoryview, moving: bytes | None = None) -> Steps:
+        """Prepare a slice of a full sync, or of the `moving` slots. For any thread. Raises EngineError.
+
+        This instance's own writes stay in it, because it may have lost them.
+        """
+        head = _APPLY if moving is None else codec.encode_control("import", {"slots": moving, "records": b""})[:-2]
+        step_bytes = min(STEP_BYTES_MAX, max(0, self.message_bytes - len(head) - _BYTES.size))
+        return Steps(*self._splitter.steps(records, head, step_bytes))
+
+    def steps(self, steps: Steps, batch: Batch, on_error: OnError | None = None) -> None:
+        """Apply a slice. `on_error` marks it as a slot move's, whose drops are the source's affair."""
+        is_sync = on_error is None
+        if is_sync and steps.dropped and self.on_drop is not None:
+            self.on_drop(steps.dropped)
+        batch.parts_left = len(steps.calls) + 1
+        for shard, payload in steps.calls:
+            part = _Part(next(self._numbers), len(payload), batch, [], payload)
+            part.on_error, part.is_step = on_error, is_sync
+            self._lanes[shard].waiting.append(part)
+            self.bytes_in_flight += part.size
+            self.slice_bytes += part.size * is_sync
+            self._pump(shard)
+        self._count_down(batch)
 
     def release(self) -> None:
         self.is_held = False
@@ -169,11 +204,11 @@ class Applier:
         batch.parts_left = 1
         self._submit_call(shard, codec.encode_control(call, arguments), batch, on_result, on_error)
 
-    def _submit_call(self, shard: int, payload: bytes, batch: Batch, on_result: Any, on_error: OnError | None, size: int = _CALL_BYTES) -> None:
-        part = _Part(next(self._numbers), size, batch, [], payload, on_result)
+    def _submit_call(self, shard: int, payload: bytes, batch: Batch, on_result: Any, on_error: OnError | None) -> None:
+        part = _Part(next(self._numbers), _CALL_BYTES, batch, [], payload, on_result)
         part.on_error = on_error
         self._lanes[shard].waiting.append(part)
-        self.bytes_in_flight += size
+        self.bytes_in_flight += _CALL_BYTES
         self._pump(shard)
 
     def _submit_records(self, shard: int, records: bytes, batch: Batch) -> None:
@@ -201,6 +236,8 @@ class Applier:
             return
         part = lane.sent.popleft()
         self.bytes_in_flight -= part.size
+        if part.is_step:
+            self.slice_bytes -= part.size
         try:
             # Most answers need not be read any further.
             result = None if message[-1].startswith(_APPLIED) else _read(shard, message)
@@ -243,8 +280,9 @@ class Applier:
     def forget(self) -> None:
         """Drop the records that are not applied yet. Calls stay: a role change must reach every worker."""
         for lane in self._lanes:
-            lane.sent = deque(part for part in lane.sent if not part.records)
-            lane.waiting = deque(part for part in lane.waiting if not part.records)
+            lane.sent = deque(part for part in lane.sent if not (part.records or part.is_step))
+            lane.waiting = deque(part for part in lane.waiting if not (part.records or part.is_step))
+        self.slice_bytes = 0
         self.bytes_in_flight = sum(part.size for lane in self._lanes for part in (*lane.sent, *lane.waiting))
         for shard in range(len(self._lanes)):
             self._pump(shard)

@@ -22,7 +22,6 @@ from shmcache.limits import (
     ACK_PAUSE_MS,
     ACK_PAUSE_MS_MAX,
     AWAY_MS,
-    COPIES_MAX,
     COPY_SILENCE_MS_MAX,
     FETCH_BYTES_MAX,
     FETCH_BYTES_MIN,
@@ -32,6 +31,11 @@ from shmcache.limits import (
     LINK_RETRY_MS_MAX,
     LINK_SILENCE_MS_MAX,
     LOG_SILENCE_MS_MAX,
+    SLICE_BYTES,
+    SLICE_BYTES_MAX,
+    SLICE_RETRY_MS,
+    SLICES_IN_FLIGHT,
+    SLICES_UNAPPLIED_BYTES_MAX,
 )
 from shmcache.protocol.shm.replication import Followed, Identity
 from shmcache.protocol.shm.slots import slot_bitmap
@@ -46,7 +50,8 @@ from .applying import Applier
 from .following import ShardFollower
 from .handshake import Circle, Handshake
 from .patience import Questions
-from .shard_link import Applying, ShardLink
+from .pulling import Puller
+from .shard_link import Applying, ShardLink, SyncProgress
 from .together import Together
 from .walks import Walks
 from .window import Window
@@ -72,17 +77,22 @@ class Link:
         objection: Callable[[Welcome, bool], str] = lambda _welcome, _is_full_sync: "",
         backlog: Backlog | None = None,
         retry_ms: int = LINK_RETRY_MS,
+        links: int = 1,
     ) -> None:
         """`on_event(name, fields)` hears of `greeting`, `welcome`, `copy`, `copied`, `current`, `heartbeat` (of the last shard), `refused`, `down`, and of `circle` if the upstream follows this instance.
 
         `objection` says why an upstream must not be followed now, with or without a full sync.
         With a `backlog`, `on_event` also hears of `missed`: records of the former primary, to be applied before the link goes on.
+        The relay's `links` share the memory for slices.
         """
         self._objection, self._backlog, self._retry_ms = objection, backlog, retry_ms
         self.address, self._wires, self._applier = address, wires, applier
         self._identity, self._on_event, self._own_heads, self.merge = identity, on_event, own_heads, merge
         self._remembers_flushes = bool(hello["node"])
         self._questions = Questions()
+        slice_bytes = max(SLICE_BYTES, SLICE_BYTES_MAX // links)
+        self._puller = Puller("slice", wires, applier.cut, self._take_slice, self._slice_refused, slice_bytes)
+        self._sync = SyncProgress(0.0)
         self._handshake = Handshake(
             address, wires, self._questions, identity, lambda: on_event("greeting", {}), hello, own_heads,
             lineage=lineage, merge=merge, objection=objection, has_backlog=backlog is not None,
@@ -137,7 +147,8 @@ class Link:
             if all(shard.lacks_nothing for shard in self.shards):
                 self.calm_until = now + LINK_LOOK_MS / 1000
             else:
-                self.calm_until = 0.0
+                # A busy full sync has many events that concern only the applier. The others end the pause.
+                self.calm_until = now + SLICE_RETRY_MS / 1000 if self._puller.is_active else 0.0
                 self._ask_missing(now)
             self._send_acks()
 
@@ -148,6 +159,7 @@ class Link:
             self.heard_at = min(now, self.heard_at + away)
             self._handshake.excuse(away, now)
             self._questions.excuse(away)
+            self._puller.excuse(away)
 
     def _is_heard(self, now: float) -> bool:
         """Connect anew where the upstream is not heard any more; False if the link was given up."""
@@ -167,17 +179,22 @@ class Link:
                 return False
             self._wires.reconnect()
             for shard in self.shards:
-                shard.window.all_again()
                 shard.follower.ask_again()
+        if not self._puller.review(now):
+            self.fail(f"the relay of {self.address} does not answer")
+            return False
         return True
 
     def ask_beside(self, call: str, arguments: dict[str, Any], take: Callable[[Any], None]) -> None:
         """Ask, while it follows, for what following does not depend on: an answer that gets lost is not waited for. One question of a kind at a time."""
         self._beside[call] = self._wires.ask(call, arguments), take
 
-    def damaged(self) -> None:
+    def damaged(self, *, is_slice: bool = False) -> None:
         """An answer came that nobody can read: the connection lives, and what is missing will be asked for again."""
-        self._questions.heard()
+        if is_slice:
+            self._puller.damaged()
+        else:
+            self._questions.heard()
 
     def answer(self, request_id: int, result: Any) -> None:
         """The upstream's answer to something that was asked; an exception for a refusal."""
@@ -186,8 +203,11 @@ class Link:
             if asked == request_id:
                 del self._beside[call]
                 return take(result)
-        kind, shard, number = self._questions.answered(request_id, time.monotonic())
-        if kind in ("fetch", "slice"):
+        if self._puller.answer(request_id, result):
+            self.heard_at = time.monotonic()
+            return None
+        kind, shard, _ = self._questions.answered(request_id, time.monotonic())
+        if kind == "fetch":
             self.heard_at = time.monotonic()
         try:
             match kind:
@@ -200,8 +220,6 @@ class Link:
                     self._continue_handshake(kind, result)
                 case "fetch":
                     self._fetched(shard, result)
-                case "slice":
-                    self._sliced(shard, number, result)
                 case _ if isinstance(result, ResponseError) and result.code == "STRANGER" and self.state == "following":
                     # To an acknowledgement; other answers to these are not waited for.
                     self.fail(f"the relay of {self.address} has restarted")
@@ -254,6 +272,7 @@ class Link:
         self._failures += 1
         self._retry_at = time.monotonic() + min(self._retry_ms << min(self._failures - 1, 8), LINK_RETRY_MS_MAX) / 1000
         self._questions.forget()
+        self._puller.close()
         self._walks.close()
         self._handshake.cancel()
         self._wires.close()
@@ -300,6 +319,7 @@ class Link:
         # Peers merge what comes; theirs is no state of one instance anyway.
         self._together = None if self.merge else Together(welcome.shards)
         self.acks_due.clear()
+        self._sync = SyncProgress(time.monotonic())
         for number in range(welcome.shards):
             position = known.get(number)
             shard = ShardLink(ShardFollower(position or 0), applied=position or 0, slots=slot_bitmap(welcome.slots, number))
@@ -325,34 +345,38 @@ class Link:
 
     # --- following ----------------------------------------------------------------------------------
     def _ask_missing(self, now: float) -> None:
-        if self._applier.is_full:
-            return
         lost_s = self._questions.lost_after_s(now)
-        copies = sum(shard.phase == "copying" and shard.window.has_begun for shard in self.shards)
+        free = self._puller.copies_max - sum(shard.phase == "copying" and shard.window.has_begun for shard in self.shards)
         for number, shard in enumerate(self.shards):
-            # A partial sync cannot wait: it needs the log from a fixed position.
-            if shard.phase == "copying" and not shard.window.has_begun and shard.partial is None:
-                if copies >= COPIES_MAX:
-                    continue
-                copies += 1
-            self._drive(number, shard, now, lost_s)
+            if shard.phase == "copying":
+                # A partial sync cannot wait: it needs the log from a fixed position.
+                if not shard.window.has_begun and shard.partial is None:
+                    if free <= 0:
+                        continue
+                    free -= 1
+                self._ask_slices(number, shard, now)
+            elif shard.phase != "marking" and not self._applier.is_full:
+                self._ask_gap(number, shard, now, lost_s)
 
-    def _drive(self, number: int, shard: ShardLink, now: float, lost_s: float) -> None:
-        if shard.phase == "copying":
-            for wanted in shard.window.wants(now, lost_s):
-                arguments = {"shard": number, "replica": self._identity().replica_id, "copy": shard.window.token, "number": wanted, "history": self._history}
-                # Only an instance with a node number remembers flushes; to others each would be a walk over the index for nothing.
-                arguments |= {"flushes": self._remembers_flushes, "from": shard.window.start(wanted), "next": shard.window.next}
-                if shard.partial is not None:
-                    arguments |= {"slots": shard.partial.slots, "position": shard.partial.position}
-                self._questions.asked(self._wires.ask("slice", arguments), "slice", now, number, wanted)
-        elif shard.phase in ("following", "sweeping"):
-            position = shard.follower.wants(now, lost_s)
-            if position is not None:
-                arguments = {"shard": number, "position": position, "most": shard.fetch_bytes, "from": shard.fetched.size}
-                self._questions.asked(self._wires.ask("fetch", arguments), "fetch", now, number)
-                # Until it is answered.
-                shard.fetch_bytes = max(FETCH_BYTES_MIN, shard.fetch_bytes // 2)
+    def _ask_slices(self, number: int, shard: ShardLink, now: float) -> None:
+        """Slices that wait for the workers count as requested, so a slow worker slows only its shards."""
+        shard.has_large_slice &= bool(shard.applying)
+        if not shard.has_large_slice and self._applier.slice_bytes <= SLICES_UNAPPLIED_BYTES_MAX:
+            ahead = SLICES_IN_FLIGHT - len(shard.applying)
+            self._puller.request(number, shard.window, ahead, now, partial(self._copy_arguments, shard))
+
+    def _copy_arguments(self, shard: ShardLink) -> dict[str, Any]:
+        # Only an instance with a node number remembers flushes; to others each would be a walk over the index for nothing.
+        arguments = {"replica": self._identity().replica_id, "copy": shard.window.token, "history": self._history, "flushes": self._remembers_flushes}
+        return arguments if shard.partial is None else arguments | {"slots": shard.partial.slots, "position": shard.partial.position}
+
+    def _ask_gap(self, number: int, shard: ShardLink, now: float, lost_s: float) -> None:
+        position = shard.follower.wants(now, lost_s)
+        if position is not None:
+            arguments = {"shard": number, "position": position, "most": shard.fetch_bytes, "from": shard.fetched.size}
+            self._questions.asked(self._wires.ask("fetch", arguments), "fetch", now, number)
+            # Until it is answered.
+            shard.fetch_bytes = max(FETCH_BYTES_MIN, shard.fetch_bytes // 2)
 
     def _offer(self, number: int, frame: Frame, *, fetched: bool = False) -> None:
         shard, together = self.shards[number], self._together
@@ -389,12 +413,12 @@ class Link:
             self.calm_until = 0.0
         self._note_current(number)
 
-    def _apply(self, number: int, records: bytes, position: int, stamp: int, *, own_too: bool = False) -> None:
+    def _apply(self, number: int, records: bytes, position: int, stamp: int) -> None:
         applying = self.shards[number].applying
         item = Applying(self._applied, number, position, stamp, self._generation)
         applying.append(item)
         try:
-            self._applier.records(records, item, own_too=own_too)
+            self._applier.records(records, item)
         except EngineError:
             applying.remove(item)
             raise
@@ -419,6 +443,8 @@ class Link:
             self.acks_due.add(number)
             if shard.heartbeats:
                 self._note_current(number)
+        else:
+            self.calm_until = 0.0
 
     def _note_current(self, number: int) -> None:
         shard = self.shards[number]
@@ -469,9 +495,10 @@ class Link:
     # --- full copies --------------------------------------------------------------------------------
     def _begin_copy(self, number: int) -> None:
         shard = self.shards[number]
-        shard.phase, shard.window = "marking", Window()
+        shard.phase, shard.window, shard.permille = "marking", Window(), 0
         # A late slice of an earlier copy would be taken for one of this copy.
         self._questions.cancel(number)
+        self._puller.cancel(number)
         if self._together is not None:
             self._together.copying(number, True)
 
@@ -480,34 +507,37 @@ class Link:
         assert self.welcome is not None
         if objection := self._objection(self.welcome, True):
             return self._refuse(objection)
+        if not self.is_copying:
+            self._sync = SyncProgress(time.monotonic())
+            for shard in self.shards:
+                shard.permille = None
         self.shards[number].partial = None
         self._begin_copy(number)
         self._on_event("copy", {"shards": [number], "reason": reason})
         self._walks.start()
 
-    def _sliced(self, number: int, slice_number: int, result: Any) -> None:
-        shard = self.shards[number]
-        if shard.phase != "copying":
-            return
-        if isinstance(result, ResponseError) and result.code in ("BUSY", "DONE"):
-            # After the last one there is none; which is the last may not have come yet.
-            if result.code == "BUSY":
-                shard.window.again(slice_number)
-            return
-        if isinstance(result, ResponseError) and result.code == "GONE":
-            self.last_error = f"full sync of shard {number}: {result}"
-            return self._sync_again(number, result.message)
-        if isinstance(result, Exception):
-            return self.fail(f"full sync of shard {number}: {result}")
-        for ready in shard.window.offer(slice_number, result):
-            self._take_slice(number, shard, ready)
+    def _slice_refused(self, number: int, error: Exception) -> None:
+        self.calm_until = 0.0
+        if isinstance(error, ResponseError) and error.code == "GONE":
+            self.last_error = f"full sync of shard {number}: {error}"
+            self._sync_again(number, error.message)
+        else:
+            self.fail(f"full sync of shard {number}: {error}")
 
-    def _take_slice(self, number: int, shard: ShardLink, result: dict[str, Any]) -> None:
-        shard.copied_bytes += len(result["records"])
+    def _take_slice(self, number: int, result: dict[str, Any]) -> None:
+        shard, self.calm_until = self.shards[number], 0.0
+        shard.copied_bytes += result["size"]
+        shard.has_large_slice |= result["size"] > 2 * SLICE_BYTES_MAX
+        shard.permille = 1000 if result["done"] else int(result.get("permille", 0))
+        self._sync.size += result["size"]
+        self._sync.is_measured &= "permille" in result
         if "unserved" in result and self._applier.on_drop is not None:
             self._applier.on_drop(result["unserved"])
-        self._apply(number, result["records"], result["position"], result["last_stamp"], own_too=True)
+        item = Applying(self._applied, number, int(result["position"]), int(result["last_stamp"]), self._generation)
+        shard.applying.append(item)
+        self._applier.steps(result["steps"], item)
         if result["done"]:
+            self._end_copy(number, shard)
             shard.follower.jump(result["position"])
             shard.exact_from = result.get("head", inf)
             if self._together is not None:
@@ -515,12 +545,19 @@ class Link:
             shard.phase = "sweeping"
             self._walks.start()
 
+    def _end_copy(self, number: int, shard: ShardLink) -> None:
+        self._puller.cancel(number)
+        # A request for the slice after the last lets the upstream free those that it has kept.
+        end = shard.window.next
+        self._wires.ask("slice", self._copy_arguments(shard) | {"shard": number, "number": end, "next": end})
+
     def _copied(self, number: int) -> None:
         shard = self.shards[number]
         shard.phase = "following"
         self.copies += 1
         if not self.is_copying:
             self.last_error = ""
+            self._puller.close()
         self._on_event("copied", {"shard": number, "bytes": shard.copied_bytes, "deleted": shard.swept})
         self._advance(number)
 
@@ -529,10 +566,16 @@ class Link:
     def is_copying(self) -> bool:
         return any(shard.phase != "following" for shard in self.shards)
 
+    def sync_progress(self, now: float) -> dict[str, Any]:
+        """For the status of a link that is copying. An upstream of an earlier release reports no share."""
+        shares = [shard.permille for shard in self.shards if shard.permille is not None]
+        permille = sum(shares) // max(1, len(shares)) if self._sync.is_measured else None
+        return {"permille": permille, "bytes": self._sync.size, "seconds": round(now - self._sync.began_at, 3)}
+
     @property
     def idle_until(self) -> float:
         """Until then `tick` can wait for the next heartbeat. Once that is late, regular ticks time the silence."""
-        if not self.calm_until or self.acks_due or self.follows_replica:
+        if not self.calm_until or self._puller.is_active or self.acks_due or self.follows_replica:
             return 0.0
         return min(self.heard_at + HEARTBEAT_LATE_MS / 1000, self._acked_at + ACK_PAUSE_MS_MAX / 1000)
 

@@ -28,6 +28,16 @@ class Applying(Batch):
 
 
 @dataclass(slots=True)
+class SyncProgress:
+    """Of a link's latest full sync, over all its shards."""
+
+    began_at: float
+    size: int = 0
+    is_measured: bool = True
+    """The upstream says how much of each shard it has read."""
+
+
+@dataclass(slots=True)
 class ShardLink:
     """One shard of the upstream."""
 
@@ -53,6 +63,10 @@ class ShardLink:
     fetched: Pieces = field(default_factory=Pieces)
     """Of what is missing."""
     copied_bytes: int = 0
+    permille: int | None = None
+    """Of its copy, if it is part of the link's latest full sync."""
+    has_large_slice: bool = False
+    """The workers may still be applying a large value of its copy."""
     swept: int = 0
     """Entries that sweeps have deleted. A sweep for several shards counts for the first."""
     heartbeats: deque[tuple[int, int, int]] = field(default_factory=lambda: deque(maxlen=64))

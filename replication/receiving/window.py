@@ -1,6 +1,7 @@
 """The slices of one full copy at the replica: which to ask for, and in what order they count. Pure decisions, no I/O, no clock of its own.
 
     wants(now, patience)   ->  the numbers to ask for now, again where an answer has not come
+    collect(number, reply) ->  the pieces of a slice, once all are here
     offer(number, slice)   ->  the slices to apply now, in order
 
 No slice may be left out: what a copy does not bring is deleted at its end. So they are numbered, an answer that was lost is asked for again (the upstream
@@ -28,6 +29,9 @@ class Window:
         self._asked_at: dict[int, float] = {}
         self._come: dict[int, dict[str, Any]] = {}
         self._pieces: dict[int, Pieces] = {}
+        self._collected: set[int] = set()
+        """Slices between `collect` and `offer`."""
+        self._run: int | None = None
 
     def wants(self, now: float, patience_s: float, ahead: int = SLICES_IN_FLIGHT) -> list[int]:
         """Numbers to ask for, in order, of the next `ahead`; what was asked for less than `patience_s` ago is waited for."""
@@ -36,13 +40,14 @@ class Window:
         due = [
             number
             for number in range(self.next, end)
-            if number not in self._come and now - self._asked_at.get(number, -patience_s) >= patience_s
+            if self._lacks(number) and now - self._asked_at.get(number, -patience_s) >= patience_s
         ]
         self._asked_at |= dict.fromkeys(due, now)
         return due
 
     def again(self, number: int) -> None:
-        """The upstream could not read that slice just now."""
+        """The upstream could not read that slice just now, or it was corrupt."""
+        self._collected.discard(number)
         self._asked_at.pop(number, None)
 
     def start(self, number: int) -> int:
@@ -53,17 +58,32 @@ class Window:
         """Nothing that was asked for will be answered any more: the connection is another one."""
         self._asked_at.clear()
 
-    def offer(self, number: int, result: dict[str, Any]) -> list[dict[str, Any]]:
-        """Take a slice in."""
-        if not self.next <= number < self.next + SLICES_IN_FLIGHT or number in self._come:
-            return []
-        if "size" in result:
-            records = self._pieces.setdefault(number, Pieces()).take(result)
-            if records is None:
-                self._asked_at.pop(number, None)
-                return []
+    def _lacks(self, number: int) -> bool:
+        return self.next <= number < self.next + SLICES_IN_FLIGHT and number not in self._come and number not in self._collected
+
+    def belongs(self, result: dict[str, Any]) -> bool:
+        """False if the upstream forgot this copy, and a repeated request for slice 0 began another. Their slices do not fit together."""
+        if self._run is None:
+            self._run = result.get("run", 0)
+        return bool(result.get("run", 0) == self._run)
+
+    def collect(self, number: int, result: dict[str, Any]) -> list[bytes] | None:
+        """Take a reply in. After it has returned the pieces, the caller calls `offer` or `again`."""
+        if not self._lacks(number):
+            return None
+        pieces = self._pieces.setdefault(number, Pieces()).collect(result)
+        if pieces is None:
+            self._asked_at.pop(number, None)
+        else:
             del self._pieces[number]
-            result = result | {"records": records}
+            self._collected.add(number)
+        return pieces
+
+    def offer(self, number: int, result: dict[str, Any]) -> list[dict[str, Any]]:
+        """Take a whole slice in."""
+        self._collected.discard(number)
+        if not self._lacks(number):
+            return []
         self._come[number] = result
         if result["done"]:
             self._last = number

@@ -1,99 +1,80 @@
 """The source's side of a slot move: it answers the target's relay (docs/internals/slot-moves.md)."""
 
-import struct
 import time
 from collections import deque
 from dataclasses import replace
-from typing import Any, Final
+from functools import partial
+from typing import Any
 
-from shmcache._engine import RecordSplitter, count_keys
+from shmcache._engine import StreamFrame
 from shmcache.errors import ResponseError
-from shmcache.limits import (
-    MOVE_QUEUE_BYTES_MAX,
-    MOVE_SILENCE_S,
-    SLICE_BYTES_MAX,
-    SLICE_PART_BYTES_MAX,
-)
-from shmcache.protocol.shm.directory import SLOTS
+from shmcache.limits import MOVE_QUEUE_BYTES_MAX, MOVE_READ_AHEAD_MS, MOVE_SILENCE_S, SLICE_BYTES
 from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
 from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.slot_owners import mask_of
 
-from ..copying import Copy
+from ..copying import Copy, CopyPool, Reply, Request
 from ..relay import Relay
 from ..shipping import OwnLogs
 from .move_job import Job
-
-_TAKEN_BYTES_MAX: Final = SLICE_BYTES_MAX + SLICE_PART_BYTES_MAX
-
-
-class SlotFilter:
-    """Keeps the log records of some slots, and the flushes that concern them."""
-
-    def __init__(self, slots: bytes) -> None:
-        bits = (slots[slot >> 3] >> (slot & 7) & 1 for slot in range(SLOTS))
-        self._splitter = RecordSplitter(struct.pack(f"<{SLOTS}H", *bits), 2)
-
-    def keep(self, records: bytes) -> bytes:
-        return self._splitter.split(records)[1]
 
 
 class SlotCopy(Copy):
     """A copy of some slots of a shard. After the walk its slices continue with the log, up to `end`."""
 
-    def __init__(self, logs: OwnLogs, shard: int, slots: bytes, log_filter: SlotFilter) -> None:
-        super().__init__(logs, shard, 0, flushes=False)
-        self._slots, self._filter = slots, log_filter
+    def __init__(self, logs: OwnLogs, pool: CopyPool, shard: int, slots: bytes) -> None:
+        super().__init__(logs, pool, shard)
+        self._options = {"slots": slots, "filters_log": True}
         self.end: int | None = None
         """The log has no record of these slots beyond this position."""
+        self._is_walked = False
         self._queue: deque[bytes] = deque()
-        """Entries and log records that are in no slice yet, in the order of reading."""
+        """Log records that were read ahead. They precede whatever the stream reads next."""
         self.queued_bytes = 0
 
-    def read_ahead(self) -> None:
-        """Keeps the ring from overtaking a target that pauses. Raises ResponseError."""
-        if self._tailer is not None:
-            for frame in self._read_log(self._tailer.position + self._tailer.lag_bytes):
-                self._enqueue(self._filter.keep(frame.records))
+    def read_ahead(self, now: float, room: int, done: Reply) -> None:
+        """Keeps the ring from overrunning a target that pauses. Stops after about `room` bytes."""
+        if self._is_working or self._tailer is None or not (lag_bytes := self._tailer.lag_bytes):
+            return
+        if now - self.used_at >= MOVE_READ_AHEAD_MS / 1000 or lag_bytes >= self._tailer.ring_bytes // 8:
+            self._work(partial(self._queue_log, self.queued_bytes + room), done)
 
-    def _enqueue(self, records: bytes) -> None:
-        if records:
-            self._queue.append(records)
-            self.queued_bytes += len(records)
+    def _is_quick(self, request: Request) -> bool:
+        is_idle = self._is_walked and not self._queue and not (self._tailer and self._tailer.lag_bytes)
+        return is_idle and request.number >= self._next
 
-    def _read(self) -> dict[str, Any]:
-        tailer, keys = self._open(), 0
-        head = tailer.position + tailer.lag_bytes
-        if self._is_walked and self.queued_bytes < SLICE_BYTES_MAX:
-            self.read_ahead()
-        for _ in range(SLICE_BYTES_MAX // SLICE_PART_BYTES_MAX):
-            if self._is_walked or self.queued_bytes >= SLICE_BYTES_MAX:
-                break
-            try:
-                entries, log = self._read_part()
-            except ResponseError as error:
-                if error.code != "BUSY" or not (keys or self._queue):
-                    raise
-                break
-            keys += count_keys(entries)
-            for records in (entries, *(self._filter.keep(frame.records) for frame in log)):
-                self._enqueue(records)
-        taken: list[bytes] = []
-        size = 0
+    def _queue_log(self, room: int) -> None:
+        assert self._tailer is not None
+        head = self._tailer.position + self._tailer.lag_bytes
+        while self._tailer.position < head and self.queued_bytes < room:
+            self._enqueue(self._frame(SLICE_BYTES, is_log_only=True))
+
+    def _enqueue(self, frame: StreamFrame) -> None:
+        self._is_walked = frame.is_walked
+        if frame.records:
+            self._queue.append(frame.records)
+            self.queued_bytes += len(frame.records)
+
+    def _read(self, size: int) -> dict[str, Any]:
+        keys = 0
+        head = self._tailer.position + self._tailer.lag_bytes if self._tailer else 0
+        if self.queued_bytes < size:
+            # Also after a short queue: under steady writes there is one before each request.
+            frame = self._frame(size - self.queued_bytes)
+            keys = frame.keys
+            self._enqueue(frame)
+        assert self._tailer is not None
+        taken = [self._queue.popleft()] if self._queue else []
+        taken_bytes = sum(map(len, taken))
         # A large value goes alone, so that it is not copied again.
-        while self._queue and (not taken or size + len(self._queue[0]) <= _TAKEN_BYTES_MAX):
+        while self._queue and taken_bytes + len(self._queue[0]) <= size + size // 3:
             taken.append(self._queue.popleft())
-            size += len(taken[-1])
-        self.queued_bytes -= size
-        is_sent = self._is_walked and not self._queue
-        is_current = is_sent and tailer.position >= head
-        self.done = is_sent and self.end is not None and tailer.position >= self.end
-        if self.done:
-            self.close()
-        # The cursor counts with its bits reversed.
-        permille = 1000 if self._is_walked else int(f"{self._cursor:064b}"[::-1], 2) * 1000 >> 64
-        progress = {"is_current": is_current, "keys": keys, "permille": permille}
-        return {"records": b"".join(taken), "done": self.done, **progress}
+            taken_bytes += len(taken[-1])
+        self.queued_bytes -= taken_bytes
+        is_sent, position, end = self._is_walked and not self._queue, self._tailer.position, self.end
+        is_done = is_sent and end is not None and position >= end
+        is_current = is_sent and position >= head
+        return {"records": b"".join(taken), "done": is_done, "is_current": is_current, "keys": keys}
 
 
 class Export(Job):
@@ -126,12 +107,16 @@ class Export(Job):
     def tick(self, now: float) -> None:
         if self._copies and now - self._heard_at > MOVE_SILENCE_S:
             return self.interrupt("the target does not answer")
-        try:
-            if sum(copy.queued_bytes for copy in self._copies.values()) < MOVE_QUEUE_BYTES_MAX:
-                for copy in self._copies.values():
-                    copy.read_ahead()
-        except ResponseError as error:
-            self.interrupt(error.message)
+        if (room := MOVE_QUEUE_BYTES_MAX - sum(copy.queued_bytes for copy in self._copies.values())) > 0:
+            for copy in (copies := list(self._copies.values())):
+                copy.read_ahead(now, room // len(copies) + 1, self._note_error)
+
+    def _note_error(self, error: Exception | None) -> None:
+        if isinstance(error, ResponseError):
+            if error.code == "GONE":
+                self.interrupt(error.message)
+        elif error is not None:
+            self.interrupt(str(error))
 
     def close(self) -> None:
         super().close()
@@ -144,24 +129,25 @@ class Export(Job):
         logs = self._relay.logs
         if self.is_running and not self._copies:
             mask, ranges = mask_of(self.orders.slots), slot_ranges(logs.snapshot.slots)
-            log_filter = SlotFilter(self._slots)
             self._copies = {
-                shard: SlotCopy(logs, shard, self._slots, log_filter)
+                shard: SlotCopy(logs, self._relay.copies.pool, shard, self._slots)
                 for shard in range(logs.shards)
                 if mask & int.from_bytes(slot_bitmap(ranges, shard), "little")
             }
         self._note_call()
         return {"shards": list(self._copies), "libraries": self._relay.libraries.digest()}
 
-    def slice(self, shard: int, number: int, start: int | None, first: int) -> dict[str, Any]:
-        """Answers `move_slice`. Raises KeyError, and ResponseError like `Copy.slice`."""
+    def slice(self, shard: int, request: Request, reply: Reply) -> None:
+        """Answers `move_slice` like `Copy.request`. Raises KeyError and ResponseError."""
         self._note_call()
-        try:
-            return self._copies[shard].slice(number, start, first) | {"stamp": self._stamp}
-        except ResponseError as error:
-            if error.code == "GONE":
-                self.interrupt(error.message)
-            raise
+
+        def answered(result: Any) -> None:
+            if isinstance(result, Exception):
+                self._note_error(result)
+                return reply(result)
+            reply(result | {"stamp": self._stamp})
+
+        self._copies[shard].request(request, answered)
 
     def take_report(self, report: MoveReport, libraries: str | None) -> dict[str, Any]:
         """Answers `move_report`. Raises ResponseError."""

@@ -12,12 +12,10 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from shmcache._engine import EngineError
 from shmcache.errors import ConfigError, ResponseError
 from shmcache.limits import (
     COPIES_MAX,
     COPY_SILENCE_MS_MAX,
-    MESSAGE_BYTES_MAX,
     MOVE_CLOSE_MS,
     MOVE_OBSTACLE_S,
     MOVE_REPORT_MS,
@@ -29,7 +27,9 @@ from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.moves import MoveOrders
 
 from ..greeting import reachable
+from ..receiving.applying import Batch
 from ..receiving.patience import Questions
+from ..receiving.pulling import Puller
 from ..receiving.window import Window
 from ..relay import Relay
 from ..wires import Listener, Wires
@@ -56,9 +56,6 @@ class _Shard:
     """The latest of them that reached the end of the source's log."""
     is_done: bool = False
     permille: int = 0
-    refused: set[int] = field(default_factory=set)
-    retry_at: float = 0.0
-    """When to ask for the refused slices again."""
     idle_until: float = 0.0
 
 
@@ -95,9 +92,8 @@ class Import(Job):
         self._told = ("", "")
         """The phase and state in the latest `move_report`."""
         self._shards: dict[int, _Shard] = {}
-        message_bytes = min(shard.message_bytes or MESSAGE_BYTES_MAX for shard in relay.snapshot.shards)
-        self._slice_bytes_max = message_bytes - 2 * len(self._slots)
-        """A worker closes the channel of a larger call, which the applier would repeat for ever."""
+        cut, slice_bytes = partial(relay.applier.cut, moving=self._slots), self._throttle.bytes_max // 2
+        self._puller = Puller("move_slice", self._wires, cut, self._take_slice, self._take_error, slice_bytes)
         self._lap: _Lap | None = None
         self._close_s, self._lap_s = MOVE_CLOSE_MS / 1000, inf
         """The longest lap that is short enough, and the time of the latest one."""
@@ -109,8 +105,7 @@ class Import(Job):
         if self._call != "replication" and self._questions.are_overdue(now):
             self._questions.give_up()
             self._wires.reconnect()
-            for shard in self._shards.values():
-                shard.window.all_again()
+        self._puller.review(now)
         if self._lap is not None:
             self._watch_obstacles(now)
         if self._lap is not None:
@@ -123,6 +118,7 @@ class Import(Job):
 
     def _stop(self) -> None:
         self.is_running, self._lap, self._shards = False, None, {}
+        self._puller.close()
 
     def close(self) -> None:
         self._stop()
@@ -147,27 +143,29 @@ class Import(Job):
         self._questions.asked(request_id, self._call, now)
 
     def _request_slices(self, now: float) -> None:
-        lost_s = self._questions.lost_after_s(now)
         share = max(1, SLICES_IN_FLIGHT * COPIES_MAX // max(COPIES_MAX, len(self._shards)))
+        arguments = {"attempt": self.orders.attempt}.copy
         for number, shard in self._shards.items():
-            window = shard.window
-            while shard.refused and now >= shard.retry_at:
-                window.again(shard.refused.pop())
             if shard.ready or now < shard.idle_until:
                 continue
             ahead = 1 if 0 <= shard.current == shard.taken - 1 else share
-            for wanted in window.wants(now, lost_s, ahead):
+            for wanted in self._puller.request(number, shard.window, ahead, now, arguments):
                 shard.requested = max(shard.requested, wanted + 1)
-                arguments = {"attempt": self.orders.attempt, "shard": number, "number": wanted}
-                arguments |= {"from": window.start(wanted), "next": window.next}
-                self._questions.asked(
-                    self._wires.ask("move_slice", arguments), "move_slice", now, number, wanted
-                )
+
+    def _take_slice(self, shard: int, found: dict[str, Any]) -> None:
+        self._received_bytes += found["size"]
+        self._shards[shard].ready.append(found)
+
+    def _take_error(self, _shard: int, error: Exception) -> None:
+        self.interrupt(error.message if isinstance(error, ResponseError) else str(error))
 
     def answer(self, request_id: int, result: Any) -> None:
         now = time.monotonic()
-        call, shard, number = self._questions.answered(request_id, now)
-        if not self.is_running or call not in (self._call, "move_slice"):
+        if self._puller.answer(request_id, result):
+            self._heard_at = now
+            return
+        call = self._questions.answered(request_id, now).kind
+        if not self.is_running or call != self._call:
             return
         code = result.code if isinstance(result, ResponseError) else ""
         if code == "UNAVAILABLE":
@@ -175,17 +173,11 @@ class Import(Job):
             return
         self._heard_at = now
         try:
-            if code == "BUSY" and call == "move_slice":
-                self._shards[shard].refused.add(number)
-                self._shards[shard].retry_at = now + MOVE_TAIL_MS / 1000
-            elif code == "BUSY":
+            if code == "BUSY":
                 self._call_at = now + MOVE_TAIL_MS / 1000
             elif isinstance(result, Exception):
                 if code != "DONE":
-                    self.interrupt(result.message if isinstance(result, ResponseError) else str(result))
-            elif call == "move_slice":
-                self._received_bytes += len(result["records"])
-                self._shards[shard].ready += self._shards[shard].window.offer(number, result)
+                    self._take_error(0, result)
             elif call == "replication":
                 self._wires.open(reachable(result["relay"], self.orders.peer), "")
                 self._call, self._call_at = "move_begin", now
@@ -194,8 +186,11 @@ class Import(Job):
         except (ConfigError, KeyError, TypeError, ValueError) as error:
             self.interrupt(f"unexpected reply from {self.orders.peer} to {call!r}: {error!r}")
 
-    def damaged(self) -> None:
-        self._questions.heard()
+    def damaged(self, *, is_slice: bool = False) -> None:
+        if is_slice:
+            self._puller.damaged()
+        else:
+            self._questions.heard()
 
     def log(self, message: bytes) -> None:
         """An import subscribes to no log."""
@@ -227,18 +222,17 @@ class Import(Job):
             # The move may fail, so nothing is evicted for it yet.
             return
         while waiting := [shard for shard in self._shards.values() if shard.ready]:
-            shard = min(waiting, key=lambda shard: (bool(shard.ready[0]["records"]), shard.taken))
-            if records := shard.ready[0]["records"]:
+            shard = min(waiting, key=lambda shard: (bool(shard.ready[0]["size"]), shard.taken))
+            steps, size = shard.ready[0]["steps"], shard.ready[0]["size"]
+            if steps.calls:
                 if not self._throttle.has_room(self._memory()):
                     return
-                if len(records) > self._slice_bytes_max:
-                    reason = f"{len(records)} bytes of a large value exceed the target's --message-size"
+                applier, largest = self._relay.applier, max(len(call) for _, call in steps.calls)
+                if largest > applier.message_bytes:
+                    # The worker would close its channel, and the applier would repeat the call for ever.
+                    reason = f"{largest} bytes of a large value exceed the target's --message-size"
                     return self.interrupt(reason, is_final=True)
-                done = partial(self._throttle.note_imported, len(records))
-                try:
-                    self._relay.applier.import_records(records, self._slots, done, self._refused)
-                except EngineError as error:
-                    return self.interrupt(f"the source has sent corrupt records: {error}")
+                applier.steps(steps, Batch(partial(self._note_imported, size)), self._refused)
             found = shard.ready.popleft()
             if found["is_current"]:
                 shard.current, shard.idle_until = shard.taken, now + MOVE_TAIL_MS / 1000
@@ -249,6 +243,9 @@ class Import(Job):
             permille = sum(one.permille for one in self._shards.values()) // len(self._shards)
             progress = {"permille": permille, "copied_keys": self._keys, "copied_bytes": self._received_bytes}
             self.report = replace(self.report, **progress)
+
+    def _note_imported(self, size: int, _batch: Batch) -> None:
+        self._throttle.note_imported(size)
 
     def _review(self, lap: _Lap, now: float) -> None:
         shards, memory = self._shards, self._memory()

@@ -22,7 +22,7 @@ class Throttle:
 
     def __init__(self, relay: Relay) -> None:
         self._relay = relay
-        self._bytes_max = min(MOVE_LAG_BYTES_MAX, relay.publisher.ring_bytes // 4)
+        self.bytes_max = min(MOVE_LAG_BYTES_MAX, relay.publisher.ring_bytes // 4)
         self._imported: deque[tuple[int, Ends]] = deque()
         """Sizes of what the standby may lack. Positions do not show the size of a large value."""
         self._imported_bytes = 0
@@ -36,7 +36,7 @@ class Throttle:
         while self._imported and not self._lag_bytes(memory, self._imported[0][1]):
             self._imported_bytes -= self._imported.popleft()[0]
         lags = self._imported_bytes, self._lag_bytes(memory, relay.heads()), relay.publisher.lag_bytes
-        return relay.applier.bytes_in_flight + max(lags) < self._bytes_max
+        return relay.applier.bytes_in_flight + max(lags) < self.bytes_max
 
     def _lag_bytes(self, memory: Memory, ends: Ends) -> int:
         """Of the slowest standby."""

@@ -11,6 +11,7 @@ from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.needs import Ack
 from shmcache.protocol.wire.slot_owners import mask_of
 
+from ..copying import Reply, Request
 from ..fencing import Ask
 from ..relay import Relay
 from .move_disk import Disk
@@ -117,8 +118,8 @@ class Mover:
         """Answers the primary's `move_save`, which it sends once this replica has acknowledged the copy."""
         return self._host.disk.save(attempt).to_json()
 
-    def answer(self, call: str, arguments: dict[str, Any], start: int | None) -> dict[str, Any]:
-        """To the target's relay. Raises ResponseError, KeyError, TypeError, ValueError."""
+    def answer(self, call: str, arguments: dict[str, Any], reply: Reply) -> dict[str, Any] | None:
+        """To the target; a slice by `reply`. Raises ResponseError, KeyError, TypeError, ValueError."""
         job, attempt = self._job, str(arguments["attempt"])
         if not isinstance(job, Export) or job.orders.attempt != attempt:
             if call == "move_begin":
@@ -129,5 +130,6 @@ class Mover:
         if call == "move_begin":
             return job.begin()
         if call == "move_slice":
-            return job.slice(int(arguments["shard"]), int(arguments["number"]), start, int(arguments["next"]))
+            job.slice(int(arguments["shard"]), Request.read(arguments), reply)
+            return None
         return job.take_report(MoveReport.from_json(arguments["report"]), arguments["libraries"])

@@ -3,6 +3,7 @@
 import random
 import struct
 
+import msgpack
 import pytest
 
 from shmcache import _engine
@@ -93,3 +94,33 @@ def test_arguments_are_checked(log: bytes):
         with pytest.raises(_engine.EngineError):
             _engine.RecordSplitter(slots, shards).split(log)
     assert _engine.RecordSplitter(table(3), 3).split(b"") == [b"", b"", b""]
+
+
+def steps_of(splitter: _engine.RecordSplitter, records: bytes, max_bytes: int) -> list[tuple[int, bytes]]:
+    calls, _ = splitter.steps(memoryview(records), b"\x91", max_bytes)
+    return [(shard, msgpack.unpackb(call)[0]) for shard, call in calls]
+
+
+@pytest.mark.parametrize("shards", [1, 3, 17])
+@pytest.mark.parametrize("max_bytes", [0, 200, 5000, 1 << 20])
+def test_steps_are_the_parts_cut_between_groups(log: bytes, shards: int, max_bytes: int):
+    """Also for records of one shard alone, which are not split."""
+    splitter = _engine.RecordSplitter(table(shards), shards)
+    part = splitter.split(log)[0]
+    after_flush = b"".join(step for _, step in steps_of(splitter, part, 0)[-20:])
+    for records in (log, after_flush):
+        steps = steps_of(splitter, records, max_bytes)
+        joined = [b"".join(step for own, step in steps if own == shard) for shard in range(shards)]
+        assert joined == splitter.split(records)
+        for _, step in steps:
+            ends = [not record.more for record in _engine.decode_records(step)]
+            assert ends[-1] and (len(step) <= max_bytes or sum(ends) == 1)
+
+
+def test_truncated_records_give_no_steps(log: bytes):
+    splitter = _engine.RecordSplitter(table(1), 1)
+    groups = [step for _, step in steps_of(splitter, log, 0)]
+    group = next(step for step in groups if len(_engine.decode_records(step)) > 1)
+    for length in range(1, len(group)):
+        with pytest.raises(_engine.EngineError, match="damaged"):
+            splitter.steps(groups[0] + group[:length], b"", 100)

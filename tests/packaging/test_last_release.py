@@ -1,6 +1,7 @@
 """Each earlier release, built from git, beside this one: its programs, its clients and its data keep working."""
 
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -84,11 +85,17 @@ def test_replication_between_the_releases(old: str, old_is_primary: bool):
     first, second = (served_by(old), []) if old_is_primary else ([], served_by(old))
     with primary(workers=2, prefix=first) as one:
         output(sys.executable, PROGRAM, one.url)
+        # Many slices, and one in pieces.
+        bulk = {f"bulk{number}": os.urandom(1000 if number else 5 << 20) for number in range(4000)}
+        with shmcache.connect(one.url) as client:
+            for key, value in bulk.items():
+                client.set(key, value)
         with replica(one, workers=3, prefix=second) as two, shmcache.connect(two.url) as copy:
             with shmcache.connect(one.url) as client:
                 client.hset("h", "late", 1)
             wait_until(lambda: copy.hget("h", "late"), 60, "the last write")
-            assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26, 2001, b"2")
+            assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26 + len(bulk), 2001, b"2")
+            assert copy.mget(list(bulk)) == list(bulk.values())
 
 
 @pytest.mark.slow

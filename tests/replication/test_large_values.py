@@ -7,8 +7,8 @@ import pytest
 
 import shmcache
 from shmcache.errors import ResponseError
-from shmcache.limits import FETCH_KEPT_S, PIECE_BYTES_MAX, PUBLISHED_BYTES_MAX, SLICES_KEPT_BYTES_MAX
-from shmcache.replication.copying import Copy
+from shmcache.limits import COPY_BYTES_MAX, FETCH_KEPT_S, PIECE_BYTES_MAX, PUBLISHED_BYTES_MAX
+from shmcache.replication.copying import Copy, CopyPool
 from shmcache.replication.frames import Frame
 from shmcache.replication.pieces import Pieces, piece
 from shmcache.replication.receiving.window import Window
@@ -41,7 +41,7 @@ def test_a_copy_in_pieces() -> None:
     with primary(memory="256MB") as one, shmcache.connect(one.url) as client:
         for n in range(9):
             client.set(f"large{n}", LARGE)
-        copy, window = Copy(OwnLogs(one.snapshot()), 0, Window().token, flushes=False), Window()
+        copy, window = Copy(OwnLogs(one.snapshot()), CopyPool(), 0), Window()
         answers, ready, busy = 0, [], 0
         while not (ready and ready[-1]["done"]):
             for number in window.wants(0.0, 1.0):
@@ -54,10 +54,11 @@ def test_a_copy_in_pieces() -> None:
                     continue
                 assert len(found["records"]) <= PIECE_BYTES_MAX
                 answers += 1
-                ready += window.offer(number, found)
+                if (pieces := window.collect(number, found)) is not None:
+                    ready += window.offer(number, found | {"records": b"".join(pieces)})
         assert answers >= 9 * len(LARGE) // PIECE_BYTES_MAX
         assert sum(len(each["records"]) for each in ready) > 9 * len(LARGE)
-        assert sum(len(kept["records"]) for kept in copy._kept.values()) <= SLICES_KEPT_BYTES_MAX + len(LARGE) + PIECE_BYTES_MAX
+        assert sum(len(kept["records"]) for kept in copy._kept.values()) <= COPY_BYTES_MAX + len(LARGE) + PIECE_BYTES_MAX
 
 
 def test_a_gap_in_pieces() -> None:

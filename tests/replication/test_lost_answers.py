@@ -15,7 +15,7 @@ from shmcache.limits import (
     SLICES_IN_FLIGHT,
 )
 from shmcache.replication.acks import Follower
-from shmcache.replication.copying import Copy
+from shmcache.replication.copying import Copy, CopyPool
 from shmcache.replication.receiving.patience import Questions
 from shmcache.replication.receiving.window import Window
 from shmcache.replication.shipping import Fetches, OwnLogs
@@ -66,7 +66,7 @@ def test_what_cannot_be_read_now_or_was_asked_over_another_connection_is_asked_a
 def test_the_upstream_gives_a_slice_again_as_long_as_it_may_be_on_its_way() -> None:
     with primary() as one, shmcache.connect(one.url) as client:
         client.mset({f"k{n}": f"{n}" * 100 for n in range(3000)})
-        copy = Copy(OwnLogs(one.snapshot()), 0, Window().token, flushes=False)
+        copy = Copy(OwnLogs(one.snapshot()), CopyPool(), 0)
         first = copy.slice(0)
         ahead = copy.slice(SLICES_IN_FLIGHT - 1)
         assert copy.slice(0) == first != ahead

@@ -26,7 +26,11 @@ SYNC_S_MAX = 300
 def requests(following, shard=None):
     """The ids and arguments of the requests for slices so far."""
     following.link.tick(following.now)
-    asked = [(n, fields) for n, (call, fields) in enumerate(following.wires.asked, 1) if call == "slice"]
+    asked = [
+        (n, fields)
+        for n, (call, fields) in enumerate(following.wires.asked, 1)
+        if call == "slice" and "most" in fields
+    ]
     return [(n, fields) for n, fields in asked if shard in (None, fields["shard"])]
 
 

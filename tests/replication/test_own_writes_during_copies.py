@@ -8,8 +8,9 @@ from shmcache.errors import ResponseError
 from shmcache.protocol.shm.directory import SHARDS_MAX
 from shmcache.protocol.shm.replication import Followed, Identity, ReplicationRegion, Word
 from shmcache.replication.frames import Encoder, Frame
-from shmcache.replication.receiving.applying import Batch
+from shmcache.replication.receiving.applying import Batch, Steps
 from shmcache.replication.receiving.link import Link
+from shmcache.replication.wires import run_at_once
 from tests.support.instance import remove_objects
 
 HISTORY, EPOCH, SHARDS = 77, 1, 2
@@ -26,6 +27,7 @@ class Wires:
     def subscribe(self, shards: int) -> None: ...
     def reconnect(self) -> None: ...
     def close(self) -> None: ...
+    def close_slices(self) -> None: ...
     def acknowledge(self, data: bytes) -> None: ...
 
     def ask(self, call: str, arguments: dict[str, Any]) -> int:
@@ -33,6 +35,10 @@ class Wires:
         return len(self.asked)
 
     ask_router = ask
+    offload = staticmethod(run_at_once)
+
+    def ask_slice(self, lane: int, call: str, arguments: dict[str, Any]) -> int:
+        return self.ask(call, arguments)
 
     def last(self, call: str) -> tuple[int, dict[str, Any]]:
         """The latest question of that kind: its id and arguments."""
@@ -44,10 +50,16 @@ class Workers:
 
     is_full, idle = False, True
     is_held = False
-    shards = 1
+    shards, slice_bytes = 1, 0
 
-    def records(self, records: bytes, batch: Batch, *, own_too: bool = False) -> None:
+    def records(self, records: bytes, batch: Batch) -> None:
         batch.done(batch)
+
+    def cut(self, records: bytes) -> Steps:
+        return Steps([(0, bytes(records))], None)
+
+    def steps(self, steps: Steps, batch: Batch) -> None:
+        self.records(steps.calls[0][1], batch)
 
     def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None]) -> None:
         on_result({"cursor": 0})

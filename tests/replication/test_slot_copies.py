@@ -1,5 +1,6 @@
 """The parts of a slot move's copy and of the replicas' rule, without a cluster."""
 
+from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -7,13 +8,14 @@ import pytest
 import shmcache
 from shmcache._engine import decode_records, key_slot
 from shmcache.errors import ResponseError
-from shmcache.limits import MOVE_LAG_BYTES_MAX
+from shmcache.limits import MOVE_LAG_BYTES_MAX, MOVE_QUEUE_BYTES_MAX
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import Orders, SetState
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, mask_of
 from shmcache.replication.cluster_node.whole_slots import WholeSlots
+from shmcache.replication.copying import CopyPool
 from shmcache.replication.shipping import OwnLogs
-from shmcache.replication.slot_moves.move_source import SlotCopy, SlotFilter
+from shmcache.replication.slot_moves.move_source import SlotCopy
 from shmcache.replication.slot_moves.move_throttle import Throttle
 from tests.support.instance import running_instance
 
@@ -29,7 +31,7 @@ class Receiver:
 
     def __init__(self, instance):
         self.logs, slots = OwnLogs(instance.snapshot()), bitmap_of(MOVING)
-        self.copy = SlotCopy(self.logs, 0, slots, SlotFilter(slots))
+        self.copy = SlotCopy(self.logs, CopyPool(), 0, slots)
         self.data, self.slices = {}, []
 
     def take(self):
@@ -88,11 +90,13 @@ def test_a_copy_has_the_entries_and_then_the_log_of_its_slots_up_to_its_end(inst
 def test_reading_ahead_keeps_the_ring_from_overtaking_a_target_that_pauses(instance, client, reads_ahead):
     receiver = Receiver(instance)
     receiver.take()
+    errors = []
     for turn in range(20):
         client.mset({f"k{number}": f"{turn}" * 100 for number in range(turn, 10_000, 50)})
         if reads_ahead:
-            receiver.copy.read_ahead()
+            receiver.copy.read_ahead(inf, MOVE_QUEUE_BYTES_MAX, errors.append)
     if reads_ahead:
+        assert errors == [None] * 20
         receiver.catch_up()
         assert receiver.data == moving_data(client)
     else:

@@ -11,6 +11,7 @@ from typing import Final
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 
 
 def keep_memory(kept_bytes: int, mapped_bytes: int) -> None:
@@ -19,3 +20,10 @@ def keep_memory(kept_bytes: int, mapped_bytes: int) -> None:
     if mallopt is not None:
         mallopt(_M_MMAP_THRESHOLD, mapped_bytes)
         mallopt(_M_TRIM_THRESHOLD, kept_bytes)
+
+
+def share_memory_among_threads() -> None:
+    """Otherwise each thread has an arena of its own, and each arena keeps as much as `keep_memory` allows."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is not None:
+        mallopt(_M_ARENA_MAX, 1)

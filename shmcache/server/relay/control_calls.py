@@ -7,7 +7,9 @@ from typing import Any
 from ...errors import ConfigError, ResponseError
 from ...protocol.shm.full_syncs import INCOMPLETE
 from ...replication.cluster_node.steering import Steering
-from ...replication.relay import Relay
+from ...replication.copying import Request
+from ...replication.pieces import start_of
+from ...replication.relay import HISTORY_CHANGED, Relay
 from ...replication.siblings import PartialSync
 from ...replication.verification import verify_calls
 from ..common.stats import process_stats
@@ -45,7 +47,7 @@ class RelayCalls:
             case "move" if trusted and self._steering is not None:
                 return self._steering.mover.report.to_json()
             case "move_begin" | "move_slice" | "move_report" if self._steering is not None:
-                return self._steering.mover.answer(call, arguments, _start(arguments))
+                return self._steering.mover.answer(call, arguments, reply)
             case "move_save" if self._steering is not None:
                 return self._steering.mover.save(str(arguments["attempt"]))
             case "served" if self._steering is not None:
@@ -53,14 +55,14 @@ class RelayCalls:
             case "hello":
                 return relay.hello(route, arguments, time.monotonic())
             case "fetch":
-                return relay.fetch(self._shard(arguments), int(arguments["position"]), int(arguments["most"]), _start(arguments))
+                return relay.fetch(self._shard(arguments), int(arguments["position"]), int(arguments["most"]), start_of(arguments))
             case "slice":
                 replica, shard, flushes = str(arguments["replica"]), self._shard(arguments), bool(arguments.get("flushes"))
                 if arguments.get("history", relay.identity.history) != relay.identity.history:
-                    raise ResponseError("STRANGER", "the replication history has changed: repeat the handshake")
-                first = int(arguments.get("next", 0))
+                    raise ResponseError("STRANGER", HISTORY_CHANGED)
                 partial = PartialSync(arguments["slots"], int(arguments["position"])) if "slots" in arguments else None
-                return relay.slice(replica, shard, int(arguments["copy"]), int(arguments["number"]), flushes, _start(arguments), first, partial)
+                relay.slice(replica, shard, int(arguments["copy"]), Request.read(arguments), reply, flushes, partial)
+                return None
             case "backlog" if relay.backlog is not None:
                 return relay.backlog.answer(*(int(arguments[name]) for name in ("history", "shard", "start", "end")))
             case "fence":
@@ -157,17 +159,9 @@ class RelayCalls:
                     "copies": link.copies,
                     "in_flight_bytes": relay.applier.bytes_in_flight,
                 }
+                | ({"sync": link.sync_progress(now)} if link.state == "following" and link.is_copying else {})
                 for link in relay.links.values()
             ],
             "replicas": relay.followers(now),
             "process": process_stats(),
         } | ({} if self._steering is None else {"move": self._steering.mover.report.to_json(), "ack": self._steering.mover.ack})
-
-
-def _start(arguments: dict[str, Any]) -> int | None:
-    """From which byte of the records on; None asks for all of them at once."""
-    if arguments.get("from") is None:
-        return None
-    if (start := int(arguments["from"])) < 0:
-        raise ValueError("the start offset must not be negative")
-    return start

@@ -1,6 +1,10 @@
-"""The connections of one link: to the upstream's router, to its relay, and to its published logs."""
+"""The connections of one link: to the upstream's router, to its relay, and to its published logs.
+
+Slices have further connections to the relay, so that nothing else waits behind them.
+"""
 
 import contextlib
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -8,13 +12,14 @@ from typing import Any, Final
 import zmq
 
 from ...errors import ProtocolError
-from ...limits import MESSAGE_BYTES_MAX, PUBLISH_QUEUE_FRAMES
+from ...limits import ANSWER_S_MAX, MESSAGE_BYTES_MAX, PUBLISH_QUEUE_FRAMES
 from ...protocol.connections.host_addresses import Unresolved
 from ...protocol.wire import codec, frames
 from ...protocol.wire.control import read_reply
 from ...replication.frames import topic
 from ...replication.wires import Listener
 from ..common.network.connection import Connection, Network
+from .threads import LOG_AFFINITY, Threads
 
 _NOW: Final = int(zmq.NOBLOCK)
 _LATE_LINGER_MS: Final = 2000
@@ -26,6 +31,7 @@ class SocketWires:
     def __init__(
         self,
         network: Network,
+        threads: Threads,
         address: str,
         link: Callable[[], Listener | None],
         on_request: Callable[[str, dict[str, Any], Callable[[str, dict[str, Any]], None]], None],
@@ -35,8 +41,27 @@ class SocketWires:
             Connection, network, maxmsgsize=2 * MESSAGE_BYTES_MAX, reconnect_ivl=50, reconnect_ivl_max=500
         )
         self._router = new(address, self._on_reply)
-        self._relay = new("", self._on_reply, has_checksums=True, on_corrupt=self._on_corrupt)
-        self._log = new("", self._on_log, kind=zmq.SUB, rcvhwm=PUBLISH_QUEUE_FRAMES)
+        self._relay = new(
+            "", self._on_reply, has_checksums=True, on_corrupt=self._on_corrupt, affinity=LOG_AFFINITY
+        )
+        self._log = new("", self._on_log, kind=zmq.SUB, rcvhwm=PUBLISH_QUEUE_FRAMES, affinity=LOG_AFFINITY)
+        self._threads = threads
+        options: dict[str, Any] = {
+            "has_checksums": True,
+            "has_attachments": True,
+            "affinity": threads.slice_affinity,
+        }
+        self._lanes = [
+            new(
+                "",
+                partial(self._on_slice, lane),
+                on_corrupt=partial(self._on_corrupt, is_slice=True),
+                **options,
+            )
+            for lane in range(threads.connections)
+        ]
+        self._silent_since: dict[int, float] = {}
+        """By lane: its first request since its last reply."""
 
     def open(self, relay: str, log: str) -> None:
         self._router.close()
@@ -55,6 +80,25 @@ class SocketWires:
     def close(self) -> None:
         for connection in (self._router, self._relay, self._log):
             connection.close()
+        self.close_slices()
+
+    def close_slices(self) -> None:
+        for connection in self._lanes:
+            connection.close()
+        self._silent_since.clear()
+
+    def ask_slice(self, lane: int, call: str, arguments: dict[str, Any]) -> int:
+        lane, now = lane % len(self._lanes), time.monotonic()
+        connection = self._lanes[lane]
+        # A corrupt length stalls one connection, and the replies on the others hide that from the link.
+        if now - self._silent_since.setdefault(lane, now) > ANSWER_S_MAX or connection.socket is None:
+            connection.endpoint, self._silent_since[lane] = self._relay.endpoint, now
+            _open(connection)
+        connection.call(call, arguments)
+        return connection.request_id
+
+    def offload(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        self._threads.offload(work, done)
 
     def ask_router(self, call: str, arguments: dict[str, Any]) -> int:
         if self._router.socket is None:
@@ -80,9 +124,17 @@ class SocketWires:
         if self._relay.socket is not None:
             self._network.selector.used(self._relay.socket)
 
-    def _on_corrupt(self) -> None:
+    def _on_corrupt(self, *, is_slice: bool = False) -> None:
         if (link := self._link()) is not None:
-            link.damaged()
+            link.damaged(is_slice=is_slice)
+
+    def _on_slice(self, lane: int, message: list[bytes]) -> None:
+        self._silent_since.pop(lane, None)
+        if (link := self._link()) is not None:
+            result = read_reply(message)
+            if len(message) > 2 and isinstance(result, dict):
+                result["records"] = message[-3]
+            link.answer(frames.request_id_of(message[-2]), result)
 
     def _on_reply(self, message: list[bytes]) -> None:
         link = self._link()

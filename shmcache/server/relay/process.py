@@ -42,10 +42,12 @@ from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.replication import ReplicationRegion
+from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
 from ...protocol.wire.needs import parse_ack
 from ...replication.cluster_node.steering import Steering
+from ...replication.copying import CopyPool
 from ...replication.receiving.applying import Applier, ApplyFailed
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs, Publisher
@@ -54,7 +56,7 @@ from ...replication.slot_moves.moving import MoveHost
 from ...replication.wires import Listener
 from ..common import exit_codes
 from ..common.function_libraries import LibrariesFile, Watched
-from ..common.malloc import keep_memory
+from ..common.malloc import keep_memory, share_memory_among_threads
 from ..common.network.callers import KeyedRouter
 from ..common.network.connection import Connection, Network
 from ..common.network.operators import Operators
@@ -74,10 +76,12 @@ from ..common.worker_line import WorkerLine
 from .control_calls import READING_CALLS, RelayCalls
 from .link_sockets import SocketWires
 from .questions import Question
+from .threads import LOG_AFFINITY, Threads
 
 _KEPT_BYTES: Final = 64 << 20
 _MAPPED_BYTES: Final = 8 << 20
-"""For frames and slices of some hundred KB."""
+"""Above the size of frames and slices."""
+_MORE_NOW: Final = int(zmq.SNDMORE | zmq.NOBLOCK)
 
 
 class RelayProcess:
@@ -86,9 +90,10 @@ class RelayProcess:
     def __init__(self, settings: RelaySettings, log: Any) -> None:
         self._settings, self._log = settings, log
         self._directory = Directory.open(settings.instance)
-        self.context = zmq.Context(io_threads=1)
-        self.security = Security(**settings.security, log=log)
         self.selector = Selector()
+        self._threads = Threads(self.selector, stream_threads(len(self._directory.snapshot().shards)))
+        self.context = zmq.Context(io_threads=self._threads.io_threads)
+        self.security = Security(**settings.security, log=log)
         self._network = Network(self.context, self.selector, self.security)
         self._admin, self._peers = self._router(), self._router(KeyedRouter if settings.operator_keys else None)
         self._operators: Operators | None = None
@@ -97,9 +102,11 @@ class RelayProcess:
             self._operators = Operators(settings.operator_keys, settings.security, cluster, log)
         keep_alive(self._peers)
         self._peers.router_handover = 1
+        self._peers.affinity = self._threads.slice_affinity
         self._log_socket = self.context.socket(zmq.PUB)
         limit_router(self._log_socket, SUBSCRIPTION_BYTES_MAX)
         keep_alive(self._log_socket)
+        self._log_socket.affinity = LOG_AFFINITY
         self._log_socket.sndhwm = PUBLISH_QUEUE_FRAMES
         self._unfinished = [
             Unfinished(socket, ConnectionCounter(socket), message_bytes, log)
@@ -157,7 +164,8 @@ class RelayProcess:
         publisher = Publisher(logs, self._publish, compress=settings.compress)
         applier = Applier(snapshot, self._to_worker, own_node=settings.node)
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
-        self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, self._log)
+        pool = CopyPool(self._threads.offload, compress=settings.compress)
+        self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, pool, self._log)
         if settings.in_cluster:
             disk = Disk(name, ipc_endpoint(Path(folder), name, "keeper"))
             moves = MoveHost(self._connect, self.ask, disk, parse_ack(settings.ack))
@@ -230,6 +238,7 @@ class RelayProcess:
 
     def close(self) -> None:
         """Stop listening."""
+        self._threads.close()
         self.selector.close()
         for unfinished in self._unfinished:
             unfinished.close()
@@ -250,13 +259,13 @@ class RelayProcess:
             self._workers[shard].send(message)
 
     def wires(self, address: str) -> SocketWires:
-        wires = SocketWires(self._network, address, lambda: self.relay.links.get(address), self._on_upstream_request)
+        wires = SocketWires(self._network, self._threads, address, lambda: self.relay.links.get(address), self._on_upstream_request)
         self._wires.append(wires)
         return wires
 
     def _connect(self, address: str, listener: Listener) -> SocketWires:
         """To the source of a slot move, which requests nothing. The caller closes the sockets."""
-        return SocketWires(self._network, address, lambda: listener, lambda *_: None)
+        return SocketWires(self._network, self._threads, address, lambda: listener, lambda *_: None)
 
     def drop_wires(self) -> None:
         for wires in self._wires:
@@ -284,6 +293,16 @@ class RelayProcess:
             self.selector.used(socket)
         except zmq.ZMQError as error:
             self._log.debug("reply dropped", reason=error.strerror)
+
+    def _attach(self, socket: Any, route: list[bytes], records: memoryview, message: list[bytes]) -> None:
+        """Send a slice's records as a frame of their own before the reply, without a copy."""
+        try:
+            for frame in (*route, records):
+                socket.send(frame, _MORE_NOW, len(frame) < COPIED_FRAME_BYTES_MAX)
+        except zmq.ZMQError as error:
+            self._log.debug("reply dropped", reason=error.strerror)
+        else:
+            self._reply(socket, message)
 
     # --- in -----------------------------------------------------------------------------------------
     def _follow_directory(self) -> None:
@@ -397,6 +416,9 @@ class RelayProcess:
         route, request_id = message[:-2], 0
 
         def reply(result: Any) -> None:
+            if isinstance(result, dict) and isinstance(result.get("records"), memoryview):
+                records = result.pop("records")
+                return self._attach(socket, route, records, finished(control.reply(result, request_id)))
             self._reply(socket, finished([*route, *control.reply(result, request_id)]))
 
         try:
@@ -432,6 +454,7 @@ def named_host(endpoints: tuple[str, ...]) -> str:
 def main(settings: RelaySettings, stop: StopFlag, log: Any) -> int:
     """Relay until SIGTERM; returns the exit code."""
     keep_memory(_KEPT_BYTES, _MAPPED_BYTES)
+    share_memory_among_threads()
     process = RelayProcess(settings, log)
     try:
         endpoints = process.bind()

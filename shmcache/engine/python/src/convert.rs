@@ -75,6 +75,44 @@ pub fn drain_into_bytes<'py>(py: Python<'py>, buffer: &mut Vec<u8>) -> PyResult<
     Ok(bytes)
 }
 
+/// The bytes of a buffer that the caller does not change meanwhile, such as a received message.
+pub fn buffer_bytes(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
+    if !buffer.is_c_contiguous() {
+        return Err(PyTypeError::new_err("the buffer is not contiguous"));
+    }
+    Ok(match buffer.len_bytes() {
+        0 => &[],
+        // SAFETY: the exporter keeps these contiguous bytes in place until `buffer` is dropped.
+        length => unsafe { std::slice::from_raw_parts(buffer.buf_ptr().cast(), length) },
+    })
+}
+
+/// A `bytes` object for each pair of head and body. All are filled in one release of the GIL.
+pub fn join_into_bytes<'py>(py: Python<'py>, pairs: &[[&[u8]; 2]]) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+    let (mut objects, mut rooms) = (Vec::new(), Vec::new());
+    for [head, body] in pairs {
+        let length = head.len() + body.len();
+        // SAFETY: as in `drain_into_bytes`. `objects` keeps each room alive until it is written.
+        unsafe {
+            let object = pyo3::ffi::PyBytes_FromStringAndSize(std::ptr::null(), length as isize);
+            objects.push(Bound::from_owned_ptr_or_err(py, object)?.cast_into_unchecked::<PyBytes>());
+            let start = pyo3::ffi::PyBytes_AsString(object).cast::<std::mem::MaybeUninit<u8>>();
+            rooms.push(std::slice::from_raw_parts_mut(start, length));
+        }
+    }
+    py.detach(|| {
+        for (room, [head, body]) in rooms.into_iter().zip(pairs) {
+            let start = room.as_mut_ptr().cast::<u8>();
+            // SAFETY: the room has the length of both, and is another allocation.
+            unsafe {
+                std::ptr::copy_nonoverlapping(head.as_ptr(), start, head.len());
+                std::ptr::copy_nonoverlapping(body.as_ptr(), start.add(head.len()), body.len());
+            }
+        }
+    });
+    Ok(objects)
+}
+
 /// A descriptor that the caller keeps open during the call.
 pub fn borrow_fd<'a>(fd: i32) -> PyResult<BorrowedFd<'a>> {
     // SAFETY: fcntl only asks whether the number is an open descriptor.

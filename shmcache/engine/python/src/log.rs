@@ -1,15 +1,16 @@
 //! `LogTailer`, and what is made of the records that it reads.
 
-use crate::convert::{borrow_fd, slot_table};
+use crate::convert::{borrow_fd, buffer_bytes, join_into_bytes, slot_table};
 use crate::errors::{self, EngineError};
 use crate::reading::reader::PyReader;
+use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList};
 use shm::events::EVENTS;
 use shm::layout::SLOT_COUNT;
 use shm::log::mark::Needs;
 use shm::log::record::{records, Effect};
-use shm::log::{mark, moved, shipped, split, LogTailer};
+use shm::log::{mark, moved, shipped, split, steps, LogTailer};
 use shm::parts::PREFIX;
 use std::io::Write;
 
@@ -204,8 +205,9 @@ fn needs_of(records: &[u8]) -> PyResult<Needs> {
 }
 
 #[pyfunction]
-fn count_keys(entries: &[u8]) -> usize {
-    moved::count_keys(entries)
+fn slice_checksum(py: Python, data: PyBuffer<u8>) -> PyResult<u32> {
+    let data = buffer_bytes(&data)?;
+    Ok(py.detach(|| crc32c::crc32c(data)))
 }
 
 #[pyfunction]
@@ -292,6 +294,9 @@ fn unpack_acks(data: &[u8]) -> Option<(&str, Vec<(u16, u64)>)> {
     shipped::unpack_acks(data)
 }
 
+/// Each step's shard and call, and the slots that the records drop.
+type Steps<'py> = (Vec<(usize, Bound<'py, PyBytes>)>, Option<Bound<'py, PyBytes>>);
+
 /// Divides records among the shards of a slot table, which is read once: to read it takes as long as to divide a thousand records.
 #[pyclass(name = "RecordSplitter", module = "shmcache._engine", frozen)]
 struct PyRecordSplitter {
@@ -326,6 +331,23 @@ impl PyRecordSplitter {
             .map_err(damaged)?;
         PyList::new(py, parts.iter().map(|part| PyBytes::new(py, part)))
     }
+
+    fn steps<'py>(&self, py: Python<'py>, records: PyBuffer<u8>, head: &[u8], max_bytes: usize) -> PyResult<Steps<'py>> {
+        const BIN_32: u8 = 0xc6;
+        let data = buffer_bytes(&records)?;
+        let (shares, dropped) = py.detach(|| (steps::divide(data, &self.slots, self.shards), moved::dropped_slots(data)));
+        let (shares, mut found) = (shares.map_err(damaged)?, Vec::new());
+        py.detach(|| {
+            for (shard, share) in &shares {
+                for step in steps::steps(share, max_bytes) {
+                    found.push((*shard, [head, &[BIN_32], &(step.len() as u32).to_be_bytes()].concat(), step));
+                }
+            }
+        });
+        let pairs: Vec<_> = found.iter().map(|(_, head, step)| [head.as_slice(), step]).collect();
+        let calls = found.iter().map(|step| step.0).zip(join_into_bytes(py, &pairs)?).collect();
+        Ok((calls, dropped.map(|slots| PyBytes::new(py, &slots))))
+    }
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
@@ -358,7 +380,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
     module.add_function(wrap_pyfunction!(decode_changes, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;
-    module.add_function(wrap_pyfunction!(count_keys, module)?)?;
+    module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;
     module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
     module.add_class::<PyRecordSplitter>()?;
     module.add_function(wrap_pyfunction!(pack_frame, module)?)?;

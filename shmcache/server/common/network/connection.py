@@ -45,6 +45,7 @@ class Connection:
         *,
         kind: int = zmq.DEALER,
         has_checksums: bool = False,
+        has_attachments: bool = False,
         on_corrupt: Callable[[], None] = lambda: None,
         router: str = "",
         **options: int,
@@ -55,6 +56,7 @@ class Connection:
         """
         self.endpoint, self._network, self._take, self._kind = endpoint, network, take, kind
         self._has_checksums, self._on_corrupt = has_checksums, on_corrupt
+        self._has_attachments = has_attachments
         self._router, self._options = router, {"linger": 0} | options
         self.socket: zmq.Socket[bytes] | None = None
         self.request_id = 0
@@ -73,7 +75,8 @@ class Connection:
             socket.close(linger=0)
             raise
         self.socket = socket
-        self._network.selector.add(socket, self._verify if self._has_checksums else self._take)
+        take = self._verify if self._has_checksums else self._take
+        self._network.selector.add(socket, take, has_attachments=self._has_attachments)
 
     def _secure(self, socket: "zmq.Socket[bytes]") -> None:
         try:

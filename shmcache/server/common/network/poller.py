@@ -40,6 +40,14 @@ def receive(socket: Any, heard: set[int] | None = None) -> list[bytes]:
     return parts
 
 
+def receive_attached(socket: Any, _heard: set[int] | None = None) -> list[Any]:
+    """As `receive`, for `[attachment][header][payload][checksum]`. The optional attachment is not copied."""
+    parts = [socket.recv(_NOW, False)]
+    while parts[-1].more:
+        parts.append(socket.recv(_NOW, False))
+    return [*(part.buffer for part in parts[:-3]), *(part.bytes for part in parts[-3:])]
+
+
 class Selector:
     """Sockets and descriptors, and what takes what comes from them."""
 
@@ -50,10 +58,13 @@ class Selector:
         self._bells: dict[int, Callable[[], None]] = {}
         self._unread: dict[Any, None] = {}
         self._heard: dict[Any, set[int]] = {}
+        self._attached: set[Any] = set()
         self._signals: tuple[sockets.socket, ...] = ()
 
-    def add(self, socket: "zmq.Socket[bytes]", take: Take, heard: set[int] | None = None) -> None:
+    def add(self, socket: "zmq.Socket[bytes]", take: Take, heard: set[int] | None = None, *, has_attachments: bool = False) -> None:
         """Give each message of the socket to `take`. `heard`: as in `receive`."""
+        if has_attachments:
+            self._attached.add(socket)
         if heard is not None:
             self._heard[socket] = heard
         self._takes[socket] = take
@@ -102,6 +113,7 @@ class Selector:
         del self._by_fd[socket.fileno()]
         self._unread.pop(socket, None)
         self._heard.pop(socket, None)
+        self._attached.discard(socket)
 
     def used(self, socket: "zmq.Socket[bytes]") -> None:
         """Something was sent on it."""
@@ -133,10 +145,10 @@ class Selector:
         return is_woken
 
     def _drain(self, socket: Any) -> None:
-        heard = self._heard.get(socket)
+        heard, read = self._heard.get(socket), receive_attached if socket in self._attached else receive
         try:
             for _ in range(DRAIN_MESSAGES_MAX):
-                self._takes[socket](receive(socket, heard))
+                self._takes[socket](read(socket, heard))
                 # A message may have closed the socket. To ask whether there is another costs half of what the exception does that an empty one raises.
                 if socket not in self._takes or not socket.get(_EVENTS) & _READABLE:
                     return

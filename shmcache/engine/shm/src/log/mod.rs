@@ -8,6 +8,7 @@ pub mod record;
 pub mod ring;
 pub mod shipped;
 pub mod split;
+pub mod steps;
 pub mod tailer;
 pub mod waiting;
 pub mod writer;

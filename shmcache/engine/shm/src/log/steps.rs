@@ -1,0 +1,79 @@
+//! A slice of a full sync or slot move, cut into the steps in which the receiver's workers apply it.
+//!
+//! The caller has verified the slice's checksum, and each worker verifies the records that it applies. So a slice that
+//! belongs to one shard is only skimmed.
+
+use super::mark;
+use super::record::{record_bytes, Effect, FLAG_MORE, HEADER_BYTES};
+use super::split::{split, Damage};
+use crate::slots::slot_of;
+use std::borrow::Cow;
+
+/// The records of one shard.
+pub type Share<'a> = (usize, Cow<'a, [u8]>);
+
+struct Skimmed<'a> {
+    bytes: usize,
+    key: &'a [u8],
+    is_flush: bool,
+    has_more: bool,
+}
+
+/// The record at the start of `data`, unless its lengths are impossible.
+#[inline]
+fn skim(data: &[u8]) -> Option<Skimmed<'_>> {
+    let header = data.first_chunk::<{ HEADER_BYTES as usize }>()?;
+    let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]) as usize;
+    let (bytes, key_bytes) = (number(0), number(32));
+    (bytes <= data.len() && record_bytes(key_bytes, number(36)) == bytes as u64).then(|| Skimmed {
+        bytes,
+        key: &data[header.len()..][..key_bytes],
+        is_flush: header[30] == Effect::Flush as u8,
+        has_more: header[31] & FLAG_MORE != 0,
+    })
+}
+
+/// The shard that takes all of these records as they are, if there is one.
+fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
+    let (mut only, mut is_open) = (None, false);
+    while !data.is_empty() {
+        let record = skim(data).filter(|record| !record.is_flush && record.key != mark::KEY)?;
+        let shard = slots[slot_of(record.key) as usize] as usize;
+        if *only.get_or_insert(shard) != shard {
+            return None;
+        }
+        (data, is_open) = (&data[record.bytes..], record.has_more);
+    }
+    only.filter(|_| !is_open)
+}
+
+/// As `split`, but records that all belong to one shard are not copied.
+pub fn divide<'a>(data: &'a [u8], slots: &[u16], shards: usize) -> Result<Vec<Share<'a>>, Damage> {
+    Ok(match only_shard(data, slots) {
+        Some(shard) => vec![(shard, Cow::Borrowed(data))],
+        None => split(data, slots, shards, 0)?
+            .into_iter()
+            .map(Cow::Owned)
+            .enumerate()
+            .collect(),
+    })
+}
+
+/// Whole groups of a share, at most `max_bytes` at a time. A larger group is a step of its own.
+pub fn steps(mut share: &[u8], max_bytes: usize) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (mut at, mut end) = (0, 0);
+        while let Some(record) = skim(&share[at..]) {
+            at += record.bytes;
+            if at > max_bytes && end > 0 {
+                break;
+            }
+            if !record.has_more {
+                end = at;
+            }
+        }
+        let step;
+        (step, share) = share.split_at(end);
+        (end > 0).then_some(step)
+    })
+}
