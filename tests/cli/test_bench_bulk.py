@@ -24,7 +24,7 @@ from tests.cli.test_bench_eviction import bench
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_values_have_their_size_and_never_repeat(kind: str) -> None:
-    size = 64 if kind.startswith("64") else 1000
+    size = 64 if kind.startswith("64") else 990
     rows = [row.tobytes() for batch in Dataset(KINDS[kind], 2500).commands() for row in batch]
     values = {row[-2 - size : -2] for row in rows if b"\r\n$%d\r\n" % size in row}
     assert len(values) == len(rows) == 2500

@@ -40,9 +40,9 @@ _ORDER: Final = (
 KINDS: Final = {
     "64-json": '{"id":%#######,"user":"@@@@@@@@@","plan":"basic","score":%##.##}',
     "64-random": "?" * 64,
-    # With 1,024 bytes and its header, a value would take 1,280 in the peers' allocator.
-    "1k-json": _ORDER.ljust(998, "@") + '"}',
-    "1k-random": "?" * 1000,
+    # 990 bytes fit the size class of 1,024 in shmcache and in the peers, so no server wastes memory.
+    "1k-json": _ORDER.ljust(988, "@") + '"}',
+    "1k-random": "?" * 990,
 }
 """The template of each kind of value."""
 
