@@ -828,12 +828,20 @@ class Owner:
     @property
     def leases(self) -> int:
         """Load leases, permits and remembered failures."""
-    def apply(self, records: bytes) -> int:
+    def apply(self, records: bytes, *, is_logged: bool = True) -> int:
         """Apply log records as `LogTailer.poll` returns them; each only if its (stamp, node) is larger than the entry's. Returns how many took effect.
 
         Those go to this shard's own log too, with the stamp and node they came with. A group takes effect as a group (record by record if the own log's
         ring is too small for it). Raises `EngineError` on a corrupt record, a `set_ref`, a call that ends inside a group, and when there is no memory
-        (the message names OutOfMemory or NoSpace; the latter is a `NoSpace`): whole groups before it are applied, nothing after it is."""
+        (the message names OutOfMemory or NoSpace; the latter is a `NoSpace`): whole groups before it are applied, nothing after it is.
+
+        Without `is_logged` the log gets a gap instead, and must have no readers. After a kill in such a call the region is of use only if
+        no record replaced an entry. The call releases the GIL; one thread at a time may use an owner."""
+    def reserve(self, keys: int, budget_us: int = ...) -> bool:
+        """Grow the index for so many entries in all, for about `budget_us` (default: until done). False: call again.
+
+        The index takes at most an eighth of the memory limit that way. Unused buckets go again when memory is short, at `end_load`,
+        and when hardly any entries have arrived for a minute."""
     def begin_load(self, limit_bytes_max: int = 0) -> None:
         """Until `end_load`, `apply` gets the shard's data from disk. It evicts whole collections, and logs no eviction.
 
@@ -1056,6 +1064,23 @@ def read_dump(payload: bytes) -> tuple[str, Any, dict[str, Any] | None]:
 
 def make_dump(kind: str, value: Any, about: dict[str, Any] | None = None) -> bytes:
     """The payload of what `read_dump` gives. Raises `EngineError`, TypeError, ValueError, OverflowError."""
+
+def crc32(data: bytes, value: int = 0) -> int:
+    """As `zlib.crc32`, with the processor's carry-less multiplication."""
+
+@final
+class SegmentCursor:
+    """Reads the blocks of an AOF segment without the GIL. See `persistence.segments.SegmentReader`."""
+
+    def __init__(self, fd: int, file_id: bytes, offset: int, starts: dict[int, int], wanted: dict[int, int]) -> None: ...
+    def read(self, may_join: bool) -> tuple[int, tuple[int, ...], bytes] | None:
+        """The offset, header fields and stored bytes of the next wanted block. Raises `OSError`, `EngineError(offset, what)`."""
+    @property
+    def offset(self) -> int:
+        """The end of the last intact block."""
+    @property
+    def whole(self) -> tuple[int, int, bool, dict[int, int], int, int]:
+        """The fields of `persistence.segments.Rounds`."""
 
 @final
 class LogTailer:

@@ -526,7 +526,7 @@ FORWARD_LOST_TIMEOUTS: Final = 2
 DROP_SLICE_US: Final = 500
 """Time that one slice of dropping moved slots may hold a shard."""
 MARK_SLICE_US: Final = 2_000
-"""Time that one slice of marking or sweeping may hold a shard."""
+"""Time that one slice of marking, sweeping or sizing the index may hold a shard."""
 VERIFY_BATCH_KEYS: Final = 128
 """Large collections that `verify` reads in one pipeline."""
 VERIFY_PAGE_BYTES: Final = 256 * 1024
@@ -651,8 +651,10 @@ BLOCK_COMPRESSED_BYTES_MAX: Final = 16 << 20
 """A large value that does not compress to this is stored as it is, so that it is in memory only once."""
 EXPORT_FRAME_BYTES: Final = 256 << 10
 """Entries that an export reads at a time."""
-RESTORE_QUEUE_BLOCKS: Final = 8
-"""Blocks that are read and decompressed ahead of what is applied."""
+RESTORE_AHEAD_BYTES: Final = 8 << 20
+"""A loading shard reads the next block only while it holds fewer bytes of records that are not applied yet."""
+RESTORE_AHEAD_ALL_BYTES: Final = 128 << 20
+"""The same for all shards together."""
 ROUND_LOOKS: Final = 8
 """How often who reads the logs looks for the rest of a transaction over several shards before it does something else."""
 ROUND_PAUSE_S: Final = 50e-6

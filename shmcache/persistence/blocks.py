@@ -8,6 +8,7 @@ recycled disk sector still holds is not taken for one of this file. Blocks are n
 to be on the disk when it wrote the block: damage below it is damage, damage above it may be the torn end of a power cut.
 """
 
+import io
 import json
 import struct
 import zlib
@@ -19,6 +20,7 @@ from typing import Any, BinaryIO, Final, NamedTuple, Protocol
 
 import zstandard
 
+from .._engine import crc32
 from ..errors import DamagedFile, WrongKey
 from ..limits import BLOCK_BYTES_MAX, BLOCK_COMPRESSED_BYTES_MAX, FILE_META_BYTES_MAX
 
@@ -171,7 +173,7 @@ def _pack(head: Head, stored: int, checksum: int) -> bytes:
 
 
 def _checksum(file_id: bytes, head: bytes, stored: bytes) -> int:
-    return zlib.crc32(stored, zlib.crc32(head, zlib.crc32(file_id)))
+    return crc32(stored, crc32(head, crc32(file_id)))
 
 
 def _context(file_id: bytes, head: Head) -> bytes:
@@ -207,18 +209,23 @@ class BlockReader:
             raise DamagedFile(name, _HEADER.size, "the header has unexpected content") from None
         self.at = _HEADER.size + length
         self._number = 0
+        self._decompressor: zstandard.ZstdDecompressor | None = None
+
+    def fileno(self) -> int:
+        return self._source.fileno()
 
     def _read(self, size: int) -> bytes:
         """So many bytes, or what is left."""
-        parts, left = [], size
-        while left:
-            # In parts, as a damaged head may ask for gigabytes of a small file.
-            part = self._source.read(min(left, _READ_BYTES))
-            if not part:
-                break
-            parts.append(part)
-            left -= len(part)
-        return parts[0] if len(parts) == 1 else b"".join(parts)
+        # In parts, as a damaged head may ask for gigabytes of a small file.
+        first = self._source.read(min(size, _READ_BYTES))
+        if len(first) == size:
+            return first
+        # Unlike a join, this never holds the bytes twice.
+        data = io.BytesIO()
+        data.write(first)
+        while part := self._source.read(min(size - data.tell(), _READ_BYTES)):
+            data.write(part)
+        return data.getvalue()
 
     def __iter__(self) -> Iterator[Block]:
         """The blocks up to the end of the file. `at` always is the end of the last good one."""
@@ -261,10 +268,13 @@ class BlockReader:
         elif "key" in self.meta and block.head.kind != BlockKind.END:
             raise DamagedFile(self.name, block.offset, "a block that is not encrypted in an encrypted file")
         if codec & Codec.ZSTD:
+            if block.head.raw_bytes > BLOCK_BYTES_MAX:
+                raise DamagedFile(self.name, block.offset, f"invalid block size of {block.head.raw_bytes} bytes")
+            self._decompressor = self._decompressor or zstandard.ZstdDecompressor()
             try:
                 if zstandard.frame_content_size(data) != block.head.raw_bytes:
                     raise DamagedFile(self.name, block.offset, "a compressed block does not have its declared size")
-                data = zstandard.ZstdDecompressor().decompress(data, allow_extra_data=False)
+                data = self._decompressor.decompress(data, allow_extra_data=False)
             except zstandard.ZstdError as error:
                 raise DamagedFile(self.name, block.offset, f"cannot be decompressed: {error}") from None
         if len(data) != block.head.raw_bytes:

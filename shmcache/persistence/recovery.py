@@ -6,31 +6,34 @@ applied in the order they were written in; those that a shard has already change
 """
 
 import contextlib
-import queue
-import threading
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from .. import _engine
 from ..errors import ConfigError, DamagedFile, WrongKey
-from ..limits import RESTORE_QUEUE_BLOCKS
+from ..limits import RESTORE_AHEAD_ALL_BYTES, RESTORE_AHEAD_BYTES
 from ..protocol.shm.replication import Followed
 from ..protocol.shm.slot_table import SlotTable
-from .blocks import BlockKind, BlockReader, Cipher
+from .blocks import Block, BlockKind, BlockReader, Cipher
 from .files import OS_FILES, Files
+from .read_ahead import Piece, joined, read_ahead
 from .segments import FOLDER as LOG_FOLDER
 from .segments import (
     Scan,
     SegmentMeta,
-    check_order,
+    SegmentReader,
     close_torn,
     ends_whole,
     open_segment,
     segment_numbers,
     segment_path,
+    verify,
 )
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
 from .snapshots import (
@@ -218,145 +221,113 @@ def load(
     Raises DamagedFile, OSError, and what `apply` raises.
     """
     loaded = Loaded(snapshot=restore.snapshot.number if restore.snapshot else 0, segments=len(restore.segments))
+    sources = _Sources(restore, shard, shards, slots, cipher)
     starts = {}
-    for path in _paths(restore, shard, SlotTable.of(slots, shards)):
+    for path in sources.paths():
         starts[str(path)] = loaded.total_bytes
         loaded.total_bytes += path.stat().st_size
-    for piece in _ahead(_records(restore, shard, shards, slots, cipher)):
-        try:
-            loaded.effective += apply(piece.records)
-        except _engine.EngineError as error:
-            if isinstance(error, _engine.NoSpace | _engine.NoRoom):
-                raise
-            raise DamagedFile(piece.name, piece.offset, f"its records cannot be applied: {error}") from None
-        loaded.blocks += 1
-        loaded.read_bytes = starts[piece.name] + piece.offset
-        if progress is not None:
-            progress(loaded)
+    ahead_bytes = min(RESTORE_AHEAD_BYTES, RESTORE_AHEAD_ALL_BYTES // shards)
+    with contextlib.closing(read_ahead(sources.pieces(), ahead_bytes)) as pieces:
+        for records, name, offset in pieces:
+            try:
+                loaded.effective += apply(records)
+            except _engine.EngineError as error:
+                if isinstance(error, _engine.NoSpace | _engine.NoRoom):
+                    raise
+                raise DamagedFile(name, offset, f"its records cannot be applied: {error}") from None
+            del records
+            loaded.blocks += 1
+            loaded.read_bytes = starts[name] + offset
+            if progress is not None:
+                progress(loaded)
     loaded.read_bytes = loaded.total_bytes
     return loaded
 
 
-def _paths(restore: Restore, shard: int, table: SlotTable) -> Iterator[Path]:
-    if (snapshot := restore.snapshot) is not None:
-        of_all = (len(snapshot.shards), snapshot.is_spread) != table
-        folder = snapshot_folder(restore.folder, snapshot.number)
-        yield from (folder / part.file for part in snapshot.shards if of_all or part.shard == shard)
-    yield from (segment_path(restore.folder, number) for number in restore.segments)
+def expected_keys(restore: Restore, shard: int, shards: int, slots: bytes) -> int:
+    """The shard's keys in the snapshot. If it was written with another slot table, keys count as spread evenly over slots."""
+    if (snapshot := restore.snapshot) is None:
+        return 0
+    shares = _shares(SlotTable(len(snapshot.shards), snapshot.is_spread), SlotTable.of(slots, shards), shard)
+    return round(sum(part.keys * shares.get(part.shard, 0) for part in snapshot.shards))
 
 
-class _Piece(NamedTuple):
-    """Records, and the block that they stood in."""
+@lru_cache(maxsize=4)
+def _shares(written: SlotTable, table: SlotTable, shard: int) -> dict[int, float]:
+    """The shards of `written` that have slots of this shard of `table`, and which part of their slots these are."""
+    if written == table:
+        return {shard: 1}
+    owners = [written.shard_of(slot) for slot in range(_engine.SLOT_COUNT)]
+    common = Counter(owner for slot, owner in enumerate(owners) if table.shard_of(slot) == shard)
+    sizes = Counter(owners)
+    return {owner: count / sizes[owner] for owner, count in common.items()}
 
-    records: bytes
-    name: str
-    offset: int
 
+class _Sources:
+    """One shard's records on disk. It reads only the files and blocks of shards that had some of its slots."""
 
-def _ahead(source: Iterator[_Piece]) -> Iterator[_Piece]:
-    """The same, made by a thread: reading and decompressing go on while records are applied."""
-    ready: queue.Queue[_Piece | BaseException | None] = queue.Queue(RESTORE_QUEUE_BLOCKS)
-    stop = threading.Event()
+    def __init__(self, restore: Restore, shard: int, shards: int, slots: bytes, cipher: Cipher | None) -> None:
+        self._restore, self._shard, self._cipher = restore, shard, cipher
+        self._table, self._splitter = SlotTable.of(slots, shards), _engine.RecordSplitter(slots, shards)
 
-    def put(item: _Piece | BaseException | None) -> None:
-        while not stop.is_set():
-            try:
-                return ready.put(item, timeout=0.1)
-            except queue.Full:
-                pass
+    def _snapshot_files(self) -> Iterator[tuple[Path, ShardFile]]:
+        if (snapshot := self._restore.snapshot) is not None:
+            folder = snapshot_folder(self._restore.folder, snapshot.number)
+            shares = _shares(SlotTable(len(snapshot.shards), snapshot.is_spread), self._table, self._shard)
+            yield from ((folder / part.file, part) for part in snapshot.shards if part.shard in shares)
 
-    def run() -> None:
+    def paths(self) -> list[Path]:
+        segments = [segment_path(self._restore.folder, number) for number in self._restore.segments]
+        return [path for path, _ in self._snapshot_files()] + segments
+
+    def pieces(self) -> Generator[Piece, None, None]:
+        restore, snapshot = self._restore, self._restore.snapshot
+        for path, part in self._snapshot_files():
+            assert snapshot is not None
+            with open_shard(path, self._cipher) as reader:
+                blocks = shard_blocks(reader, snapshot.number, part)
+                yield from self._own(reader, blocks, SlotTable(len(snapshot.shards), snapshot.is_spread), 0)
+        ends = {part.shard: part.end for part in snapshot.shards} if snapshot else {}
+        previous: tuple[SegmentMeta, dict[int, int]] | None = None
+        for number in restore.segments:
+            with open_segment(segment_path(restore.folder, number), self._cipher) as (meta, reader):
+                if previous is None and snapshot is not None and snapshot.lineage != meta.lineage:
+                    raise DamagedFile(reader.name, 0, "it does not belong to the same write logs as the snapshot")
+                if previous is not None and previous[0].lineage == meta.lineage and previous[1] != meta.starts:
+                    text = f"it begins at {meta.starts}, but the previous segment ended at {previous[1]}"
+                    raise DamagedFile(reader.name, 0, text)
+                known = ends if snapshot is not None and snapshot.lineage == meta.lineage else {}
+                previous = meta, (yield from self._segment(meta, reader, known))
+
+    def _segment(self, meta: SegmentMeta, reader: BlockReader, known: dict[int, int]) -> Generator[Piece, None, dict[int, int]]:
+        """Returns where the logs end. `known`: shard -> position up to which the snapshot has everything."""
+        written = SlotTable(len(meta.starts), meta.is_spread)
+        wanted = {shard: known.get(shard, 0) for shard in _shares(written, self._table, self._shard)}
+        blocks = SegmentReader(meta, reader, wanted)
         try:
-            for item in source:
-                put(item)
-                if stop.is_set():
-                    return
-            put(None)
-        except BaseException as error:
-            put(error)
+            yield from self._own(reader, blocks, written, self._restore.until_ms)
+        except DamagedFile:
+            # The cause may be an earlier header, which was skipped without its checksum.
+            verify(meta, reader)
+            raise
+        if not blocks.rounds.is_ended:
+            # Every start closes what a crash left open before anything is read.
+            raise DamagedFile(reader.name, blocks.at, "the segment has no end marker")
+        return blocks.rounds.positions
 
-    thread = threading.Thread(target=run, daemon=True)
-    thread.start()
-    try:
-        while (item := ready.get()) is not None:
-            if isinstance(item, BaseException):
-                raise item
-            yield item
-    finally:
-        stop.set()
-        thread.join()
-
-
-def _records(restore: Restore, shard: int, shards: int, slots: bytes, cipher: Cipher | None) -> Iterator[_Piece]:
-    snapshot, table = restore.snapshot, SlotTable.of(slots, shards)
-    if snapshot is not None:
-        of_all = (len(snapshot.shards), snapshot.is_spread) != table
-        folder = snapshot_folder(restore.folder, snapshot.number)
-        for part in snapshot.shards:
-            if of_all or part.shard == shard:
-                yield from _own(_snapshot_records(folder / part.file, snapshot.number, part, cipher), shard, shards, slots, of_all)
-    ends = {part.shard: part.end for part in snapshot.shards} if snapshot else {}
-    previous: tuple[SegmentMeta, dict[int, int]] | None = None
-    for number in restore.segments:
-        with open_segment(segment_path(restore.folder, number), cipher) as (meta, reader):
-            of_all = (len(meta.starts), meta.is_spread) != table
-            if previous is None and snapshot is not None and snapshot.lineage != meta.lineage:
-                raise DamagedFile(reader.name, 0, "it does not belong to the same write logs as the snapshot")
-            if previous is not None and previous[0].lineage == meta.lineage and previous[1] != meta.starts:
-                raise DamagedFile(reader.name, 0, f"it begins at {meta.starts}, but the previous segment ended at {previous[1]}")
-            known = ends if snapshot is not None and snapshot.lineage == meta.lineage else {}
-            positions = dict(meta.starts)
-            wanted = _segment_records(reader, positions, known, None if of_all else shard, restore.until_ms)
-            yield from _own(wanted, shard, shards, slots, of_all)
-            previous = meta, positions
-
-
-def _own(pieces: Iterator[_Piece], shard: int, shards: int, slots: bytes, of_all: bool) -> Iterator[_Piece]:
-    """Those of one shard."""
-    if not of_all:
-        yield from (piece for piece in pieces if piece.records)
-        return
-    splitter = _engine.RecordSplitter(slots, shards)
-    for piece in pieces:
-        try:
-            part = splitter.split(piece.records)[shard]
-        except _engine.EngineError as error:
-            raise DamagedFile(piece.name, piece.offset, f"its records are corrupt: {error}") from None
-        if part:
-            yield piece._replace(records=part)
-
-
-def _snapshot_records(path: Path, number: int, part: ShardFile, cipher: Cipher | None) -> Iterator[_Piece]:
-    with open_shard(path, cipher) as reader:
-        for block in shard_blocks(reader, number, part):
-            if block.head.kind != BlockKind.END:
-                yield _Piece(reader.records(block), reader.name, block.offset)
-
-
-def _segment_records(
-    reader: BlockReader, positions: dict[int, int], known: dict[int, int], shard: int | None, until_ms: int
-) -> Iterator[_Piece]:
-    """What a snapshot does not have already, of one shard or of all. `known`: shard -> position up to which it has everything."""
-    ended = False
-    for block in reader:
-        check_order(reader.name, block, positions)
-        head = block.head
-        if head.kind == BlockKind.END:
-            ended = True
-            continue
-        if (shard is not None and head.shard != shard) or head.to_position <= known.get(head.shard, 0):
-            continue
-        records = reader.records(block)
-        if until_ms and head.last_stamp >> 16 > until_ms:
+    def _own(self, reader: BlockReader, blocks: Iterator[Block], written: SlotTable, until_ms: int) -> Iterator[Piece]:
+        def piece(block: Block) -> Piece:
+            records = reader.records(block) if block.head.kind != BlockKind.END else b""
             try:
-                records = _before(records, until_ms)
-            except (IndexError, ValueError):
-                raise DamagedFile(reader.name, block.offset, "its records are corrupt") from None
-        if records:
-            yield _Piece(records, reader.name, block.offset)
-    if not ended:
-        # Every start closes what a crash left open before anything is read.
-        raise DamagedFile(reader.name, reader.at, "the segment has no end marker")
+                if until_ms and block.head.last_stamp >> 16 > until_ms:
+                    records = _before(records, until_ms)
+                if written != self._table:
+                    records = self._splitter.split(records)[self._shard]
+            except (IndexError, ValueError, _engine.EngineError) as error:
+                raise DamagedFile(reader.name, block.offset, f"its records are corrupt: {error}") from None
+            return Piece(records, reader.name, block.offset)
+
+        return joined(filter(attrgetter("records"), map(piece, blocks)))
 
 
 def _before(records: bytes, until_ms: int) -> bytes:

@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Final
 
 from ..errors import DamagedFile
-from .blocks import BlockKind, BlockWriter, Cipher, Codec, Head, blocks_behind
+from .blocks import BlockKind, BlockWriter, Cipher, Head, blocks_behind
 from .files import OS_FILES, Files
 from .segments import (
     OPEN_ROUND,
     SegmentMeta,
+    SegmentReader,
     SegmentWriter,
-    check_order,
     keep_aside,
     open_segment,
     segment_numbers,
@@ -124,22 +124,15 @@ def _look(path: Path, number: int, cipher: Cipher | None) -> SegmentReport:
     size = path.stat().st_size
     try:
         with open_segment(path, cipher) as (meta, reader):
-            positions = dict(meta.starts)
-            good, end, last_ms, is_whole = dict(positions), reader.at, 0, False
+            blocks = SegmentReader(meta, reader, dict.fromkeys(meta.starts, 0))
             damage = None
             try:
-                for block in reader:
-                    if is_whole:
-                        raise DamagedFile(reader.name, block.offset, "there are data after the end marker")
-                    check_order(reader.name, block, positions)
-                    if block.head.kind != BlockKind.END:
-                        reader.records(block)
-                    if not block.head.codec & Codec.GOES_ON:
-                        good, end, last_ms = dict(positions), block.end, block.head.time_ms
-                    is_whole = block.head.kind == BlockKind.END
+                for block in blocks:
+                    reader.records(block)
             except DamagedFile as found:
                 damage = found
-            file_id, read_to = reader.file_id, reader.at
+            end, _, is_whole, good, _, last_ms = blocks.rounds
+            file_id, read_to = reader.file_id, blocks.at
             if damage is None and end < read_to:
                 damage = DamagedFile(reader.name, read_to, OPEN_ROUND)
     except DamagedFile as headless:

@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from .._engine import LogFrame
+from .._engine import EngineError, LogFrame, SegmentCursor
 from ..errors import DamagedFile
 from .blocks import Block, BlockKind, BlockReader, BlockWriter, Cipher, Codec, FileKind, Head, blocks_behind
 from .files import File, Files
@@ -27,6 +27,8 @@ _UNNAMED: Final = ".new"
 _SUSPECT: Final = ".failed"
 _END_BYTES_MAX: Final = 4096
 """An END block, sealed or not, is smaller."""
+_BEHIND_ALL: Final = (1 << 64) - 1
+"""A log position."""
 OPEN_ROUND: Final = "the blocks from here on contain incomplete cross-shard transactions"
 
 
@@ -199,6 +201,62 @@ def open_segment(path: Path, cipher: Cipher | None = None) -> Iterator[tuple[Seg
         yield meta, reader
 
 
+class Rounds(NamedTuple):
+    """The whole rounds of intact blocks at the start of a segment."""
+
+    end: int
+    blocks: int
+    is_ended: bool
+    """The last block is the end marker."""
+    positions: dict[int, int]
+    last_stamp: int
+    last_ms: int
+
+
+class SegmentReader:
+    """The LOG blocks of an open segment. It checks that each shard's frames leave no gap. Raises DamagedFile, OSError."""
+
+    def __init__(self, meta: SegmentMeta, reader: BlockReader, wanted: dict[int, int]) -> None:
+        """`wanted`: shard -> log position. Its blocks are verified, and those that end behind it are returned.
+
+        Of other shards only the block headers are read, and not verified.
+        """
+        self._name, self._may_join = reader.name, "key" not in reader.meta
+        try:
+            self._cursor = SegmentCursor(reader.fileno(), reader.file_id, reader.at, meta.starts, wanted)
+        except OverflowError:
+            raise DamagedFile(reader.name, 0, "the header does not describe a log segment") from None
+
+    @property
+    def at(self) -> int:
+        """The end of the last intact block."""
+        return self._cursor.offset
+
+    @property
+    def rounds(self) -> Rounds:
+        """Without the block that was returned last, unless the iteration has gone on."""
+        return Rounds(*self._cursor.whole)
+
+    def __iter__(self) -> "SegmentReader":
+        return self
+
+    def __next__(self) -> Block:
+        """Small plain blocks come as one, with the first one's head but for size and last stamp."""
+        try:
+            found = self._cursor.read(self._may_join)
+        except EngineError as error:
+            raise DamagedFile(self._name, *error.args) from None
+        if found is None:
+            raise StopIteration
+        offset, head, stored = found
+        return Block(offset, self.at, Head(*head), stored)
+
+
+def verify(meta: SegmentMeta, reader: BlockReader) -> None:
+    """Check the blocks of all shards. Raises DamagedFile for the first that is corrupt, OSError."""
+    next(SegmentReader(meta, reader, dict.fromkeys(meta.starts, _BEHIND_ALL)), None)
+
+
 def ends_whole(path: Path, file_id: bytes) -> bool:
     """Whether its last block says END, without reading all of it."""
     offset = max(0, path.stat().st_size - _END_BYTES_MAX)
@@ -228,50 +286,22 @@ class Scan:
 def scan(path: Path, cipher: Cipher | None = None) -> Scan:
     """Check all of a segment. Raises DamagedFile for everything that is not a torn end."""
     with open_segment(path, cipher) as (meta, reader):
-        positions = dict(meta.starts)
-        blocks = last_stamp = last_ms = 0
-        is_whole = False
+        blocks = SegmentReader(meta, reader, dict.fromkeys(meta.starts, _BEHIND_ALL))
         torn = None
-        before: tuple[int, int, dict[int, int], int, int] | None = None
         try:
-            for block in reader:
-                if is_whole:
-                    raise DamagedFile(reader.name, block.offset, "there are data after the end marker")
-                if not block.head.codec & Codec.GOES_ON:
-                    before = None
-                elif before is None:
-                    before = block.offset, blocks, dict(positions), last_stamp, last_ms
-                check_order(reader.name, block, positions)
-                blocks += 1
-                is_whole = block.head.kind == BlockKind.END
-                last_stamp, last_ms = max(last_stamp, block.head.last_stamp), block.head.time_ms
+            next(blocks, None)
         except DamagedFile as damage:
-            if is_whole or damage.offset < reader.at:
+            if blocks.rounds.is_ended or damage.offset < blocks.at:
                 raise
-            for later in blocks_behind(path, reader.file_id, reader.at + 1):
-                if later.head.synced_to > reader.at:
+            for later in blocks_behind(path, reader.file_id, blocks.at + 1):
+                if later.head.synced_to > blocks.at:
                     text = f"{damage.what}; this part had been synced (according to the block at {later.offset}), so it is not an incomplete tail left by a crash"
                     raise DamagedFile(reader.name, damage.offset, text) from None
             torn = damage
-        end = reader.at
-        if before is not None:
-            end, blocks, positions, last_stamp, last_ms = before
-            torn = torn or DamagedFile(reader.name, end, OPEN_ROUND)
-    return Scan(meta, reader.file_id, end, blocks, is_whole, positions, last_stamp, last_ms, torn)
-
-
-def check_order(name: str, block: Block, positions: dict[int, int]) -> None:
-    """Each shard's frames leave no gap; `positions` goes along. Raises DamagedFile."""
-    head = block.head
-    if head.kind == BlockKind.END:
-        return
-    if head.kind != BlockKind.LOG:
-        raise DamagedFile(name, block.offset, f"a block of kind {head.kind} in a log segment")
-    expected = positions.get(head.shard)
-    if expected is None or head.from_position != expected or head.to_position <= expected:
-        text = f"records of shard {head.shard} from {head.from_position} to {head.to_position}, expected from {expected}"
-        raise DamagedFile(name, block.offset, text)
-    positions[head.shard] = head.to_position
+        rounds = blocks.rounds
+        if rounds.end < blocks.at:
+            torn = torn or DamagedFile(reader.name, rounds.end, OPEN_ROUND)
+    return Scan(meta, reader.file_id, *rounds, torn)
 
 
 def close_torn(files: Files, path: Path, cipher: Cipher | None = None) -> tuple[Scan, Path | None]:

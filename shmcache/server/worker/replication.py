@@ -173,6 +173,8 @@ class Replicating:
                 effective = self._owner.apply(arguments["records"])
                 self.ring_tailers()
                 return {"effective": effective}
+            case "reserve":
+                return {"done": self._owner.reserve(arguments["keys"], MARK_SLICE_US)}
             case "mark":
                 return {"cursor": self._owner.mark_stale(arguments["cursor"], arguments["slots"], MARK_SLICE_US)}
             case "sweep":

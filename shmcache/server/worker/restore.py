@@ -9,7 +9,7 @@ from ... import _engine
 from ...errors import ConfigError
 from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX
 from ...persistence.blocks import open_cipher
-from ...persistence.recovery import NOWHERE, Loaded, Restore, load
+from ...persistence.recovery import NOWHERE, Loaded, Restore, expected_keys, load
 from ...persistence.snapshots import read_manifest
 from ...protocol.shm.persistence import PersistenceRegion, Row
 from ...protocol.wire.slot_owners import bitmap_of, mask_of
@@ -64,13 +64,13 @@ def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: by
         free = total * (1 if evicts else RESTORE_PEAKS_MAX) - used_by_others(settings)
         owner.set_limit(min(total, max(share, more, min(used + more + share // HOLD_HEADROOM_DIVISOR, free))))
     try:
-        return owner.apply(records)
+        return owner.apply(records, is_logged=False)
     except _engine.NoRoom:
         if not (evicts or has_log):
             raise
     # The others may hold data that they delete later. Records that took effect are skipped.
     owner.set_limit(total)
-    return owner.apply(records)
+    return owner.apply(records, is_logged=False)
 
 
 def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: PersistenceRegion, log: Any) -> Loaded:
@@ -90,7 +90,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
         try:
             if settings.moves_memory:
                 return _apply_borrowing(owner, settings, records, bool(restore.segments))
-            return owner.apply(records)
+            return owner.apply(records, is_logged=False)
         except _engine.NoRoom:
             advice = " or omit --fixed-shares" if settings.shards > 1 and not settings.moves_memory else ""
             raise ConfigError(
@@ -101,6 +101,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
     cipher = open_cipher(settings.data_key_file)
     owner.begin_load(owner.memory[2] * settings.shards if settings.moves_memory else 0)
     while True:
+        owner.reserve(expected_keys(restore, settings.shard, settings.shards, slots))
         loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
         say(loaded)
         if owner.end_load():

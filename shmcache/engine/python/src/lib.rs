@@ -1,6 +1,7 @@
 //! The border to Python: the only place where PyO3 appears. `_engine.pyi` is its documentation.
 
 mod acl;
+mod blocks;
 mod calls;
 mod convert;
 mod dispatcher;
@@ -134,6 +135,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(key_slots, module)?)?;
     module.add_function(wrap_pyfunction!(checksum, module)?)?;
     acl::register(module)?;
+    blocks::register(module)?;
     values::envelopes::register(module)?;
     errors::register(module)?;
     reading::stream::register(module)?;

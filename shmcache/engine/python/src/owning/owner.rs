@@ -481,10 +481,18 @@ impl PyOwner {
         Ok(self.get()?.last_stamp())
     }
 
-    fn apply(&mut self, py: Python<'_>, records: &[u8]) -> PyResult<u64> {
+    #[pyo3(signature = (records, *, is_logged = true))]
+    fn apply(&mut self, py: Python<'_>, records: &[u8], is_logged: bool) -> PyResult<u64> {
         let owner = self.get()?;
+        let apply = if is_logged { Owner::apply } else { Owner::apply_unlogged };
         // Others may run meanwhile: what is read from disk next, for one.
-        py.detach(|| owner.apply(records)).map_err(errors::apply)
+        py.detach(|| apply(owner, records)).map_err(errors::apply)
+    }
+
+    #[pyo3(signature = (keys, budget_us = u64::MAX))]
+    fn reserve(&mut self, py: Python<'_>, keys: u64, budget_us: u64) -> PyResult<bool> {
+        let owner = self.get()?;
+        Ok(py.detach(|| owner.reserve_index(keys, Duration::from_micros(budget_us))))
     }
 
     #[pyo3(signature = (limit_bytes_max=0))]

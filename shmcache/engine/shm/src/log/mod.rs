@@ -1,11 +1,13 @@
 //! The write log of a shard: a ring of effect records in shared memory, one writer, registered tailers.
 
 pub mod annex;
+pub mod block;
 pub mod frame;
 pub mod mark;
 pub mod moved;
 pub mod record;
 pub mod ring;
+pub mod segment;
 pub mod shipped;
 pub mod split;
 pub mod steps;

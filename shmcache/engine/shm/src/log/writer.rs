@@ -37,6 +37,15 @@ pub struct LogWriter {
     annex: Annex,
     /// The group under way is too large for the ring, unless its values are references.
     is_large: bool,
+    gap: Gap,
+}
+
+/// Whether records are left out of the log: see `begin_gap`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gap {
+    None,
+    AfterNextGroup,
+    Open,
 }
 
 impl LogWriter {
@@ -67,6 +76,7 @@ impl LogWriter {
             head_stamp: 0,
             annex: Annex::default(),
             is_large: false,
+            gap: Gap::None,
         })
     }
 
@@ -78,6 +88,7 @@ impl LogWriter {
         LogWriter {
             annex,
             is_large: false,
+            gap: Gap::None,
             staged_stamp: 0,
             written_stamp: 0,
             head_stamp: map.load(log::HEAD_STAMP),
@@ -128,7 +139,7 @@ impl LogWriter {
 
     /// Have room for a group whose records take `bytes`. None: it is too large for any.
     pub fn reserve(&mut self, bytes: u64) -> Option<io::Result<()>> {
-        if bytes <= self.max_group_bytes() {
+        if bytes <= self.max_group_bytes() || self.gap == Gap::Open {
             return Some(Ok(()));
         }
         if bytes > MAX_GROUP_BYTES {
@@ -164,9 +175,16 @@ impl LogWriter {
     /// Add a record to the group; its sequence number is given here.
     #[inline]
     pub fn stage(&mut self, mut record: Record) {
-        self.seq += 1;
-        record.seq = self.seq;
         self.staged_stamp = self.staged_stamp.max(record.stamp);
+        if self.gap != Gap::Open {
+            self.seq += 1;
+            record.seq = self.seq;
+            self.encode(&record);
+        }
+    }
+
+    #[inline]
+    fn encode(&mut self, record: &Record) {
         let before = self.staged.len();
         record.encode(&mut self.staged);
         self.lengths.push((self.staged.len() - before) as u32);
@@ -197,9 +215,28 @@ impl LogWriter {
     /// Write the staged group and make it readable, whole.
     #[inline]
     pub fn commit(&mut self) {
+        match self.gap {
+            Gap::None => {}
+            Gap::AfterNextGroup => self.gap = Gap::Open,
+            Gap::Open => return self.is_large = false,
+        }
         let end = self.write();
         pass(FailPoint::LogWritten);
         self.publish(end);
+    }
+
+    /// Leave records out until `end_gap`. The first group is still written, so that other data have another position.
+    pub fn begin_gap(&mut self) {
+        self.gap = Gap::AfterNextGroup;
+    }
+
+    /// A tailer from before the gap finds the log overrun. The caller has applied all records.
+    pub fn end_gap(&mut self) {
+        if std::mem::replace(&mut self.gap, Gap::None) == Gap::Open {
+            self.give_up(self.head);
+            self.written_stamp = std::mem::take(&mut self.staged_stamp);
+            self.publish(self.head);
+        }
     }
 
     /// Write the staged group behind the head, where nobody reads. Returns the position behind it. What is written next replaces it, unless it is published.

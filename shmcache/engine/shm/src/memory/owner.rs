@@ -41,6 +41,11 @@ impl OwnerMap {
         }
     }
 
+    /// Whether the file system has less than `bytes` left.
+    pub fn lacks(&self, bytes: u64) -> bool {
+        system::free_bytes(self.growing.fd.as_fd()).is_some_and(|free| free < bytes)
+    }
+
     /// Fault in pages that have memory.
     pub fn populate(&self, at: u64, bytes: u64) {
         self.mapping.populate(at, bytes);

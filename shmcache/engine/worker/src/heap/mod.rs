@@ -87,6 +87,8 @@ pub struct Heap {
     hand: u64,
     /// Free overflow buckets that a group's commit may yet need.
     pub reserved_buckets: u64,
+    /// New slabs and runs will be filled at once, so one system call faults in all of their pages.
+    pub prefaults: bool,
 }
 
 impl Heap {
@@ -101,6 +103,7 @@ impl Heap {
             large: BTreeMap::new(),
             unsure: false,
             reserved_buckets: 0,
+            prefaults: false,
             pins: None,
             aside: BTreeMap::new(),
             emptying: None,
@@ -262,7 +265,11 @@ impl Heap {
     }
 
     fn take_pages(&mut self, map: &mut OwnerMap, pages: u64, taken_max: u64) -> Result<u64, Full> {
-        self.pool.take(map, pages, taken_max.min(self.page_limit), self.page_bound)
+        let first = self.pool.take(map, pages, taken_max.min(self.page_limit), self.page_bound)?;
+        if self.prefaults {
+            map.populate(self.base + first * PAGE_BYTES, pages * PAGE_BYTES);
+        }
+        Ok(first)
     }
 
     /// Forget every entry and overflow bucket: all pages with memory are free, except for viewed ones.

@@ -3,7 +3,7 @@
 //! Readers notice as with a split: the key no longer belongs to the bucket that they looked into. After a kill before the new state is published, the words
 //! that were copied belong to another bucket, and the repair drops them.
 
-use super::Index;
+use super::{Index, Reservation, LOAD_DENOMINATOR, LOAD_NUMERATOR};
 use crate::heap::{Full, Heap};
 use shm::bucket;
 use shm::failpoint::{pass, FailPoint};
@@ -19,7 +19,13 @@ impl Index {
     /// True if a merge is due at this number of entries.
     #[inline]
     pub fn wants_merge(&self, entries: u64) -> bool {
-        entries < self.state.buckets() * LEAST_LOAD && self.state.buckets() > 1 << super::FIRST_LEVEL
+        let buckets = self.state.buckets();
+        let is_sparse = match self.reservation {
+            Reservation::None => entries < buckets * LEAST_LOAD,
+            Reservation::Held { .. } => false,
+            Reservation::Released => entries * LOAD_DENOMINATOR <= (buckets - 1) * LOAD_NUMERATOR,
+        };
+        is_sparse && buckets > 1 << super::FIRST_LEVEL
     }
 
     /// Merge the last bucket into the one that it was split from; returns both. An error leaves everything as it was.

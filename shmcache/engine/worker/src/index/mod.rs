@@ -6,6 +6,7 @@
 mod merge;
 mod overflow;
 mod pages;
+mod reservation;
 mod split;
 
 use shm::bucket;
@@ -18,6 +19,7 @@ use shm::samples::Tripwire;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use reservation::Reservation;
 pub use split::Moved;
 
 /// The index grows at 6.8 entries per bucket. Fuller buckets save little memory, and make longer chains.
@@ -70,6 +72,7 @@ pub struct Index {
     pub state: IndexState,
     pages: pages::Pages,
     pub tripwire: Tripwire,
+    pub reservation: Reservation,
 }
 
 impl Index {
@@ -80,6 +83,7 @@ impl Index {
             state: IndexState(map.load(header::INDEX_STATE)),
             pages: pages::Pages::new(max_buckets),
             tripwire: Tripwire::default(),
+            reservation: Reservation::None,
         }
     }
 
@@ -129,6 +133,14 @@ impl Index {
         }
         for (span, hash) in chained {
             Self::expect_in(map, span, hash);
+        }
+    }
+
+    /// Prefetch what a prefetched bucket leads to: the key's entry, and the overflow bucket with its marks.
+    #[inline]
+    pub fn expect_behind(&self, map: &OwnerMap, hints: &Hints, hash: u64) {
+        if let Some(next) = Self::expect_in(map, self.span_of(self.state.bucket_of(hash)), hash) {
+            hints.prefetch(self.mark_at(next.first_at));
         }
     }
 
@@ -236,6 +248,7 @@ impl Index {
         self.state = IndexState::new(self.state.flush_epoch().wrapping_add(1), FIRST_LEVEL, 0);
         map.publish(header::INDEX_STATE, self.state.0);
         pass(FailPoint::FlushEpoch);
+        self.reservation = Reservation::None;
         for bucket in 0..self.state.buckets() {
             self.begin_change(map, bucket);
             for number in 1..=PLACES as u64 {

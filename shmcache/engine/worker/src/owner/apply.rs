@@ -9,7 +9,9 @@ use protocol::Refused;
 use shm::layout::*;
 use shm::log::mark::Mark;
 use shm::log::record::{records, Effect, Record};
-use smallvec::SmallVec;
+
+/// Fewer bytes of records may leave most of a new slab empty.
+const PREFAULT_BYTES_MIN: usize = 16 << 10;
 
 /// Why replayed records were not all applied.
 #[derive(Debug)]
@@ -57,17 +59,17 @@ impl Owner {
         let mut effective = 0;
         let mut group: Vec<Record> = Vec::new();
         let mut start = 0;
-        self.replay_each(records(data), |owner, record, end| {
+        self.replay_each(data, |owner, record, end| {
             owner.admit_loaded();
             let single = !record.more && group.is_empty();
             check(&record, std::mem::replace(&mut start, end), single)?;
             if single {
-                effective += owner.replay(&record)? as u64;
+                effective += owner.displacing_stale(|owner| owner.replay(&record))? as u64;
                 return Ok(());
             }
             group.push(record);
             if !record.more {
-                effective += owner.replay_group(&group)?;
+                effective += owner.displacing_stale(|owner| owner.replay_group(&group))?;
                 group.clear();
             }
             Ok(())
@@ -78,23 +80,51 @@ impl Owner {
         Ok(effective)
     }
 
-    /// Give `replay` each record and the position behind it. The keys of several are prefetched together.
+    /// Give `replay` each record and the position behind it.
     #[inline]
     pub(super) fn replay_each<'a>(
+        &mut self,
+        data: &'a [u8],
+        replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        self.heap.prefaults = data.len() >= PREFAULT_BYTES_MIN;
+        let result = self.replay_prefetched(records(data), replay);
+        self.heap.prefaults = false;
+        result
+    }
+
+    /// A record's bucket is prefetched EXPECTED records before its turn, and what the bucket leads to half as many.
+    #[inline]
+    fn replay_prefetched<'a>(
         &mut self,
         mut items: impl Iterator<Item = Result<(Record<'a>, usize), (usize, &'static str)>>,
         mut replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
+        // A ring of records, each with its end and its key's hash.
+        let mut ahead = [None; EXPECTED];
+        let (mut decoded, mut replayed, mut damage) = (0, 0, None);
         loop {
-            let next: SmallVec<[_; EXPECTED]> = items.by_ref().take(EXPECTED).collect();
-            if next.is_empty() {
-                return Ok(());
+            while decoded < replayed + EXPECTED {
+                match items.next() {
+                    Some(Ok((record, end))) => {
+                        let hash = self.index.hash(record.key);
+                        self.index.prefetch(&self.map, hash);
+                        self.hints.prefetch(self.index.marks_of(hash));
+                        ahead[decoded % EXPECTED] = Some((record, end, hash));
+                        decoded += 1;
+                    }
+                    Some(Err((at, what))) => damage = Some(ApplyError::Corrupt(at, what)),
+                    None => break,
+                }
             }
-            self.expect_keys(next.iter().flatten().map(|(record, _)| record.key));
-            for item in next {
-                let (record, end) = item.map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
-                replay(self, record, end)?;
+            if let Some((_, _, hash)) = ahead[(replayed + EXPECTED / 2) % EXPECTED] {
+                self.index.expect_behind(&self.map, &self.hints, hash);
             }
+            let Some((record, end, _)) = ahead[replayed % EXPECTED].take() else {
+                return damage.map_or(Ok(()), Err);
+            };
+            replay(self, record, end)?;
+            replayed += 1;
         }
     }
 
@@ -175,7 +205,7 @@ impl Owner {
                     self.log.commit();
                 }
                 self.hold_slot(record.key);
-                self.put_entry(record.key, record.value, offset, origin, record.deadline)?;
+                self.put_entry(record.key, record.value, offset, origin, record.deadline, found.is_some() || self.buries())?;
             }
             Effect::Delete | Effect::Expired | Effect::Evicted => match found {
                 Some(found) if self.overrules(&found, origin) => self.erase(&found, record.effect),

@@ -15,6 +15,7 @@ impl Owner {
         self.review_pins();
         self.expire_spared();
         self.review_sampling(begun);
+        self.review_reservation();
         let mut more = false;
         while self.walk_slice(super::recovery::rebuild::SLICE_BUCKETS)? {
             if begun.elapsed() > budget {
@@ -35,6 +36,7 @@ impl Owner {
         repeat(self, Owner::expire_some);
         repeat(self, Owner::approach_goal);
         repeat(self, Owner::evict_excess);
+        repeat(self, Owner::drop_stale_for_others);
         repeat(self, |owner| owner.review_collection() || owner.free_dying() || owner.drop_some());
         repeat(self, |owner| owner.shrink_index(64) || (0..EXCESS_VICTIMS).all(|_| owner.evict_ahead()));
         self.review_release();

@@ -45,7 +45,7 @@ impl Owner {
             self.pend(key, Some(offset), origin, Effect::Set);
         } else {
             self.leases.filling = Some(token);
-            let written = self.put_entry(key, value, offset, origin, deadline);
+            let written = self.put_entry(key, value, offset, origin, deadline, true);
             self.leases.filling = None;
             written?;
         }

@@ -23,6 +23,7 @@ mod head;
 mod housekeeping;
 pub mod lease_table;
 mod leases;
+mod loading;
 pub mod marks;
 mod overlay;
 mod overwrite;

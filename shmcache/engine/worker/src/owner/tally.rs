@@ -26,6 +26,11 @@ impl Tally {
     }
 
     #[inline]
+    pub fn entries(&self) -> u64 {
+        self.keys + self.tombstones + self.parts
+    }
+
+    #[inline]
     pub fn add(&mut self, meta: Meta) {
         self.change(meta, |count, step| count + step);
     }

@@ -3,7 +3,7 @@
 use super::budget::room::Replaced;
 use super::{Entry, Owner};
 use crate::deadlines::Deadlines;
-use crate::index::{Found, Place};
+use crate::index::{Found, Place, Reservation};
 use protocol::Refused;
 use shm::clock::next_stamp;
 use shm::databases::has_prefix;
@@ -93,11 +93,11 @@ impl Owner {
         if !self.has_slots() {
             self.hold_slot(key);
         }
-        self.put_entry(key, value, offset, origin, deadline)?;
+        self.put_entry(key, value, offset, origin, deadline, true)?;
         Ok(origin.stamp)
     }
 
-    /// Steps 2 to 4 for an entry that is written.
+    /// Steps 2 to 4 for an entry that is written. `may_exist`: false if the index is known to lack the key.
     #[inline]
     pub(super) fn put_entry(
         &mut self,
@@ -106,8 +106,9 @@ impl Owner {
         offset: Offset,
         origin: Origin,
         deadline: u64,
+        may_exist: bool,
     ) -> Result<(), Refused> {
-        let place = match self.place_for(key) {
+        let place = match if may_exist { self.place_for(key) } else { self.new_place(self.index.hash(key)) } {
             Ok(place) => place,
             Err(refused) => {
                 self.free_entry(offset);
@@ -179,6 +180,11 @@ impl Owner {
         if let Some(found) = self.index.find(&self.map, hash, key) {
             return Ok((found.place, Some(found)));
         }
+        self.new_place(hash)
+    }
+
+    #[inline]
+    fn new_place(&mut self, hash: u64) -> Result<(Place, Option<Found>), Refused> {
         loop {
             match self.index.empty_place(&mut self.map, &mut self.heap, &mut self.hints, hash) {
                 Ok(place) => return Ok((place, None)),
@@ -294,19 +300,25 @@ impl Owner {
     #[inline]
     pub(super) fn grow_index(&mut self) {
         for _ in 0..2 {
-            if !self.index.wants_split(self.tally.keys + self.tally.tombstones + self.tally.parts) {
+            if !self.index.wants_split(self.tally.entries()) || !self.split_bucket() {
                 return;
             }
-            let (old, new) = (self.index.state.split(), self.index.state.buckets());
-            if self.used_bytes() + BUCKET_BYTES + WORD > self.memory_limit() || !self.heap.has_buckets_for_split(&self.map) {
-                return;
-            }
-            let Ok(moved) = self.index.split(&mut self.map, &mut self.heap, &mut self.hints) else {
-                return;
-            };
-            self.entries_moved(old, moved);
-            self.deadlines.inherit(old, new);
+            self.index.reservation = Reservation::None;
         }
+    }
+
+    /// False if there is no memory for another bucket.
+    pub(super) fn split_bucket(&mut self) -> bool {
+        let (old, new) = (self.index.state.split(), self.index.state.buckets());
+        if self.used_bytes() + BUCKET_BYTES + WORD > self.memory_limit() || !self.heap.has_buckets_for_split(&self.map) {
+            return false;
+        }
+        let Ok(moved) = self.index.split(&mut self.map, &mut self.heap, &mut self.hints) else {
+            return false;
+        };
+        self.entries_moved(old, moved);
+        self.deadlines.inherit(old, new);
+        true
     }
 
     pub(super) fn may_shrink(&self) -> bool {
@@ -319,8 +331,11 @@ impl Owner {
     pub(super) fn shrink_index(&mut self, most: u64) -> bool {
         let mut merged = false;
         for _ in 0..most {
-            let entries = self.tally.keys + self.tally.tombstones + self.tally.parts;
-            if !self.index.wants_merge(entries) || !self.may_shrink() {
+            let wants_merge = self.index.wants_merge(self.tally.entries());
+            if !wants_merge && self.index.reservation == Reservation::Released {
+                self.index.reservation = Reservation::None;
+            }
+            if !wants_merge || !self.may_shrink() {
                 break;
             }
             let Ok((last, into)) = self.index.merge(&mut self.map, &mut self.heap, &mut self.hints) else {

@@ -87,6 +87,7 @@ impl Owner {
             self.heap.reclaim();
         }
         let needed = entry_footprint(bytes) + BUCKET_BYTES;
+        self.unreserve_for(needed);
         let old = self.old_value(replaced);
         let limit = match old {
             // A peer rewrites a collection's root with each change. That adds nothing, and must not count the subkeys each time.

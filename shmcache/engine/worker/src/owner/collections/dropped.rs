@@ -79,6 +79,8 @@ impl Owner {
             self.condemn_rootless();
         }
         while self.free_dying() {}
+        self.index.reservation.release();
+        self.shrink_index(u64::MAX);
         let dropped = self.dropped.ids.len();
         self.dropped.ids.retain(|id| !load.persistent.contains(id));
         let is_wasteful = dropped > 0 && self.used_bytes() < self.memory_bytes() - self.memory_bytes() / WASTED_DIVISOR;

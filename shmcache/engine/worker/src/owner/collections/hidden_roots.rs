@@ -103,7 +103,7 @@ impl Owner {
         self.fill_entry(offset, meta, &key, &value, root.deadline);
         self.map.set_stamp(offset, origin.stamp);
         // It takes the tombstone's place in the index, so nothing can refuse it.
-        let _ = self.with_event(0, |owner| owner.put_entry(&key, &value, offset, origin, root.deadline));
+        let _ = self.with_event(0, |owner| owner.put_entry(&key, &value, offset, origin, root.deadline, true));
     }
 
     /// The hidden root of this collection, if the key still has it.

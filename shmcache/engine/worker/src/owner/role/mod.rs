@@ -1,5 +1,6 @@
 //! The shard's role: primary, replica or one of several writers.
 
+mod displacing;
 mod fencing;
 mod replica;
 pub(super) mod stale;
@@ -20,6 +21,10 @@ pub(super) struct Role {
     node: u16,
     /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
     stale_to: u64,
+    /// No entry is stale, as far as this owner has seen all marking.
+    is_unmarked: bool,
+    /// None unless a full sync of a replica has marked entries.
+    displacing: Option<displacing::Displacing>,
 }
 
 impl Role {

@@ -17,6 +17,7 @@ impl Owner {
         }
         if is_promoted {
             self.role.fence.note_promotion();
+            self.role.displacing = None;
             self.note_loaded_data();
             self.evict_excess_gradually();
             if self.role.node == 0 {

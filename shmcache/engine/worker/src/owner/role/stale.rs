@@ -18,8 +18,14 @@ use std::time::{Duration, Instant};
 
 /// Buckets walked between two looks at the clock.
 const SLICE_BUCKETS: u64 = 64;
+const BUCKETS_AHEAD: u64 = 2;
 /// How long the next step of a walk may take to come.
 pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
+
+/// Empty for all slots, which saves computing the slot of each key.
+fn simplified(scope: &[u8]) -> &[u8] {
+    if scope.iter().all(|&byte| byte == u8::MAX) { &[] } else { scope }
+}
 
 impl Owner {
     /// Mark the entries of these slots (empty: all) from bucket `cursor` on. The next cursor, 0 when all is done.
@@ -32,6 +38,12 @@ impl Owner {
             // The sync may skip the end of a drop.
             self.keep_slots(&SlotSet::of_scope(scope));
         }
+        self.role.is_unmarked = self.walk.is_none() && self.tally.entries() == 0;
+        if self.role.is_unmarked {
+            return 0;
+        }
+        self.begin_displacing(scope);
+        let scope = simplified(scope);
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, |meta| !meta.is_stale()) {
                 let offset = word.offset();
@@ -46,21 +58,27 @@ impl Owner {
     pub fn sweep_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> (u64, u64) {
         self.set_time();
         let mut deleted = 0;
-        let next = self.walk_buckets(cursor, budget, |owner, bucket| {
+        let first = if self.role.is_unmarked { u64::MAX } else { cursor };
+        let next = self.walk_buckets(first, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, Meta::is_stale) {
                 if let Some(found) = owner.found_word(bucket, word) {
-                    // No tombstone: what the sync does not have may yet come from another node.
-                    let origin = owner.next_origin();
-                    owner.erase_as(&found, Effect::Delete, origin, false);
+                    owner.erase_stale(&found);
                     deleted += 1;
                 }
             }
         });
         if next == 0 {
             self.collections.set_syncing(scope, false);
+            self.end_displacing(scope);
         }
         self.publish_gauges();
         (next, deleted)
+    }
+
+    /// It leaves no tombstone: what the sync does not have may yet come from another node.
+    pub(super) fn erase_stale(&mut self, found: &Found) {
+        let origin = self.next_origin();
+        self.erase_as(found, Effect::Delete, origin, false);
     }
 
     /// The sync confirmed the entry.
@@ -72,6 +90,7 @@ impl Owner {
         let begun = Instant::now();
         let mut bucket = cursor;
         while bucket < self.index.state.buckets() {
+            self.expect_walk(bucket);
             visit(self, bucket);
             bucket += 1;
             if bucket.is_multiple_of(SLICE_BUCKETS) && begun.elapsed() >= budget {
@@ -87,13 +106,24 @@ impl Owner {
         }
     }
 
-    fn words_where(&self, bucket: u64, scope: &[u8], wanted: impl Fn(Meta) -> bool) -> SmallVec<[IndexWord; 8]> {
+    /// Prefetch for a walk that is at this bucket: the entries of a later one, and those behind the links of a nearer one.
+    pub(super) fn expect_walk(&self, bucket: u64) {
+        self.expect_bucket(bucket + 2 * BUCKETS_AHEAD);
+        if bucket + BUCKETS_AHEAD < self.index.state.buckets() {
+            for span in self.index.chain(&self.map, bucket + BUCKETS_AHEAD).skip(1) {
+                let words = span.places().map(|at| IndexWord(self.map.load(at)));
+                words.filter(|word| !word.is_empty()).for_each(|word| self.map.prefetch(word.offset().at()));
+            }
+        }
+    }
+
+    pub(super) fn words_where(&self, bucket: u64, scope: &[u8], wanted: impl Fn(Meta) -> bool) -> SmallVec<[IndexWord; 8]> {
         let mut words = SmallVec::new();
         self.index.for_each(&self.map, bucket, |_, word| {
             let offset = word.offset();
             if !word.is_tombstone()
                 && wanted(self.map.meta(offset))
-                && shm::slots::in_scope(scope, slot_of(self.key_at(offset)))
+                && (scope.is_empty() || shm::slots::in_scope(scope, slot_of(self.key_at(offset))))
             {
                 words.push(word);
             }

@@ -7,7 +7,7 @@ use crate::owner::{ApplyError, Owner};
 use protocol::{Fail, Refused, WRONG_SET};
 use shm::events::{DROPPED, DROPPING, IMPORTED};
 use shm::layout::Origin;
-use shm::log::record::{records, Effect, Record};
+use shm::log::record::{Effect, Record};
 use shm::slots::{slot_of, SlotSet};
 use std::time::{Duration, Instant};
 
@@ -112,7 +112,7 @@ impl Owner {
 
     fn import_records(&mut self, data: &[u8], slots: &SlotSet, own: &SlotSet) -> Result<u64, ApplyError> {
         let (mut effective, mut start) = (0, 0);
-        self.replay_each(records(data), |owner, record, end| {
+        self.replay_each(data, |owner, record, end| {
             let at = std::mem::replace(&mut start, end);
             crate::owner::apply::check(&record, at, true)?;
             let mut record = Record {
@@ -121,6 +121,7 @@ impl Owner {
                 ..record
             };
             let scope;
+            let slot = slot_of(record.key);
             match record.effect {
                 Effect::Flush => {
                     scope = SlotSet::of_scope(record.value).and(own);
@@ -129,8 +130,8 @@ impl Owner {
                     }
                     record.value = scope.bytes();
                 }
-                _ if record.is_mark() || !slots.has(slot_of(record.key)) => return Ok(()),
-                _ if !own.has(slot_of(record.key)) => return Err(ApplyError::Corrupt(at, "its key belongs to another shard")),
+                _ if record.is_mark() || !slots.has(slot) => return Ok(()),
+                _ if !own.has(slot) => return Err(ApplyError::Corrupt(at, "its key belongs to another shard")),
                 // The source has counted them.
                 Effect::Expired | Effect::Evicted => record.effect = Effect::Delete,
                 _ => {}
