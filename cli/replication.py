@@ -11,6 +11,7 @@ from shmcache.protocol.shown import shown
 from .common.connection import call_process, start_process
 from .common.instance import Instance
 from .common.options import Json, Timeout
+from .common.progress import progress_line
 from .common.sets import note_one_node
 from .verify import verify
 
@@ -55,6 +56,7 @@ def as_text(found: dict[str, Any]) -> str:
             f"  replica {shown(replica['name'])}  {state}  behind {replica['lag_ms']} ms, "
             f"{replica['lag_records']} records, {format_size(replica['lag_bytes'])}  {shown(replica['router'])}"
         )
+    lines += [f"  {progress_line(progress)}" for progress in found.get("progress", ())]
     return "\n".join(lines)
 
 

@@ -9,12 +9,12 @@ import typer
 from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from shmcache.limits import HISTORY_STALL_S
 from shmcache.option_values import format_size
-from shmcache.protocol.progress import Progress
 from shmcache.protocol.shown import shown
 
 from .common.connection import call_supervisor
 from .common.instance import InstanceOrAll, named_by_variable
 from .common.options import Json
+from .common.progress import progress_line
 
 
 def register(app: typer.Typer) -> None:
@@ -46,14 +46,15 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         return found
     # By their locks: their numbers may be those of another pid namespace.
     held = {item.name for item in objects if item.in_use}
+    relay = _relay(name) if found["running"] else {}
     found |= {
         "state": snapshot.state if found["running"] else "not running",
         "pid": snapshot.supervisor_pid,
         "uptime_s": round(now_s - snapshot.supervisor_started_ms / 1000, 1),
         "epoch": snapshot.epoch,
         "router_endpoints": list(snapshot.router_endpoints),
-        "replication": _replication(name) if found["running"] else None,
-        "progress": [progress.to_json()] if (progress := read_progress(name)) else [],
+        "replication": _replication(name, relay) if found["running"] else None,
+        "progress": ([progress.to_json()] if (progress := read_progress(name)) else []) + relay.get("progress", []),
         "shards": [
             {
                 "shard": record.shard,
@@ -105,11 +106,19 @@ def _disk(name: str) -> dict[str, Any]:
     return {} if state is State.OFF else {"aof": {"state": state.name.lower(), "trouble": trouble}}
 
 
-def _replication(name: str) -> dict[str, Any] | None:
+def _relay(name: str) -> dict[str, Any]:
+    """The relay's status, or only an `error`."""
+    from .replication import relay_call
+
+    try:
+        return dict(relay_call(name, "replicas", timeout=1.0))
+    except ShmcacheError as error:
+        return {"error": str(error)}
+
+
+def _replication(name: str, told: dict[str, Any]) -> dict[str, Any] | None:
     """Of a replica: whom it follows, how that goes, and what is wrong; None of others."""
     from shmcache.protocol.shm.replication import ReplicationRegion, Word
-
-    from .replication import relay_call
 
     try:
         region = ReplicationRegion.open(name)
@@ -120,10 +129,8 @@ def _replication(name: str) -> dict[str, Any] | None:
     if identity is None:
         return None
     found = {"follows": identity.upstream, "state": "unknown", "error": "", "lacks_data": ""}
-    try:
-        told = relay_call(name, "replicas", timeout=1.0)
-    except ShmcacheError as error:
-        return found | {"error": str(error)}
+    if "error" in told:
+        return found | told
     for link in told["links"]:
         found |= {"state": link["state"], "error": link["last_error"]}
     return found | {"lacks_data": told["lacks_data"]}
@@ -145,7 +152,7 @@ def as_text(found: dict[str, Any]) -> str:
         f"  workers {alive} of {len(shards)} alive"
         + "".join(f", shard {s['shard']} is down" for s in shards if not s["owner_alive"])
         + "".join(f", shard {s['shard']} has been unresponsive for {s['stalled_s']} s" for s in shards if s.get("stalled_s")),
-        *(f"  {Progress.from_json(progress)}" for progress in found.get("progress", ())),
+        *(f"  {progress_line(progress)}" for progress in found.get("progress", ())),
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
         f"  router  {shown(' '.join(found['router_endpoints'])) or 'none'}",

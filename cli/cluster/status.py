@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from shmcache.cluster.etcd import NO_SPACE
 from shmcache.option_values import format_size
+from shmcache.protocol.progress import Progress
 from shmcache.protocol.shm.cluster import FOREVER_US
 from shmcache.protocol.shown import shown
 from shmcache.protocol.wire.membership import NodeRecord, SetState, name_of
@@ -108,6 +109,7 @@ def _describe_move(survey: Survey, move: Move) -> dict[str, Any]:
         state = "cancelled" if move.error == CANCELLED else "failed"
     target = survey.answers.get(survey.state(move.target).primary)
     report = target.progress_of(move) if target and state == "running" else None
+    estimate = target.incoming("slot move") if target and report and report.permille < 1000 else None
     return {
         "source": move.source,
         "target": move.target,
@@ -115,6 +117,8 @@ def _describe_move(survey: Survey, move: Move) -> dict[str, Any]:
         "slots": mask_of(move.slots).bit_count(),
         "state": state,
         "progress": report and report.permille / 1000,
+        "seconds_left": estimate and estimate.seconds_left,
+        "idle_s": estimate and estimate.idle_s,
         "copied_keys": report and report.copied_keys,
         "copied_bytes": report and report.copied_bytes,
         "error": move.error if move.error not in ("", CANCELLED) else None,
@@ -126,6 +130,7 @@ def _describe_node(survey: Survey, node: NodeRecord, state: SetState) -> dict[st
     lags = primary.relay.lags if primary and primary.relay else ()
     _, lag_ms, lag_bytes = next((lag for lag in lags if lag[0] == node.id), ("", None, None))
     is_endless = answer is not None and answer.lease_left_ms > FOREVER_US // 2000
+    sync = answer.incoming("full sync") if answer else None
     return {
         "name": node.name,
         "id": node.id,
@@ -137,6 +142,7 @@ def _describe_node(survey: Survey, node: NodeRecord, state: SetState) -> dict[st
         "lag_ms": lag_ms,
         "lag_bytes": lag_bytes,
         "lost_writes": answer.memory.lost_writes if answer else None,
+        "full_sync": sync and sync.to_json(),
         "release": node.release,
         "zone": node.zone,
         "router": node.router,
@@ -158,6 +164,8 @@ def _problems(answer: Answer, primary: Answer | None) -> Iterator[str]:
         yield f"it could take no writes: {answer.memory.write_error}"
     if answer.relay is None:
         yield "its relay does not answer"
+    elif sync := answer.incoming("full sync"):
+        yield f"a full sync is in progress ({sync.text()})"
     elif answer.relay.is_syncing or answer.relay.needs_sync:
         yield "a full sync is in progress" if answer.relay.is_syncing else "it needs a full sync"
     elif primary and primary is not answer and (lag := _lag_problem(answer, primary)):
@@ -231,7 +239,8 @@ def _move_line(move: dict[str, Any]) -> str:
     line = f"move of {move['slots']} slots from {move['source']} to {move['target']}: {move['state']}"
     if move["progress"] is not None:
         copied = f"{move['copied_keys']:,} keys, {format_size(move['copied_bytes'])}"
-        line += f", {100 * move['progress']:.0f} % ({copied})"
+        progress = Progress("slot move", move["progress"], move["seconds_left"], move["idle_s"] or 0)
+        line += f", {progress.text()} ({copied})"
     if move["error"]:
         line += ": " if move["state"] == "failed" else "; the previous attempt ended: "
     return line + (move["error"] or "")

@@ -14,6 +14,7 @@ from shmcache.errors import (
     Unavailable,
 )
 from shmcache.limits import CLUSTER_NODES_MAX
+from shmcache.protocol.progress import Progress
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import NodeRecord, RelayReport, Report, SetState
 from shmcache.protocol.wire.moves import Move, MoveReport, Moves
@@ -64,6 +65,13 @@ class Answer:
     @property
     def node(self) -> NodeRecord:
         return self.memory.node
+
+    def incoming(self, operation: str) -> Progress | None:
+        """Of the `full sync` or `slot move` that the node receives. Earlier releases report none."""
+        found = self.relay.progress if self.relay else ()
+        # The relay samples its progress, so that outlasts the sync by a moment.
+        is_over = operation == "full sync" and not (self.relay and self.relay.is_syncing)
+        return Progress(*found[:4]) if found[:1] == (operation,) and not is_over else None
 
     def progress_of(self, move: Move) -> MoveReport | None:
         """The relay's report, if it is about this move's current attempt."""

@@ -9,8 +9,15 @@ from typing import Any, Protocol
 from shmcache.limits import PROGRESS_LINE_S
 from shmcache.option_values import format_size
 from shmcache.protocol.progress import Estimator, Progress
+from shmcache.protocol.shown import shown
 
 Current = Callable[[], Progress | None]
+
+
+def progress_line(found: dict[str, Any]) -> str:
+    """For an entry of the list `progress` in a status."""
+    peer = "".join(f" {direction} {found[direction]}" for direction in ("from", "to") if direction in found)
+    return shown(f"{found['operation']}{peer}: {Progress.from_json(found).text()}")
 
 
 class Update(Protocol):

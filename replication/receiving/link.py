@@ -573,6 +573,11 @@ class Link:
         return {"permille": permille, "bytes": self._sync.size, "seconds": round(now - self._sync.began_at, 3)}
 
     @property
+    def walk_steps(self) -> int:
+        """Grows while the workers mark and sweep, when no slices arrive."""
+        return self._walks.steps
+
+    @property
     def idle_until(self) -> float:
         """Until then `tick` can wait for the next heartbeat. Once that is late, regular ticks time the silence."""
         if not self.calm_until or self._puller.is_active or self.acks_due or self.follows_replica:

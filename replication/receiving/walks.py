@@ -27,6 +27,7 @@ class Walks:
         self._slots = b""
         self._unfinished: set[int] = set()
         self._is_closed = False
+        self.steps = 0
 
     def start(self) -> None:
         """Begin the walk that is due, if any. To be called after a shard's phase has changed."""
@@ -55,6 +56,7 @@ class Walks:
     def _stepped(self, worker: int, result: dict[str, Any]) -> None:
         if self._is_closed:
             return
+        self.steps += 1
         self._shards[self._numbers[0]].swept += int(result.get("deleted", 0))
         if cursor := int(result.get("cursor", 0)):
             return self._step(worker, cursor)

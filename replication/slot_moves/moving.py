@@ -52,6 +52,11 @@ class Mover:
         return self._host.ack
 
     @property
+    def peer(self) -> str:
+        """The router of the other set's primary."""
+        return self._orders.peer
+
+    @property
     def is_importing(self) -> bool:
         return isinstance(self._job, Import) and self._job.is_running
 

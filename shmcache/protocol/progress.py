@@ -32,7 +32,7 @@ class Progress:
             parts.append(f"no progress for {timedelta(seconds=self.idle_s)}")
         elif self.seconds_left is not None:
             parts.append(f"{timedelta(seconds=self.seconds_left)} left")
-        return ", ".join(parts) or "in progress"
+        return ", ".join(parts) or "running"
 
     def __str__(self) -> str:
         return f"{self.operation}: {self.text()}"

@@ -231,3 +231,19 @@ def test_only_a_less_durable_target_gets_a_warning(better, worse, words):
     better, worse, unknown = (Protection(replicas=2, **one) for one in (better, worse, {}))
     assert shortfalls(better, worse) == [words]
     assert shortfalls(worse, better) == shortfalls(better, unknown) == shortfalls(unknown, worse) == []
+
+
+def test_status_shows_the_time_left_of_moves_and_full_syncs():
+    found = survey(queue=(MOVE,))
+    reports = {
+        "s1.1": {"progress": ["slot move", 0.25, 75, 0]},
+        "s0.1": {"progress": ["full sync", 0.5, None, 20], "is_syncing": True},
+    }
+    for node, report in reports.items():
+        found.answers[node] = replace(found.answers[node], relay=RelayReport.from_json(report))
+    described = status.describe(found)
+    assert described["moves"][0]["seconds_left"] == 75
+    assert described["sets"][0]["nodes"][0]["full_sync"]["fraction"] == 0.5
+    text = status.as_text(described)
+    assert "running, 25 %, 0:01:15 left (7 keys" in text
+    assert "s0: a full sync is in progress (50 %, no progress for 0:00:20)" in text

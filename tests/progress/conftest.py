@@ -36,6 +36,11 @@ class Slowed:
         }
         self.instance.process = self.instance.launch(**self.instance.options | changes)
 
+    def hurry(self):
+        """Continue at full speed."""
+        self.hold.with_suffix(".over").touch()
+        self.hold.unlink(missing_ok=True)
+
     def await_ready(self):
         line = self.instance.process.stdout.readline()
         assert "ready" in line, self.instance.log()
@@ -62,4 +67,4 @@ def slowed(tmp_path):
                 client.set(f"key:{number}", os.urandom(100_000))
         found = Slowed(instance, manager)
         yield found
-        found.hold.unlink(missing_ok=True)
+        found.hurry()

@@ -39,7 +39,7 @@ def test_an_unknown_total_has_only_a_speed(total):
     run.estimator.note(10, total)
     run.now += 2
     run.estimator.note(110, total)
-    assert run.estimator.progress().text() == "in progress"
+    assert run.estimator.progress().text() == "running"
     assert run.estimator.speed() == 50
 
 

@@ -44,7 +44,7 @@ def test_a_restore_keeps_its_time_only_while_it_advances(slowed, capsys, monkeyp
     refused(probe("live"), "the start is stuck")
     assert slowed.notifications() == []
 
-    slowed.hold.unlink()
+    slowed.hurry()
     assert f"{KEYS} keys" in slowed.await_ready()
     assert read_progress(slowed.name) is None
     assert probe("live").stdout == b"live\n"

@@ -170,6 +170,8 @@ class RelayReport(Record):
     is_syncing: bool = False
     """The data are incomplete: a full sync has begun."""
     needs_sync: bool = False
+    progress: tuple[Any, ...] = ()
+    """The fields of a `Progress`, while it receives a full sync or slots."""
     link_error: str = ""
     """Of a replica: why it does not follow the primary."""
     disk_error: str = ""

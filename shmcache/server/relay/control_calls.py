@@ -13,6 +13,7 @@ from ...replication.relay import HISTORY_CHANGED, Relay
 from ...replication.siblings import PartialSync
 from ...replication.verification import verify_calls
 from ..common.stats import process_stats
+from .progress import Transfers
 
 Reply = Callable[[Any], None]
 _ROLE_CHANGES = {
@@ -31,9 +32,9 @@ READING_CALLS = frozenset({"digests", "entries", "large_keys", "replicas", "serv
 class RelayCalls:
     """What admins on this host (trusted) and other instances may ask."""
 
-    def __init__(self, relay: Relay, steering: Steering | None = None) -> None:
+    def __init__(self, relay: Relay, transfers: Transfers, steering: Steering | None = None) -> None:
         """`steering`: of a cluster node."""
-        self._relay, self._steering = relay, steering
+        self._relay, self._transfers, self._steering = relay, transfers, steering
 
     def carry_out(self, call: str, arguments: dict[str, Any], route: list[bytes], reply: Reply, *, trusted: bool) -> Any:
         """The result; None if there is no answer or it comes later by `reply`. Raises ShmcacheError, KeyError, TypeError, ValueError."""
@@ -43,7 +44,7 @@ class RelayCalls:
         match call:
             case "cluster" if trusted and self._steering is not None:
                 report = self._steering.report(wants_stamp=bool(arguments["wants_stamp"]))
-                return report.to_json() | {"move": self._steering.mover.report.to_json()}
+                return report.to_json() | {"move": self._steering.mover.report.to_json(), "progress": self._transfers.incoming()}
             case "move" if trusted and self._steering is not None:
                 return self._steering.mover.report.to_json()
             case "move_begin" | "move_slice" | "move_report" if self._steering is not None:
@@ -163,5 +164,6 @@ class RelayCalls:
                 for link in relay.links.values()
             ],
             "replicas": relay.followers(now),
+            "progress": self._transfers.to_json(now),
             "process": process_stats(),
         } | ({} if self._steering is None else {"move": self._steering.mover.report.to_json(), "ack": self._steering.mover.ack})

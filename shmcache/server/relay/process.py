@@ -75,6 +75,7 @@ from ..common.settings import RelaySettings
 from ..common.worker_line import WorkerLine
 from .control_calls import READING_CALLS, RelayCalls
 from .link_sockets import SocketWires
+from .progress import Transfers
 from .questions import Question
 from .threads import LOG_AFFINITY, Threads
 
@@ -170,7 +171,8 @@ class RelayProcess:
             disk = Disk(name, ipc_endpoint(Path(folder), name, "keeper"))
             moves = MoveHost(self._connect, self.ask, disk, parse_ack(settings.ack))
             self.steering = Steering(self.relay, ClusterRegion.open(name), self.request, moves)
-        self._calls = RelayCalls(self.relay, self.steering)
+        self._transfers = Transfers(self.relay, self.steering, self._log)
+        self._calls = RelayCalls(self.relay, self._transfers, self.steering)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
         self.selector.add_bell(self._bell.fileno(), self._on_bell)
@@ -198,6 +200,7 @@ class RelayProcess:
                 for unfinished in self._unfinished:
                     unfinished.look()
                 self._look_around()
+                self._transfers.tick(now)
             relay.tick(now)
             is_waiting = self.steering is not None or self.questions or self._to_open
             if not is_waiting and (idle_ms := relay.idle_ms(now)) > poll_ms:

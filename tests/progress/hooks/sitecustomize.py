@@ -1,6 +1,7 @@
 """Slows long operations down, in each server that has this folder in PYTHONPATH.
 
-Each step waits while the file PROGRESS_HOLD exists. Lines and samples come sooner than usual.
+Each step pauses, and waits while the file PROGRESS_HOLD exists, until PROGRESS_HOLD.over exists. Lines and
+samples come sooner than usual.
 """
 
 import os
@@ -13,6 +14,8 @@ limits.PROGRESS_TIMEOUT_S = int(os.environ.get("PROGRESS_TIMEOUT_S", limits.PROG
 
 
 def pause():
+    if os.path.exists(os.environ["PROGRESS_HOLD"] + ".over"):
+        return
     time.sleep(float(os.environ.get("PROGRESS_PAUSE_S", 0.1)))
     while os.path.exists(os.environ["PROGRESS_HOLD"]):
         time.sleep(0.01)
@@ -31,8 +34,10 @@ def slow_down(owner, name):
 def install():
     from shmcache.persistence.snapshots import ShardWriter
     from shmcache.protocol.shm.persistence import PersistenceRegion, Row
+    from shmcache.replication.copying import Copy
     from shmcache.server.supervisor.startup_data.shard_mover import ShardMover
 
+    slow_down(Copy, "_frame")
     slow_down(ShardWriter, "write")
     slow_down(ShardMover, "_apply")
 

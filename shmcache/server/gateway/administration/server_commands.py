@@ -44,11 +44,24 @@ async def _relay_state(gateway: Any) -> dict[str, Any]:
             "port": int(port or 0),
             "is_up": any(link["state"] in ("following", "copying") for link in links),
             "is_copying": any(link["state"] == "copying" for link in links),
+            "sync": _sync_fields(found),
             "offset": sum(link["applied_bytes"] for link in links),
         }
     # Some clients choose the replicas to read from by ROLE or INFO.
     state["replicas"] = [_replica(replica, found["log_bytes"]) for replica in found["replicas"] if not replica.get("is_read_replica")]
     return state
+
+
+def _sync_fields(found: dict[str, Any]) -> dict[str, Any]:
+    """INFO's fields of a full sync. Its total size is not known in advance."""
+    fields: dict[str, Any] = {}
+    for sync in (link["sync"] for link in found["links"] if "sync" in link):
+        fields["master_sync_read_bytes"] = sync["bytes"]
+        fields["master_sync_perc"] = f"{(sync['permille'] or 0) / 10:.2f}"
+    for progress in found.get("progress", ()):
+        if progress["operation"] == "full sync" and "from" in progress:
+            fields["master_sync_last_io_seconds_ago"] = progress["idle_s"]
+    return fields
 
 
 def _replica(found: dict[str, Any], log_bytes: int) -> dict[str, Any]:

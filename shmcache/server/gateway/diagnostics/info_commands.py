@@ -262,6 +262,7 @@ async def _replication(client: Connection, shards: list[Any]) -> dict[str, Any]:
             "master_link_status": "up" if state["is_up"] else "down",
             "master_last_io_seconds_ago": 0 if state["is_up"] else -1,
             "master_sync_in_progress": int(state["is_copying"]),
+            **state.get("sync", {}),
             "slave_read_only": 1,
             "slave_read_repl_offset": state["offset"],
             "slave_repl_offset": state["offset"],
