@@ -230,13 +230,13 @@ def load(
     with contextlib.closing(read_ahead(sources.pieces(), ahead_bytes)) as pieces:
         for records, name, offset in pieces:
             try:
-                loaded.effective += apply(records)
+                loaded.effective += apply(records) if records else 0
             except _engine.EngineError as error:
                 if isinstance(error, _engine.NoSpace | _engine.NoRoom):
                     raise
                 raise DamagedFile(name, offset, f"its records cannot be applied: {error}") from None
+            loaded.blocks += bool(records)
             del records
-            loaded.blocks += 1
             loaded.read_bytes = starts[name] + offset
             if progress is not None:
                 progress(loaded)
@@ -298,6 +298,8 @@ class _Sources:
                     raise DamagedFile(reader.name, 0, text)
                 known = ends if snapshot is not None and snapshot.lineage == meta.lineage else {}
                 previous = meta, (yield from self._segment(meta, reader, known))
+            # Reading a segment is progress even if none of its records are wanted, as after `until_ms`.
+            yield Piece(b"", reader.name, segment_path(restore.folder, number).stat().st_size)
 
     def _segment(self, meta: SegmentMeta, reader: BlockReader, known: dict[int, int]) -> Generator[Piece, None, dict[int, int]]:
         """Returns where the logs end. `known`: shard -> position up to which the snapshot has everything."""

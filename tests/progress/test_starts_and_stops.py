@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import time
+from dataclasses import replace
 
 import pytest
 
@@ -12,6 +13,8 @@ import shmcache
 from shmcache.cli.cluster import probes
 from shmcache.errors import CacheTimeout
 from shmcache.limits import PROGRESS_TIMEOUT_S
+from shmcache.persistence.recovery import find_restore, load
+from shmcache.protocol.shm.directory import even_slots
 from shmcache.protocol.shm.progress import read_progress
 from tests.progress.conftest import KEYS, await_estimate
 from tests.support.instance import running_instance, wait_until
@@ -62,6 +65,26 @@ def test_a_supervisor_that_moves_the_data_is_live_until_it_is_killed(slowed, cap
     slowed.instance.kill()
     assert read_progress(slowed.name) is None
     assert in_process(capsys, *probe).returncode != 0
+
+
+def test_segments_after_the_recovery_point_count_as_progress(tmp_path):
+    with (
+        running_instance(data_dir=tmp_path, aof="always") as instance,
+        shmcache.connect(instance.url) as client,
+    ):
+        client.set("key", "value")
+    applied, shares = [], []
+    restore = replace(find_restore(tmp_path), until_ms=1)
+    load(
+        restore,
+        0,
+        1,
+        even_slots(1),
+        applied.append,
+        None,
+        lambda at: shares.append(at.read_bytes / at.total_bytes),
+    )
+    assert applied == [] and shares[-1:] == [1]
 
 
 def test_stop_gives_up_without_progress(monkeypatch):
