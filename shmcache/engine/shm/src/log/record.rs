@@ -179,9 +179,6 @@ impl<'a> Record<'a> {
         let start = out.len();
         let length = record_bytes(self.key.len(), value_bytes);
         out.reserve(length as usize);
-        out.extend_from_slice(&length.to_le_bytes());
-        out.extend_from_slice(&self.seq.to_le_bytes());
-        out.extend_from_slice(&self.stamp.to_le_bytes());
         let kind = if self.kind == Kind::String { 0 } else { self.kind as u8 };
         let flags = kind << KIND_SHIFT | if self.more { FLAG_MORE } else { 0 } | if self.created { FLAG_CREATED } else { 0 };
         let word3 = self.epoch as u64
@@ -189,9 +186,12 @@ impl<'a> Record<'a> {
             | (self.event as u64) << EVENT_SHIFT
             | (self.effect as u64) << 48
             | (flags as u64) << 56;
-        out.extend_from_slice(&word3.to_le_bytes());
-        out.extend_from_slice(&(self.key.len() as u64 | (value_bytes as u64) << 32).to_le_bytes());
-        out.extend_from_slice(&self.deadline.to_le_bytes());
+        let sizes = self.key.len() as u64 | (value_bytes as u64) << 32;
+        let mut header = [[0; 8]; 6];
+        for (bytes, word) in header.iter_mut().zip([length, self.seq, self.stamp, word3, sizes, self.deadline]) {
+            *bytes = word.to_le_bytes();
+        }
+        out.extend_from_slice(header.as_flattened());
         out.extend_from_slice(self.key);
         out.resize(out.len().next_multiple_of(8), 0);
         start

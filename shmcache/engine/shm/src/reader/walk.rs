@@ -13,8 +13,9 @@ use crate::memory::ReaderMap;
 /// Values above this are read one by one.
 const LARGE_VALUE_BYTES: u64 = 64 << 10;
 
-/// Buckets whose line is fetched into the processor's cache ahead of the walk.
-const BUCKETS_AHEAD: u32 = 4;
+/// The cursors of a `Prefetcher`, and the buckets between two of them.
+const PREFETCH_STAGES: usize = 4;
+const BUCKETS_AHEAD: u32 = 2;
 
 /// An entry in the middle of a visit: nothing is certain yet, but that it lies inside the heap.
 pub struct Sight<'a> {
@@ -105,9 +106,10 @@ impl ShardReader {
     pub fn walk(&self, mut cursor: u64, visitor: &mut impl Visitor) -> Result<u64, Unread> {
         let mut first = true;
         let mut large = Vec::new();
+        let mut ahead = Prefetcher::new(self, cursor);
         loop {
             let mark = visitor.mark();
-            let bits = match self.visit_bucket(cursor, visitor, &mut large) {
+            let bits = match self.visit_bucket(cursor, visitor, &mut large, &mut ahead) {
                 Ok(bits) => bits,
                 Err(unread) => {
                     visitor.rewind(mark);
@@ -126,9 +128,8 @@ impl ShardReader {
     }
 
     /// Visit the bucket at `cursor`; how many low hash bits its keys share.
-    fn visit_bucket(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues) -> Result<u32, Unread> {
-        let mark = visitor.mark();
-        let bits = self.visit_small(cursor, visitor, large, mark)?;
+    fn visit_bucket(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues, ahead: &mut Prefetcher) -> Result<u32, Unread> {
+        let bits = self.visit_small(cursor, visitor, large, ahead)?;
         for (key, bytes) in large.drain(..) {
             if !visitor.defers(&key, bytes) {
                 self.visit_key(&key, visitor)?;
@@ -151,8 +152,10 @@ impl ShardReader {
         found.map(drop)
     }
 
-    fn visit_small(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues, mark: usize) -> Result<u32, Unread> {
+    fn visit_small(&self, cursor: u64, visitor: &mut impl Visitor, large: &mut LargeValues, ahead: &mut Prefetcher) -> Result<u32, Unread> {
+        let mark = visitor.mark();
         let lookup = self.enter();
+        ahead.step(self, &lookup, PREFETCH_STAGES);
         for attempt in 0..SPINS + YIELDS {
             if attempt > 0 {
                 self.wait(attempt);
@@ -164,7 +167,6 @@ impl ShardReader {
             large.clear();
             let state = self.state();
             let bucket = state.bucket_of(cursor);
-            self.prefetch_ahead(&lookup, state, cursor, state.local_level(bucket));
             let Some(reading) = lookup.begin_reading(state, bucket) else {
                 continue;
             };
@@ -217,23 +219,35 @@ impl ShardReader {
             shard: self,
         }
     }
+}
 
-    /// The cursor jumps about in memory: fetch the lines of a bucket some steps ahead, and the entries of one a step or two ahead.
-    #[inline]
-    fn prefetch_ahead(&self, lookup: &Lookup, state: IndexState, cursor: u64, bits: u32) {
-        let mut ahead = cursor;
-        for step in 1..=BUCKETS_AHEAD {
-            ahead = next_cursor(ahead, bits);
-            let at = self.map.bucket_at(state.bucket_of(ahead));
-            if step == 2 {
-                for place in 1..=PLACES as u64 {
-                    let word = IndexWord(lookup.load(at + place * WORD));
-                    self.map.prefetch(word.offset().at());
-                    self.map.prefetch(word.offset().at() + BUCKET_BYTES);
-                }
-            }
+/// The cursor jumps about in memory, so more cursors run ahead of it. The first prefetches a bucket, the second what that points
+/// to, and each further one what the next bucket of the chain points to.
+struct Prefetcher([u64; PREFETCH_STAGES]);
+
+impl Prefetcher {
+    fn new(shard: &ShardReader, cursor: u64) -> Prefetcher {
+        let mut ahead = Prefetcher([cursor; PREFETCH_STAGES]);
+        let lookup = shard.enter();
+        for stages in 1..=PREFETCH_STAGES {
+            (0..BUCKETS_AHEAD).for_each(|_| ahead.step(shard, &lookup, stages));
         }
-        self.map.prefetch(self.map.bucket_at(state.bucket_of(ahead)));
+        ahead
+    }
+
+    /// Move the first so many cursors on by a bucket.
+    #[inline]
+    fn step(&mut self, shard: &ShardReader, lookup: &Lookup, stages: usize) {
+        let state = shard.state();
+        for (stage, cursor) in self.0[..stages].iter_mut().enumerate() {
+            let bucket = state.bucket_of(*cursor);
+            if stage == 0 {
+                shard.map.prefetch(shard.map.bucket_at(bucket));
+            } else if let Some(reading) = lookup.begin_reading(state, bucket) {
+                reading.prefetch(stage - 1);
+            }
+            *cursor = next_cursor(*cursor, state.local_level(bucket));
+        }
     }
 }
 
