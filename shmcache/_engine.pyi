@@ -964,23 +964,6 @@ class Reader:
     """Whether other databases than 0 may have keys; these are passed over by `scan` and KEYS unless the pattern begins with their prefix."""
     def scan(self, shard: int, cursor: int, match: bytes | None, count: int, kind: str | None) -> tuple[int, list[bytes]]:
         """One SCAN step over one shard; the next cursor is 0 when the shard is done."""
-    def sync_slice(
-        self, shard: int, cursor: int, max_bytes: int, within: tuple[int, int] | None = None, slots: bytes | None = None
-    ) -> tuple[int, int, bytes]:
-        """A piece of a full copy of a shard: (next cursor, applied position, records). Cursor 0 begins, next cursor 0 ends.
-
-        The records are `set` records (seq 0; stamp, node, deadline and value of the entry, also past its deadline) and, for tombstones, `delete` records;
-        `max_bytes` is passed by the last bucket, at least one bucket is read. An entry that is there throughout comes at least once. The
-        slices in order, then the log from the FIRST slice's applied position on, are the whole state; older records must not be
-        applied after a slice. Raises `Busy` (nothing was read: call again), `Retired`. Other threads run meanwhile.
-
-        `within`: of a region that nobody writes to any more, retired or not, the entries that begin between two places of its heap.
-        `slots`: a bitmap of the slots to copy. The piece may then be empty."""
-    def flush_records(self, shard: int) -> bytes:
-        """The flushes that a shard with several writers remembers, oldest first, as `flush` records (seq 0; stamp, node and slots of the flush).
-
-        A full copy that is merged applies them before its first slice: they delete what is older than them, and are remembered, so that it
-        does not come back. Read after that slice, they have all flushes whose effects the slice has."""
     def slot_digests(self, shard: int, now_ms: int, keys_only: bool = False) -> bytes:
         """16384 little-endian uint64: per slot the sum of its entries' digests (key, value, stamp, node, deadline, kind), so that two hosts can compare
         whatever their numbers of shards; digests of several shards add up, modulo 2**64. Tombstones and entries whose deadline is not

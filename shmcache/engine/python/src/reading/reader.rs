@@ -345,32 +345,6 @@ impl PyReader {
         self.has_databases()
     }
 
-    #[pyo3(signature = (shard, cursor, max_bytes, within = None, slots = None))]
-    fn sync_slice<'py>(
-        &self,
-        py: Python<'py>,
-        shard: usize,
-        cursor: u64,
-        max_bytes: usize,
-        within: Option<(u64, u64)>,
-        slots: Option<&[u8]>,
-    ) -> PyResult<(u64, u64, Bound<'py, PyBytes>)> {
-        let scope = slots.map(crate::convert::slot_bitmap).transpose()?.map_or(&[][..], |bitmap| bitmap);
-        let reader = self.shard(shard)?;
-        let scope = shm::reader::copy::Scope { slots: scope.to_vec(), within };
-        let (applied, mut records, mut large) = (reader.header_acquire(header::APPLIED_POSITION), Vec::new(), Vec::new());
-        let (next, _) = py
-            .detach(|| reader.copy_buckets(cursor, max_bytes, &scope, &mut records, &mut large))
-            .map_err(errors::unread)?;
-        py.detach(|| large.iter().try_for_each(|value| reader.copy_large(value, &mut records)))
-            .map_err(errors::unread)?;
-        Ok((next, applied, PyBytes::new(py, &records)))
-    }
-
-    fn flush_records<'py>(&self, py: Python<'py>, shard: usize) -> PyResult<Bound<'py, PyBytes>> {
-        Ok(PyBytes::new(py, &self.shard(shard)?.flush_records()))
-    }
-
     #[pyo3(signature = (shard, now_ms, keys_only=false))]
     fn slot_digests<'py>(&self, py: Python<'py>, shard: usize, now_ms: u64, keys_only: bool) -> PyResult<Bound<'py, PyBytes>> {
         let reader = self.shard(shard)?;

@@ -117,7 +117,7 @@ impl Visitor for Copy<'_> {
 
 impl ShardReader {
     /// The flushes that the shard remembers, as records.
-    pub fn flush_records(&self) -> Vec<u8> {
+    pub(crate) fn flush_records(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for (origin, ranges) in flush_marks::flushes(|field| self.header_acquire(field)) {
             let record = Record {
@@ -141,7 +141,7 @@ impl ShardReader {
 
     /// Append the entries from `cursor` on, up to the bucket with which they take `max_bytes`; large values go to `large` instead.
     /// Returns the next cursor, 0 at the end, and what the entries outside the scope have counted.
-    pub fn copy_buckets(
+    pub(crate) fn copy_buckets(
         &self,
         cursor: u64,
         max_bytes: usize,
@@ -154,7 +154,7 @@ impl ShardReader {
     }
 
     /// Append the key's entry as it is now, if it still has one.
-    pub fn copy_large(&self, value: &LargeValue, records: &mut Vec<u8>) -> Result<(), Unread> {
+    pub(crate) fn copy_large(&self, value: &LargeValue, records: &mut Vec<u8>) -> Result<(), Unread> {
         self.visit_key(&value.key, &mut self.copy(0, &Scope::default(), records, &mut Vec::new()))
     }
 
