@@ -269,7 +269,7 @@ class PersistenceConfig(Group):
         default="",
         description="URL of an archive to restore from, if /dev/shm and the data directory have no data; with `--replica-of`, replication resumes from there.",
     )
-    snapshot_compression: int = Field(default=1, ge=0, le=19, description="zstd level for snapshots; 0: no compression.")
+    snapshot_compression: int = Field(default=-3, ge=-7, le=19, description="zstd level for snapshots. Negative levels are the fast ones; 0: no compression.")
     until: Moment = Field(
         default=0,
         ge=0,

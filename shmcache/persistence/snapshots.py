@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import zstandard
 
+from .._engine import crc32
 from ..errors import ConfigError, DamagedFile
 from ..limits import (
     MANIFEST_BYTES_MAX,
@@ -164,7 +165,7 @@ class ShardWriter:
     def _put(self, data: bytes) -> None:
         self._file.write(data)
         self._bytes += len(data)
-        self._crc = zlib.crc32(data, self._crc)
+        self._crc = crc32(data, self._crc)
 
     def write(self, records: bytes, last_stamp: int) -> None:
         """The next frame of the shard's stream."""

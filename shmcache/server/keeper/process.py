@@ -59,6 +59,7 @@ from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
+from ..common.malloc import keep_memory
 from ..common.network.poller import Selector
 from ..common.network.sockets import limit_router, listen, send_now
 from ..common.paths import bell_path, remove_socket
@@ -75,6 +76,9 @@ if TYPE_CHECKING:
 
 NAME: Final = "keeper"
 """Of its tailers, by which workers know whom to wake (protocol/doorbell)."""
+_KEPT_BYTES: Final = 8 << 20
+_MAPPED_BYTES: Final = 4 << 20
+"""For blocks of a megabyte, in each thread."""
 
 Reply = Callable[[Any], None]
 
@@ -650,6 +654,7 @@ class Keeper:
 @process_main("keeper", KeeperSettings)
 def main(settings: KeeperSettings, stop: StopFlag, log: Any) -> int:
     """Keep until SIGTERM; returns the exit code."""
+    keep_memory(_KEPT_BYTES, _MAPPED_BYTES)
     try:
         keeper = Keeper(settings, log)
         if not keeper.start(stop):
