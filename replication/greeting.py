@@ -36,6 +36,8 @@ class Welcome:
     """It answers `backlog`, and copies single slots (siblings.py)."""
     coordinates: bool = False
     """See `Word.UPSTREAM_COORDINATES`."""
+    entries: tuple[int, ...] = ()
+    """In each shard. Earlier releases do not say."""
 
     @property
     def is_spread(self) -> bool:
@@ -64,6 +66,7 @@ class Welcome:
             node=int(data["node"]),
             has_backlog=data.get("backlog") is True,
             coordinates=data.get("coordinates") is True,
+            entries=tuple(map(int, data.get("entries", ()))),
         )
 
 

@@ -387,7 +387,7 @@ class Relay:
             "slots": slot_ranges(self.logs.snapshot.slots),
             "heads": {str(k): v for k, v in ends.items()},
             "oldest": {str(k): v for k, v in oldest.items()},
-            "keys": self.logs.keys(),
+            "entries": self.logs.entries(),
             "fork": fork_for(fork, arguments),
             "router": self._settings.announce,
             "node": self._settings.node,

@@ -51,6 +51,10 @@ class OwnLogs:
         """How many there are in each shard."""
         return [int(self.reader.shard_info(shard)["keys"]) for shard in range(self.shards)]
 
+    def entries(self) -> list[int]:
+        """The size of each shard's index: keys, subkeys and tombstones."""
+        return [info["keys"] + info["parts"] + info["tombstones"] for info in map(self.reader.shard_info, range(self.shards))]
+
     def tailer(self, shard: int, name: str, position: int | Literal["oldest"] | None) -> LogTailer:
         return open_tailer(self.snapshot.shards[shard].log_name, name, position)
 

@@ -1245,7 +1245,7 @@ class RecordSplitter:
 
         A group becomes one group in each shard that has a part of it. A flush goes to each shard that owns one of its slots. Records of node
         `drop_node` are left out, if it is not 0. Raises `EngineError` with the offset of a corrupt record, or of the end of records that end within a
-        group. For one shard and no node it is the input itself, checked. Other threads run meanwhile."""
+        group. Without a node, records that all belong to one shard are returned as they are, checked. Other threads run meanwhile."""
     def steps(self, records: bytes | memoryview, head: bytes, max_bytes: int) -> tuple[list[tuple[int, bytes]], bytes | None]:
         """As `split`, as calls for the workers: pairs of a shard and of `head` followed by a msgpack `bin` of records. Also `dropped_slots`.
 

@@ -288,6 +288,14 @@ class Applier:
             self._pump(shard)
 
 
+def reserve_step(applier: Applier, shard: int, entries: int, done: Callable[[bool], None]) -> None:
+    """Grow a worker's index in advance, for a short time. `done` hears whether it is large enough.
+
+    A worker of an earlier release refuses the call, and its index grows with the data.
+    """
+    applier.call(shard, "reserve", {"keys": entries}, lambda result: done(result["done"]), lambda _: done(True))
+
+
 def delete_all(applier: Applier, done: Callable[[], None]) -> None:
     """Empty a replica, by a full sync that confirms nothing."""
     unfinished = set(range(applier.shards))

@@ -313,7 +313,7 @@ class Link:
             partly = {number: sync for number, sync in syncs.items() if number not in known}
         self.last_error = ""
         self.shards = []
-        self._walks = Walks(self._applier, self.shards, self._copied, merge=self.merge)
+        self._walks = Walks(self._applier, self.shards, self._copied, merge=self.merge, entries=welcome.entries)
         self._is_spread = welcome.is_spread
         self._history, self._shards_generation, self.indirect = welcome.history, self._generation, None
         # Peers merge what comes; theirs is no state of one instance anyway.

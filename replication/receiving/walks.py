@@ -10,7 +10,7 @@ from typing import Any
 
 from shmcache.protocol.wire.slot_owners import bitmap_of
 
-from .applying import Applier
+from .applying import Applier, reserve_step
 from .shard_link import Phase, ShardLink
 
 
@@ -18,9 +18,20 @@ class Walks:
     """Of one connection to an upstream. They take shards from `marking` to `copying`, and end `sweeping`."""
 
     def __init__(
-        self, applier: Applier, shards: list[ShardLink], on_swept: Callable[[int], None], *, merge: bool
+        self,
+        applier: Applier,
+        shards: list[ShardLink],
+        on_swept: Callable[[int], None],
+        *,
+        merge: bool,
+        entries: tuple[int, ...] = (),
     ) -> None:
-        """With `merge` nothing is marked or deleted: a walk only waits for the workers."""
+        """With `merge` nothing is marked or deleted: a walk only waits for the workers.
+
+        After the mark, each index is sized for its share of the `entries` of the upstream's shards.
+        """
+        is_same = len(entries) == applier.shards
+        self._entries = entries if is_same else (sum(entries) // applier.shards,) * applier.shards
         self._applier, self._shards, self._on_swept, self._merge = applier, shards, on_swept, merge
         self._phase: Phase = "marking"
         self._numbers: list[int] = []
@@ -60,6 +71,14 @@ class Walks:
         self._shards[self._numbers[0]].swept += int(result.get("deleted", 0))
         if cursor := int(result.get("cursor", 0)):
             return self._step(worker, cursor)
+        self._reserved(worker, self._phase != "marking" or not self._entries[worker])
+
+    def _reserved(self, worker: int, is_done: bool) -> None:
+        if self._is_closed:
+            return
+        if not is_done:
+            self.steps += 1
+            return reserve_step(self._applier, worker, self._entries[worker], partial(self._reserved, worker))
         self._unfinished.remove(worker)
         if self._unfinished:
             return

@@ -9,6 +9,7 @@ from typing import Any
 from shmcache._engine import StreamFrame
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_QUEUE_BYTES_MAX, MOVE_READ_AHEAD_MS, MOVE_SILENCE_S, SLICE_BYTES
+from shmcache.protocol.shm.directory import SLOTS
 from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
 from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.slot_owners import mask_of
@@ -135,7 +136,10 @@ class Export(Job):
                 if mask & int.from_bytes(slot_bitmap(ranges, shard), "little")
             }
         self._note_call()
-        return {"shards": list(self._copies), "libraries": self._relay.libraries.digest()}
+        # An estimate: slots may differ in size.
+        served = max(1, SLOTS - logs.unserved().bit_count())
+        entries = sum(logs.entries()) * min(served, mask_of(self.orders.slots).bit_count()) // served
+        return {"shards": list(self._copies), "libraries": self._relay.libraries.digest(), "entries": entries}
 
     def slice(self, shard: int, request: Request, reply: Reply) -> None:
         """Answers `move_slice` like `Copy.request`. Raises KeyError and ResponseError."""

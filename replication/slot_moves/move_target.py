@@ -27,7 +27,7 @@ from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.moves import MoveOrders
 
 from ..greeting import reachable
-from ..receiving.applying import Batch
+from ..receiving.applying import Batch, reserve_step
 from ..receiving.patience import Questions
 from ..receiving.pulling import Puller
 from ..receiving.window import Window
@@ -202,7 +202,25 @@ class Import(Job):
             advice = "load the same ones into both sets, or copy them with FUNCTION DUMP and FUNCTION RESTORE"
             return self.interrupt(f"the sets have different function libraries: {advice}", is_final=True)
         self._shards = {int(shard): _Shard() for shard in result["shards"]}
-        self._drop(lambda: self._begin_lap(time.monotonic()))
+        self._drop(partial(self._reserve, int(result.get("entries", 0))))
+
+    def _reserve(self, moving: int) -> None:
+        """Sizes the workers' indexes for so many more entries, and then begins the copy."""
+        applier = self._relay.applier
+        wanted = [entries + moving // applier.shards for entries in self._relay.logs.entries()]
+        unfinished = set(range(applier.shards))
+
+        def step(worker: int, is_done: bool) -> None:
+            if not self.is_running:
+                return
+            if not is_done:
+                return reserve_step(applier, worker, wanted[worker], partial(step, worker))
+            unfinished.remove(worker)
+            if not unfinished:
+                self._begin_lap(time.monotonic())
+
+        for worker in range(applier.shards):
+            step(worker, not moving)
 
     def _begin_lap(self, now: float) -> None:
         self._lap = _Lap(now, {number: shard.requested for number, shard in self._shards.items()})

@@ -8,6 +8,9 @@ import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.replication import ReplicationRegion
+from shmcache.replication.receiving.following import ShardFollower
+from shmcache.replication.receiving.shard_link import ShardLink
+from shmcache.replication.receiving.walks import Walks
 from tests.replication.pairs import primary, replica, status, wait_caught_up, wait_equal
 from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until
@@ -95,3 +98,24 @@ def test_marks_of_a_sync_that_a_promotion_interrupted_do_no_harm_later():
             with shmcache.connect(two.url) as client:
                 client.expire("key", 5000)
             wait_equal(one, two)
+
+
+@pytest.mark.parametrize(
+    ("entries", "expected"), [((30, 0, 90), {0: 30, 2: 90}), ((100, 200), {0: 100, 1: 100, 2: 100})]
+)
+def test_indexes_are_sized_before_the_copy_also_if_a_worker_refuses(entries, expected):
+    """Worker 2 is of an earlier release."""
+    calls, shard = [], ShardLink(ShardFollower(0), "marking")
+
+    class Sizing(Workers):
+        shards = 3
+
+        def call(self, worker, call, arguments, on_result, on_error=None):
+            if call != "reserve":
+                return on_result({"cursor": 0})
+            assert shard.phase == "marking"
+            calls.append((worker, arguments["keys"]))
+            return on_error(None) if worker == 2 else on_result({"done": calls.count(calls[-1]) == 3})
+
+    Walks(Sizing(), [shard], print, merge=False, entries=entries).start()
+    assert (shard.phase, dict(calls), calls.count(calls[0])) == ("copying", expected, 3)

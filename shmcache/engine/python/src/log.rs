@@ -322,9 +322,15 @@ impl PyRecordSplitter {
     #[pyo3(signature = (records, drop_node = 0))]
     fn split<'py>(&self, py: Python<'py>, records: Bound<'py, PyBytes>, drop_node: u16) -> PyResult<Bound<'py, PyList>> {
         let data = records.as_bytes();
-        if self.shards == 1 && drop_node == 0 {
+        let only = match (self.shards, drop_node) {
+            (1, 0) => Some(0),
+            (_, 0) => steps::only_shard(data, &self.slots),
+            _ => None,
+        };
+        if let Some(only) = only {
             py.detach(|| split::check(data)).map_err(damaged)?;
-            return PyList::new(py, [records]);
+            let empty = PyBytes::new(py, &[]);
+            return PyList::new(py, (0..self.shards).map(|shard| if shard == only { &records } else { &empty }));
         }
         let parts = py
             .detach(|| split::split(data, &self.slots, self.shards, drop_node))

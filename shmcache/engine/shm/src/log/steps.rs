@@ -34,7 +34,7 @@ fn skim(data: &[u8]) -> Option<Skimmed<'_>> {
 }
 
 /// The shard that takes all of these records as they are, if there is one.
-fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
+pub fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
     let (mut only, mut is_open) = (None, false);
     while !data.is_empty() {
         let record = skim(data).filter(|record| !record.is_flush && record.key != mark::KEY)?;
