@@ -1,4 +1,4 @@
-"""Who follows this instance, and how far each has come: kept by the relay, read by the workers through the replication region."""
+"""Who follows this instance, and how far each has come: kept by the relay, read by the workers and gateways through the replication region."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -41,7 +41,7 @@ class Acknowledgements:
         self.followers: dict[str, Follower] = {}
         self._standbys: list[str] | None = None
         """None outside of a cluster, and until its orders are read."""
-        self._members = 0
+        self._members = self._offline_rows = 0
         for row in range(REPLICAS_MAX):
             region.clear_row(row)
         self.review({}, 0.0)
@@ -62,6 +62,8 @@ class Acknowledgements:
         follower.heard_at = now
         follower.log, follower.is_read_replica = log, is_read_replica
         self._publish_standbys()
+        self._publish_known()
+        self._publish_offline(now)
         return True
 
     def require(self, standbys: list[str], members: int) -> None:
@@ -81,6 +83,11 @@ class Acknowledgements:
     def _publish_known(self) -> None:
         self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, len(self._counted())))
 
+    def _publish_offline(self, now: float) -> None:
+        online = (follower for follower in self._counted() if follower.is_connected(now) and not follower.syncing)
+        self._offline_rows = (1 << REPLICAS_MAX) - 1 - sum(1 << follower.row for follower in online)
+        self._region.store(Word.OFFLINE_ROWS, self._offline_rows)
+
     def _counted(self) -> list[Follower]:
         return [follower for follower in self.followers.values() if not follower.is_read_replica]
 
@@ -99,6 +106,8 @@ class Acknowledgements:
                 if not follower.is_read_replica:
                     self._region.store_ack(follower.row, shard, position)
                     news.append(shard)
+        if self._offline_rows >> follower.row & 1 and not follower.is_read_replica:
+            self._publish_offline(now)
         return news
 
     def forget(self, replica_id: str) -> bool:
@@ -116,6 +125,7 @@ class Acknowledgements:
         """Publish how many replicas are there and close enough."""
         good = sum(now - follower.heard_at <= self.silence_ms_max / 1000 and self.is_close(follower, heads) for follower in self._counted())
         self._region.store(Word.REPLICAS_GOOD, good)
+        self._publish_offline(now)
         self._publish_known()
 
     def table(self, heads: dict[int, int], now: float, behind: Callable[[int, int], tuple[int, int]]) -> list[dict[str, Any]]:

@@ -244,6 +244,8 @@ class Port:
         """Once a guard changes or the lease ends, Python checks each command. The first guard is that of the users."""
     def set_logs(self, logs: list[int]) -> None:
         """Descriptors of the write logs, which are copied."""
+    def set_acks(self, acks: Acks, logs: list[int], first_waiter: int) -> None:
+        """What WAIT reads, once the instance has a relay. `first_waiter`: the first thread's number for `Acks.take_waiters`."""
     def missing_lines(self, serving: list[bool]) -> list[list[int]]:
         """By thread: the serving shards that it has no channel to. The others get no further frames."""
     def add_line(self, thread: int, shard: int, memory: int, bell: int, epoch: int, frame_bytes_max: int) -> None:
@@ -559,6 +561,33 @@ class Dispatcher:
     def run(self, commands: list[tuple[Any, ...]], timeout: float, is_transaction: bool, /) -> list[Any]:
         """The raw results of a pipeline or transaction."""
 
+ACKS_LAYOUT: Final[dict[str, int]]
+"""The constants of engine/shm/src/acks.rs that Python needs, by name."""
+NAMED_ACKS: Final[list[str]]
+
+def needed_acks(level: int, replicas: int, has_standby: bool) -> int:
+    """See `needs.needed`. `level`: as from `needs.ack_level`."""
+
+@final
+class Acks:
+    """The replicas' acknowledgements in the replication region."""
+
+    def __init__(self, region: Pages, is_in_cluster: bool) -> None:
+        """Raises EngineError unless the region is writable."""
+    def standby_position(self, shard: int) -> int | None:
+        """Up to where all standbys have this shard's log; None if there is no standby."""
+    def take_waiters(self, shards: list[int]) -> list[int]:
+        """For the relay, after it has stored positions in these shards: the workers and gateway threads to ring."""
+
+@final
+class Ringer:
+    """Rings doorbells."""
+
+    def __init__(self) -> None: ...
+    def ring(self, path: str) -> None:
+        """Never blocks. Nothing happens if no process listens at `path`."""
+    def close(self) -> None: ...
+
 @final
 class Lines:
     """The worker's side of all its lines, and the admission of all its requests.
@@ -581,7 +610,7 @@ class Lines:
         """Answer a frame that `serve` passed on. Nothing happens if its line has ended."""
 
     held: int
-    """Replies that wait for `release`."""
+    """Replies that wait for replicas or the disk."""
 
     need_libraries: bool
     """Whether one of them waits for the standby to get the function libraries."""
@@ -617,17 +646,35 @@ class Lines:
         """Check a header as that of a batch, and refuse the message if that fails. CONTROL needs no primary lease."""
 
     def hold(self, owner: Owner, message: list[Any], body: bytes | str, ack: tuple[int, int | None], needs_disk: bool) -> None:
-        """Have `release` answer a control call when the replicas and the disk have the whole log.
+        """Answer a control call when the replicas and the disk have the whole log.
 
         `body`: the payload, which an error replaces as for a write; "count" for the number of acknowledgements; or
         "verdict" for the arguments of `settle`.
         """
 
-    def take_questions(self) -> list[tuple[int, tuple[int, int | None], list[int]]]:
+    def take_questions(self) -> list[tuple[tuple[int, int], tuple[int, int | None], list[int]]]:
         """Id, ack and shards. `settle` must follow once for each shard."""
 
-    def settle(self, question: int, acknowledged: int, needed: int, is_durable: bool) -> None: ...
-    def release(self, owner: Owner, positions: list[int], replicas: int, named: list[int], has_relay: bool, disk_trouble: str, has_libraries: bool, timeouts_ms: tuple[int, int, int], limits: tuple[int, int]) -> None:
+    def settle(self, question: tuple[int, int], acknowledged: int, needed: int, is_durable: bool) -> None: ...
+    def limit_held(self, timeouts_ms: tuple[int, int, int], limits: tuple[int, int]) -> None:
+        """See `Progress` in engine/worker/src/serving/held.rs."""
+
+    def set_acks(self, acks: Acks, shard: int) -> None:
+        """Until then, a reply that needs replicas fails at once."""
+
+    def set_doorbell(self, fd: int) -> None:
+        """The worker's doorbell, which is in the epoll of `serve`. Until then, `serve` returns when it begins to hold replies.
+
+        `serve` reports a ring only while replies may wait for the disk or the libraries.
+        """
+
+    def set_tailer_path(self, before: str, after: str) -> None:
+        """What precedes and follows a tailer's name in the path of its doorbell."""
+
+    def wake_tailers(self, owner: Owner) -> None:
+        """After a write outside of `serve`."""
+
+    def release(self, owner: Owner, disk_trouble: str, has_libraries: bool) -> None:
         """Answer the held replies that are due. See `Progress` in engine/worker/src/serving/held.rs."""
 
     def take_outbox(self) -> list[list[bytes]]:
@@ -641,7 +688,8 @@ class Lines:
 
         `mode`: LINES_ANSWER;
         LINES_PASS: everything is passed on, but for transactions of other workers; LINES_HELD: these are told to ask again. When nothing comes it
-        waits for whatever the epoll tells, up to `wait_ms`, and 20 ms if it has answered something. It returns after half a millisecond of work, and before if a tailer of the log is to be woken.
+        waits for whatever the epoll tells, up to `wait_ms`, and 20 ms if it has answered something. It returns after half a millisecond of work.
+        It wakes the log's tailers and releases held replies by itself; while any is held, it waits for 20 ms at most.
         Without `stays_until`, a wait of more than 100 ms ends before its first request is served, so that the caller can renew `mode`.
 
         Returns (frames passed on, each with its line's number; how many were answered; descriptors of the epoll that were heard and are none of a line).

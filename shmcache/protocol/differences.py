@@ -313,7 +313,15 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "With `--resp-cluster`, each of several replica sets starts with 64 ranges. While a primary is "
         "silent, the nodes of its set name the standby; other nodes do so once it has taken over.",
     ),
-    ("WAITAOF", "`numreplicas` must be 0."),
+    (
+        "WAIT",
+        "It covers the earlier writes of all clients, and inside MULTI those of its own transaction. "
+        "A replica stops counting after 3 s of silence. In a cluster, the result is 0 until the standby "
+        "has the writes. A replica that forwards writes forwards WAIT, too. It fails with OUTCOMEUNKNOWN "
+        "if the instance has begun a full or partial sync since the connection's last write. "
+        "Scripts cannot call it.",
+    ),
+    ("WAITAOF", "`numreplicas` must be 0. Scripts cannot call it."),
     (
         "ACL SETUSER",
         "Command rules keep their order, without those that later rules undo; Redis rewrites them in the "

@@ -68,7 +68,7 @@ def test_a_primary_without_a_lease_serves_no_stale_reads(etcd, connect):
         blocked, waiting = connect(primary), connect(primary)
         blocked.send("BLPOP queue 0")
         waiting.send("WAIT 2 0")
-        sentinel.wait_blocked(1)
+        sentinel.wait_blocked(2)
         # The agent never learns of its successor.
         with stopped(primary.child_pid("agent")):
             # The packets are waiting when the gateway continues, so no timer can notice the lease first.
@@ -86,7 +86,7 @@ def test_a_primary_without_a_lease_serves_no_stale_reads(etcd, connect):
             assert "s_down" in fields(sentinel.ask("SENTINEL MASTER s0"))["flags"]
             assert [reader.reply() for reader in readers] == [None] * len(reads)
             assert [one.reply().split()[0] for one in (writer, blocked)] == ["-READONLY"] * 2
-            assert str(waiting.reply()).split()[0] in ("0", "-UNBLOCKED")
+            assert waiting.reply().split()[0] == "-UNBLOCKED"
             late = connect(primary)
             late.send("SET k late", "MULTI", "SET k late", "EXEC", "PING", "GET k")
             replies = [late.reply().split()[0] for _ in range(6)]

@@ -81,7 +81,7 @@ def test_a_switchover_unblocks_every_kind_of_client(monkeypatch):
             for name in CALLS
         ]
         wait_until(lambda: len(blocked) == len(calls), 30)
-        wait_until(lambda: admin.info("clients")["blocked_clients"] == len(COMMANDS), 30)
+        wait_until(lambda: admin.info("clients")["blocked_clients"] == len(connections), 30)
         relay_call(one.name, "switchover", {"to": two.name}, 30)
         for command, connection in connections.items():
             assert stack.enter_context(connection.makefile("rb")).read() == UNBLOCKED, command

@@ -23,7 +23,7 @@ LONG_MS = 20_000
 def doors(tmp_path: Path) -> Iterator[Doors]:
     settings = worker_settings(load({}), make_plan(load({}), {0}, tmp_path, -1, 1), 0)
     with regions() as shard:
-        made = Doors(shard.create(), settings, lambda: None, None)
+        made = Doors(shard.create(), settings, None)
         made.bind()
         yield made
         made.close()
@@ -96,6 +96,18 @@ def test_the_engine_knows_the_call_that_comes_with_every_replicated_write(doors:
     head, payload = answer
     assert frames.unpack_header(head).request_id == 7
     assert codec.decode_results(payload) == [{"effective": 0}]
+
+
+@pytest.mark.parametrize("timeout_ms", [0, 200, 4000, 1 << 31])
+def test_the_engine_answers_the_wait_call_of_clients(doors: Doors, tmp_path: Path, timeout_ms: int) -> None:
+    opening = Opening(line_endpoint(f"ipc://{tmp_path}/default.w0.sock"), waits=False)
+    while (line := opening.line()) is None:
+        doors.next(1, _engine.LINES_ANSWER)
+    call = codec.encode_control("wait", {"replicas": 1, "timeout_ms": timeout_ms})
+    line.send(frames.pack_header(frames.CONTROL, request_id=7), call)
+    while (answer := line.take()) is None:
+        assert doors.next(1, _engine.LINES_ANSWER) is None
+    assert codec.decode_results(answer[1]) == [0]
 
 
 def test_the_router_has_a_line_when_there_are_no_more(doors: Doors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -132,7 +132,7 @@ def test_words_are_never_seen_cleared_or_mixed(regions):
 
     readers = [
         lambda: lease.word(cluster.Word.LEASE_UNTIL_US),
-        lambda: acks.standby_position(0),
+        lambda: acks.acks(is_in_cluster=True).standby_position(0),
         lambda: disk.row(0, persistence.Row.DURABLE),
     ]
     for read in readers:

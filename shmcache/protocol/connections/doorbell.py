@@ -8,6 +8,10 @@ import os
 import socket
 from pathlib import Path
 
+from ..._engine import Ringer
+
+__all__ = ["Doorbell", "Ringer"]
+
 
 class Doorbell:
     """The sleeper's end; its descriptor goes into a poller."""
@@ -34,38 +38,3 @@ class Doorbell:
     def close(self) -> None:
         self._socket.close()
         self._path.unlink(missing_ok=True)
-
-
-class Ringer:
-    """The waker's end."""
-
-    def __init__(self) -> None:
-        self._connected: dict[str, socket.socket] = {}
-        """By path: to look a path up costs as much as the ring."""
-
-    def ring(self, path: str) -> None:
-        """Wake whoever sleeps at `path`; nothing happens if nobody does."""
-        try:
-            self._connected[path].send(b"\0")
-        except BlockingIOError:
-            # It has rings enough that it has not heard.
-            pass
-        except (KeyError, OSError):
-            self._ring_anew(path)
-
-    def _ring_anew(self, path: str) -> None:
-        """Whoever slept there is gone; there may be another by now."""
-        if (gone := self._connected.pop(path, None)) is not None:
-            gone.close()
-        fresh = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        try:
-            fresh.connect(path)
-            fresh.send(b"\0")
-            self._connected[path] = fresh
-        except OSError:
-            fresh.close()
-
-    def close(self) -> None:
-        for connected in self._connected.values():
-            connected.close()
-        self._connected.clear()

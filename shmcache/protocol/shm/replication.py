@@ -1,6 +1,6 @@
 """The replication region: what the relay of an instance knows and others need.
 
-The relay is its only writer. Workers read from it how far replicas have acknowledged, clients how current a
+The relay writes it. Workers and gateways read from it how far replicas have acknowledged, clients how current a
 replica is, and the next relay (after a kill or a warm restart) who it was and how far it had come. It exists only
 where there is or was a relay, and lives as long as the data regions.
 
@@ -9,7 +9,8 @@ where there is or was a relay, and lives as long as the data regions.
     8       4       layout version
     12      4       shards of this instance
     16      48      zero
-    64      64 x 8  words, uint64: see `Word`
+    64      32 x 8  words, uint64: see `Word`
+    320     256     a bit for each worker and gateway thread, which sets it to be woken (`engine/shm/src/acks.rs`)
     576     8192    stamps: for each shard of the upstream, up to which stamp its log is applied here
     8768    262144  acks: 32 replicas x 1024 shards, uint64: log position that the replica has applied
     270912  524288  two bodies of 262144: length (4), crc32 (4), JSON of `Identity`; word BODY names the one in force
@@ -24,7 +25,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final, Literal, Self
 
-from ..._engine import Pages
+from ..._engine import ACKS_LAYOUT, Acks, Pages
 from ...errors import InstanceNotFound
 from ...limits import REPLICAS_MAX
 from .bodies import Bodies
@@ -41,7 +42,7 @@ _HEADER: Final = struct.Struct("<8sII48x")
 _SHARDS_AT: Final = 12
 _WORDS_AT: Final = 64
 _STAMPS_AT: Final = _WORDS_AT + 64 * 8
-_ACKS_AT: Final = _STAMPS_AT + SHARDS_MAX * 8
+_ACKS_AT: Final = ACKS_LAYOUT["ROWS_AT"]
 _BODIES_AT: Final = _ACKS_AT + REPLICAS_MAX * SHARDS_MAX * 8
 BODY_BYTES: Final = 1 << 18
 _BYTES: Final = _BODIES_AT + 2 * BODY_BYTES
@@ -54,7 +55,7 @@ class Word(IntEnum):
 
     BODY = 0
     """Grows with each stored identity. The lowest bit says which body is in force."""
-    IS_REPLICA = 1
+    IS_REPLICA = ACKS_LAYOUT["IS_REPLICA"]
     EPOCH = 2
     CURRENT_AS_OF_MS = 3
     """A replica holds all that its upstream had written until then (unix ms of this host)."""
@@ -62,7 +63,7 @@ class Word(IntEnum):
     """Of the primary, however many replicas are between; 0: not known yet."""
     REPLICAS_GOOD = 5
     """Replicas that are connected and not further behind than the limit."""
-    REPLICAS_KNOWN = 6
+    REPLICAS_KNOWN = ACKS_LAYOUT["REPLICAS_KNOWN"]
     """Replicas that count for quorum and all."""
     FORWARD_WRITES = 7
     REPLICAS_NEEDED = 8
@@ -72,7 +73,7 @@ class Word(IntEnum):
     STALE_MARKS = 10
     """A promotion has interrupted a full sync. Entries that it had marked ignore some records, until another full sync.
     A node of a cluster that has lost some of its shards sets it, too."""
-    STANDBY_ROWS = 11
+    STANDBY_ROWS = ACKS_LAYOUT["STANDBY_ROWS"]
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
     UPSTREAM_COORDINATES = 12
     """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
@@ -80,12 +81,14 @@ class Word(IntEnum):
     """Of a cluster's primary: `digest_word` of the function libraries that all its standbys have; 0: not known."""
     UPSTREAM_IS_SPREAD = 20
     """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
-    FULL_SYNCS = 21
+    FULL_SYNCS = ACKS_LAYOUT["FULL_SYNCS"]
     """Grows by 1 before the first record of a full or partial sync, and after its last: odd while `Identity.syncing`."""
+    OFFLINE_ROWS = ACKS_LAYOUT["OFFLINE_ROWS"]
+    """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
 
 
 IN_CLUSTER: Final = 1 << 62
-STANDBY_ABSENT: Final = 1 << 61
+STANDBY_ABSENT: Final = ACKS_LAYOUT["STANDBY_ABSENT"]
 """A standby has no row: nothing counts as acknowledged."""
 
 
@@ -179,7 +182,7 @@ def _ack_at(row: int, shard: int) -> int:
 
 
 class ReplicationRegion:
-    """Read-only view of an instance's replication region; the relay has a writable one."""
+    """A view of an instance's replication region."""
 
     def __init__(self, instance: str, fd: int, *, writable: bool = False) -> None:
         """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
@@ -189,11 +192,11 @@ class ReplicationRegion:
         self.shards = _HEADER.unpack(self._map[: _HEADER.size])[2]
 
     @classmethod
-    def open(cls, instance: str) -> Self:
+    def open(cls, instance: str, *, writable: bool = False) -> Self:
         """Raises InstanceNotFound if the instance has no relay, LayoutMismatch."""
         absent = f"instance {instance!r} has no replication (no relay ever ran)"
-        with opened(replication_name(instance), absent) as fd:
-            return cls(instance, fd)
+        with opened(replication_name(instance), absent, writable=writable) as fd:
+            return cls(instance, fd, writable=writable)
 
     @classmethod
     def take(cls, instance: str, shards: int, *, gid: int = -1) -> Self:
@@ -262,19 +265,9 @@ class ReplicationRegion:
         for shard in range(SHARDS_MAX):
             self.store_stamp(shard, 0)
 
-    def acks(self, shard: int) -> list[int]:
-        """Of every replica that has acknowledged anything: the position in this shard's log up to which it has applied it."""
-        return list(filter(None, self._map.load_column(_ack_at(0, shard), 8 * SHARDS_MAX, REPLICAS_MAX)))
-
-    def standby_position(self, shard: int) -> int | None:
-        """Up to where all standbys have this shard's log; None if there is no standby."""
-        word = self.word(Word.STANDBY_ROWS)
-        rows = word & ~IN_CLUSTER
-        if rows & STANDBY_ABSENT:
-            return 0
-        position = min((self._map.load(_ack_at(row, shard)) for row in range(rows.bit_length()) if rows >> row & 1), default=None)
-        # After a change of the standbys, a row that was just read may belong to another replica.
-        return position if position is None or self.word(Word.STANDBY_ROWS) == word else 0
+    def acks(self, *, is_in_cluster: bool) -> Acks:
+        """The engine's view of the acknowledgements. The region must be writable."""
+        return Acks(self._map, is_in_cluster)
 
     def store_ack(self, row: int, shard: int, position: int) -> None:
         self._map.store(_ack_at(row, shard), position)

@@ -1,10 +1,10 @@
 """How many replicas must have acknowledged a write: `ack` as a number, "quorum", "all" or "standby"."""
 
+from ..._engine import NAMED_ACKS, needed_acks
 from ...errors import ConfigError
 from ...limits import REPLICAS_MAX
 
 Ack = int | str
-NAMED_ACKS = ("quorum", "all", "standby")
 
 
 def parse_ack(text: int | str) -> Ack:
@@ -27,8 +27,4 @@ def ack_level(ack: Ack) -> int:
 
 def needed(ack: Ack, replicas: int, has_standby: bool = False) -> int:
     """Acknowledgements for `ack` when `replicas` replicas count. A quorum is a majority of all copies, the primary's being one of them."""
-    if ack == "standby":
-        return int(has_standby)
-    if ack == "quorum":
-        return (replicas + 1) // 2
-    return replicas if ack == "all" else int(ack)
+    return needed_acks(ack_level(ack), replicas, has_standby)

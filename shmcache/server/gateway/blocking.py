@@ -1,15 +1,16 @@
 """Blocking commands that cannot be parked in a worker: it has ended, is of an earlier release, or writes are forwarded.
 
-They wait as those of a remote client do.
+They wait as those of a remote client do. `block` serves the commands that wait for replicas or the disk.
 """
 
 import asyncio
-from collections.abc import Generator
+from collections.abc import Coroutine, Generator
 from typing import Any
 
 from ...client.requests.blocking_commands.waiting import waiting_steps
 from ...client.requests.session import Session
 from ...errors import ReadOnly, ResponseError, ShmcacheError, Unblocked
+from ...limits import RESP_ROLE_POLL_MS
 from .connection import Connection
 
 
@@ -28,6 +29,34 @@ async def wait(client: Connection, args: list[Any], *, was_recalled: bool) -> An
         # As in Redis, the connection closes. Sentinel clients repeat a command that gets READONLY.
         client.close_after_reply()
         raise (Unblocked.by_demotion() if gateway.node is None else gateway.node.not_primary()) from error
+
+
+async def block(client: Connection, work: Coroutine[Any, Any, Any]) -> Any:
+    """The result of `work`, or None if CLIENT UNBLOCK ends it. Raises ShmcacheError."""
+    gateway = client.gateway
+    if client.is_in_exec:
+        return await work
+    ended: asyncio.Future[bool] = gateway.loop.create_future()
+    task = gateway.loop.create_task(work)
+    gateway.blocked[client.id] = ended.set_result
+    try:
+        while not task.done():
+            await asyncio.wait((task, ended), timeout=RESP_ROLE_POLL_MS / 1000, return_when=asyncio.FIRST_COMPLETED)
+            gateway.attachment()
+            if task.done():
+                break
+            if client.has_hung_up or client.is_closing or not gateway.route.takes_writes:
+                # As in Redis, the connection closes when the instance becomes a replica.
+                client.close_after_reply()
+                raise Unblocked.by_demotion()
+            if ended.done() and ended.result():
+                raise ResponseError("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
+            if ended.done():
+                return None
+        return task.result()
+    finally:
+        gateway.blocked.pop(client.id, None)
+        task.cancel()
 
 
 async def _tries(client: Connection, args: tuple[Any, ...]) -> Any:

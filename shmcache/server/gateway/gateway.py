@@ -29,6 +29,7 @@ from ...protocol.commands import SlotMap
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.subcommands import full_name
 from ...protocol.wire.streams import stream_path
+from ..common.ack_waiters import doorbell_name, first_waiter
 from ..common.logs import say_unaccepted
 from ..common.paths import bell_path, ipc_endpoint
 from ..common.role import raise_descriptor_limit
@@ -124,7 +125,7 @@ class Gateway:
             text = "the file descriptor limit (ulimit -n) allows fewer clients than --resp-clients"
             self.log.warning(text, clients=self.clients_possible, wanted=self.clients_max)
             self.clients_max = self.clients_possible
-        names = [f"gateway{settings.number}" + (f"t{thread}" if thread else "") for thread in range(threads)]
+        names = [doorbell_name(first_waiter(settings.number) + thread) for thread in range(threads)]
         self._doorbells = [Doorbell(bell_path(settings.folder, self.instance, name), settings.gid) for name in names]
         hub = stream_path(ipc_endpoint(Path(settings.folder), self.instance, "channels"))
         self.port = Port([(name, bell.fileno()) for name, bell in zip(names, self._doorbells, strict=True)], hub)

@@ -8,8 +8,9 @@ from ...client.routing.routes import Attachment, LocalRoute
 from ...errors import InstanceNotFound
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.shm.regions import opened
-from ...protocol.shm.replication import Word
+from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.lines import SCHEME, Opening
+from ..common.ack_waiters import first_waiter
 
 if TYPE_CHECKING:
     from .gateway import Gateway
@@ -20,6 +21,10 @@ Guard = tuple[Pages, int, int]
 
 class GatewayRoute(LocalRoute):
     by_shard = True
+
+    @property
+    def has_relay(self) -> bool:
+        return self._replication_region() is not None
 
     def terms(self, attachment: Attachment) -> tuple[list[Guard], bool]:
         """Guards, and whether writes go to this host's workers as long as they hold."""
@@ -35,6 +40,7 @@ class Topology:
         self._users = gateway.guard.turn
         self._told: Any = None
         self._logs: Any = None
+        self._logs_of_acks: Any = None
         self._took_writes = False
         self.openings: dict[tuple[int, int], Opening] = {}
         """By thread and shard: channels that the workers have not accepted yet."""
@@ -64,14 +70,22 @@ class Topology:
 
     def _give_logs(self, attachment: Attachment) -> None:
         # A worker that takes its predecessor's place continues the same log.
-        logs = attachment.reader, attachment.snapshot.epoch
-        if logs != self._logs:
-            with contextlib.suppress(InstanceNotFound, EngineError), contextlib.ExitStack() as stack:
-                names = [shard.log_name for shard in attachment.snapshot.shards]
-                self._gateway.port.set_logs(
-                    [stack.enter_context(opened(name, writable=True)) for name in names]
-                )
+        gateway = self._gateway
+        logs, has_relay = (attachment.reader, attachment.snapshot.epoch), gateway.route.has_relay
+        needs_acks = has_relay and logs != self._logs_of_acks
+        if logs == self._logs and not needs_acks:
+            return
+        with contextlib.suppress(InstanceNotFound, EngineError), contextlib.ExitStack() as stack:
+            names = [shard.log_name for shard in attachment.snapshot.shards]
+            descriptors = [stack.enter_context(opened(name, writable=True)) for name in names]
+            if logs != self._logs:
+                gateway.port.set_logs(descriptors)
                 self._logs = logs
+            if needs_acks:
+                region = ReplicationRegion.open(gateway.instance, writable=True)
+                acks = region.acks(is_in_cluster=gateway.node is not None)
+                gateway.port.set_acks(acks, descriptors, first_waiter(gateway.settings.number))
+                self._logs_of_acks = logs
 
     def connect(self) -> None:
         """Open the channels that are missing. Until then, Python sends the units of their shards."""

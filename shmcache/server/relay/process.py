@@ -11,7 +11,7 @@ import contextlib
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -55,6 +55,7 @@ from ...replication.slot_moves.move_disk import Disk
 from ...replication.slot_moves.moving import MoveHost
 from ...replication.wires import Listener
 from ..common import exit_codes
+from ..common.ack_waiters import doorbell_name
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.malloc import keep_memory, share_memory_among_threads
 from ..common.network.callers import KeyedRouter
@@ -121,7 +122,6 @@ class RelayProcess:
         self._numbers = count(1)
         self._ringer = Ringer()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, "relay"), settings.gid)
-        self._worker_bells: list[str] = []
         self._version = -1
         self._hub: tuple[str, int] = ("", 0)
         self._hub_connection: Connection | None = None
@@ -160,7 +160,8 @@ class RelayProcess:
         settings = replace(self._settings, announce=self._settings.announce or named_host(snapshot.router_endpoints))
         region = ReplicationRegion.take(settings.instance, len(snapshot.shards), gid=settings.gid)
         folder, name = settings.folder, settings.instance
-        self._worker_bells = [str(bell_path(folder, name, f"w{shard}")) for shard in range(len(snapshot.shards))]
+        self._acks = region.acks(is_in_cluster=settings.in_cluster)
+        self._bell_of = cache(lambda waiter: str(bell_path(folder, name, doorbell_name(waiter))))
         logs = OwnLogs(snapshot)
         publisher = Publisher(logs, self._publish, compress=settings.compress)
         applier = Applier(snapshot, self._to_worker, own_node=settings.node)
@@ -401,8 +402,8 @@ class RelayProcess:
         try:
             if self._operators is not None:
                 self._operators.check(self._peers.key, "acknowledge")
-            for shard in self.relay.acknowledged(message[:1], message[1], time.monotonic()):
-                self._ringer.ring(self._worker_bells[shard])
+            for waiter in self._acks.take_waiters(self.relay.acknowledged(message[:1], message[1], time.monotonic())):
+                self._ringer.ring(self._bell_of(waiter))
         except ResponseError as error:
             self._reply(self._peers, seal([message[0], *control.reply(error, 0)]))
 

@@ -1,7 +1,7 @@
 """Hands requests to the engine, which admits them and sends or holds their replies (its module `serving`).
 
 This module decides nothing. It supplies what the engine cannot see: a request's options, the current refusal,
-and how far the replicas, the disk and the other shards are.
+and how far the disk and the other shards are.
 """
 
 import contextlib
@@ -17,7 +17,7 @@ from ...limits import (
     LIBRARY_WAITS_MAX,
 )
 from ...protocol.wire import frames
-from ...protocol.wire.needs import NAMED_ACKS, ack_level, needed
+from ...protocol.wire.needs import ack_level
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.settings import WorkerSettings
 from .listener import Doors, Message
@@ -26,7 +26,6 @@ from .replication import Replicating, split_options
 from .waiters import Waiters
 
 _ACK_OPTIONS: Final = {"ack", "ack_timeout_ms"}
-_HELD_LIMITS: Final = HELD_REPLIES_MAX, LIBRARY_WAITS_MAX
 _TIMEOUT_MS_MAX: Final = (1 << 32) - 1
 
 
@@ -48,6 +47,8 @@ class Admission:
             min(settings.ack_timeout_ms, _TIMEOUT_MS_MAX),
         )
         self._learned: set[bytes] = set()
+        timeouts_ms = self._timeout_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
+        self._lines.limit_held(timeouts_ms, (HELD_REPLIES_MAX, LIBRARY_WAITS_MAX))
 
     def submit(self, message: Message, header: frames.Header, ticket: int) -> _engine.Suspended | None:
         """Returns the batch if it waits for room. Raises ProtocolError for malformed options."""
@@ -100,13 +101,13 @@ class Admission:
         """Ask other shards how far their logs are, for the held replies that depend on them."""
         for question, (level, timeout_ms), shards in self._lines.take_questions():
             wishes = {
-                "ack": level if level >= 0 else NAMED_ACKS[~level],
+                "ack": level if level >= 0 else _engine.NAMED_ACKS[~level],
                 "ack_timeout_ms": self._timeout_ms if timeout_ms is None else timeout_ms,
             }
             for shard in shards:
                 self._peers.settle(shard, wishes, partial(self._settled, question))
 
-    def _settled(self, question: int, acknowledged: int, wanted: int, is_durable: bool) -> None:
+    def _settled(self, question: tuple[int, int], acknowledged: int, wanted: int, is_durable: bool) -> None:
         self._lines.settle(question, acknowledged, wanted, is_durable)
         self._replicating.is_rung = True
 
@@ -117,15 +118,8 @@ class Admission:
         if not lines.held:
             return
         lines.durable = replicating.disk.position()
-        positions, replicas, has_standby = replicating.acks()
-        named = [needed(name, replicas, has_standby) for name in NAMED_ACKS]
-        state = (
-            replicating.has_relay,
-            replicating.disk.trouble(),
-            lines.need_libraries and self._has_libraries(),
-        )
-        timeouts_ms = self._timeout_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
-        lines.release(self._owner, positions, replicas, named, *state, timeouts_ms, _HELD_LIMITS)
+        has_libraries = lines.need_libraries and self._has_libraries()
+        lines.release(self._owner, replicating.disk.trouble(), has_libraries)
         self._doors.flush()
         self.ask()
         if lines.held and replicating.hear():

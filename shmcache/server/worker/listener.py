@@ -21,7 +21,7 @@ from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS, TICK_MS_DORMANT, WO
 from ...protocol.wire.lines import SCHEME, accept_line, line_endpoint
 from ...protocol.wire.needs import ack_level, parse_ack
 from ..common.network.sockets import ConnectionCounter, limit_router, listen, send_now
-from ..common.paths import remove_socket
+from ..common.paths import bell_path, remove_socket
 from ..common.role import raise_descriptor_limit
 from ..common.settings import WorkerSettings
 
@@ -36,9 +36,8 @@ _NOW: Final = int(zmq.NOBLOCK)
 class Doors:
     """All that one worker listens at."""
 
-    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, wake_tailers: Callable[[], None], log: Any) -> None:
-        """`wake_tailers` is called after the engine may have written by itself."""
-        self._owner, self._settings, self._wake_tailers, self._log = owner, settings, wake_tailers, log
+    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, log: Any) -> None:
+        self._owner, self._settings, self._log = owner, settings, log
         self._context = zmq.Context(io_threads=1)
         self._router = self._context.socket(zmq.ROUTER)
         limit_router(self._router, settings.message_bytes)
@@ -46,6 +45,7 @@ class Doors:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         pause_ms = min(TICK_MS_DORMANT, settings.timeout_ms // WORKER_WAKEUPS_MIN or TICK_MS_DORMANT)
         self.lines = _engine.Lines(settings.message_bytes, pause_ms, settings.epoch, ack_level(parse_ack(settings.ack)))
+        self.lines.set_tailer_path(*str(bell_path(settings.folder, settings.instance, "\0")).split("\0"))
         self._lines_max = min(LINES_MAX, raise_descriptor_limit() - _DESCRIPTORS_KEPT)
         self._passed: deque[Message] = deque()
         self._epoll = select.epoll()
@@ -140,8 +140,7 @@ class Doors:
             may_wait = not self._is_router_unread
             passed, served, others = self.lines.serve(self._owner, mode, self._epoll.fileno(), wait_ms if may_wait else 0)
             self.served += served
-            # A tick may have written, too.
-            self._wake_tailers()
+            self.flush()
             self._passed.extend(map(list, passed))
             for fd in others:
                 if (heard := self._heard.get(fd)) is not None:
@@ -172,7 +171,7 @@ class Doors:
 
     def flush(self) -> None:
         """After a call of `lines` that may have written or answered: wake the log's readers, and send the socket's replies."""
-        self._wake_tailers()
+        self.lines.wake_tailers(self._owner)
         for message in self.lines.take_outbox():
             self.send(message)
 

@@ -50,8 +50,8 @@ class Service:
     ) -> None:
         self._owner, self._directory, self._settings, self._log = owner, directory, settings, log
         self._epoch: int = settings.epoch
-        self._doors = Doors(owner, settings, lambda: self._replicating.ring_tailers(), log)
-        self._replicating = Replicating(owner, settings, self._doors.watch, log)
+        self._doors = Doors(owner, settings, log)
+        self._replicating = Replicating(owner, settings, self._doors, log)
         self._scripts = enable_scripts(owner, directory, settings, log)
         self._preparing = Preparing(owner, self._scripts, self._replicating, settings, log)
         self._administration = Administration(settings, self._doors.watch, log)
@@ -96,7 +96,6 @@ class Service:
                 room.step()
             if was_holding:
                 self._admission.ask()
-            # Without a standby, `ack="standby"` waits for nothing, so no acknowledgement would ring.
             if replicating.is_rung or (not was_holding and self._holds):
                 self._admission.review()
             if now() < due:

@@ -1,13 +1,12 @@
 """What a worker has to do with replication: its role, records to apply, the replicas' acknowledgements."""
 
 import time
-from collections.abc import Callable
 from typing import Any, Final
 
 from ... import _engine
 from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
 from ...limits import DROP_SLICE_US, FORWARD_GRACE_S, MARK_SLICE_US
-from ...protocol.connections.doorbell import Doorbell, Ringer
+from ...protocol.connections.doorbell import Doorbell
 from ...protocol.shm.cluster import ClusterRegion
 from ...protocol.shm.replication import ReplicationRegion, Word, digest_word
 from ...protocol.wire import codec, frames
@@ -15,6 +14,7 @@ from ...protocol.wire.needs import Ack, parse_ack
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 from .durability import Disk
+from .listener import Doors
 
 _NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp"})
 """Options that are whole numbers: checked before anything is executed."""
@@ -26,17 +26,15 @@ Refusal = tuple[str, str]
 class Replicating:
     """One worker's part in replication."""
 
-    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, watch: Callable[[int, Callable[[], None]], None], log: Any) -> None:
-        """`watch(fd, heard)`: have the worker wake up when the descriptor becomes readable, and call `heard`."""
+    def __init__(self, owner: _engine.Owner, settings: WorkerSettings, doors: Doors, log: Any) -> None:
         self._owner, self._settings, self._log = owner, settings, log
         self._shard: int = settings.shard
         self.ack: Ack = parse_ack(settings.ack)
         self._min_replicas = 0
-        self._ringer = Ringer()
-        self._bells: dict[str, str] = {}
         self._bell: Doorbell | None = None
-        self._watch = watch
+        self._doors = doors
         self._region: ReplicationRegion | None = None
+        self._acks: _engine.Acks | None = None
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self.paused = False
         self._grace_until = 0.0
@@ -68,18 +66,15 @@ class Replicating:
         """What the engine may do with plain batches by itself at this moment (`_engine.Lines.serve`)."""
         return _engine.LINES_ANSWER if self.refuse(0, 0, {}) is None else _engine.LINES_PASS
 
-    @property
-    def has_relay(self) -> bool:
-        """Whether there is a relay, which knows of replicas."""
-        return self._region is not None
-
     def _open_region(self) -> None:
         if self._region is None:
             try:
-                self._region = ReplicationRegion.open(self._settings.instance)
+                self._region = ReplicationRegion.open(self._settings.instance, writable=True)
             except (InstanceNotFound, LayoutMismatch):
                 # There is no relay (yet); when one comes it tells its role.
-                pass
+                return
+            self._acks = self._region.acks(is_in_cluster=self._settings.in_cluster)
+            self._doors.lines.set_acks(self._acks, self._shard)
 
     # --- before a batch -----------------------------------------------------------------------------
     def refuse(self, flags: int, slot: int, options: dict[str, Any]) -> Refusal | None:
@@ -116,11 +111,7 @@ class Replicating:
     # --- after a batch ------------------------------------------------------------------------------
     def ring_tailers(self) -> None:
         """Wake the readers of the log that sleep."""
-        for name in self._owner.waiting_tailers():
-            path = self._bells.get(name)
-            if path is None:
-                path = self._bells[name] = str(bell_path(self._settings.folder, self._settings.instance, name))
-            self._ringer.ring(path)
+        self._doors.lines.wake_tailers(self._owner)
 
     def ack_of(self, options: dict[str, Any]) -> Ack:
         """What this batch asks for. Raises ProtocolError."""
@@ -138,7 +129,8 @@ class Replicating:
         if self._bell is not None:
             return False
         self._bell = Doorbell(bell_path(self._settings.folder, self._settings.instance, f"w{self._shard}"), self._settings.gid)
-        self._watch(self._bell.fileno(), self._on_ring)
+        self._doors.watch(self._bell.fileno(), self._on_ring)
+        self._doors.lines.set_doorbell(self._bell.fileno())
         return True
 
     def _on_ring(self) -> None:
@@ -146,22 +138,10 @@ class Replicating:
         self._bell.silence()
         self.is_rung = True
 
-    def acks(self) -> tuple[list[int], int, bool]:
-        """The acknowledged positions in this shard's log, how many replicas count, and whether there is a standby."""
-        region = self._region
-        if region is None:
-            return [], 0, False
-        positions, replicas = region.acks(self._shard), region.word(Word.REPLICAS_KNOWN)
-        if not self._settings.in_cluster:
-            return positions, replicas, False
-        # Only the standby can take over, so no write counts as acknowledged before the standby has it.
-        standby = region.standby_position(self._shard)
-        return [min(position, standby) for position in positions] if standby else [], replicas, standby is not None
-
     def standby_has_libraries(self, digest: str) -> bool:
         """True also if there is no standby."""
-        region = self._region
-        if region is None or region.standby_position(self._shard) is None:
+        region, acks = self._region, self._acks
+        if region is None or acks is None or acks.standby_position(self._shard) is None:
             return True
         return region.word(Word.STANDBY_LIBRARIES) == digest_word(digest)
 
@@ -216,7 +196,6 @@ class Replicating:
     def close(self) -> None:
         if self._bell is not None:
             self._bell.close()
-        self._ringer.close()
 
 
 _latest: tuple[bytes, dict[str, Any]] = codec.encode_options({}), {}

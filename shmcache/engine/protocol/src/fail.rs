@@ -166,3 +166,6 @@ pub fn unserved(slot: u16) -> Fail {
         and give keys that are used together one {hash tag}";
     Fail::new(WRONG_SET, format!("slot {slot} belongs to another replica set: {advice}"))
 }
+
+/// The message of UNBLOCKED when the instance becomes a replica.
+pub const DEMOTED: &str = "force unblock from blocking operation, instance state changed (master -> replica?)";

@@ -26,5 +26,5 @@ pub mod scores;
 pub mod sockets;
 pub mod table;
 
-pub use fail::{unserved, Fail, Reason, Refused, ASK_OWNER, WIDER, WRONG_SET};
+pub use fail::{unserved, Fail, Reason, Refused, ASK_OWNER, DEMOTED, WIDER, WRONG_SET};
 pub use resolve::{resolve, unknown_command, Args};

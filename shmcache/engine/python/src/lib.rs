@@ -1,5 +1,6 @@
 //! The border to Python: the only place where PyO3 appears. `_engine.pyi` is its documentation.
 
+mod acks;
 mod acl;
 mod blocks;
 mod calls;
@@ -134,6 +135,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(key_slot, module)?)?;
     module.add_function(wrap_pyfunction!(key_slots, module)?)?;
     module.add_function(wrap_pyfunction!(checksum, module)?)?;
+    acks::register(module)?;
     acl::register(module)?;
     blocks::register(module)?;
     values::envelopes::register(module)?;

@@ -2,6 +2,7 @@
 // What only `serve` needs.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
+use crate::acks::{checked_shard, PyAcks};
 use crate::convert::{borrow_fd, owned_fd};
 use crate::errors::{EngineError, LineGone};
 use crate::owning::owner::{damaged, PyOwner};
@@ -14,8 +15,9 @@ use pyo3::types::{PyBytes, PyList};
 use pyo3::IntoPyObjectExt;
 use shm::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +27,7 @@ use worker::commands::latencies::Latencies;
 use worker::owner::lease_table::SHARED_LINE;
 use worker::owner::ticks::Ticks;
 use worker::owner::Owner;
-use worker::serving::held::{Body, Progress, Verdict};
+use worker::serving::held::{Body, Id, Verdict};
 use worker::serving::submitted::{Request, Submitted};
 use worker::serving::{Lines, Mode, Refusal, Route};
 
@@ -183,6 +185,8 @@ struct PyLines {
     ticks: Ticks,
     #[pyo3(get, set)]
     stays_until: Option<String>,
+    /// The worker's doorbell: its number in the epoll, and a copy.
+    doorbell: Option<(i32, OwnedFd)>,
 }
 
 /// How long those who ring may wait while others keep the worker busy without ringing.
@@ -232,6 +236,11 @@ impl PyLines {
     /// `others`: descriptors that are none of a line.
     #[cfg(target_os = "linux")]
     fn hear(&mut self, fd: i32, events: u32, others: &mut Vec<i32>) {
+        // Only the caller knows how far the disk and the standby's libraries are.
+        let is_of_acks = self.lines.rule.durable.is_none() && !self.lines.held.need_libraries();
+        if let Some((_, doorbell)) = self.doorbell.as_ref().filter(|(own, _)| *own == fd && is_of_acks) {
+            return drop(protocol::sockets::receive(doorbell, &mut [0]));
+        }
         match self.by_fd.get(&fd) {
             Some(&number) if self.lines.contains(number) => self.lines.wake(number, events & ENDED != 0),
             _ => others.push(fd),
@@ -254,6 +263,7 @@ impl PyLines {
             listened: Instant::now(),
             ticks: Ticks::new(Duration::from_millis(dormant_pause_ms)),
             stays_until: None,
+            doorbell: None,
         }
     }
 
@@ -347,21 +357,41 @@ impl PyLines {
         owner.parts().map(|(owner, _)| self.lines.hold(route, &header, body, self::ack(ack), needs_disk, owner))
     }
 
-    fn take_questions(&mut self) -> Vec<(u64, PyAck, Vec<u16>)> {
+    fn take_questions(&mut self) -> Vec<(Id, PyAck, Vec<u16>)> {
         let questions = self.lines.held.questions.drain(..);
         questions.map(|(id, ack, shards)| (id, (ack.level, ack.timeout_ms), shards)).collect()
     }
 
-    fn settle(&mut self, question: u64, acknowledged: u32, needed: u32, is_durable: bool) {
+    fn settle(&mut self, question: Id, acknowledged: u32, needed: u32, is_durable: bool) {
         self.lines.held.settle(question, Verdict { acknowledged, needed, is_durable });
     }
 
-    #[allow(clippy::too_many_arguments)]
-    fn release(&mut self, owner: &mut PyOwner, positions: Vec<u64>, replicas: u32, named: Vec<u32>, has_relay: bool, disk_trouble: String, has_libraries: bool, timeouts_ms: [u32; 3], limits: [usize; 2]) -> PyResult<()> {
-        // If the disk is no longer waited for, every reply has what it needs of it.
-        let durable = self.lines.rule.durable.unwrap_or(u64::MAX);
-        let progress = Progress { positions, replicas, named, has_relay, durable, disk_trouble, has_libraries, timeouts_ms, limits };
-        owner.parts().map(|(owner, _)| self.lines.release(&progress, owner))
+    fn limit_held(&mut self, timeouts_ms: [u32; 3], limits: [usize; 2]) {
+        (self.lines.rule.held_timeouts_ms, self.lines.rule.held_limits) = (timeouts_ms, limits);
+    }
+
+    fn set_acks(&mut self, acks: &PyAcks, shard: u64) -> PyResult<()> {
+        self.lines.acks = Some((acks.0.clone(), checked_shard(shard)?));
+        Ok(())
+    }
+
+    fn set_doorbell(&mut self, fd: i32) -> PyResult<()> {
+        self.doorbell = Some((fd, borrow_fd(fd)?.try_clone_to_owned().map_err(io)?));
+        Ok(())
+    }
+
+    fn set_tailer_path(&mut self, before: OsString, after: OsString) {
+        self.lines.tailers.path = Some((before, after));
+    }
+
+    fn wake_tailers(&mut self, owner: &mut PyOwner) -> PyResult<()> {
+        self.lines.tailers.wake(owner.parts()?.0);
+        Ok(())
+    }
+
+    fn release(&mut self, owner: &mut PyOwner, disk_trouble: String, has_libraries: bool) -> PyResult<()> {
+        self.lines.rule.disk_trouble = disk_trouble;
+        owner.parts().map(|(owner, _)| self.lines.release_due(has_libraries, owner))
     }
 
     fn take_outbox(&mut self) -> Vec<Vec<Vec<u8>>> {
@@ -408,16 +438,23 @@ impl PyLines {
             if turn.served > 0 && self.stays_until.is_none() {
                 *until = (*until).min(began + BUSY);
             }
+            let has_woken = self.lines.tailers.wake(owner);
+            if may_tick {
+                self.lines.release_due(false, owner);
+            }
+            if self.lines.held.count() > 0 {
+                *until = (*until).min(began + BUSY);
+            }
             self.lines.end_leases(owner);
             owner.parked.prepare_sleep(|fd| watch(bells, fd, fd as u64).is_ok());
             let due_in = owner.leases.due_in().into_iter().chain(owner.parked.due_in()).min();
             if let Some(due_in) = due_in.filter(|_| mode != Mode::Held) {
                 *until = (*until).min(began + due_in);
             }
-            // The caller releases held replies, and the first may have nothing to wait for.
-            let begins_to_hold = !was_holding && self.lines.held.count() > 0 || self.lines.has_questions();
-            let is_needed = begins_to_hold || !turn.passed.is_empty() || owner.wakes_tailers() || began >= *until;
-            let mut is_over = is_needed || !(turn.is_idle || self.stays_until.is_some());
+            let needs_doorbell = !was_holding && self.lines.held.count() > 0 && self.doorbell.is_none();
+            let has_tasks = self.lines.has_questions() || !self.lines.outbox.is_empty() || !turn.passed.is_empty();
+            let is_needed = needs_doorbell || has_tasks || began >= *until;
+            let mut is_over = is_needed || !(turn.is_idle || has_woken || self.stays_until.is_some());
             let mut wait = Duration::ZERO;
             if turn.is_idle && !is_over {
                 wait = (*until - began).min(if may_tick { self.ticks.due_in(owner, began) } else { Duration::MAX });
@@ -443,6 +480,11 @@ impl PyLines {
                 is_over |= !others.is_empty() || events.is_empty() && self.listened >= *until;
             }
             if is_over {
+                // A tick may have written, and the doorbell may have rung.
+                self.lines.tailers.wake(owner);
+                if may_tick {
+                    self.lines.release_due(false, owner);
+                }
                 let passed = turn.passed.into_iter().map(|frame| passed(py, frame));
                 return Ok((passed.collect::<PyResult<_>>()?, served, others));
             }

@@ -1,5 +1,6 @@
 //! `Port`: the I/O threads of `net::port`, for the gateway's Python. Each method releases the GIL while it waits for a thread.
 
+use crate::acks::PyAcks;
 use crate::calls::told;
 use crate::convert::{borrow_fd, owned_fd, slot_table};
 use crate::errors::EngineError;
@@ -7,8 +8,8 @@ use crate::pages::PyPages;
 use crate::reading::reader::PyReader;
 use net::port::rows::ROWS;
 use net::port::{
-    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Question, Redirects, Request,
-    Shared, Thread, Topology, Tracking, Verdict,
+    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Question, Redirects,
+    Replication, Request, Shared, Thread, Topology, Tracking, Verdict,
 };
 use protocol::acl::Rights;
 use protocol::lines::Line;
@@ -17,6 +18,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use pyo3::IntoPyObjectExt;
 use reads::instance::Instance;
+use shm::acks::{FIRST_PORT_WAITER, WAITERS};
+use shm::memory::Pages;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -141,7 +144,7 @@ fn state_row(own: &Connection) -> StateRow {
             bytes,
             own.watched.keys().cloned().collect(),
             topics,
-            own.is_parked().then(|| own.awaited()),
+            own.is_blocked().then(|| own.awaited()),
             tracking,
         ),
     )
@@ -247,6 +250,23 @@ impl PyPort {
     fn set_logs(&self, py: Python, logs: Vec<i32>) -> PyResult<()> {
         let logs = Arc::new(logs.into_iter().map(copy_of).collect::<PyResult<Vec<_>>>()?);
         self.each(py, true, |io| io.cx.changes.set_logs(logs.clone()));
+        Ok(())
+    }
+
+    fn set_acks(&self, py: Python, acks: &PyAcks, logs: Vec<i32>, first_waiter: u64) -> PyResult<()> {
+        if !(FIRST_PORT_WAITER..=WAITERS - self.threads.len() as u64).contains(&first_waiter) {
+            return Err(failed(format!("{first_waiter} is not the number of a thread")));
+        }
+        let logs = logs.into_iter().map(|fd| Pages::new(borrow_fd(fd)?).map_err(failed));
+        let replication = Arc::new(Replication {
+            acks: acks.0.clone(),
+            logs: logs.collect::<PyResult<_>>()?,
+        });
+        self.each(py, true, |io| {
+            io.cx
+                .waits
+                .set_replication(replication.clone(), first_waiter + io.number as u64)
+        });
         Ok(())
     }
 
@@ -380,7 +400,7 @@ impl PyPort {
         let found = self.each(py, false, |io| {
             let (readers, parked) = (
                 &io.cx.changes.readers,
-                io.connections.values().filter(|own| own.is_parked()).count(),
+                io.connections.values().filter(|own| own.is_blocked()).count(),
             );
             [
                 readers.len(),

@@ -4,6 +4,7 @@
 //!
 //! Not goals: commands (`protocol`, `reads`), allocation and eviction (`worker`), names of regions, processes and disks (Python).
 
+pub mod acks;
 pub mod bucket;
 pub mod clock;
 pub mod compact;

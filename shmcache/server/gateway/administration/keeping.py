@@ -8,6 +8,7 @@ from typing import Any, Final
 from ....errors import CommandFailed, InstanceNotFound
 from ....protocol.attach import open_tailer
 from ....protocol.shm.persistence import PersistenceRegion, Row, Word
+from .. import blocking
 from ..arguments import integer, syntax, word
 from ..connection import Connection
 from ..rows import answers
@@ -44,28 +45,40 @@ async def lastsave(client: Connection, args: list[bytes]) -> Any:
 
 @answers("WAITAOF")
 async def waitaof(client: Connection, args: list[bytes]) -> Any:
-    local, replicas = integer(args[1], _NO_NUMBER), integer(args[2], _NO_NUMBER)
+    local = integer(args[1])
+    if local not in (0, 1):
+        raise CommandFailed("ERR", "value is out of range, value must between 0 and 1")
+    if (replicas := integer(args[2], _NO_NUMBER)) < 0:
+        raise CommandFailed("ERR", _NO_NUMBER)
     timeout_ms = integer(args[3], "timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandFailed("ERR", "timeout is negative")
-    if local not in (0, 1) or replicas < 0:
-        raise CommandFailed("ERR", _NO_NUMBER)
+    if timeout_ms + time.time() * 1000 >= 1 << 63:
+        raise CommandFailed("ERR", "timeout is out of range")
+    gateway = client.gateway
+    if not gateway.route.takes_writes:
+        raise CommandFailed("ERR", "WAITAOF cannot be used with replica instances. Send it to the primary")
     if replicas:
         raise CommandFailed("ERR", "replicas do not report their fsyncs: numreplicas must be 0. Use WAIT for acknowledgements of replicas")
-    gateway = client.gateway
     region = _region_of(gateway.instance)
     if region is None or not region.word(Word.STATE):
         if local:
             raise CommandFailed("ERR", "WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
         return [0, 0]
-    try:
-        wanted = _positions(gateway.attachment())
+    wanted = _positions(gateway.attachment())
+
+    def is_durable() -> bool:
+        return bool(wanted) and all(region.row(shard, Row.DURABLE) >= position for shard, position in wanted.items())
+
+    async def until_durable() -> None:
         until = time.monotonic() + (timeout_ms / 1000 if timeout_ms else math.inf)
-        while not (is_there := all(region.row(shard, Row.DURABLE) >= position for shard, position in wanted.items())):
-            if not local or time.monotonic() >= until:
-                break
+        while not is_durable() and time.monotonic() < until:
             await asyncio.sleep(_LOOK_S)
-        return [int(is_there), 0]
+
+    try:
+        if local and not client.is_in_exec and not is_durable():
+            await blocking.block(client, until_durable())
+        return [int(is_durable()), 0]
     finally:
         region.close()
 

@@ -1,13 +1,12 @@
 """Replication and the end of the server: asked of the processes that do it."""
 
-import asyncio
 from typing import Any
 
 from ....client.requests.shards import command_steps
 from ....client.routing.exchange import Deadline
 from ....errors import CommandFailed, ReadOnly, ShmcacheError, Unblocked
-from ....limits import RESP_ROLE_POLL_MS, RESP_TIMEOUT_S
-from .. import asking
+from ....limits import RESP_TIMEOUT_S
+from .. import asking, blocking
 from ..arguments import integer, syntax, word
 from ..commands.sentinel_commands import refuse_in_cluster
 from ..connection import Connection
@@ -109,37 +108,16 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
 
 
 @answers("WAIT")
-async def wait(client: Connection, args: list[bytes]) -> Any:
-    replicas, timeout_ms = integer(args[1]), integer(args[2], "timeout is not an integer or out of range")
-    if timeout_ms < 0:
-        raise CommandFailed("ERR", "timeout is negative")
-    gateway, work = client.gateway, asyncio.ensure_future(_acknowledged(client, replicas, timeout_ms))
-    took_writes = gateway.route.takes_writes
+async def forward_wait(client: Connection, args: list[bytes]) -> Any:
+    """On a replica that forwards writes. The port has checked the arguments, and answers every other WAIT itself."""
+    gateway, timeout_ms = client.gateway, 1 if client.is_in_exec else int(args[2])
+    deadline = Deadline.after((timeout_ms or 3_600_000) / 1000 + RESP_TIMEOUT_S)
+    steps = command_steps(gateway.route, ("WAIT", int(args[1]), timeout_ms), deadline)
     try:
-        while not (await asyncio.wait([work], timeout=RESP_ROLE_POLL_MS / 1000))[0]:
-            gateway.attachment()
-            if took_writes and (client.is_closing or not gateway.route.takes_writes):
-                raise Unblocked.by_demotion()
-        return work.result()
+        return await blocking.block(client, gateway.run(steps)) or 0
     except ReadOnly:
-        if not took_writes:
-            raise
-        # As in Redis, the connection closes when the instance becomes a replica.
         client.close_after_reply()
         raise Unblocked.by_demotion() from None
-    finally:
-        work.cancel()
-
-
-async def _acknowledged(client: Connection, replicas: int, timeout_ms: int) -> Any:
-    state = await replication_state(client.gateway)
-    if not state["replicas"] and not client.gateway.slots.forwarded and (replicas <= 0 or timeout_ms > 0):
-        # Nobody can acknowledge: Redis waits for the time, too.
-        if replicas > 0:
-            await asyncio.sleep(timeout_ms / 1000)
-        return 0
-    seconds = (timeout_ms or 3_600_000) / 1000
-    return await client.gateway.run(command_steps(client.gateway.route, ("WAIT", replicas, timeout_ms), Deadline.after(seconds + RESP_TIMEOUT_S)))
 
 
 @answers("SHUTDOWN")

@@ -177,6 +177,7 @@ impl Connection {
         match action {
             Action::Subscribe { kind, is_on } => return self.subscribe(cx, row, args, kind, is_on),
             Action::Exec => return self.exec(cx),
+            Action::Wait => return self.wait_for_replicas(cx, row, args),
             Action::Watch => return self.watch(cx, &args[1..]),
             Action::Ping if args.len() > 2 => return Err(Fail::arity("ping")),
             Action::Ping | Action::Echo => {

@@ -55,6 +55,8 @@ pub(super) enum Wait {
     Python(Question, bool),
     /// So many confirmations of the hub.
     Subscriptions(usize),
+    /// It is blocked in WAIT.
+    Replicas,
 }
 
 /// What a parked command ends with, if it has not been served.
@@ -108,6 +110,10 @@ pub struct Connection {
     /// CLIENT REPLY OFF and SKIP.
     pub is_muted: bool,
     pub skips_reply: bool,
+    /// The reply to the WAIT that it is blocked in is dropped.
+    pub(super) is_wait_silent: bool,
+    /// `Acks::syncs_begun` before its last write.
+    pub(super) syncs_at_write: Option<u64>,
     /// Python has allowed the next command.
     pub(super) is_checked: bool,
     pub(super) has_asked_for_hub: bool,
@@ -179,6 +185,8 @@ impl Connection {
             slots: Slots::None,
             is_muted: false,
             skips_reply: false,
+            is_wait_silent: false,
+            syncs_at_write: None,
             is_checked: false,
             has_asked_for_hub: false,
             has_asked_for_slot: false,
@@ -213,6 +221,10 @@ impl Connection {
 
     pub fn is_parked(&self) -> bool {
         matches!(self.wait, Wait::Parked(..))
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.is_parked() || self.wait == Wait::Replicas
     }
 
     /// The keys that its parked command waits for.
@@ -256,7 +268,7 @@ impl Connection {
             Wait::Units(_) | Wait::Subscriptions(_) => true,
             Wait::Handed => self.queue.units.last().is_some_and(|unit| unit.kind != Kind::Blocking),
             // These may wait for long, and only reading shows that the client has hung up.
-            Wait::Parked(..) | Wait::Python(..) => false,
+            Wait::Parked(..) | Wait::Replicas | Wait::Python(..) => false,
         };
         !(self.has_ended
             || self.is_deferred
@@ -268,7 +280,7 @@ impl Connection {
         if !self.stream.is_readable || !self.may_read() {
             return;
         }
-        if self.is_bulk && !self.is_parked() && cx.has_backlog() {
+        if self.is_bulk && !self.is_blocked() && cx.has_backlog() {
             self.is_deferred = true;
             return cx.deferred.push_back(self.id);
         }
@@ -281,7 +293,7 @@ impl Connection {
             }
         }
         // A client that has hung up must not be served an element, nor have a held write executed.
-        if self.has_ended && matches!(self.wait, Wait::Parked(..)) {
+        if self.has_ended && self.is_blocked() {
             self.closing = Closing::Now;
         } else if self.has_ended && (self.wait != Wait::Nothing || !self.input.rest().is_empty()) {
             cx.shared.tell(Event::HungUp(self.id));
@@ -406,6 +418,9 @@ impl Connection {
             slot: self.slots.only(),
         });
         self.wait = Wait::Python(question, self.is_silent());
+        if question == Question::Call && row.writes {
+            self.syncs_at_write = Some(cx.waits.syncs_begun());
+        }
         if question == Question::Call {
             Flow::Last
         } else {
@@ -426,8 +441,12 @@ impl Connection {
             self.has_asked_for_slot |= question == Question::Slot;
             return;
         };
-        if !is_silent {
-            self.output.data.extend_from_slice(reply);
+        // The sync of a demoted primary may begin while its WAIT is forwarded.
+        let is_wait = question == Question::Call && self.last_command == "WAIT";
+        match self.check_last_write(cx.waits.syncs_begun()) {
+            _ if is_silent => {}
+            Err(fail) if is_wait => cx.counts.errors.fail(&fail, &mut self.output.data),
+            _ => self.output.data.extend_from_slice(reply),
         }
         if question == Question::Call {
             return;

@@ -8,6 +8,7 @@ mod connection;
 mod lost_slots;
 mod pubsub;
 mod redirects;
+mod replicas;
 mod results;
 pub mod rows;
 mod shards;
@@ -21,6 +22,7 @@ mod waves;
 
 pub use connection::{Closing, Connection, Verdict};
 pub use redirects::Redirects;
+pub use replicas::Replication;
 pub use thread::{Io, Thread};
 pub use tracking::Tracking;
 pub use waves::{Failure, Handed, Outcome};
@@ -178,6 +180,7 @@ pub struct Context {
     pub options: Options,
     shards: Vec<Option<shards::Shard>>,
     pub changes: tracking::Changes,
+    pub waits: replicas::Waits,
     feed: Feed,
     /// The feed's socket, once epoll has it.
     hub_fd: Option<std::os::fd::RawFd>,

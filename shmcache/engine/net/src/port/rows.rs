@@ -19,6 +19,7 @@ pub enum Action {
     Discard,
     Watch,
     Unwatch,
+    Wait,
     Publish {
         is_shard: bool,
     },
@@ -62,6 +63,7 @@ fn action(name: &str) -> Action {
         "DISCARD" => Action::Discard,
         "WATCH" => Action::Watch,
         "UNWATCH" => Action::Unwatch,
+        "WAIT" => Action::Wait,
         "PUBLISH" | "SPUBLISH" => Action::Publish {
             is_shard: name == "SPUBLISH",
         },

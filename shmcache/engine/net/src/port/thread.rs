@@ -43,10 +43,10 @@ const SHARDS_FROM: u64 = u64::MAX - (1 << 17);
 pub struct Io {
     pub cx: Context,
     pub connections: Map<Box<Connection>>,
-    number: usize,
+    pub number: usize,
     id_base: u64,
     epoll: Arc<Epoll>,
-    /// Workers ring it when their logs grow.
+    /// Workers ring it when their logs grow, and the relay when replicas acknowledge.
     doorbell: OwnedFd,
     /// Turns that the frames have waited, and their commands then.
     gathered: (u32, usize),
@@ -76,6 +76,7 @@ impl Thread {
             options: Default::default(),
             shards: Vec::new(),
             changes: Default::default(),
+            waits: Default::default(),
             feed: Feed::new(hub),
             hub_fd: None,
             subscribers: Map::default(),
@@ -260,6 +261,7 @@ impl Io {
                 .for_each(|connection| connection.is_deferred = false);
             self.advance(id);
         }
+        self.cx.review_waits(&mut self.connections);
         let due = std::mem::take(&mut self.cx.due);
         due.iter().for_each(|&id| self.advance(id));
         if self.cx.due.is_empty() {
@@ -267,7 +269,13 @@ impl Io {
             self.cx.due.clear();
         }
         self.deliver_notices();
-        self.send()
+        // For the waits that have just begun.
+        self.cx.review_waits(&mut self.connections);
+        let wait = self.send();
+        match self.cx.waits.is_empty() {
+            true => wait,
+            false => Some(wait.unwrap_or(TICK).min(TICK).min(self.cx.waits.sleep_max())),
+        }
     }
 
     fn send(&mut self) -> Option<Duration> {
@@ -380,7 +388,7 @@ impl Io {
             cx.shared.tell(Event::Late);
         }
         let has_parked = cx.shards.iter().flatten().any(|shard| !shard.parked.is_empty());
-        if (has_parked || cx.changes.is_open()) && !cx.is_current() {
+        if (has_parked || !cx.waits.is_empty() || cx.changes.is_open()) && !cx.is_current() {
             cx.shared.tell(Event::Stale);
         }
         if cx.changes.is_open() {

@@ -335,7 +335,7 @@ impl Connection {
     /// A blocked client hears of changes without its reply. Returns whether there were any.
     pub(super) fn tell_blocked(&mut self, cx: &mut Context) -> bool {
         let is_told =
-            !self.late_notices.is_empty() && (self.is_parked() || self.wait == Wait::Handed && self.queue.is_blocking());
+            !self.late_notices.is_empty() && (self.is_blocked() || self.wait == Wait::Handed && self.queue.is_blocking());
         if is_told {
             self.release_notices(cx);
         }

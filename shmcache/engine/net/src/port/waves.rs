@@ -136,6 +136,9 @@ impl Connection {
             _ => {}
         }
         let units = &queue.units;
+        if wave.iter().any(|&at| units[at].writes) {
+            self.syncs_at_write = Some(cx.waits.syncs_begun());
+        }
         let plan = Wave::of(wave.iter().map(|&at| units[at].reach));
         let (is_direct, bytes_max) = cx
             .topology
@@ -216,8 +219,12 @@ impl Connection {
         (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
     }
 
-    /// End the wait of a parked command, unless it is being served. Returns whether there is one.
+    /// End a WAIT, or the wait of a parked command unless it is being served. Returns whether there is one.
     pub fn unpark(&mut self, cx: &mut Context, verdict: Verdict) -> bool {
+        if self.wait == Wait::Replicas {
+            self.end_wait(cx, verdict);
+            return true;
+        }
         let Wait::Parked(shard, number) = self.wait else {
             return false;
         };

@@ -6,9 +6,11 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 #[cfg(target_os = "linux")]
 mod linux;
+mod ringer;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;
+pub use ringer::Ringer;
 
 /// As `receive`, appending up to `most` bytes.
 pub fn append(socket: &OwnedFd, into: &mut Vec<u8>, most: usize) -> io::Result<Option<usize>> {

@@ -61,6 +61,22 @@ impl Pages {
         self.mapping.word(at).store(value, Ordering::Release);
     }
 
+    /// For a word that several processes change. Panics as `store`.
+    pub fn set_bits(&self, at: u64, bits: u64) {
+        assert!(self.is_writable);
+        self.mapping.word(at).fetch_or(bits, Ordering::Relaxed);
+    }
+
+    /// Clear these bits, and return those of them that were set. Panics as `store`.
+    pub fn take_bits(&self, at: u64, bits: u64) -> u64 {
+        assert!(self.is_writable);
+        let word = self.mapping.word(at);
+        match word.load(Ordering::Relaxed) & bits {
+            0 => 0,
+            _ => word.fetch_and(!bits, Ordering::Relaxed) & bits,
+        }
+    }
+
     /// One atomic write for each word, in ascending order. The other bytes of a partly covered word keep their values.
     pub fn write(&self, mut at: u64, mut data: &[u8]) {
         assert!(self.is_writable);

@@ -22,13 +22,12 @@ use protocol::lines::header;
 use protocol::reply::Sink;
 use protocol::results::error_code;
 use protocol::table::Command;
-use protocol::{resolve, Args, Fail};
+use protocol::{resolve, Args, Fail, DEMOTED};
 use request::{Request, Want};
 use shm::slots::SlotSet;
 use table::{Topic, Waiter};
 
 const NIL: &[u8] = b"\xc0";
-const DEMOTED: &str = "force unblock from blocking operation, instance state changed (master -> replica?)";
 
 fn unavailable(reason: &str) -> Fail {
     Fail::new("UNAVAILABLE", format!("{reason}; not executed"))

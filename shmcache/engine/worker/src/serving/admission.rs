@@ -152,23 +152,53 @@ pub(super) fn refused(mut header: Header, (code, message): Refusal, fields: &[u8
     (header, payload)
 }
 
+/// The reply to a control call that waits for the whole log.
+pub(super) fn held_call(route: Route, request: &Header, body: Body, ack: Ack, needs_disk: bool, rule: &Rule) -> Held {
+    Held {
+        route,
+        header: reply_header(request, 0, rule),
+        body,
+        ack,
+        needs_disk: needs_disk && rule.durable.is_some(),
+        shards: Vec::new(),
+        needs_libraries: false,
+    }
+}
+
 impl Lines {
     /// Have `release` answer a control call when the replicas, and the disk if `needs_disk`, have the whole log.
     pub fn hold(&mut self, route: Route, request: &Header, body: Body, ack: Ack, needs_disk: bool, owner: &Owner) {
-        let held = Held {
-            route,
-            header: reply_header(request, 0, &self.rule),
-            body,
-            ack,
-            needs_disk: needs_disk && self.rule.durable.is_some(),
-            shards: Vec::new(),
-            needs_libraries: false,
-        };
+        let held = held_call(route, request, body, ack, needs_disk, &self.rule);
         self.held.push(held, owner.log_position(), monotonic_us());
     }
 
+    /// `release` with the present acknowledgements. `has_libraries`: as in `Progress`.
+    pub fn release_due(&mut self, has_libraries: bool, owner: &mut Owner) {
+        if self.held.count() == 0 {
+            return;
+        }
+        let mut progress = Progress {
+            // If the disk is no longer waited for, every reply has what it needs of it.
+            durable: self.rule.durable.unwrap_or(u64::MAX),
+            disk_trouble: self.rule.disk_trouble.clone(),
+            has_libraries,
+            timeouts_ms: self.rule.held_timeouts_ms,
+            limits: self.rule.held_limits,
+            ..Progress::default()
+        };
+        if let Some((acks, shard)) = &self.acks {
+            acks.request_ring(*shard);
+            (progress.positions, progress.replicas) = (acks.positions(*shard), acks.replicas());
+            (progress.has_standby, progress.has_relay) = (acks.standby_position(*shard).is_some(), true);
+        }
+        self.release(&progress, owner);
+        if let Some((acks, shard)) = self.acks.as_ref().filter(|_| self.held.count() == 0) {
+            acks.cancel_ring(*shard);
+        }
+    }
+
     /// Answer the held replies that are due. Without the primary lease, all are due and no write succeeds.
-    pub fn release(&mut self, progress: &Progress, owner: &mut Owner) {
+    pub(super) fn release(&mut self, progress: &Progress, owner: &mut Owner) {
         let is_fenced = owner.lease_epoch() == 0;
         for (verdict, held) in self.held.take_due(progress, monotonic_us(), is_fenced) {
             let (acknowledged, needed, mut out) = (verdict.acknowledged, verdict.needed, Vec::new());

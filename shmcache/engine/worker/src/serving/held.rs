@@ -1,20 +1,21 @@
 //! The one store of replies that wait for replicas, the disk, other shards' logs or the standby's function libraries.
 //!
-//! The store does no I/O and reads no clock. The worker supplies the `Progress` of this shard's log, and answers a
-//! `Question` about the logs of other shards.
+//! The store does no I/O and reads no clock. `Lines` supplies the `Progress` of this shard's log, and the worker answers a
+//! `Question` about the logs of other shards. An acknowledgement costs time only for the replies that it concerns.
 
 use super::Route;
 use crate::ack::Ack;
 use protocol::lines::Header;
+use std::collections::BTreeMap;
 
 /// How far the replicas and the disk are in this shard's log.
+#[derive(Clone, Default)]
 pub struct Progress {
     /// Of each replica that has acknowledged anything.
     pub positions: Vec<u64>,
     /// The number of replicas that count.
     pub replicas: u32,
-    /// How many acknowledgements each named level needs now.
-    pub named: Vec<u32>,
+    pub has_standby: bool,
     /// Without a relay no acknowledgement can arrive.
     pub has_relay: bool,
     /// The position on the disk.
@@ -27,6 +28,21 @@ pub struct Progress {
     pub timeouts_ms: [u32; 3],
     /// How many replies may wait in all, and for the libraries. Later ones are due at once.
     pub limits: [usize; 2],
+}
+
+impl Progress {
+    /// Whether only `positions` and `durable` differ.
+    fn has_terms_of(&self, other: &Progress) -> bool {
+        let terms = |own: &Progress| (own.replicas, own.has_standby, own.has_relay, own.timeouts_ms, own.disk_trouble.is_empty());
+        terms(self) == terms(other)
+    }
+
+    /// The ranges of log positions, each without its start, that a replica or the disk has reached since `before`.
+    fn gains<'a>(&'a self, before: &'a Progress) -> impl Iterator<Item = (u64, u64)> + 'a {
+        let former = before.positions.iter().copied().chain(std::iter::repeat(0));
+        let all = former.zip(self.positions.iter().copied()).chain([(before.durable, self.durable)]);
+        all.filter(|(from, to)| from < to)
+    }
 }
 
 /// What a write has reached.
@@ -67,14 +83,15 @@ pub struct Held {
     pub needs_libraries: bool,
 }
 
+/// The end of the log when a reply was made, and a serial number. Both only grow.
+pub type Id = (u64, u64);
+
 /// An id, and the shards to ask for these acknowledgements. The worker calls `HeldReplies::settle` once for each shard.
-pub type Question = (u64, Ack, Vec<u16>);
+pub type Question = (Id, Ack, Vec<u16>);
 
 struct Entry {
-    id: u64,
+    id: Id,
     held: Held,
-    /// The end of the log when the reply was made.
-    position: u64,
     since_us: u64,
     /// Answers to its question that are still missing, and the worst of the others.
     missing: usize,
@@ -93,34 +110,47 @@ impl Entry {
         if self.held.needs_libraries {
             return Verdict { acknowledged: 0, needed: 1, is_durable: true };
         }
-        let acknowledged = match self.position {
+        let acknowledged = match self.id.0 {
             // Every replica has an empty log, also one that has never acknowledged anything.
             0 => progress.replicas,
             position => progress.positions.iter().filter(|&&reached| reached >= position).count() as u32,
         };
-        let level = self.held.ack.level;
-        let needed = u32::try_from(level).unwrap_or_else(|_| progress.named[!level as usize]);
-        Verdict { acknowledged, needed, is_durable: !self.held.needs_disk || progress.durable >= self.position }
+        let needed = self.held.ack.needed(progress.replicas, progress.has_standby);
+        Verdict { acknowledged, needed, is_durable: !self.held.needs_disk || progress.durable >= self.id.0 }
     }
 
-    fn is_due(&self, progress: &Progress, now_us: u64) -> bool {
-        let has_waited = |ms: u32| now_us >= self.since_us + u64::from(ms) * 1000;
+    /// When it is due, unless the replicas or the disk advance.
+    fn due_at_us(&self, progress: &Progress) -> u64 {
+        let after = |ms: u32| self.since_us + u64::from(ms) * 1000;
         let ([ack_ms, disk_ms, libraries_ms], verdict) = (progress.timeouts_ms, self.verdict(progress));
-        if self.held.needs_libraries {
-            has_waited(self.held.ack.timeout_ms.unwrap_or(libraries_ms))
-        } else if verdict.acknowledged < verdict.needed {
-            has_waited(self.held.ack.timeout_ms.unwrap_or(ack_ms)) || !(progress.has_relay || self.held.needs_disk)
-        } else {
-            verdict.is_durable || !progress.disk_trouble.is_empty() || has_waited(disk_ms)
+        match () {
+            _ if self.missing > 0 => u64::MAX,
+            _ if self.held.needs_libraries => after(self.held.ack.timeout_ms.unwrap_or(libraries_ms)),
+            _ if verdict.acknowledged < verdict.needed => match progress.has_relay || self.held.needs_disk {
+                true => after(self.held.ack.timeout_ms.unwrap_or(ack_ms)),
+                false => 0,
+            },
+            _ if verdict.is_durable || !progress.disk_trouble.is_empty() => 0,
+            _ => after(disk_ms),
         }
     }
 }
 
+/// Scans for timeouts are at least 1 µs apart for each so many replies. That bounds their share of the worker's time.
+const SCANNED_PER_US: u64 = 4;
+
 #[derive(Default)]
 pub struct HeldReplies {
-    /// By ascending id.
-    entries: Vec<Entry>,
-    last_id: u64,
+    entries: BTreeMap<Id, Entry>,
+    last_number: u64,
+    /// The entries that are new or were settled since the last `take_due`.
+    touched: Vec<Id>,
+    /// Of the last `take_due`.
+    seen: Progress,
+    /// No entry that has been seen times out before then.
+    scan_at_us: u64,
+    scanned_us: u64,
+    library_waits: usize,
     /// The worker takes them.
     pub questions: Vec<Question>,
 }
@@ -131,38 +161,65 @@ impl HeldReplies {
     }
 
     pub fn need_libraries(&self) -> bool {
-        self.entries.iter().any(|entry| entry.held.needs_libraries)
+        self.library_waits > 0
     }
 
     pub fn push(&mut self, held: Held, position: u64, now_us: u64) {
-        self.last_id += 1;
-        let mut entry = Entry { id: self.last_id, held, position, since_us: now_us, missing: 0, worst: None };
+        self.last_number += 1;
+        self.library_waits += usize::from(held.needs_libraries);
+        let id = (position, self.last_number);
+        let mut entry = Entry { id, held, since_us: now_us, missing: 0, worst: None };
         self.questions.extend(entry.ask());
-        self.entries.push(entry);
+        self.entries.insert(id, entry);
+        self.touched.push(id);
     }
 
     /// Record one answer to a question. Its reply may be gone already.
-    pub fn settle(&mut self, id: u64, verdict: Verdict) {
-        let Ok(at) = self.entries.binary_search_by_key(&id, |entry| entry.id) else { return };
-        let entry = &mut self.entries[at];
+    pub fn settle(&mut self, id: Id, verdict: Verdict) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.missing -= 1;
         entry.worst = Some(verdict.or_worse(entry.worst));
+        self.touched.push(id);
+    }
+
+    /// The entries that may have become due, oldest first.
+    fn candidates(&mut self, progress: &Progress, now_us: u64, is_forced: bool) -> Vec<Id> {
+        let mut ids = std::mem::take(&mut self.touched);
+        let is_time = now_us >= self.scan_at_us.max(self.scanned_us + self.count() as u64 / SCANNED_PER_US);
+        if is_forced || is_time || self.need_libraries() || self.count() > progress.limits[0] || !progress.has_terms_of(&self.seen) {
+            (self.scan_at_us, self.scanned_us) = (u64::MAX, now_us);
+            return self.entries.keys().copied().collect();
+        }
+        for (from, to) in progress.gains(&self.seen) {
+            ids.extend(self.entries.range((from + 1, 0)..=(to, u64::MAX)).map(|(id, _)| id));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        ids
     }
 
     /// Remove the replies that have what they need or have timed out, oldest first; all replies if `is_forced`.
     pub fn take_due(&mut self, progress: &Progress, now_us: u64, is_forced: bool) -> Vec<(Verdict, Held)> {
-        let mut kept = [0, 0];
-        let due = self.entries.extract_if(.., |entry| {
+        let (mut due, mut kept) = (Vec::new(), [0, 0]);
+        for id in self.candidates(progress, now_us, is_forced) {
+            let entry = self.entries.get_mut(&id).expect("only this function removes entries");
             if progress.has_libraries && std::mem::take(&mut entry.held.needs_libraries) {
-                entry.since_us = now_us;
+                (entry.since_us, self.library_waits) = (now_us, self.library_waits - 1);
                 self.questions.extend(entry.ask());
             }
             let is_over_limit = kept[0] >= progress.limits[0] || entry.held.needs_libraries && kept[1] >= progress.limits[1];
-            let is_due = is_forced || entry.missing == 0 && (is_over_limit || entry.is_due(progress, now_us));
-            kept[0] += usize::from(!is_due);
-            kept[1] += usize::from(!is_due && entry.held.needs_libraries);
-            is_due
-        });
-        due.map(|entry| (entry.verdict(progress).or_worse(entry.worst), entry.held)).collect()
+            let due_at_us = entry.due_at_us(progress);
+            if is_forced || now_us >= due_at_us || is_over_limit && entry.missing == 0 {
+                let entry = self.entries.remove(&id).expect("it was just found");
+                self.library_waits -= usize::from(entry.held.needs_libraries);
+                due.push((entry.verdict(progress).or_worse(entry.worst), entry.held));
+            } else {
+                self.scan_at_us = self.scan_at_us.min(due_at_us);
+                kept[0] += 1;
+                kept[1] += usize::from(entry.held.needs_libraries);
+            }
+        }
+        self.seen = progress.clone();
+        due
     }
 }

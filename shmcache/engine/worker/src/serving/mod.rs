@@ -13,6 +13,7 @@ pub mod senders;
 pub mod submitted;
 #[cfg(test)]
 mod tests;
+mod waking;
 
 pub use admission::Refusal;
 
@@ -23,12 +24,14 @@ use crate::commands::suspended::Suspended;
 use crate::owner::lease_table::{Caller, OWN_LINE, TICKET_LATER};
 use crate::owner::Owner;
 use crate::{cross, parked};
-use admission::{admit, conclude, reply_header, Admitted};
-use held::HeldReplies;
+use admission::{admit, conclude, held_call, is_late, reply_header, Admitted};
+use held::{Body, HeldReplies};
 use protocol::decode::Unfit;
 use protocol::lines::patience::Patience;
 use protocol::lines::{header, Gone, Header, Line};
 use senders::{sender_of, Sender, WaitingSenders};
+use shm::acks::Acks;
+use shm::clock::monotonic_us;
 use shm::name_sets::IdHasher;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -64,6 +67,10 @@ pub struct Rule {
     pub ack: i8,
     /// The log's position on the disk; None if no reply waits for the disk.
     pub durable: Option<u64>,
+    /// These three are as in `held::Progress`.
+    pub disk_trouble: String,
+    pub held_timeouts_ms: [u32; 3],
+    pub held_limits: [usize; 2],
 }
 
 /// Where a reply goes.
@@ -120,6 +127,9 @@ pub struct Lines {
     /// Lines that `owner.parked` does not know yet.
     pub(super) added: Vec<(u64, std::sync::Arc<shm::memory::SharedMap>)>,
     pub held: HeldReplies,
+    /// With this shard's number. None while the instance has no relay.
+    pub acks: Option<(Acks, u64)>,
+    pub tailers: waking::Tailers,
     /// Messages that the caller has yet to send by its socket.
     pub outbox: Vec<Vec<Vec<u8>>>,
     /// Replies to `OWN_LINE` that the caller has yet to take.
@@ -341,7 +351,7 @@ impl Lines {
                 return turn;
             }
             if turn.served > before {
-                // Whoever reads the log sleeps until the caller wakes it.
+                // Log tailers sleep until the caller wakes them.
                 let now = latencies.ended;
                 if now >= *until.get_or_insert(now + TURN_TIME) || owner.wakes_tailers() {
                     self.patience.end(&spin, true);
@@ -465,6 +475,14 @@ fn answer(
         if let Some(reply) = applied {
             let answer = reply_header(header, owner.last_stamp(), rule);
             line.send(&answer, &reply)?;
+            return Ok(Answered::Done);
+        }
+    }
+    if header[0] == header::VERSION && header[1] & !header::HOST_CLOCK == header::CONTROL && may_run && !is_late(header) {
+        if let Some(ack) = Ack::of_wait_call(payload) {
+            let reply = held_call(Route::Line(number), header, Body::Count, ack, false, rule);
+            held.push(reply, owner.log_position(), monotonic_us());
+            latencies.ended = Instant::now();
             return Ok(Answered::Done);
         }
     }

@@ -17,7 +17,7 @@ fn progress(positions: &[u64], durable: u64) -> Progress {
     Progress {
         positions: positions.to_vec(),
         replicas: 2,
-        named: vec![1, 2],
+        has_standby: false,
         has_relay: true,
         durable,
         disk_trouble: String::new(),
@@ -240,6 +240,36 @@ fn held_replies_are_due_when_enough_replicas_have_them_or_when_they_time_out() {
         ..progress(&[], 0)
     };
     assert_eq!(due(&mut store, &without_relay, 0), [(5, verdict(0, 1, true))]);
+}
+
+#[test]
+fn no_sequence_of_acknowledgements_leaves_a_due_reply_behind() {
+    let (mut store, mut waiting) = (HeldReplies::default(), Vec::new());
+    let (mut positions, mut end, mut seed) = (vec![0; 3], 1, 1u64);
+    let mut random = |below: u64| {
+        seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        (seed >> 33) % below
+    };
+    for now_ms in 0..20_000 {
+        end += random(3);
+        let (number, level, timeout_ms) = (now_ms % 256, 1 + random(3), 50 + random(40));
+        store.push(held(number, level as i8, timeout_ms as u32), end, now_ms * 1000);
+        waiting.push((number as u8, end, level as usize, now_ms + timeout_ms));
+        // A replica that connects again starts at 0, and then has no place in the list.
+        let row = random(3) as usize;
+        positions[row] = if random(10) == 0 {
+            0
+        } else {
+            end.min(positions[row].max(end.saturating_sub(60)) + random(8))
+        };
+        let listed: Vec<u64> = positions.iter().copied().filter(|&position| position > 0).collect();
+        let expected = waiting.extract_if(.., |&mut (_, position, level, until_ms)| {
+            now_ms >= until_ms || listed.iter().filter(|&&reached| reached >= position).count() >= level
+        });
+        let expected: Vec<u8> = expected.map(|entry| entry.0).collect();
+        let found = due(&mut store, &progress(&listed, 0), now_ms);
+        assert_eq!(found.iter().map(|entry| entry.0).collect::<Vec<_>>(), expected, "at {now_ms}");
+    }
 }
 
 #[test]

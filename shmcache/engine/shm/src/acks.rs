@@ -1,0 +1,162 @@
+//! The replicas' acknowledgements, as workers and the Redis port read them from the replication region.
+//!
+//! The relay stores them; `protocol/shm/replication.py` draws the region. A *waiter* that needs a further acknowledgement sets
+//! its bit in the region, and the relay rings only the waiters whose bits it finds. The fences are those of `log/waiting.rs`:
+//!
+//! ```text
+//! waiter                              relay
+//! waiting |= my bit                   position = acknowledged
+//! fence(seqcst)        [W]            fence(seqcst)              [R]
+//! enough positions? else sleep        take the bits, ring their waiters
+//! ```
+
+use crate::memory::Pages;
+use crate::sync::{fence, Ordering};
+use std::io;
+use std::sync::Arc;
+
+const WORDS_AT: u64 = 64;
+// Numbers of words. `Word` in `protocol/shm/replication.py` describes them.
+pub const IS_REPLICA: u64 = 1;
+pub const REPLICAS_KNOWN: u64 = 6;
+pub const STANDBY_ROWS: u64 = 11;
+pub const FULL_SYNCS: u64 = 21;
+pub const OFFLINE_ROWS: u64 = 31;
+/// The first of the words with a bit for each waiter.
+const WAITING: u64 = 32;
+/// In `STANDBY_ROWS`: a standby has no row, so nothing counts as acknowledged.
+pub const STANDBY_ABSENT: u64 = 1 << 61;
+
+/// A row for each replica, with a position for each shard.
+pub const ROWS_AT: u64 = 8768;
+pub const ROWS: u64 = 32;
+const SHARDS: u64 = 1024;
+/// A worker's number as a waiter is its shard. The threads of the Redis port follow.
+pub const FIRST_PORT_WAITER: u64 = SHARDS;
+pub const WAITERS: u64 = 2 * SHARDS;
+
+const _: () = assert!(WAITING + WAITERS / 64 <= 64, "the region has 64 words");
+
+/// The numbers of the bits that are set.
+fn ones(mut bits: u64) -> impl Iterator<Item = u64> {
+    std::iter::from_fn(move || {
+        let lowest = (bits != 0).then(|| u64::from(bits.trailing_zeros()))?;
+        bits &= bits - 1;
+        Some(lowest)
+    })
+}
+
+/// The offset of a waiter's word, and its bit.
+fn bit_of(waiter: u64) -> (u64, u64) {
+    assert!(waiter < WAITERS);
+    (WORDS_AT + 8 * (WAITING + waiter / 64), 1 << (waiter % 64))
+}
+
+#[derive(Clone)]
+pub struct Acks {
+    region: Arc<Pages>,
+    /// Only the standby can take over in a cluster, so no write counts as acknowledged before the standby has it.
+    is_in_cluster: bool,
+}
+
+impl Acks {
+    pub fn new(region: Arc<Pages>, is_in_cluster: bool) -> io::Result<Acks> {
+        if !region.is_writable() || region.bytes() < ROWS_AT + 8 * ROWS * SHARDS {
+            return Err(io::Error::other("the replication region is read-only or too small"));
+        }
+        Ok(Acks { region, is_in_cluster })
+    }
+
+    #[inline]
+    fn word(&self, number: u64) -> u64 {
+        self.region.word(WORDS_AT + 8 * number)
+    }
+
+    fn position(&self, row: u64, shard: u64) -> u64 {
+        self.region.word(ROWS_AT + 8 * (SHARDS * row + shard))
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.word(IS_REPLICA) != 0
+    }
+
+    /// How many full or partial syncs this instance has begun. Only these discard writes that it has applied.
+    #[inline]
+    pub fn syncs_begun(&self) -> u64 {
+        self.word(FULL_SYNCS).div_ceil(2)
+    }
+
+    /// How many replicas count for "quorum" and "all".
+    pub fn replicas(&self) -> u32 {
+        self.word(REPLICAS_KNOWN) as u32
+    }
+
+    /// Up to where all standbys have a shard's log; None if there is no standby.
+    pub fn standby_position(&self, shard: u64) -> Option<u64> {
+        let word = self.is_in_cluster.then(|| self.word(STANDBY_ROWS))?;
+        if word & STANDBY_ABSENT != 0 {
+            return Some(0);
+        }
+        let position = ones(word % (1 << ROWS)).map(|row| self.position(row, shard)).min()?;
+        // After a change of the standbys, a row that was just read may belong to another replica.
+        Some(if self.word(STANDBY_ROWS) == word { position } else { 0 })
+    }
+
+    /// No position beyond this one counts.
+    fn ceiling(&self, shard: u64) -> u64 {
+        match self.is_in_cluster {
+            true => self.standby_position(shard).unwrap_or(0),
+            false => u64::MAX,
+        }
+    }
+
+    /// The position in a shard's log of each replica that has acknowledged any of it.
+    pub fn positions(&self, shard: u64) -> Vec<u64> {
+        let ceiling = self.ceiling(shard);
+        let positions = (0..ROWS).map(|row| self.position(row, shard).min(ceiling));
+        positions.filter(|&position| position > 0).collect()
+    }
+
+    /// How many online replicas have every shard's log up to its end in `ends`.
+    pub fn count(&self, ends: &[u64]) -> u32 {
+        let offline = self.word(OFFLINE_ROWS);
+        let ends = || (0..).zip(ends.iter().copied());
+        let has_all = |&row: &u64| ends().all(|(shard, end)| self.position(row, shard) >= end);
+        let count = ones(!offline % (1 << ROWS)).filter(has_all).count() as u32;
+        // A row may have passed to another replica meanwhile.
+        let is_valid = count > 0 && ends().all(|(shard, end)| self.ceiling(shard) >= end) && self.word(OFFLINE_ROWS) == offline;
+        // A relay of an earlier release marks no row as offline, and every row has empty logs.
+        if is_valid {
+            count.min(self.replicas())
+        } else {
+            0
+        }
+    }
+
+    /// Have the relay ring this waiter after the next acknowledgement. Read the positions after this call.
+    pub fn request_ring(&self, waiter: u64) {
+        let (at, bit) = bit_of(waiter);
+        if self.region.word(at) & bit == 0 {
+            self.region.set_bits(at, bit);
+            fence(Ordering::SeqCst); // [W]
+        }
+    }
+
+    pub fn cancel_ring(&self, waiter: u64) {
+        let (at, bit) = bit_of(waiter);
+        self.region.take_bits(at, bit);
+    }
+
+    /// For the relay, after it has stored positions in these shards: the waiters to ring.
+    pub fn take_waiters(&self, shards: &[u64]) -> Vec<u64> {
+        fence(Ordering::SeqCst); // [R]
+        let is_waiting = |&shard: &u64| {
+            let (at, bit) = bit_of(shard);
+            self.region.take_bits(at, bit) != 0
+        };
+        let threads = (FIRST_PORT_WAITER..WAITERS)
+            .step_by(64)
+            .flat_map(|first| ones(self.region.take_bits(bit_of(first).0, u64::MAX)).map(move |bit| first + bit));
+        shards.iter().copied().filter(is_waiting).chain(threads).collect()
+    }
+}
