@@ -19,6 +19,7 @@ from ..common.peers import redis_server
 from ..common.region import VALUE, key_of, memory_for
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, percentiles
+from . import acknowledged
 from .two_hosts import Host, two_hosts
 
 SECONDS = 5.0
@@ -65,6 +66,11 @@ class Measured:
 
 def run(keys: int) -> list[Row]:
     """`keys` different keys of 16 bytes with values of 64; each measurement takes some seconds."""
+    calls = ACK_CALLS // (2 if keys >= KEYS_FOR_FIGURES else 100)
+    return [*_between_hosts(keys), *acknowledged.run(calls)]
+
+
+def _between_hosts(keys: int) -> list[Row]:
     with two_hosts() as (here, there, joined):
         with _our_pair(keys, here, there) as pair:
             ours = _measure(pair)
@@ -235,7 +241,7 @@ def _rows(ours: Measured, redis: Measured | None, joined: str, keys: int) -> lis
         row("throughput with a replica / without", "ratio", ">= 0.9", lambda m: m.followed / m.alone, more_is_better=True),
         row(f"lag at {PACED_PER_S:,} SET/s, p50", "us", "", lambda m: m.lag.p50_us, more_is_better=False, note=paced),
         row(f"lag at {PACED_PER_S:,} SET/s, p99", "us", "<= 5,000", lambda m: m.lag.p99_us, more_is_better=False, note=paced),
-        row("SET with ack=1, p50", "us", "<= 250, Redis SET + WAIT 1", lambda m: m.ack.p50_us, more_is_better=False, note="Redis: SET, then WAIT 1"),
+        row("SET with ack=1, p50", "us", "<= 1.3x Redis", lambda m: m.ack.p50_us, more_is_better=False, note="Redis: SET, then WAIT 1"),
         row("SET with ack=1, p99", "us", "", lambda m: m.ack.p99_us, more_is_better=False),
         row("full sync under load", "s", "<= Redis", lambda m: m.copy_s, more_is_better=False, note=f"{keys * 80 / 1e6:,.0f} MB of keys and values"),
         row("GET during full sync, p99", "us", "unchanged", lambda m: m.get[1].p99_us, more_is_better=False, note=calm),
