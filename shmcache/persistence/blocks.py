@@ -32,7 +32,7 @@ _HEADER: Final = struct.Struct("<8sHHII")
 _HEAD: Final = struct.Struct("<4sIIHHIIIIQQQQQQQ")
 _SEARCH_BYTES: Final = 1 << 20
 FILE_ID_BYTES: Final = 16
-_READ_BYTES: Final = 8 << 20
+_READ_BYTES: Final = 4 << 20
 
 
 class FileKind(IntEnum):
@@ -223,6 +223,7 @@ class BlockReader:
         # Unlike a join, this never holds the bytes twice.
         data = io.BytesIO()
         data.write(first)
+        del first
         while part := self._source.read(min(size - data.tell(), _READ_BYTES)):
             data.write(part)
         return data.getvalue()
@@ -232,6 +233,8 @@ class BlockReader:
         while (block := self._next()) is not None:
             self.at = block.end
             yield block
+            # A large one must be gone before the next is read.
+            del block
 
     def _next(self) -> Block | None:
         fixed = self._read(_HEAD.size)

@@ -11,11 +11,12 @@ _JOINED_BYTES: Final = 256 << 10
 
 
 class Piece(NamedTuple):
-    """Records, and the file and offset of the first block that they come from."""
+    """Records, and where in which file their blocks are."""
 
     records: bytes
     name: str
     offset: int
+    end: int
 
 
 def joined(pieces: Iterator[Piece]) -> Iterator[Piece]:
@@ -24,7 +25,7 @@ def joined(pieces: Iterator[Piece]) -> Iterator[Piece]:
     size = 0
 
     def take() -> Piece:
-        piece = held[0]._replace(records=b"".join(each.records for each in held))
+        piece = held[0]._replace(records=b"".join(each.records for each in held), end=held[-1].end)
         held.clear()
         return piece
 

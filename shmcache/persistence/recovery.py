@@ -1,7 +1,7 @@
 """What a start without data in /dev/shm has to read, and reading it into a shard.
 
 The newest snapshot, then the append-only file from the segment on that the snapshot names; without a snapshot the append-only file from its
-beginning, if it is all there. Every shard reads what concerns it, whatever the number of shards was when it was written. Records are
+beginning, if it is all there. Every shard reads the files and blocks of the shards that had its slots, whatever their number was. Records are
 applied in the order they were written in; those that a shard has already change nothing.
 """
 
@@ -228,7 +228,7 @@ def load(
         loaded.total_bytes += path.stat().st_size
     ahead_bytes = min(RESTORE_AHEAD_BYTES, RESTORE_AHEAD_ALL_BYTES // shards)
     with contextlib.closing(read_ahead(sources.pieces(), ahead_bytes)) as pieces:
-        for records, name, offset in pieces:
+        for records, name, offset, end in pieces:
             try:
                 loaded.effective += apply(records) if records else 0
             except _engine.EngineError as error:
@@ -237,7 +237,7 @@ def load(
                 raise DamagedFile(name, offset, f"its records cannot be applied: {error}") from None
             loaded.blocks += bool(records)
             del records
-            loaded.read_bytes = starts[name] + offset
+            loaded.read_bytes = starts[name] + end
             if progress is not None:
                 progress(loaded)
     loaded.read_bytes = loaded.total_bytes
@@ -299,7 +299,7 @@ class _Sources:
                 known = ends if snapshot is not None and snapshot.lineage == meta.lineage else {}
                 previous = meta, (yield from self._segment(meta, reader, known))
             # Reading a segment is progress even if none of its records are wanted, as after `until_ms`.
-            yield Piece(b"", reader.name, segment_path(restore.folder, number).stat().st_size)
+            yield Piece(b"", reader.name, 0, segment_path(restore.folder, number).stat().st_size)
 
     def _segment(self, meta: SegmentMeta, reader: BlockReader, known: dict[int, int]) -> Generator[Piece, None, dict[int, int]]:
         """Returns where the logs end. `known`: shard -> position up to which the snapshot has everything."""
@@ -327,7 +327,7 @@ class _Sources:
                     records = self._splitter.split(records)[self._shard]
             except (IndexError, ValueError, _engine.EngineError) as error:
                 raise DamagedFile(reader.name, block.offset, f"its records are corrupt: {error}") from None
-            return Piece(records, reader.name, block.offset)
+            return Piece(records, reader.name, block.offset, block.end)
 
         return joined(filter(attrgetter("records"), map(piece, blocks)))
 

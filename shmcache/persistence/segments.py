@@ -193,7 +193,7 @@ def remove_segment(files: Files, folder: Path, number: int) -> None:
 @contextmanager
 def open_segment(path: Path, cipher: Cipher | None = None) -> Iterator[tuple[SegmentMeta, BlockReader]]:
     """A segment and its blocks. Raises DamagedFile, OSError."""
-    with path.open("rb", buffering=1 << 18) as file:
+    with path.open("rb") as file:
         reader = BlockReader(file, str(path), FileKind.LOG, cipher)
         meta = SegmentMeta.from_json(reader.meta, reader.name)
         if path.stem.isdigit() and meta.number != int(path.stem):

@@ -258,10 +258,12 @@ def shard_blocks(reader: BlockReader, number: int | None, expected: ShardFile) -
     found = reader.meta.get("snapshot") if number is not None else None, reader.meta.get("shard"), reader.file_id.hex()
     if found != (number, expected.shard, expected.id):
         raise DamagedFile(reader.name, 0, "this file does not match the manifest")
-    block = None
+    last = None
     for block in reader:
+        last = block.head
         yield block
-    if block is None or block.head.kind != BlockKind.END or block.head.number + 1 != expected.blocks:
+        del block
+    if last is None or last.kind != BlockKind.END or last.number + 1 != expected.blocks:
         raise DamagedFile(reader.name, reader.at, "its last block is not an end marker")
 
 

@@ -7,6 +7,7 @@ import signal
 import time
 from dataclasses import replace
 
+import psutil
 import pytest
 
 import shmcache
@@ -17,7 +18,8 @@ from shmcache.persistence.recovery import find_restore, load
 from shmcache.protocol.shm.directory import even_slots
 from shmcache.protocol.shm.progress import read_progress
 from tests.progress.conftest import KEYS, await_estimate
-from tests.support.instance import running_instance, wait_until
+from tests.replication.pairs import digests
+from tests.support.instance import role_of, running_instance, wait_until
 from tests.support.words import in_process, refused
 
 pytestmark = pytest.mark.slow
@@ -98,3 +100,27 @@ def test_stop_gives_up_without_progress(monkeypatch):
         finally:
             os.kill(instance.pid, signal.SIGCONT)
         assert time.monotonic() - began < 10
+
+
+@pytest.mark.parametrize("victims", ["worker", "all"])
+def test_a_kill_during_a_restore_loses_nothing(slowed, victims):
+    """A load writes no log, so no worker may continue with the regions that it left."""
+    instance = slowed.instance
+    with shmcache.connect(instance.url) as client:
+        client.save()
+    before = digests(instance)
+    slowed.restart(cold=True)
+    await_estimate(slowed.name, "restore")
+    slowed.hold.touch()
+    supervisor = psutil.Process(instance.process.pid)
+    children = supervisor.children()
+    worker = next(child for child in children if role_of(child.pid) == "worker")
+    for process in [worker] if victims == "worker" else [supervisor, *children]:
+        process.kill()
+    slowed.hurry()
+    if victims == "worker":
+        slowed.await_ready()
+    else:
+        instance.stop()
+        instance.start()
+    assert digests(instance) == before

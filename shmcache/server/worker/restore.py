@@ -3,7 +3,7 @@
 import time
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from ... import _engine
 from ...errors import ConfigError
@@ -16,6 +16,11 @@ from ...protocol.wire.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import used_by_others
+
+_SIZING_STEPS: Final = 128
+"""How often a load compares the index with its entries."""
+_SIZING_GROWTH_MAX: Final = 12
+"""An estimate is at most so many times the entries so far, since an AOF may go on to overwrite them."""
 
 
 def restore_shard(
@@ -73,6 +78,28 @@ def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: by
     return owner.apply(records, is_logged=False)
 
 
+class IndexSizer:
+    """Grows the index ahead of the entries that no manifest counts: those of the AOF, and the elements of large collections."""
+
+    def __init__(self, owner: _engine.Owner, keys: int) -> None:
+        self._owner, self._reserved = owner, keys
+        self._entries = self._read_bytes = 0
+        owner.reserve(keys)
+
+    def note(self, loaded: Loaded) -> None:
+        """Once the reserved buckets are used up, assume that the rest of the files is like their last part."""
+        step_bytes = loaded.read_bytes - self._read_bytes
+        if step_bytes <= loaded.total_bytes // _SIZING_STEPS:
+            return
+        stats = self._owner.stats()
+        entries = stats["keys"] + stats["parts"] + stats["tombstones"]
+        if entries > self._reserved:
+            coming = max(0, entries - self._entries) * (loaded.total_bytes - loaded.read_bytes) // step_bytes
+            self._reserved = min(entries + coming, entries * _SIZING_GROWTH_MAX)
+            self._owner.reserve(self._reserved)
+        self._entries, self._read_bytes = entries, loaded.read_bytes
+
+
 def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: PersistenceRegion, log: Any) -> Loaded:
     folder = Path(settings.data_dir)
     found = settings.restore
@@ -83,6 +110,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
 
     def say(loaded: Loaded) -> None:
         """The supervisor adds up the shards."""
+        sizer.note(loaded)
         region.store_row(settings.shard, Row.READ_BYTES, loaded.read_bytes)
         region.store_row(settings.shard, Row.TOTAL_BYTES, loaded.total_bytes)
 
@@ -101,7 +129,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
     cipher = open_cipher(settings.data_key_file)
     owner.begin_load(owner.memory[2] * settings.shards if settings.moves_memory else 0)
     while True:
-        owner.reserve(expected_keys(restore, settings.shard, settings.shards, slots))
+        sizer = IndexSizer(owner, expected_keys(restore, settings.shard, settings.shards, slots))
         loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
         say(loaded)
         if owner.end_load():

@@ -44,3 +44,19 @@ impl Reservation {
         };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_held_while_entries_arrive() {
+        let mut reservation = Reservation::Held { entries: 0, since_ms: 0 };
+        for (entries, now_ms) in [(0, REVIEW_MS - 1), (1000, REVIEW_MS), (2000, 2 * REVIEW_MS)] {
+            reservation.review(entries, 6400, now_ms);
+            assert!(matches!(reservation, Reservation::Held { .. }));
+        }
+        reservation.review(2010, 6400, 3 * REVIEW_MS);
+        assert_eq!(reservation, Reservation::Released);
+    }
+}

@@ -8,7 +8,8 @@ use crate::index::{Found, EXPECTED};
 use protocol::Refused;
 use shm::layout::*;
 use shm::log::mark::Mark;
-use shm::log::record::{records, Effect, Record};
+use shm::log::record::{Effect, Record, HEADER_BYTES};
+use std::collections::VecDeque;
 
 /// Fewer bytes of records may leave most of a new slab empty.
 const PREFAULT_BYTES_MIN: usize = 16 << 10;
@@ -88,43 +89,46 @@ impl Owner {
         replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
         self.heap.prefaults = data.len() >= PREFAULT_BYTES_MIN;
-        let result = self.replay_prefetched(records(data), replay);
+        let result = self.replay_prefetched(data, replay);
         self.heap.prefaults = false;
         result
     }
 
-    /// A record's bucket is prefetched EXPECTED records before its turn, and what the bucket leads to half as many.
+    /// Three batches are under way: the buckets of the newest are prefetched, then what the next one's buckets lead to, and
+    /// the oldest is replayed. Prefetches that follow each other directly overlap their page table walks.
     #[inline]
     fn replay_prefetched<'a>(
         &mut self,
-        mut items: impl Iterator<Item = Result<(Record<'a>, usize), (usize, &'static str)>>,
+        data: &'a [u8],
         mut replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
-        // A ring of records, each with its end and its key's hash.
-        let mut ahead = [None; EXPECTED];
-        let (mut decoded, mut replayed, mut damage) = (0, 0, None);
+        let mut ahead = VecDeque::with_capacity((data.len() / HEADER_BYTES as usize).min(3 * EXPECTED));
+        let (mut at, mut damage, mut due) = (0, None, 0);
         loop {
-            while decoded < replayed + EXPECTED {
-                match items.next() {
-                    Some(Ok((record, end))) => {
-                        let hash = self.index.hash(record.key);
-                        self.index.prefetch(&self.map, hash);
-                        self.hints.prefetch(self.index.marks_of(hash));
-                        ahead[decoded % EXPECTED] = Some((record, end, hash));
-                        decoded += 1;
+            let known = ahead.len();
+            while at < data.len() && damage.is_none() && ahead.len() < known + EXPECTED {
+                match Record::decode(&data[at..]) {
+                    Ok((record, length)) => {
+                        at += length;
+                        ahead.push_back((record, at, self.index.hash(record.key)));
                     }
-                    Some(Err((at, what))) => damage = Some(ApplyError::Corrupt(at, what)),
-                    None => break,
+                    Err(what) => damage = Some(ApplyError::Corrupt(at, what)),
                 }
             }
-            if let Some((_, _, hash)) = ahead[(replayed + EXPECTED / 2) % EXPECTED] {
+            if ahead.is_empty() {
+                return damage.map_or(Ok(()), Err);
+            }
+            for &(_, _, hash) in ahead.range(known..) {
+                self.index.prefetch(&self.map, hash);
+                self.hints.prefetch(self.index.marks_of(hash));
+            }
+            for &(_, _, hash) in ahead.range(due..known) {
                 self.index.expect_behind(&self.map, &self.hints, hash);
             }
-            let Some((record, end, _)) = ahead[replayed % EXPECTED].take() else {
-                return damage.map_or(Ok(()), Err);
-            };
-            replay(self, record, end)?;
-            replayed += 1;
+            for (record, end, _) in ahead.drain(..due) {
+                replay(self, record, end)?;
+            }
+            due = known - due;
         }
     }
 

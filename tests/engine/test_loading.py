@@ -1,0 +1,123 @@
+"""Filling a shard in bulk: an index that is sized in advance, and records that are not logged."""
+
+from contextlib import suppress
+
+import pytest
+
+from shmcache import _engine
+from tests.engine.regions import settle, walk
+
+KEYS = 40_000
+LIMIT_BYTES = 2 << 20
+
+
+@pytest.fixture
+def source(writers):
+    writer = writers()
+    for first in range(0, KEYS, 1000):
+        writer.command("MSET", *(word for n in range(first, first + 1000) for word in (f"key:{n}", "v" * 60)))
+    return writer
+
+
+def frames(source):
+    return walk(source.regions.reader(), 16 << 10)
+
+
+def buckets(writer):
+    return writer.owner.stats()["buckets"]
+
+
+def test_a_reserved_index_moves_no_entry(source, writers):
+    """Each split would read the keys of a bucket again."""
+    target = writers()
+    steps = 1
+    while not target.owner.reserve(KEYS, 0):
+        steps += 1
+    assert steps > 50
+    for records in frames(source):
+        target.owner.apply(records)
+        target.owner.tick()
+        assert buckets(target) == buckets(source)
+    assert target.owner.digest() == source.owner.digest()
+    target.owner.verify()
+
+
+def test_reserving_keeps_the_entries(source):
+    before = source.owner.digest()
+    source.command("SET", "mortal", "v", "PX", 1)
+    source.reattach()
+    while not source.owner.reserve(4 * KEYS, 0):
+        assert source.regions.reader().get("key:7") == b"v" * 60
+    source.command("DEL", "mortal")
+    assert source.owner.digest() == before
+    source.owner.verify()
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+def test_a_wrong_count_costs_no_key(source, writers, policy):
+    def keys_that_fit(count):
+        owner = writers(LIMIT_BYTES, policy=policy).owner
+        owner.reserve(count)
+        assert owner.memory[0] <= LIMIT_BYTES // 8
+        with suppress(_engine.CommandError):
+            for number in range(KEYS):
+                owner.command("SET", number, bytes(1000))
+        owner.verify()
+        return owner.stats()["keys"]
+
+    assert keys_that_fit((1 << 64) - 1) == pytest.approx(keys_that_fit(0), abs=2)
+
+
+def test_a_load_ends_without_unused_buckets(source, writers):
+    target = writers()
+    target.owner.begin_load()
+    target.owner.reserve(KEYS * 3 // 2)
+    for records in frames(source):
+        target.owner.apply(records)
+    assert target.owner.end_load()
+    assert buckets(target) == buckets(source)
+
+
+def test_unlogged_records_leave_a_gap_in_the_log(source, writers):
+    target = writers(log_bytes=64 << 10)
+    for records in frames(source):
+        target.owner.apply(records, is_logged=False)
+    source.tailer.resume_at_oldest()
+    source.news()
+    source.command("SET", "key:1", "w" * 60)
+    # A group that is too large for the target's ring.
+    source.command("MSET", *(word for n in range(2000) for word in (f"key:{n}", "other")))
+    source.command("DEL", "key:2")
+    target.owner.apply(source.news(), is_logged=False)
+    assert 0 < target.owner.log_position < KEYS
+    with pytest.raises(_engine.Overtaken):
+        target.news()
+    target.reattach()
+    settle(target.owner)
+    assert target.owner.digest() == source.owner.digest()
+    target.tailer.resume_at_oldest()
+    target.command("SET", "next", "v")
+    (record,) = target.records()
+    assert record.key == b"next"
+    assert record.stamp > source.owner.last_stamp
+
+
+def test_the_records_before_a_corrupt_one_are_applied(source, writers):
+    records = next(frames(source))
+    count = len(_engine.decode_records(records))
+    target = writers()
+    with pytest.raises(_engine.EngineError, match="checksum"):
+        target.owner.apply(records[:-1] + b"\1", is_logged=False)
+    assert target.owner.stats()["keys"] == count - 1
+    target.tailer.resume_at_oldest()
+    target.command("SET", "next", "v")
+    assert len(target.records()) == 1
+
+
+def test_the_first_full_sync_walks_no_buckets(source, writers):
+    target = writers(replica=True)
+    target.owner.reserve(KEYS)
+    assert target.owner.mark_stale(0, None, 0) == 0
+    for records in frames(source):
+        target.owner.apply(records)
+    assert target.owner.sweep_stale(0, None, 0) == (0, 0)
