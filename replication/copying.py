@@ -20,7 +20,6 @@ from shmcache.limits import (
     COPY_BYTES_MAX,
     COPY_IDLE_S_MAX,
     COPY_PRESSED_IDLE_S_MAX,
-    PIECE_BYTES_MAX,
     SLICE_BYTES,
     SLICE_BYTES_MAX,
     SLICE_BYTES_MIN,
@@ -190,7 +189,7 @@ class Copy:
         if most is None:
             return found | piece(found["records"], start)
         # A slice may exceed its size by a bucket or a transaction.
-        piece_bytes = 2 * max(PIECE_BYTES_MAX // 2, min(most, SLICE_BYTES_MAX))
+        piece_bytes = 2 * max(SLICE_BYTES, min(most, SLICE_BYTES_MAX))
         part = piece(memoryview(found["records"]), start or 0, piece_bytes)
         return found | part | {"bytes": len(part["records"]), "checksum": slice_checksum(part["records"])}
 
@@ -284,9 +283,9 @@ class Copies:
             self._copies[replica, shard] = token, copy
 
         def answered(result: Any) -> None:
+            reply(result)
             if isinstance(result, Exception) and getattr(result, "code", "") not in ("BUSY", "DONE"):
                 copy.close()
-            reply(result)
 
         copy.request(request, answered)
         return is_new

@@ -388,7 +388,7 @@ COPIES_BYTES_MAX: Final = 320 << 20
 COPY_IDLE_S_MAX: Final = 30.0
 """A source ends the full sync of a shard that gets no request for so long."""
 COPY_PRESSED_IDLE_S_MAX: Final = 8.0
-"""The same while other copies wait for memory."""
+"""The same while other copies wait for memory. A connection that takes no bytes for so long is closed."""
 FETCHES_KEPT_MAX: Final = 4
 """Large parts of the logs that a relay keeps while replicas fetch them piece by piece."""
 FETCH_KEPT_S: Final = 10.0

@@ -33,7 +33,6 @@ from shmcache.limits import (
     LOG_SILENCE_MS_MAX,
     SLICE_BYTES,
     SLICE_BYTES_MAX,
-    SLICE_RETRY_MS,
     SLICES_IN_FLIGHT,
     SLICES_UNAPPLIED_BYTES_MAX,
 )
@@ -148,7 +147,7 @@ class Link:
                 self.calm_until = now + LINK_LOOK_MS / 1000
             else:
                 # A busy full sync has many events that concern only the applier. The others end the pause.
-                self.calm_until = now + SLICE_RETRY_MS / 1000 if self._puller.is_active else 0.0
+                self.calm_until = self._puller.calm_until(now)
                 self._ask_missing(now)
             self._send_acks()
 
@@ -525,7 +524,7 @@ class Link:
             self.fail(f"full sync of shard {number}: {error}")
 
     def _take_slice(self, number: int, result: dict[str, Any]) -> None:
-        shard, self.calm_until = self.shards[number], 0.0
+        shard = self.shards[number]
         shard.copied_bytes += result["size"]
         shard.has_large_slice |= result["size"] > 2 * SLICE_BYTES_MAX
         shard.permille = 1000 if result["done"] else int(result.get("permille", 0))
@@ -546,6 +545,7 @@ class Link:
             self._walks.start()
 
     def _end_copy(self, number: int, shard: ShardLink) -> None:
+        self.calm_until = 0.0
         self._puller.cancel(number)
         # A request for the slice after the last lets the upstream free those that it has kept.
         end = shard.window.next

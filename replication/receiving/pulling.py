@@ -17,6 +17,7 @@ from shmcache.limits import (
     COPIES_MAX,
     FAST_COPIES_MAX,
     FAST_LINK_BYTES_PER_S,
+    LINK_LOOK_MS,
     SLICE_BYTES,
     SLICE_BYTES_MAX,
     SLICE_RETRY_MS,
@@ -86,6 +87,12 @@ class Puller:
     def copies_max(self) -> int:
         return FAST_COPIES_MAX if self._pace.is_fast else COPIES_MAX
 
+    def calm_until(self, now: float) -> float:
+        """Until then only a reply or an applied slice makes a request due; 0 without copies."""
+        if not self._windows:
+            return 0.0
+        return self._retry_at if self._postponed else now + LINK_LOOK_MS / 1000
+
     def request(
         self, shard: int, window: Window, ahead: int, now: float, arguments: Callable[[], dict[str, Any]]
     ) -> list[int]:
@@ -128,6 +135,8 @@ class Puller:
     def close(self) -> None:
         """Cancel all copies, and disconnect."""
         self._windows.clear()
+        self._postponed.clear()
+        self._pace = Pace()
         self._questions.forget()
         self._wires.close_slices()
 

@@ -147,8 +147,9 @@ class Export(Job):
 
         def answered(result: Any) -> None:
             if isinstance(result, Exception):
-                self._note_error(result)
-                return reply(result)
+                # The cause goes first: ending the attempt refuses all other requests.
+                reply(result)
+                return self._note_error(result)
             reply(result | {"stamp": self._stamp})
 
         self._copies[shard].request(request, answered)

@@ -4,10 +4,10 @@ import itertools
 import os
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import psutil
 import pytest
+import zmq
 
 import shmcache
 from cli.replication import relay_call
@@ -21,6 +21,8 @@ from shmcache.limits import (
     SLICES_AHEAD_S,
     SLICES_IN_FLIGHT,
 )
+from shmcache.protocol.connections import curve
+from shmcache.protocol.wire import control
 from shmcache.replication import copying
 from shmcache.replication.copying import Copies, Copy, CopyPool, Request
 from shmcache.replication.receiving.applying import Applier
@@ -29,6 +31,7 @@ from shmcache.replication.shipping import OwnLogs
 from tests.replication.pairs import primary, relay_pid, status, wait_caught_up, wait_equal
 from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until
+from tests.support.tiers import scaled
 
 LARGE = os.urandom(3 << 20)
 DATA = {b"k%d" % number: b"%d" % number * 200 for number in range(4000)} | {b"large": LARGE}
@@ -207,6 +210,42 @@ def test_a_copy_keeps_one_large_value_beyond_its_limit(logs, monkeypatch):
     sync.finish(check)
 
 
+def test_the_first_refusal_names_a_log_overrun():
+    with primary(workers=1, log_size="64KB") as one, shmcache.connect(one.url) as client:
+        jobs, replies = [], []
+        copies = Copies(OwnLogs(one.snapshot()), CopyPool(lambda work, done: jobs.append((work, done))))
+        for number in range(SLICES_IN_FLIGHT):
+            copies.request("r", 0, 1, Request(number, 0, 0, 1), replies.append)
+        for work, done in jobs:
+            for first in range(0, 2000, 10):
+                client.mset(dict.fromkeys(range(first, first + 10), "v" * 100))
+            done(work())
+        assert [reply.code for reply in replies[2:]] == ["GONE"] * 2 and "log overrun" in replies[2].message
+
+
+@pytest.mark.slow
+def test_the_connection_of_a_replica_that_reads_nothing_is_closed():
+    with (
+        primary(workers=1, memory="64MB") as one,
+        shmcache.connect(one.url) as client,
+        zmq.Context() as context,
+    ):
+        client.mset({number: LARGE[: 1 << 20] for number in range(8)})
+        relay = psutil.Process(relay_pid(one))
+
+        def connections():
+            return [each for each in relay.net_connections("tcp") if each.status == psutil.CONN_ESTABLISHED]
+
+        with context.socket(zmq.DEALER) as stalled:
+            stalled.linger, stalled.rcvhwm, stalled.rcvbuf, stalled.reconnect_ivl = 0, 1, 4096, -1
+            stalled.connect(status(one)["relay"])
+            for number in range(SLICES_IN_FLIGHT):
+                fields = {"replica": "r", "shard": 0, "copy": 1, "number": number, "from": 0, "most": 2 << 20}
+                stalled.send_multipart(control.seal(control.request("slice", fields)))
+            wait_until(connections)
+            wait_until(lambda: not connections(), 3 * COPY_PRESSED_IDLE_S_MAX)
+
+
 def link_of(instance):
     try:
         return status(instance)["links"][0]
@@ -220,15 +259,19 @@ def private_bytes(pid):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("theirs", "own", "compress"), [(3, 2, False), (2, 5, True)])
-def test_stalls_and_kills_during_a_sync_lose_nothing(theirs, own, compress):
+@pytest.mark.parametrize(
+    ("theirs", "own", "is_remote"), scaled([(3, 2, True)], [(3, 2, True), (2, 5, False)])
+)
+def test_stalls_and_kills_during_a_sync_lose_nothing(theirs, own, is_remote, tmp_path):
     """The replica's first worker is stopped in the middle of each attempt, and then a process is killed."""
     options = {"memory": "256MB", "worker_timeout": "60s"}
+    if is_remote:
+        secret, public = curve.generate(tmp_path / "keys", "node")
+        options |= {"curve": "on", "server_key": secret, "authorized": public.parent, "peer_keys": public}
     with (
-        primary(workers=theirs, compress=compress, **options) as one,
+        primary(workers=theirs, compress=is_remote, **options) as one,
         primary(workers=own, **options) as two,
         shmcache.connect(one.url, timeout=30) as client,
-        ThreadPoolExecutor(1) as executor,
     ):
         for first in range(0, 100_000, 2000):
             client.mset({f"k{number}": f"{number:08}" * 120 for number in range(first, first + 2000)})
@@ -241,7 +284,7 @@ def test_stalls_and_kills_during_a_sync_lose_nothing(theirs, own, compress):
             try:
                 # Meanwhile the primary serves, and reads no further slices.
                 writes = {f"k{number}": turn for number in range(turn, 100_000, 97)}
-                executor.submit(client.mset, writes).result(10)
+                client.mset(writes)
                 client.delete(*(f"k{number}" for number in range(turn, 100_000, 101)))
                 time.sleep(0.1)
                 assert private_bytes(relay_pid(one)) - resident < theirs * (16 << 20)

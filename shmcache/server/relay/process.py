@@ -28,6 +28,7 @@ from ...errors import (
 from ...limits import (
     CHANNEL_UPSTREAMS_MAX,
     COPIED_FRAME_BYTES_MAX,
+    COPY_PRESSED_IDLE_S_MAX,
     LINK_LOOK_MS,
     MOVE_TAIL_MS,
     PUBLISH_QUEUE_FRAMES,
@@ -93,7 +94,7 @@ class RelayProcess:
         self._settings, self._log = settings, log
         self._directory = Directory.open(settings.instance)
         self.selector = Selector()
-        self._threads = Threads(self.selector, stream_threads(len(self._directory.snapshot().shards)))
+        self._threads = Threads(self.selector, stream_threads(len(self._directory.snapshot().shards) or 1))
         self.context = zmq.Context(io_threads=self._threads.io_threads)
         self.security = Security(**settings.security, log=log)
         self._network = Network(self.context, self.selector, self.security)
@@ -103,6 +104,8 @@ class RelayProcess:
             cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
             self._operators = Operators(settings.operator_keys, settings.security, cluster, log)
         keep_alive(self._peers)
+        # ZeroMQ keeps the slices for a replica that reads nothing, until their connection ends.
+        self._peers.tcp_maxrt = int(COPY_PRESSED_IDLE_S_MAX * 1000)
         self._peers.router_handover = 1
         self._peers.affinity = self._threads.slice_affinity
         self._log_socket = self.context.socket(zmq.PUB)
