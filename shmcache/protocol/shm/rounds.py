@@ -42,8 +42,9 @@ class Rounds:
         """What is new: a frame of each log at most, and then what these need. `reads_on`: False for nothing but that."""
         found: Frames = []
         if reads_on:
-            for shard in range(len(self._tailers)):
-                self._take(shard, EVERYTHING, found)
+            for shard, tailer in enumerate(self._tailers):
+                if tailer.lag_bytes:
+                    self._take(shard, EVERYTHING, found)
         looks = 0
         while self.lacking and looks < ROUND_LOOKS:
             before = len(found), len(self.lacking)
