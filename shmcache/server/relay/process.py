@@ -85,6 +85,8 @@ _KEPT_BYTES: Final = 64 << 20
 _MAPPED_BYTES: Final = 8 << 20
 """Above the size of frames and slices."""
 _MORE_NOW: Final = int(zmq.SNDMORE | zmq.NOBLOCK)
+_BUSY_TURNS: Final = 10
+"""With more turns between two looks, the loop does not work out how long it could sleep: that takes a tenth of a turn."""
 
 
 class RelayProcess:
@@ -188,7 +190,7 @@ class RelayProcess:
     def run(self, stop: StopFlag) -> None:
         """Serve until `stop` is set."""
         relay, publisher = self.relay, self.relay.publisher
-        look_at = 0.0
+        look_at, turns, is_busy = 0.0, 0, False
         self.selector.wake_on_signals()
         while not stop.set:
             now = time.monotonic()
@@ -199,14 +201,15 @@ class RelayProcess:
                     poll_ms = MOVE_TAIL_MS
             if now >= publisher.due_at:
                 publisher.step(relay.identity.history, relay.identity.epoch, now)
+            turns += 1
             if now >= look_at:
-                look_at = now + LINK_LOOK_MS / 1000
+                look_at, turns, is_busy = now + LINK_LOOK_MS / 1000, 0, turns > _BUSY_TURNS
                 for unfinished in self._unfinished:
                     unfinished.look()
                 self._look_around()
                 self._transfers.tick(now)
             relay.tick(now)
-            is_waiting = self.steering is not None or self.questions or self._to_open
+            is_waiting = is_busy or self.steering is not None or self.questions or self._to_open
             if not is_waiting and (idle_ms := relay.idle_ms(now)) > poll_ms:
                 poll_ms = idle_ms
                 for wires in self._wires:
