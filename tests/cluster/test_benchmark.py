@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from shmcache.cli.bench.cluster import acknowledged
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
@@ -55,3 +57,9 @@ def test_a_move_is_measured_and_a_missing_peer_is_named():
     assert slowest["note"].startswith("0 failed calls")
     assert move["ratio"] or absent[0]["note"].startswith("peer missing: valkey-server")
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
+
+
+@pytest.mark.slow
+def test_acknowledged_writes_are_measured_for_a_pair_and_a_cluster(redis_server_program):
+    rows = [row for row in acknowledged.run(5) if row.peer == "redis-server"]
+    assert [row.ratio > 0 and row.p99_us >= row.value for row in rows] == [True] * 6

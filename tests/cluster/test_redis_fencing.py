@@ -132,3 +132,17 @@ def test_a_standby_that_does_not_take_over_sends_its_new_clients_away(etcd, conn
             assert reader.ask("GET k") == "$-1"
         assert misled_writer.reply().startswith("-READONLY")
         assert (misled_reader.reply(), reader.ask("GET k")) == (None, "$-1")
+
+
+@pytest.mark.slow
+def test_wait_confirms_no_write_that_the_standby_lacks(etcd, connect):
+    with replica_set(etcd, (2, 1, 1), failover_after="5s", **RESP) as nodes:
+        primary, standby = settle(nodes)[:2]
+        other = next(node for node in nodes.running() if node not in (primary, standby))
+        client, reader = connect(primary, "SET k old", "WAIT 2 0"), connect(other)
+        # Without its agent, the primary cannot choose another standby.
+        with stopped(primary.child_pid("agent"), standby.child_pid("relay")):
+            assert client.ask("SET k new") == "+OK"
+            wait_until(lambda: reader.ask("GET k") == b"new", SETTLE_S)
+            assert client.ask("WAIT 1 30") == 0
+        assert client.ask("WAIT 2 0") == 2
