@@ -19,12 +19,20 @@ from ..protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
 from ..protocol.shm.rounds import Frames
 from .blocks import BlockWriter, Cipher
 from .files import Files
-from .recovery import NOWHERE, close_open_segments, find_restore
-from .segments import SegmentMeta, SegmentWriter, is_suspect, mark_suspect, segment_numbers
+from .recovery import NOWHERE, Restore, close_open_segments, find_restore
+from .segments import Scan, SegmentMeta, SegmentWriter, is_suspect, mark_suspect, segment_numbers
 from .snapshots import snapshot_numbers
 
 NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _SYNCS_TIMED: Final = 300
+
+
+def _ends_early(last: Scan, restore: Restore) -> bool:
+    """Whether the snapshot has writes that the last segment lacks. To continue it would hide that gap from older snapshots."""
+    snapshot = restore.snapshot
+    if snapshot is None or snapshot.lineage != last.meta.lineage:
+        return False
+    return any(part.end > last.positions.get(part.shard, 0) for part in snapshot.shards)
 
 
 class Appender:
@@ -93,7 +101,7 @@ class Appender:
             return None
         if scan.meta.lineage == lineage:
             return self._start(number + 1, True, scan.positions, scan.file_id.hex())
-        if continues == number and NOWHERE not in bases.values():
+        if continues == number and NOWHERE not in bases.values() and not _ends_early(scan, restore):
             return self._start(number + 1, True, bases, scan.file_id.hex())
         return None
 

@@ -14,9 +14,9 @@ from shmcache.limits import BLOCK_COMPRESSED_BYTES_MAX
 from shmcache.persistence.files import OS_FILES, OsFile
 from shmcache.persistence.recovery import prepare_folder
 from shmcache.persistence.snapshot_job import SnapshotJob
-from shmcache.persistence.snapshots import FOLDER, SnapshotWriter
+from shmcache.persistence.snapshots import FOLDER, SnapshotWriter, remove_snapshot, snapshot_numbers
 from shmcache.persistence.walking import Walk
-from tests.support.disk_lives import Shards, read_back, span_key
+from tests.support.disk_lives import Life, Shards, read_back, span_key
 from tests.support.instance import wait_until
 
 MIB = 1 << 20
@@ -131,3 +131,28 @@ def test_only_one_large_value_is_in_memory(tmp_path, monkeypatch):
             tracemalloc.stop()
         assert 2 * size < job.walk.manifest.bytes < 2 * size + MIB
         assert_restores(tmp_path, shards, **memory)
+
+
+@pytest.mark.parametrize("is_ahead", [False, True])
+def test_the_aof_does_not_continue_across_writes_that_only_a_snapshot_has(tmp_path, is_ahead):
+    """A crash just after the snapshot, a cold start, and then the loss of that snapshot."""
+    with contextlib.closing(Life(tmp_path, 0, "always", 1)) as life:
+        life.command("SET", "deleted", 1)
+        life.keeper.snapshot()
+        while snapshot_numbers(tmp_path) != [1]:
+            life.keeper.turn(1)
+        life.keeper.snapshot()
+        life.command("DEL", "deleted")
+        while snapshot_numbers(tmp_path) != [1, 2]:
+            life.keeper.step_snapshot() if is_ahead else life.keeper.turn(2)
+    with contextlib.closing(Life(tmp_path, 0, "always", 1)) as life:
+        life.command("SET", "later", 1)
+        life.keeper.turn(3)
+        while not life.keeper.aof.is_based:
+            life.keeper.turn(4)
+        digests = life.shards.digests(1)
+    remove_snapshot(OS_FILES, tmp_path, 2)
+    with contextlib.closing(Shards(1)) as again:
+        read_back(tmp_path, again)
+        assert again.digests(1) == digests
+    assert snapshot_numbers(tmp_path) == [3 if is_ahead else 1]

@@ -66,6 +66,9 @@ class SmallKeeper:
         self.aof.step(now)
         if not self.aof.is_based and self._walk is None and now >= self._retry_at:
             self._rebase()
+        self.step_snapshot()
+
+    def step_snapshot(self) -> None:
         walk = self._walk
         if walk is None:
             return
