@@ -182,9 +182,13 @@ def call_supervisor(name: str, call: str, timeout: float = 5.0, **arguments: Any
 
 def start_process(name: str, part: str, timeout: float = 5.0) -> None:
     """Have an instance start its relay or keeper, if it did without so far. Raises InstanceNotFound, ConfigError, Unavailable."""
+    from shmcache.protocol.shm.progress import read_progress
+
     until = time.monotonic() + timeout
     while not call_supervisor(name, "start", role=part)["ready"]:
         if time.monotonic() > until:
+            if (progress := read_progress(name)) and progress.operation != "snapshot":
+                raise Unavailable(f"instance {name!r} is not ready ({progress}): try again later")
             raise Unavailable(f"the {part} of instance {name!r} did not start: see the instance's log")
         time.sleep(0.05)
 

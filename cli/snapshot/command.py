@@ -84,7 +84,9 @@ def save(
         number = keeper_call(name, "save", {"wait": False})["number"]
         last = wait(number)["last_snapshot"] or {"number": 0}
     if last["number"] < number:
-        fail(f"snapshot {number} failed: {keeper_call(name, 'status')['last_error']}")
+        # Only a new keeper knows neither the snapshot nor an error.
+        reason = keeper_call(name, "status")["last_error"] or "the keeper process was restarted; run the command again"
+        fail(f"snapshot {number} failed: {reason}")
     found = {"number": number, "keys": last["keys"], "bytes": last["bytes"], "seconds": round(time.monotonic() - began, 3)}
     if as_json:
         print(json.dumps(found))

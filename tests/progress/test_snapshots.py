@@ -1,7 +1,9 @@
 """A slow snapshot shows its progress, and those who wait for it follow that."""
 
 import importlib
+import os
 import re
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -9,10 +11,12 @@ import redis
 
 import shmcache
 from shmcache.cli.common import progress
+from shmcache.cli.common.connection import start_process
+from shmcache.cli.common.folder import keeper_call
 from shmcache.cli.snapshot import command
 from shmcache.protocol.shm.progress import read_progress
 from tests.progress.conftest import KEYS, await_estimate
-from tests.support.instance import wait_until
+from tests.support.instance import role_of, wait_until
 from tests.support.ports import free_port
 from tests.support.words import in_process, refused
 
@@ -52,3 +56,24 @@ def test_save_and_stop_outlast_their_timeouts_while_the_snapshot_advances(slowed
     assert done.returncode == 0, done
     assert re.search(rb"^snapshot: \d+ %, 0:00:\d\d left$", done.stderr, re.M)
     assert any(re.match(r"EXTEND_TIMEOUT_USEC=\d+\nSTATUS=snapshot: ", one) for one in slowed.notifications())
+
+
+def test_save_says_that_the_keeper_was_restarted(slowed, capsys, monkeypatch):
+    def keepers():
+        return {pid for pid in slowed.instance.child_pids() if role_of(pid) == "keeper"}
+
+    def call_and_kill(name, call, *given, **named):
+        reply = keeper_call(name, call, *given, **named)
+        if call == "save":
+            (pid,) = keepers()
+            os.kill(pid, signal.SIGKILL)
+            wait_until(lambda: keepers() - {pid})
+            start_process(name, "keeper", 30)
+        return reply
+
+    slowed.restart()
+    slowed.await_ready()
+    slowed.hold.touch()
+    monkeypatch.setattr(command, "keeper_call", call_and_kill)
+    done = in_process(capsys, "snapshot", "save", slowed.name)
+    refused(done, "failed: the keeper process was restarted")

@@ -12,7 +12,8 @@ import pytest
 
 import shmcache
 from shmcache.cli.cluster import probes
-from shmcache.errors import CacheTimeout
+from shmcache.cli.common.connection import start_process
+from shmcache.errors import CacheTimeout, Unavailable
 from shmcache.limits import PROGRESS_TIMEOUT_S
 from shmcache.persistence.recovery import find_restore, load
 from shmcache.protocol.shm.directory import even_slots
@@ -41,6 +42,8 @@ def test_a_restore_keeps_its_time_only_while_it_advances(slowed, capsys, monkeyp
     assert b"\n  restore: " in in_process(capsys, "status", slowed.name).stdout
     assert probe("live").stdout.startswith(b"live: starting (restore: ")
     refused(probe("ready"), "not ready: restore: ")
+    with pytest.raises(Unavailable, match=r"is not ready \(restore: "):
+        start_process(slowed.name, "keeper", 0)
 
     wait_until(lambda: read_progress(slowed.name).idle_s >= 2)
     assert any(message.startswith(EXTEND + "restore: ") for message in slowed.notifications())
