@@ -11,8 +11,8 @@ from .common import exit_codes
 def _arguments(words: list[str]) -> dict[str, str]:
     found: dict[str, str] = {}
     for word in words:
-        name, _, value = word.removeprefix("--").partition("=")
-        found[name.replace("-", "_")] = value or "true"
+        name, equals, value = word.removeprefix("--").partition("=")
+        found[name.replace("-", "_")] = value if equals else "true"
     return found
 
 
