@@ -315,13 +315,18 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "WAIT",
-        "It covers the earlier writes of all clients, and inside MULTI those of its own transaction. "
+        "It covers the earlier writes of all clients. It also blocks inside MULTI, and covers its writes. "
         "A replica stops counting after 3 s of silence. In a cluster, the result is 0 until the standby "
-        "has the writes. A replica that forwards writes forwards WAIT, too. It fails with OUTCOMEUNKNOWN "
+        "has the writes. A replica that forwards writes forwards WAIT, too. Any other replica counts its own "
+        "replicas, and refuses WAIT on a connection that has sent a write. WAIT fails with OUTCOMEUNKNOWN "
         "if the instance has begun a full or partial sync since the connection's last write. "
         "Scripts cannot call it.",
     ),
-    ("WAITAOF", "`numreplicas` must be 0. Scripts cannot call it."),
+    (
+        "WAITAOF",
+        "`numreplicas` must be 0. It also blocks inside MULTI, and works on a replica. "
+        "Scripts cannot call it.",
+    ),
     (
         "ACL SETUSER",
         "Command rules keep their order, without those that later rules undo; Redis rewrites them in the "

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import socket
 import time
 
 import pytest
@@ -112,18 +113,30 @@ def test_arguments_are_answered_as_by_redis(shared, connect, command, expected):
     assert connect(shared[0], "WAIT 1 0").ask(command) == expected
 
 
-def test_a_replica_refuses_to_wait(shared, connect):
-    for name, command in (("WAIT", "WAIT 0 0"), ("WAITAOF", "WAITAOF 0 0 0")):
-        assert (
-            connect(shared[1]).ask(command).startswith(f"-ERR {name} cannot be used with replica instances")
-        )
+def test_a_replica_counts_its_own_replicas(shared, connect):
+    client = connect(shared[1])
+    assert replies(client, "WAIT 0 0", "WAIT 1 10", "WAITAOF 0 0 0") == [0, 0, [0, 0]]
+    assert client.ask("SET k v").startswith("-READONLY")
+    assert client.ask("WAIT 0 0").startswith("-ERR WAIT cannot be used with replica instances")
 
 
-def test_wait_does_not_block_in_a_transaction(shared, connect):
-    client = connect(shared[0], "WAIT 1 0")
-    assert replies(client, "MULTI", "WAIT 2 0", "EXEC")[-1] == [1]
+def test_wait_in_a_transaction_waits_for_its_writes(shared, connect):
+    """redis-py's pipelines are transactions by default."""
+    admin, client = connect(shared[0]), connect(shared[0], "WAIT 1 0", "MULTI")
     with stopped(relay_pid(shared[1])):
-        assert replies(client, "MULTI", "SET k new", "WAIT 1 0", "EXEC")[-1] == ["+OK", 0]
+        assert replies(client, "SET k new", "WAIT 1 10", "WAIT 1 0", "PING") == ["+QUEUED"] * 4
+        client.send("EXEC")
+        admin.wait_blocked(1)
+        time.sleep(0.1)
+    assert client.reply() == ["+OK", 0, 1, "+PONG"]
+
+
+def test_a_transaction_ends_although_its_client_hangs_up_in_wait(shared, connect):
+    admin, client = connect(shared[0]), connect(shared[0])
+    client.send("MULTI", "WAIT 2 0", "PING", "EXEC")
+    admin.wait_blocked(1)
+    client.socket.shutdown(socket.SHUT_WR)
+    assert [client.reply() for _ in range(4)][-1][-1] == "+PONG"
 
 
 def test_client_unblock_ends_a_wait(shared, connect):
@@ -217,8 +230,17 @@ def test_waitaof_is_a_blocking_command(connect, tmp_path):
         admin, client = connect(one), connect(one, "SET k old", "WAITAOF 1 0 0")
         number = client.ask("CLIENT ID")
         with stopped(one.child_pid("keeper")):
-            assert replies(client, "MULTI", "SET k new", "WAITAOF 1 0 0", "EXEC")[-1] == ["+OK", [0, 0]]
+            assert replies(client, "MULTI", "SET k new", "WAITAOF 1 0 10", "EXEC")[-1] == ["+OK", [0, 0]]
             client.send("WAITAOF 1 0 0")
             admin.wait_blocked(1)
             assert (admin.ask(f"CLIENT UNBLOCK {number}"), client.reply()) == (1, [0, 0])
-        assert client.ask("WAITAOF 1 0 0") == [1, 0]
+        assert replies(client, "MULTI", "SET k last", "WAITAOF 1 0 0", "EXEC")[-1] == ["+OK", [1, 0]]
+
+
+@pytest.mark.slow
+def test_the_middle_of_a_chain_waits_for_its_replica_and_its_disk(shared, connect, tmp_path):
+    options = {"data_dir": str(tmp_path), "aof": "everysec", **RESP}
+    with replica(shared[0], **options) as middle, replica(middle, **RESP) as last:
+        assert replies(connect(shared[0]), "SET k chained", "WAIT 2 0") == ["+OK", 2]
+        assert replies(connect(middle), "WAITAOF 1 0 0", "WAIT 1 0") == [[1, 0], 1]
+        assert connect(last).ask("GET k") == b"chained"

@@ -34,8 +34,7 @@ async def wait(client: Connection, args: list[Any], *, was_recalled: bool) -> An
 async def block(client: Connection, work: Coroutine[Any, Any, Any]) -> Any:
     """The result of `work`, or None if CLIENT UNBLOCK ends it. Raises ShmcacheError."""
     gateway = client.gateway
-    if client.is_in_exec:
-        return await work
+    took_writes = gateway.route.takes_writes
     ended: asyncio.Future[bool] = gateway.loop.create_future()
     task = gateway.loop.create_task(work)
     gateway.blocked[client.id] = ended.set_result
@@ -45,7 +44,7 @@ async def block(client: Connection, work: Coroutine[Any, Any, Any]) -> Any:
             gateway.attachment()
             if task.done():
                 break
-            if client.has_hung_up or client.is_closing or not gateway.route.takes_writes:
+            if client.has_hung_up or client.is_closing or (took_writes and not gateway.route.takes_writes):
                 # As in Redis, the connection closes when the instance becomes a replica.
                 client.close_after_reply()
                 raise Unblocked.by_demotion()

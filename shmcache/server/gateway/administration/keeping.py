@@ -55,11 +55,9 @@ async def waitaof(client: Connection, args: list[bytes]) -> Any:
         raise CommandFailed("ERR", "timeout is negative")
     if timeout_ms + time.time() * 1000 >= 1 << 63:
         raise CommandFailed("ERR", "timeout is out of range")
-    gateway = client.gateway
-    if not gateway.route.takes_writes:
-        raise CommandFailed("ERR", "WAITAOF cannot be used with replica instances. Send it to the primary")
     if replicas:
         raise CommandFailed("ERR", "replicas do not report their fsyncs: numreplicas must be 0. Use WAIT for acknowledgements of replicas")
+    gateway = client.gateway
     region = _region_of(gateway.instance)
     if region is None or not region.word(Word.STATE):
         if local:
@@ -76,7 +74,7 @@ async def waitaof(client: Connection, args: list[bytes]) -> Any:
             await asyncio.sleep(_LOOK_S)
 
     try:
-        if local and not client.is_in_exec and not is_durable():
+        if local and not is_durable():
             await blocking.block(client, until_durable())
         return [int(is_durable()), 0]
     finally:

@@ -110,7 +110,7 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
 @answers("WAIT")
 async def forward_wait(client: Connection, args: list[bytes]) -> Any:
     """On a replica that forwards writes. The port has checked the arguments, and answers every other WAIT itself."""
-    gateway, timeout_ms = client.gateway, 1 if client.is_in_exec else int(args[2])
+    gateway, timeout_ms = client.gateway, int(args[2])
     deadline = Deadline.after((timeout_ms or 3_600_000) / 1000 + RESP_TIMEOUT_S)
     steps = command_steps(gateway.route, ("WAIT", int(args[1]), timeout_ms), deadline)
     try:

@@ -292,6 +292,10 @@ impl Connection {
                 (self.heard, self.is_bulk) = (cx.now, bytes >= BULK_BYTES);
             }
         }
+        if self.has_ended && self.wait == Wait::Replicas && self.is_in_exec {
+            // The rest of the transaction still runs.
+            self.end_wait(cx, Verdict::Nil);
+        }
         // A client that has hung up must not be served an element, nor have a held write executed.
         if self.has_ended && self.is_blocked() {
             self.closing = Closing::Now;

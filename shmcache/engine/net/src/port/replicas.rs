@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// Nothing announces the end of a prepared part, so the thread polls for it.
 const PREPARED_POLL: Duration = Duration::from_millis(1);
-const ON_REPLICA: &str = "WAIT cannot be used with replica instances. Send it to the primary";
+const ON_REPLICA: &str = "WAIT cannot be used with replica instances after a write. Send both to the primary";
 const RESYNCED: &str = "this instance has resynchronized with a primary since the connection's last write, which may be lost";
 
 /// What WAIT reads. An instance without a relay has none.
@@ -214,13 +214,14 @@ impl Connection {
         }
         let is_replica = cx.waits.replication.as_ref().is_some_and(|found| found.acks.is_replica());
         let forwards = cx.topology.as_ref().is_some_and(|topology| !topology.is_direct);
-        if is_replica && !forwards {
+        // A former primary may be about to discard the write, although its own replicas have it.
+        if is_replica && !forwards && self.syncs_at_write.is_some() {
             return Err(Fail::err(ON_REPLICA));
         }
         let (needed, timeout) = (int_arg(args[1])?.clamp(0, u32::MAX.into()) as u32, timeout_of(args[2])?);
         let syncs = cx.waits.syncs_begun();
         self.check_last_write(syncs)?;
-        if is_replica {
+        if is_replica && forwards {
             return Ok(self.ask(cx, Question::Call, row, args));
         }
         let shards = cx
@@ -229,7 +230,7 @@ impl Connection {
             .map_or(&[][..], |topology| &topology.memory.reader.shards);
         let target = cx.waits.target(shards, None);
         let count = cx.waits.count(&target);
-        if count >= needed || self.is_in_exec {
+        if count >= needed || self.is_in_exec && self.has_ended() {
             self.reply(|out| out.int(count.into()));
             return Ok(Flow::Next);
         }
