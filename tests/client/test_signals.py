@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+import shmcache
 from tests.support.instance import running_instance
 
 PROGRAM = """
@@ -108,3 +109,17 @@ def instance():
 def test_no_signal_is_lost(instance, way, rounds):
     command = [sys.executable, "-c", PROGRAM, getattr(instance, way), str(rounds)]
     assert json.loads(subprocess.check_output(command)) == {}
+
+
+@pytest.mark.parametrize("way", ["url", "memory"])
+def test_a_failed_call_leaves_no_steps_to_the_garbage_collector(instance, way):
+    """Their clean-up would run in a later call, where Python ignores the exception of a signal handler."""
+
+    def steps():
+        yield "not a step"
+
+    with shmcache.connect(instance.url if way == "url" else "memory://") as client:
+        running = steps()
+        with pytest.raises(AttributeError):
+            client._drive(running)
+        assert running.gi_frame is None

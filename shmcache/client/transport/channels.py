@@ -177,6 +177,8 @@ class Channels:
         finally:
             if turn is not None:
                 turn.release()
+            # The garbage collector would close it during a later call, and swallow a signal's exception there.
+            steps.close()
 
     def _find_room(self, endpoint: str, used: dict[str, AnyChannel], early: deque[Reply]) -> AnyChannel | None:
         """Another channel for a call, within the budget. None if the call has to try later."""

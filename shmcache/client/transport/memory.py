@@ -100,3 +100,4 @@ class MemoryChannels(Channels):
             return stop.value  # type: ignore[no-any-return]
         finally:
             call.end()
+            steps.close()
