@@ -91,6 +91,14 @@ def write(instance, name, ack=0):
             client.set(f"{name}{number}", number)
 
 
+def relay_has_restarted(instance, old_pid):
+    """The supervisor knows the new relay's pid before that relay listens."""
+    try:
+        return relay_pid(instance) != old_pid
+    except shmcache.errors.ShmcacheError:
+        return False
+
+
 def follow(instance, upstream):
     """Returns how many shards took a full sync."""
     relay_call(instance.name, "replicate", {"primary": upstream.tcp}, 30)
@@ -142,6 +150,6 @@ def test_a_sibling_with_other_data_takes_a_full_sync(is_ahead):
             one.kill()
         finally:
             os.kill(stopped, signal.SIGKILL)
-        wait_until(lambda: behind.child_pid("relay") not in (0, stopped), 30)
+        wait_until(lambda: relay_has_restarted(behind, stopped), 30)
         relay_call(two.name, "promote", timeout=30)
         assert follow(three, two) == 1
