@@ -72,6 +72,13 @@ def relay_pid(instance: RunningInstance) -> int:
     return int(status(instance)["process"]["pid"])
 
 
+def relay_pid_or_none(instance: RunningInstance) -> int | None:
+    try:
+        return relay_pid(instance)
+    except shmcache.ShmcacheError:
+        return None
+
+
 @contextlib.contextmanager
 def primary(**options: Any) -> Iterator[RunningInstance]:
     """One that replicas can follow."""

@@ -7,18 +7,10 @@ import pytest
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.errors import ShmcacheError
 from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 from shmcache.server.common.paths import socket_folder
-from tests.replication.pairs import pair, relay_pid, status, wait_caught_up, wait_equal
-from tests.support.instance import RunningInstance, wait_until
-
-
-def relay_pid_or_none(instance: RunningInstance) -> int | None:
-    try:
-        return relay_pid(instance)
-    except ShmcacheError:
-        return None
+from tests.replication.pairs import pair, relay_pid, relay_pid_or_none, status, wait_caught_up, wait_equal
+from tests.support.instance import wait_until
 
 
 @pytest.mark.slow

@@ -13,7 +13,15 @@ from shmcache.replication.acks import Follower
 from shmcache.replication.frames import Encoder, Frame
 from shmcache.replication.greeting import Welcome, positions_to_follow
 from shmcache.replication.switchover import Switchover
-from tests.replication.pairs import primary, relay_pid, replica, status, wait_caught_up, wait_equal
+from tests.replication.pairs import (
+    primary,
+    relay_pid,
+    relay_pid_or_none,
+    replica,
+    status,
+    wait_caught_up,
+    wait_equal,
+)
 from tests.replication.test_own_writes_during_copies import EPOCH, HISTORY, Following, Workers
 from tests.support.instance import wait_until
 
@@ -91,14 +99,6 @@ def write(instance, name, ack=0):
             client.set(f"{name}{number}", number)
 
 
-def relay_has_restarted(instance, old_pid):
-    """The supervisor knows the new relay's pid before that relay listens."""
-    try:
-        return relay_pid(instance) != old_pid
-    except shmcache.errors.ShmcacheError:
-        return False
-
-
 def follow(instance, upstream):
     """Returns how many shards took a full sync."""
     relay_call(instance.name, "replicate", {"primary": upstream.tcp}, 30)
@@ -150,6 +150,6 @@ def test_a_sibling_with_other_data_takes_a_full_sync(is_ahead):
             one.kill()
         finally:
             os.kill(stopped, signal.SIGKILL)
-        wait_until(lambda: relay_has_restarted(behind, stopped), 30)
+        wait_until(lambda: relay_pid_or_none(behind) not in (None, stopped), 30)
         relay_call(two.name, "promote", timeout=30)
         assert follow(three, two) == 1

@@ -16,14 +16,16 @@ _M_ARENA_MAX: Final = -8
 
 def keep_memory(kept_bytes: int, mapped_bytes: int) -> None:
     """Keep up to `kept_bytes` in this process; buffers from `mapped_bytes` on are the kernel's. C libraries that know no `mallopt` go on as they do."""
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(_M_MMAP_THRESHOLD, mapped_bytes)
-        mallopt(_M_TRIM_THRESHOLD, kept_bytes)
+    _set(_M_MMAP_THRESHOLD, mapped_bytes)
+    _set(_M_TRIM_THRESHOLD, kept_bytes)
 
 
 def share_memory_among_threads() -> None:
     """Otherwise each thread has an arena of its own, and each arena keeps as much as `keep_memory` allows."""
+    _set(_M_ARENA_MAX, 1)
+
+
+def _set(option: int, value: int) -> None:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(_M_ARENA_MAX, 1)
+        mallopt(option, value)
