@@ -1099,6 +1099,15 @@ def make_dump(kind: str, value: Any, about: dict[str, Any] | None = None) -> byt
 def crc32(data: bytes, value: int = 0) -> int:
     """As `zlib.crc32`, with the processor's carry-less multiplication."""
 
+BLOCK_MAGIC: Final[bytes]
+BLOCK_HEAD_BYTES: Final[int]
+
+def parse_block_head(data: bytes) -> tuple[tuple[int, ...], int, int]:
+    """The fields of `persistence.blocks.Head`, the stored size and the checksum. Raises `EngineError`."""
+
+def pack_block_head(fields: tuple[int, ...], stored_bytes: int, checksum: int) -> bytes:
+    """The reverse of `parse_block_head`. Raises OverflowError."""
+
 @final
 class SegmentCursor:
     """Reads the blocks of an AOF segment without the GIL. See `persistence.segments.SegmentReader`."""

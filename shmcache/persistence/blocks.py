@@ -1,7 +1,7 @@
 """The format that snapshots and log segments share: a header, then blocks of log records, each with a checksum.
 
     header   magic "SHMCDATA" (8), format version (2), kind (2), length of the text (4), its crc32 (4), JSON text: what is in the file
-    block    head (88 bytes, see `Head`), then the stored bytes
+    block    head (88 bytes, see engine/shm/src/log/block.rs), then the stored bytes
 
 All numbers are little-endian. A block's crc32 covers its head and its bytes, and begins with the crc of the file's id, so that an old block which a
 recycled disk sector still holds is not taken for one of this file. Blocks are numbered without a gap. `synced_to` says what the writer knew
@@ -20,16 +20,14 @@ from typing import Any, BinaryIO, Final, NamedTuple, Protocol
 
 import zstandard
 
-from .._engine import crc32
+from .._engine import BLOCK_HEAD_BYTES, BLOCK_MAGIC, EngineError, crc32, pack_block_head, parse_block_head
 from ..errors import DamagedFile, WrongKey
 from ..limits import BLOCK_BYTES_MAX, BLOCK_COMPRESSED_BYTES_MAX, FILE_META_BYTES_MAX
 
 FORMAT_VERSION: Final = 2
 """Of what is written. Version 1, which is read as well, has no strings that changed in part."""
 MAGIC: Final = b"SHMCDATA"
-BLOCK_MAGIC: Final = b"SHMB"
 _HEADER: Final = struct.Struct("<8sHHII")
-_HEAD: Final = struct.Struct("<4sIIHHIIIIQQQQQQQ")
 _SEARCH_BYTES: Final = 1 << 20
 FILE_ID_BYTES: Final = 16
 _READ_BYTES: Final = 4 << 20
@@ -148,9 +146,9 @@ class BlockWriter:
             stored = self.cipher.seal(stored, _context(self.file_id, head))
         self.number += 1
         # Packed once with a crc of zero, to take the crc of the rest.
-        bare = _pack(head, len(stored), 0)
+        bare = pack_block_head(head, len(stored), 0)
         checksum = _checksum(self.file_id, bare[8:], stored)
-        return _pack(head, len(stored), checksum), stored
+        return pack_block_head(head, len(stored), checksum), stored
 
 
 def _compressed(raw: bytes, level: int) -> bytes | None:
@@ -167,18 +165,13 @@ def _compressed(raw: bytes, level: int) -> bytes | None:
     return b"".join(parts)
 
 
-def _pack(head: Head, stored: int, checksum: int) -> bytes:
-    kind, codec, number, raw_bytes, count, shard, *rest = head
-    return _HEAD.pack(BLOCK_MAGIC, checksum, stored, kind, codec, number, raw_bytes, count, shard, *rest)
-
-
 def _checksum(file_id: bytes, head: bytes, stored: bytes) -> int:
     return crc32(stored, crc32(head, crc32(file_id)))
 
 
 def _context(file_id: bytes, head: Head) -> bytes:
     """What a sealed block is bound to: its file, and all that its head says."""
-    return file_id + _pack(head, 0, 0)
+    return file_id + pack_block_head(head, 0, 0)
 
 
 class BlockReader:
@@ -237,7 +230,7 @@ class BlockReader:
             del block
 
     def _next(self) -> Block | None:
-        fixed = self._read(_HEAD.size)
+        fixed = self._read(BLOCK_HEAD_BYTES)
         if not fixed:
             return None
         parsed = _parse(fixed)
@@ -252,7 +245,7 @@ class BlockReader:
         if head.number != self._number:
             raise DamagedFile(self.name, self.at, f"found block {head.number}, expected block {self._number}")
         self._number += 1
-        return Block(self.at, self.at + _HEAD.size + size, head, stored)
+        return Block(self.at, self.at + BLOCK_HEAD_BYTES + size, head, stored)
 
     def records(self, block: Block) -> bytes:
         """A block's records. Raises DamagedFile."""
@@ -287,14 +280,14 @@ class BlockReader:
 
 def _parse(fixed: bytes) -> tuple[Head, int, int] | str:
     """Head, stored size and checksum; or what is wrong."""
-    if len(fixed) < _HEAD.size:
-        return "the file ends within a block header"
-    magic, checksum, stored, kind, codec, number, raw_bytes, count, shard, *rest = _HEAD.unpack(fixed)
-    if magic != BLOCK_MAGIC:
-        return "no valid block header"
-    if stored > BLOCK_BYTES_MAX or raw_bytes > BLOCK_BYTES_MAX:
-        return f"invalid block size of {max(stored, raw_bytes)} bytes"
-    return Head(kind, codec, number, raw_bytes, count, shard, *rest), stored, checksum
+    try:
+        fields, stored, checksum = parse_block_head(fixed)
+    except EngineError as error:
+        return str(error)
+    head = Head(*fields)
+    if (largest := max(stored, head.raw_bytes)) > BLOCK_BYTES_MAX:
+        return f"invalid block size of {largest} bytes"
+    return head, stored, checksum
 
 
 def blocks_behind(path: Path, file_id: bytes, offset: int) -> Iterator[Block]:
@@ -304,17 +297,17 @@ def blocks_behind(path: Path, file_id: bytes, offset: int) -> Iterator[Block]:
         while True:
             file.seek(base)
             data = file.read(_SEARCH_BYTES)
-            if len(data) < _HEAD.size:
+            if len(data) < BLOCK_HEAD_BYTES:
                 return
             at = data.find(BLOCK_MAGIC)
             while at >= 0:
                 file.seek(base + at)
-                parsed = _parse(fixed := file.read(_HEAD.size))
+                parsed = _parse(fixed := file.read(BLOCK_HEAD_BYTES))
                 if not isinstance(parsed, str):
                     head, size, checksum = parsed
                     stored = file.read(size)
                     if len(stored) == size and _checksum(file_id, fixed[8:], stored) == checksum:
-                        yield Block(base + at, base + at + _HEAD.size + size, head, stored)
+                        yield Block(base + at, base + at + BLOCK_HEAD_BYTES + size, head, stored)
                 at = data.find(BLOCK_MAGIC, at + 1)
             # A magic may lie across the border of two looks.
             base += len(data) - len(BLOCK_MAGIC) + 1

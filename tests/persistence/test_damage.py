@@ -150,8 +150,8 @@ def forged(meta: bytes | None, head: Head, stored: bytes, kind: FileKind) -> byt
     header = writer.header(kind, {"number": 1, "lineage": 1, "continues": False, "starts": {"0": 0}, "created_ms": 1})
     if meta is not None:
         header = blocks._HEADER.pack(blocks.MAGIC, 1, kind, len(meta), blocks.zlib.crc32(meta)) + meta
-    bare = blocks._pack(head, len(stored), 0)
-    return header + blocks._pack(head, len(stored), blocks._checksum(bytes(16), bare[8:], stored)) + stored
+    bare = blocks.pack_block_head(head, len(stored), 0)
+    return header + blocks.pack_block_head(head, len(stored), blocks._checksum(bytes(16), bare[8:], stored)) + stored
 
 
 _U32, _U64 = st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)

@@ -42,6 +42,34 @@ fn fields<'py>(py: Python<'py>, head: &Head) -> PyResult<Bound<'py, PyTuple>> {
     PyTuple::new(py, [&short.map(u64::from)[..], &long].concat())
 }
 
+#[pyfunction]
+fn parse_block_head<'py>(py: Python<'py>, data: &[u8]) -> PyResult<(Bound<'py, PyTuple>, u32, u32)> {
+    let head = Head::parse(data).map_err(EngineError::new_err)?;
+    Ok((fields(py, &head)?, head.stored_bytes, head.checksum))
+}
+
+#[pyfunction]
+fn pack_block_head<'py>(py: Python<'py>, fields: [u64; 13], stored_bytes: u32, checksum: u32) -> PyResult<Bound<'py, PyBytes>> {
+    let head = Head {
+        checksum,
+        stored_bytes,
+        kind: fields[0].try_into()?,
+        codec: fields[1].try_into()?,
+        number: fields[2].try_into()?,
+        raw_bytes: fields[3].try_into()?,
+        records: fields[4].try_into()?,
+        shard: fields[5].try_into()?,
+        from_position: fields[6],
+        to_position: fields[7],
+        first_seq: fields[8],
+        last_seq: fields[9],
+        last_stamp: fields[10],
+        time_ms: fields[11],
+        synced_to: fields[12],
+    };
+    Ok(PyBytes::new(py, &head.to_bytes()))
+}
+
 #[pyclass(name = "SegmentCursor", module = "shmcache._engine")]
 struct PySegmentCursor {
     cursor: SegmentCursor,
@@ -98,6 +126,10 @@ impl PySegmentCursor {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add("BLOCK_MAGIC", PyBytes::new(module.py(), block::MAGIC))?;
+    module.add("BLOCK_HEAD_BYTES", block::HEAD_BYTES)?;
     module.add_class::<PySegmentCursor>()?;
+    module.add_function(wrap_pyfunction!(parse_block_head, module)?)?;
+    module.add_function(wrap_pyfunction!(pack_block_head, module)?)?;
     module.add_function(wrap_pyfunction!(crc32, module)?)
 }

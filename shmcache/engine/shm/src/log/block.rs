@@ -8,6 +8,7 @@
 //! ```
 //! The checksum covers the file's id, the header from byte 8 on, and the stored bytes.
 
+pub const MAGIC: &[u8] = b"SHMB";
 pub const HEAD_BYTES: usize = 88;
 pub const CHECKED_FROM: usize = 8;
 
@@ -42,7 +43,7 @@ impl Head {
         let Some(data) = data.first_chunk::<HEAD_BYTES>() else {
             return Err("the file ends within a block header".into());
         };
-        if !data.starts_with(b"SHMB") {
+        if !data.starts_with(MAGIC) {
             return Err("no valid block header".into());
         }
         let half = |at: usize| u32::from_le_bytes(data[at..at + 4].try_into().expect("four bytes"));
@@ -64,6 +65,33 @@ impl Head {
             time_ms: word(72),
             synced_to: word(80),
         })
+    }
+
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let kind_and_codec = u32::from(self.kind) | u32::from(self.codec) << 16;
+        let halves = [
+            self.checksum,
+            self.stored_bytes,
+            kind_and_codec,
+            self.number,
+            self.raw_bytes,
+            self.records,
+            self.shard,
+        ];
+        let words = [
+            self.from_position,
+            self.to_position,
+            self.first_seq,
+            self.last_seq,
+            self.last_stamp,
+            self.time_ms,
+            self.synced_to,
+        ];
+        let mut bytes = Vec::with_capacity(HEAD_BYTES);
+        bytes.extend_from_slice(MAGIC);
+        bytes.extend(halves.into_iter().flat_map(u32::to_le_bytes));
+        bytes.extend(words.into_iter().flat_map(u64::to_le_bytes));
+        bytes
     }
 
     /// Whether the stored bytes are the records themselves.
