@@ -9,6 +9,7 @@ pub mod record;
 pub mod ring;
 pub mod segment;
 pub mod shipped;
+mod skim;
 pub mod split;
 pub mod steps;
 pub mod tailer;

@@ -4,7 +4,8 @@
 //! belongs to one shard is only skimmed.
 
 use super::mark;
-use super::record::{record_bytes, Effect, FLAG_MORE, HEADER_BYTES};
+use super::record::Effect;
+use super::skim::skim;
 use super::split::{split, Damage};
 use crate::slots::slot_of;
 use std::borrow::Cow;
@@ -12,37 +13,16 @@ use std::borrow::Cow;
 /// The records of one shard.
 pub type Share<'a> = (usize, Cow<'a, [u8]>);
 
-struct Skimmed<'a> {
-    bytes: usize,
-    key: &'a [u8],
-    is_flush: bool,
-    has_more: bool,
-}
-
-/// The record at the start of `data`, unless its lengths are impossible.
-#[inline]
-fn skim(data: &[u8]) -> Option<Skimmed<'_>> {
-    let header = data.first_chunk::<{ HEADER_BYTES as usize }>()?;
-    let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]) as usize;
-    let (bytes, key_bytes) = (number(0), number(32));
-    (bytes <= data.len() && record_bytes(key_bytes, number(36)) == bytes as u64).then(|| Skimmed {
-        bytes,
-        key: &data[header.len()..][..key_bytes],
-        is_flush: header[30] == Effect::Flush as u8,
-        has_more: header[31] & FLAG_MORE != 0,
-    })
-}
-
 /// The shard that takes all of these records as they are, if there is one.
 pub fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
     let (mut only, mut is_open) = (None, false);
     while !data.is_empty() {
-        let record = skim(data).filter(|record| !record.is_flush && record.key != mark::KEY)?;
+        let record = skim(data).filter(|record| !record.is(Effect::Flush) && record.key != mark::KEY)?;
         let shard = slots[slot_of(record.key) as usize] as usize;
         if *only.get_or_insert(shard) != shard {
             return None;
         }
-        (data, is_open) = (&data[record.bytes..], record.has_more);
+        (data, is_open) = (&data[record.bytes.len()..], record.has_more);
     }
     only.filter(|_| !is_open)
 }
@@ -64,7 +44,7 @@ pub fn steps(mut share: &[u8], max_bytes: usize) -> impl Iterator<Item = &[u8]> 
     std::iter::from_fn(move || {
         let (mut at, mut end) = (0, 0);
         while let Some(record) = skim(&share[at..]) {
-            at += record.bytes;
+            at += record.bytes.len();
             if at > max_bytes && end > 0 {
                 break;
             }
