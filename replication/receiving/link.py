@@ -526,7 +526,7 @@ class Link:
     def _take_slice(self, number: int, result: dict[str, Any]) -> None:
         shard = self.shards[number]
         shard.copied_bytes += result["size"]
-        shard.has_large_slice |= result["size"] > 2 * SLICE_BYTES_MAX
+        shard.has_large_slice |= result["is_large"]
         shard.permille = 1000 if result["done"] else int(result.get("permille", 0))
         self._sync.size += result["size"]
         self._sync.is_measured &= "permille" in result

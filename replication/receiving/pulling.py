@@ -69,6 +69,7 @@ class Puller:
         slice_bytes_max: int = SLICE_BYTES_MAX,
     ) -> None:
         """`take(shard, slice)` gets the reply's fields, with `steps` and `size` in place of `records`.
+        `is_large` marks a slice with a large value: request no more of its shard until it is applied.
 
         `refused(shard, error)` gets the errors that asking again does not cure. `cut` runs in a thread.
         """
@@ -190,7 +191,8 @@ class Puller:
             del result["records"]
             if "uncompressed" in result:
                 records = decompressed(records, result["uncompressed"])
-            return result | {"steps": self._cut(records), "size": len(records)}
+            is_large = len(records) > 2 * SLICE_BYTES_MAX
+            return result | {"steps": self._cut(records), "size": len(records), "is_large": is_large}
         except _MALFORMED as error:
             return ProtocolError(f"the source has sent corrupt records: {error}")
 

@@ -21,7 +21,6 @@ from shmcache.limits import (
     MOVE_REPORT_MS,
     MOVE_SILENCE_S,
     MOVE_TAIL_MS,
-    SLICE_BYTES_MAX,
     SLICES_IN_FLIGHT,
 )
 from shmcache.protocol.shm.cluster import Memory
@@ -147,7 +146,7 @@ class Import(Job):
         share = max(1, SLICES_IN_FLIGHT * COPIES_MAX // max(COPIES_MAX, len(self._shards)))
         arguments = {"attempt": self.orders.attempt}.copy
         for number, shard in self._shards.items():
-            if now < shard.idle_until or any(found["size"] > 2 * SLICE_BYTES_MAX for found in shard.ready):
+            if now < shard.idle_until or any(found["is_large"] for found in shard.ready):
                 continue
             ahead = (1 if 0 <= shard.current == shard.taken - 1 else share) - len(shard.ready)
             for wanted in self._puller.request(number, shard.window, ahead, now, arguments):
