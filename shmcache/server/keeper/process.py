@@ -3,7 +3,7 @@
     admin   ROUTER at ipc://   operators on this host: save, status
     bell    rung by workers after a write while the keeper sleeps
 
-A snapshot has its own threads and log readers (persistence/snapshot_job.py), so a slow one does not hold up the append-only file.
+A snapshot has its own threads and log readers (snapshots.py), so a slow one does not hold up the append-only file.
 
 Nothing of a full sync is written while it runs: the disk keeps the previous complete state until a snapshot of the new one has finished.
 """
@@ -12,14 +12,13 @@ import contextlib
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import zmq
 
 from ... import _engine
-from ...errors import DamagedFile, ProtocolError, ResponseError, ShmcacheError
+from ...errors import ProtocolError, ResponseError, ShmcacheError
 from ...limits import (
     FRAME_BYTES_MAX,
     KEEPER_POLL_MS,
@@ -36,26 +35,13 @@ from ...persistence.epoch import save_epoch
 from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
 from ...persistence.recovery import prepare_folder
-from ...persistence.retention import retire
-from ...persistence.snapshot_job import SnapshotJob
-from ...persistence.snapshots import (
-    Manifest,
-    SnapshotWriter,
-    read_manifest,
-    remove_unfinished,
-    snapshot_numbers,
-)
-from ...persistence.walking import Walk
 from ...protocol.attach import open_reader, open_tailer
 from ...protocol.connections.doorbell import Doorbell, Ringer
-from ...protocol.progress import Progress
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.full_syncs import INCOMPLETE, FullSyncs
-from ...protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
-from ...protocol.shm.progress import pack_progress
+from ...protocol.shm.persistence import PersistenceRegion, Row, State, Word
 from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.rounds import Rounds, WholeRounds
-from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
@@ -63,13 +49,12 @@ from ..common.malloc import keep_memory
 from ..common.network.poller import Selector
 from ..common.network.sockets import limit_router, listen, send_now
 from ..common.paths import bell_path, remove_socket
-from ..common.progress import LoggedProgress
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import KeeperSettings
 from ..common.stats import process_stats
 from .libraries import KeptLibraries
 from .move_save import MoveSave
-from .schedule import SnapshotTimes
+from .snapshots import Snapshots
 
 if TYPE_CHECKING:
     from .archive import KeeperArchive
@@ -79,8 +64,6 @@ NAME: Final = "keeper"
 _KEPT_BYTES: Final = 8 << 20
 _MAPPED_BYTES: Final = 4 << 20
 """For blocks of a megabyte, in each thread."""
-
-Reply = Callable[[Any], None]
 
 
 class _Lost(Exception):
@@ -107,20 +90,12 @@ class Keeper:
         self._selector = Selector()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, NAME), settings.gid)
         self._ringer = Ringer()
-        self._job: SnapshotJob | None = None
-        self._job_is_base = False
-        self._owes_snapshot = settings.saves_first
-        self._waiting: list[Reply] = []
-        self._times = SnapshotTimes(settings)
-        self._retry_at = self._epoch_due = 0.0
+        self._snapshots = Snapshots(settings, self._region, self._cipher, log)
+        self._epoch_due = 0.0
         self._epoch = 1
-        self._last: Manifest | None = None
         self._archive: KeeperArchive | None = None
         self._move: MoveSave | None = None
-        self.last_error = ""
         self.overtaken = 0
-        self.made = 0
-        """Snapshots."""
 
     # --- the beginning ------------------------------------------------------------------------------
     def start(self, stop: StopFlag) -> bool:
@@ -138,16 +113,12 @@ class Keeper:
             if stop.set:
                 return False
             time.sleep(0.01)
-        self._snapshot = snapshot
+        self._layout = snapshot
         self._shards = len(snapshot.shards)
         self._reader = open_reader(snapshot)
         prepare_folder(self._folder)
-        for name in remove_unfinished(self._folder):
-            self._log.warning("removing an incomplete snapshot left by a crash", snapshot=name)
-        numbers = snapshot_numbers(self._folder)
-        self._last = read_manifest(self._folder, numbers[-1]) if numbers else None
+        self._snapshots.open()
         self._libraries = KeptLibraries(self._settings, self._cipher, self._log)
-        self._region.store(Word.SNAPSHOTTING, 0)
         folder, name = self._settings.folder, self._settings.instance
         self._worker_bells = [str(bell_path(folder, name, f"w{shard}")) for shard in range(self._shards)]
         self._aof: Appender | None = None
@@ -162,10 +133,11 @@ class Keeper:
             from .archive import KeeperArchive
 
             self._archive = KeeperArchive(self._settings, self._log)
+            self._snapshots.may_retire = self._archive.may_retire
         self._tailers: list[_engine.LogTailer] = []
         if starts is None or not self._open_tailers(starts):
             self._rebase("the files on disk do not match the data in memory")
-        if self._settings.saves_first and self._job is None:
+        if self._settings.saves_first and self._snapshots.job is None:
             self._begin_snapshot("the data were recovered to a point before the newest on disk")
         self._selector.add(self._admin, self._on_call)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
@@ -179,7 +151,7 @@ class Keeper:
             self._region,
             self._shards,
             policy=policy,
-            is_spread=self._snapshot.table.is_spread,
+            is_spread=self._layout.table.is_spread,
             segment_bytes=self._settings.aof_segment_bytes,
             cipher=self._cipher,
             log=self._log,
@@ -192,7 +164,7 @@ class Keeper:
         for tailer in self._tailers:
             tailer.close()
         self._tailers = []
-        for shard, record in enumerate(self._snapshot.shards):
+        for shard, record in enumerate(self._layout.shards):
             position = starts.get(shard)
             try:
                 tailer = open_tailer(record.log_name, NAME, position)
@@ -219,11 +191,11 @@ class Keeper:
         while not stop.set:
             busy = self._turn()
             may_sleep = not busy and all([tailer.prepare_wait() for tailer in self._tailers])
-            polls = self._job is not None or self._rounds.held_bytes or (self._aof is not None and self._aof.is_syncing)
+            polls = self._snapshots.job is not None or self._rounds.held_bytes or (self._aof is not None and self._aof.is_syncing)
             self._selector.run(0 if not may_sleep else KEEPER_POLL_MS if polls else LIBRARIES_LOOK_MS)
         # In a rolling restart the workers go on, and the next keeper writes what this one leaves.
         is_last = self._directory.snapshot().state == "stopping"
-        self._times.stop()
+        self._snapshots.times.stop()
         if is_last:
             self._finish()
         while self._aof is not None and self._aof.takes and self._drain():
@@ -245,19 +217,18 @@ class Keeper:
         """The workers have ended: go on until the disk has everything, or does not take it."""
         self._follow_syncs()
         if self._aof is None:
-            if self._settings.saves_last and self._job is not None:
-                # It may end before the last writes.
-                self._job.close()
-                self._job = None
-            self._owes_snapshot |= self._settings.saves_last or self._job is not None
+            if self._settings.saves_last:
+                # A running one may end before the last writes.
+                self._snapshots.close()
+            self._snapshots.is_owed |= self._settings.saves_last or self._snapshots.job is not None
         failed_max = self._region.word(Word.SNAPSHOTS_FAILED) + KEEPER_STOP_FAILED_SNAPSHOTS_MAX
-        self._retry_at, idle_since = 0.0, time.monotonic()
+        self._snapshots.retry_at, idle_since = 0.0, time.monotonic()
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
-            if self._owes_snapshot and self._job is None and time.monotonic() >= self._retry_at:
+            if self._snapshots.is_owed and self._snapshots.may_start(time.monotonic()):
                 self._begin_snapshot("the instance is stopping")
             if busy := self._turn():
-                self._count_progress()
-            if busy or self._job is not None:
+                self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+            if busy or self._snapshots.job is not None:
                 idle_since = time.monotonic()
             elif time.monotonic() - idle_since > KEEPER_STOP_IDLE_S:
                 return
@@ -269,9 +240,9 @@ class Keeper:
         if self._syncs.is_running:
             return ""
         if aof is not None and not aof.is_based:
-            return f"the append-only file has a gap, and no snapshot could close it ({self.last_error or aof.last_error})"
-        if self._owes_snapshot:
-            return f"the last snapshot failed ({self.last_error})"
+            return f"the append-only file has a gap, and no snapshot could close it ({self._snapshots.last_error or aof.last_error})"
+        if self._snapshots.is_owed:
+            return f"the last snapshot failed ({self._snapshots.last_error})"
         if aof is None:
             return ""
         lacking = aof.stuck_bytes + self._rounds.held_bytes + sum(tailer.lag_bytes for tailer in self._tailers)
@@ -281,11 +252,11 @@ class Keeper:
     def _turn(self) -> bool:
         """One look at everything; True if there is more to do at once."""
         now = time.monotonic()
-        before = self._times.records
+        before = self._snapshots.times.records
         if self._gathering is not None:
             self._gathering.wait(lambda: sum(tailer.lag_bytes for tailer in self._tailers))
         busy = self._drain()
-        records = self._times.records - before
+        records = self._snapshots.times.records - before
         self._libraries.step(now)
         if now >= self._epoch_due:
             self._keep_epoch(now)
@@ -293,14 +264,14 @@ class Keeper:
             self._aof.step(now)
             if self._gathering is not None:
                 self._gathering.synced(records)
-            if not self._aof.is_based and self._job is None and now >= self._retry_at and not self._syncs.is_running:
+            if not self._aof.is_based and self._snapshots.may_start(now) and not self._syncs.is_running:
                 self._rebase(self._aof.last_error or "a full sync has ended")
-        if self._job is not None:
-            self._watch_snapshot(self._job)
-        elif self._times.is_due(now) and not self._syncs.is_running:
+        if self._snapshots.job is not None:
+            self._snapshots.watch(self._snapshots.job, self._follow_syncs)
+        elif self._snapshots.times.is_due(now) and not self._syncs.is_running:
             self._begin_snapshot("scheduled")
         if self._archive is not None:
-            self._archive.step(now, self._aof, self._last.number if self._last else 0)
+            self._archive.step(now, self._aof, self._snapshots.last_number)
         return busy
 
     def _keep_epoch(self, now: float) -> None:
@@ -324,7 +295,7 @@ class Keeper:
             return True
         self._follow_syncs()
         for _, frame in frames:
-            self._times.records += frame.last_seq - frame.first_seq + 1
+            self._snapshots.times.records += frame.last_seq - frame.first_seq + 1
         if frames and aof is not None and aof.takes:
             aof.append(frames)
         return bool(frames)
@@ -333,11 +304,10 @@ class Keeper:
         """Stop all writing if the logs may contain a part of a full sync. Call it after reading them, and before writing."""
         if not self._syncs.poll():
             return
-        if self._job is not None:
-            self._drop_snapshot("a full sync has begun")
+        self._snapshots.drop("a full sync has begun")
         if self._aof is not None:
             self._aof.suspend()
-        self._retry_at = 0.0
+        self._snapshots.retry_at = 0.0
 
     def _overtaken(self, shard: int, reason: str) -> None:
         """Writes were faster than the disk, by more than a ring."""
@@ -393,9 +363,8 @@ class Keeper:
         """Begin the append-only file anew, with a snapshot that it leads on from."""
         assert self._aof is not None
         self._follow_syncs()
-        self._retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
-        if self._job is not None:
-            self._drop_snapshot("the append-only file is restarting")
+        self._snapshots.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
+        self._snapshots.drop("the append-only file is restarting")
         self._open_tailers({})
         if self._syncs.is_running:
             return self._aof.suspend()
@@ -403,9 +372,9 @@ class Keeper:
         try:
             segment = self._aof.rebase(dict(enumerate(self._rounds.positions)))
         except OSError as error:
-            return self._snapshot_failed(error)
+            return self._snapshots.failed(str(error))
         self._region.store(Word.FULL_SYNCS, self._syncs.count)
-        self._start_snapshot(segment, is_base=True)
+        self._start_snapshot(segment, self._based)
 
     def _begin_snapshot(self, reason: str) -> None:
         """Does nothing during a full sync."""
@@ -419,36 +388,19 @@ class Keeper:
         if self._aof is not None:
             segment = self._aof.rotate()
             if not segment:
-                return self._snapshot_failed(OSError(self._aof.last_error or "the append-only file is not writable"))
+                return self._snapshots.failed(self._aof.last_error or "the append-only file is not writable")
         else:
             self._open_tailers({})
-        self._start_snapshot(segment, is_base=False)
+        self._start_snapshot(segment)
 
-    def _start_snapshot(self, segment: int, *, is_base: bool) -> None:
-        numbers = snapshot_numbers(self._folder)
-        number = max(numbers[-1] if numbers else 0, self._last.number if self._last else 0) + 1
-        fields = {
-            "instance": self._settings.instance,
-            "first_segment": segment,
-            "lineage": self._region.word(Word.LINEAGE),
-            "is_spread": self._snapshot.table.is_spread,
-            "release": version("shmcache"),
-            "replication": self._replication(),
-            "key": self._cipher.key_id if self._cipher else "",
-            "libraries": self._libraries.for_manifest(),
-        }
-        try:
-            writer = SnapshotWriter(OS_FILES, self._folder, number, level=self._settings.snapshot_level, cipher=self._cipher)
-        except OSError as error:
-            return self._snapshot_failed(error)
-        logs = [record.log_name for record in self._snapshot.shards]
-        walk = Walk(writer, self._reader, self._shards, lambda shard: open_tailer(logs[shard], "snapshot", None), fields)
-        self._job = SnapshotJob(walk, min(stream_threads(self._shards), writer.threads_max))
-        self._job_is_base = is_base
-        self._progress = LoggedProgress("snapshot", self._log, self._publish_progress)
-        self._progress.note(0, 1000)
-        self._times.begun()
-        self._region.store(Word.SNAPSHOTTING, number)
+    def _start_snapshot(self, segment: int, on_finished: Callable[[], None] | None = None) -> None:
+        fields = {"first_segment": segment, "replication": self._replication(), "libraries": self._libraries.for_manifest()}
+        self._snapshots.start(self._layout, self._reader, fields, on_finished)
+
+    def _based(self) -> None:
+        if self._aof is not None:
+            self._aof.based()
+            self._tell_workers()
 
     def _replication(self) -> dict[str, Any]:
         """Whose logs the positions in a snapshot are, for a replica that begins with it."""
@@ -459,65 +411,6 @@ class Keeper:
         identity = region.identity()
         region.close()
         return {"history": identity.history, "epoch": identity.epoch, "role": identity.role} if identity else {}
-
-    def _count_progress(self) -> None:
-        self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
-
-    def _publish_progress(self, progress: Progress) -> None:
-        self._region.store(Word.SNAPSHOT_PROGRESS, pack_progress(progress))
-        self._count_progress()
-
-    def _watch_snapshot(self, job: SnapshotJob) -> None:
-        self._progress.note(job.walk.permille, 1000, (job.walk.walked_bytes, job.walk.synced_files))
-        if job.error is not None:
-            self._drop_snapshot(str(job.error))
-        elif job.walk.manifest is not None:
-            self._finish_snapshot(job, job.walk.manifest)
-        elif job.is_written:
-            self._follow_syncs()
-            job.publish()
-
-    def _finish_snapshot(self, job: SnapshotJob, manifest: Manifest) -> None:
-        job.close()
-        self._job, self._last, self.last_error = None, manifest, ""
-        self._region.store(Word.SNAPSHOTTING, 0)
-        self._region.store(Word.LAST_SNAPSHOT_MS, self._last.ended_ms)
-        self._times.made()
-        self.made += 1
-        self._owes_snapshot = False
-        if self._aof is not None and self._job_is_base:
-            self._aof.based()
-            self._tell_workers()
-        self._log.info(
-            "snapshot finished", number=manifest.number, bytes=self._last.bytes, keys=self._last.keys,
-            seconds=round(time.monotonic() - job.began, 3),
-        )  # fmt: skip
-        self._retire()
-        self._answer_waiting({"number": self._last.number, "bytes": self._last.bytes, "keys": self._last.keys})
-
-    def _drop_snapshot(self, reason: str) -> None:
-        job, self._job = self._job, None
-        assert job is not None
-        job.close()
-        self._snapshot_failed(OSError(reason))
-
-    def _snapshot_failed(self, error: OSError) -> None:
-        self.last_error = str(error)
-        self._region.store(Word.SNAPSHOTTING, 0)
-        self._region.store_text(Text.SNAPSHOT_ERROR, self.last_error)
-        self._region.store(Word.SNAPSHOTS_FAILED, self._region.word(Word.SNAPSHOTS_FAILED) + 1)
-        self._log.error("snapshot failed", reason=self.last_error)
-        self._retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
-        self._times.failed(self._retry_at)
-        self._answer_waiting(ShmcacheError(f"snapshot failed: {self.last_error}"))
-
-    def _retire(self) -> None:
-        """Remove snapshots beyond those that are kept, and the log that no kept one needs."""
-        try:
-            may_remove = self._archive.may_retire if self._archive is not None else None
-            retire(OS_FILES, self._folder, self._settings.snapshot_keep, may_remove)
-        except (OSError, DamagedFile) as error:
-            self._log.warning("old snapshots and logs could not be removed", reason=str(error))
 
     # --- slot moves ---------------------------------------------------------------------------------
     def _sync(self) -> None:
@@ -530,19 +423,19 @@ class Keeper:
         """One step towards a disk and an archive that have the data of the first call. The relay repeats it."""
         if self._move is None or self._move.attempt != attempt:
             ends = [tailer.position + tailer.lag_bytes for tailer in self._tailers]
-            begun = self._job.walk.number if self._job else self._last.number if self._last else 0
+            begun = self._snapshots.job.walk.number if self._snapshots.job else self._snapshots.last_number
             self._move = MoveSave(attempt, ends, begun, self._region.word(Word.SNAPSHOTS_FAILED))
         move = self._move
         if move.to_archive is None:
             if not self._has_on_disk(move):
                 failures = self._region.word(Word.SNAPSHOTS_FAILED) - move.failures_before
-                failure = f"snapshots fail: {self.last_error}" if failures > MOVE_SNAPSHOT_FAILURES_MAX else ""
+                failure = f"snapshots fail: {self._snapshots.last_error}" if failures > MOVE_SNAPSHOT_FAILURES_MAX else ""
                 return SaveReport(trouble=self._region.trouble or failure)
             segment = self._aof.segment if self._aof is not None else 0
             # Only ended segments are archived.
             if self._archive is not None and self._aof is not None and not self._aof.rotate():
                 return SaveReport(trouble=self._aof.last_error)
-            move.to_archive = segment, self._last.number if self._last else 0
+            move.to_archive = segment, self._snapshots.last_number
         return SaveReport(is_saved=True) if self._archive is None else self._archive.report(*move.to_archive)
 
     def _has_on_disk(self, move: MoveSave) -> bool:
@@ -550,18 +443,13 @@ class Keeper:
         if self._aof is not None:
             self._sync()
             return self._aof.is_based and all(self._region.row(shard, Row.DURABLE) >= end for shard, end in enumerate(move.ends))
-        if self._last is not None and self._last.number > move.snapshot_before:
+        if self._snapshots.last_number > move.snapshot_before:
             return True
-        if self._job is None and time.monotonic() >= self._retry_at:
+        if self._snapshots.may_start(time.monotonic()):
             self._begin_snapshot("slots are moving to this node")
         return False
 
     # --- operators ----------------------------------------------------------------------------------
-    def _answer_waiting(self, result: Any) -> None:
-        waiting, self._waiting = self._waiting, []
-        for reply in waiting:
-            reply(result)
-
     def _on_call(self, message: list[bytes]) -> None:
         if len(message) < 3:
             return
@@ -577,13 +465,13 @@ class Keeper:
 
         match call:
             case "save":
-                if self._job is None:
+                if self._snapshots.job is None:
                     self._begin_snapshot("asked for")
-                    if self._job is None:
-                        return reply(ShmcacheError(f"snapshot failed: {INCOMPLETE if self._syncs.is_running else self.last_error}"))
+                    if self._snapshots.job is None:
+                        return reply(ShmcacheError(f"snapshot failed: {INCOMPLETE if self._syncs.is_running else self._snapshots.last_error}"))
                 if arguments.get("wait", True):
-                    return self._waiting.append(reply)
-                reply({"number": self._job.walk.number})
+                    return self._snapshots.waiting.append(reply)
+                reply({"number": self._snapshots.job.walk.number})
             case "sync":
                 self._sync()
                 reply({})
@@ -593,7 +481,7 @@ class Keeper:
                 self._switch_aof(str(arguments["policy"]))
                 reply({})
             case "save_points":
-                self._times.save_points = arguments["points"]
+                self._snapshots.times.save_points = arguments["points"]
                 reply({})
             case "status":
                 reply(self.status())
@@ -611,38 +499,22 @@ class Keeper:
         """For operators: what is on disk, what is being done."""
         infos = [self._reader.shard_info(shard) for shard in range(self._shards)]
         total, used = sum(info["keys"] for info in infos), sum(info["used_bytes"] for info in infos)
-        making = None
-        if self._job is not None:
-            # How much it will be in the end is an estimate: records in place of entries.
-            walk, seconds = self._job.walk, time.monotonic() - self._job.began
-            making = {"number": walk.number, "shard": walk.shard, "bytes": walk.walked_bytes, "expected_bytes": used, "seconds": seconds}
-            making["permille"] = walk.permille
-        last = self._last
         return {
             "instance": self._settings.instance,
             "data_dir": str(self._folder),
             "keys": total,
             "aof": self._aof.status() if self._aof is not None else None,
-            "snapshots": snapshot_numbers(self._folder),
-            "last_snapshot": {"number": last.number, "began_ms": last.began_ms, "ended_ms": last.ended_ms, "bytes": last.bytes, "keys": last.keys} if last else None,
             "segment_bytes_max": self._settings.aof_segment_bytes,
-            "making": making,
-            "made": self.made,
-            "snapshot_overdue": self._times.is_overdue(time.monotonic()),
-            "save_points": self._times.save_points,
-            "snapshot_every_ms": self._settings.snapshot_every_ms,
-            "snapshot_after_writes": self._settings.snapshot_after_writes,
+            **self._snapshots.status(used),
             "archive": self._archive.status() if self._archive is not None else None,
-            "records_since_snapshot": self._times.records,
             "overtaken": self.overtaken,
-            "last_error": self.last_error or self._libraries.last_error,
+            "last_error": self._snapshots.last_error or self._libraries.last_error,
             "process": process_stats(),
         }
 
     def close(self) -> None:
         """Stop listening."""
-        if self._job is not None:
-            self._job.close()
+        self._snapshots.close()
         self._syncs.close()
         self._selector.close()
         self._bell.close()

@@ -1,0 +1,189 @@
+"""The life cycle of the keeper's snapshots, from the start of a job to the replies for those who wait."""
+
+import time
+from collections.abc import Callable
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+from ... import _engine
+from ...errors import DamagedFile, ShmcacheError
+from ...limits import PERSISTENCE_RETRY_MS
+from ...persistence.blocks import Cipher
+from ...persistence.files import OS_FILES
+from ...persistence.retention import retire
+from ...persistence.snapshot_job import SnapshotJob
+from ...persistence.snapshots import (
+    Manifest,
+    SnapshotWriter,
+    read_manifest,
+    remove_unfinished,
+    snapshot_numbers,
+)
+from ...persistence.walking import Walk
+from ...protocol.attach import open_tailer
+from ...protocol.progress import Progress
+from ...protocol.shm.directory import DirectorySnapshot
+from ...protocol.shm.persistence import PersistenceRegion, Text, Word
+from ...protocol.shm.progress import pack_progress
+from ...protocol.shm.streams import stream_threads
+from ..common.progress import LoggedProgress
+from ..common.settings import KeeperSettings
+from .schedule import SnapshotTimes
+
+
+class Snapshots:
+    """At most one runs at a time. The keeper decides when one starts, since it must fit the AOF."""
+
+    def __init__(
+        self, settings: KeeperSettings, region: PersistenceRegion, cipher: Cipher | None, log: Any
+    ) -> None:
+        self._settings, self._region, self._cipher, self._log = settings, region, cipher, log
+        self._folder = Path(settings.data_dir)
+        self.times = SnapshotTimes(settings)
+        self.job: SnapshotJob | None = None
+        self.last: Manifest | None = None
+        self.is_owed = settings.saves_first
+        """The keeper must not stop before the next snapshot has finished."""
+        self.retry_at = 0.0
+        self.last_error = ""
+        self.waiting: list[Callable[[Any], None]] = []
+        """Each gets the result or the error of the running snapshot."""
+        self.may_retire: Callable[[int, list[int]], bool] | None = None
+        """Protects AOF segments that the archive still needs."""
+        self._made = 0
+
+    def open(self) -> None:
+        """Find the newest snapshot on disk. Raises DamagedFile, OSError."""
+        for name in remove_unfinished(self._folder):
+            self._log.warning("removing an incomplete snapshot left by a crash", snapshot=name)
+        numbers = snapshot_numbers(self._folder)
+        self.last = read_manifest(self._folder, numbers[-1]) if numbers else None
+        self._region.store(Word.SNAPSHOTTING, 0)
+
+    @property
+    def last_number(self) -> int:
+        return self.last.number if self.last else 0
+
+    def may_start(self, now: float) -> bool:
+        """Whether none runs, and the pause after a failure is over."""
+        return self.job is None and now >= self.retry_at
+
+    def start(
+        self,
+        directory: DirectorySnapshot,
+        reader: _engine.Reader,
+        fields: dict[str, Any],
+        on_finished: Callable[[], None] | None,
+    ) -> None:
+        """`fields` go into the manifest. `on_finished` runs before anybody hears of the snapshot."""
+        number = max([*snapshot_numbers(self._folder), self.last_number]) + 1
+        fields = fields | {
+            "instance": self._settings.instance,
+            "lineage": self._region.word(Word.LINEAGE),
+            "is_spread": directory.table.is_spread,
+            "release": version("shmcache"),
+            "key": self._cipher.key_id if self._cipher else "",
+        }
+        try:
+            level = self._settings.snapshot_level
+            writer = SnapshotWriter(OS_FILES, self._folder, number, level=level, cipher=self._cipher)
+        except OSError as error:
+            return self.failed(str(error))
+        logs = [record.log_name for record in directory.shards]
+        walk = Walk(
+            writer, reader, len(logs), lambda shard: open_tailer(logs[shard], "snapshot", None), fields
+        )
+        self.job = SnapshotJob(walk, min(stream_threads(len(logs)), writer.threads_max))
+        self._on_finished = on_finished
+        self._progress = LoggedProgress("snapshot", self._log, self._publish_progress)
+        self._progress.note(0, 1000)
+        self.times.begun()
+        self._region.store(Word.SNAPSHOTTING, number)
+
+    def _publish_progress(self, progress: Progress) -> None:
+        self._region.store(Word.SNAPSHOT_PROGRESS, pack_progress(progress))
+        self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+
+    def watch(self, job: SnapshotJob, validate: Callable[[], None]) -> None:
+        """`validate` is the last chance to `drop` a snapshot whose files are written."""
+        self._progress.note(job.walk.permille, 1000, (job.walk.walked_bytes, job.walk.synced_files))
+        if job.error is not None:
+            self.drop(str(job.error))
+        elif job.walk.manifest is not None:
+            self._finish(job.walk.manifest, job.began)
+        elif job.is_written:
+            validate()
+            job.publish()
+
+    def _finish(self, manifest: Manifest, began: float) -> None:
+        self.close()
+        self.last, self.last_error, self.is_owed = manifest, "", False
+        self._region.store(Word.SNAPSHOTTING, 0)
+        self._region.store(Word.LAST_SNAPSHOT_MS, manifest.ended_ms)
+        self.times.made()
+        self._made += 1
+        if self._on_finished is not None:
+            self._on_finished()
+        result = {"number": manifest.number, "bytes": manifest.bytes, "keys": manifest.keys}
+        self._log.info("snapshot finished", **result, seconds=round(time.monotonic() - began, 3))
+        try:
+            retire(OS_FILES, self._folder, self._settings.snapshot_keep, self.may_retire)
+        except (OSError, DamagedFile) as error:
+            self._log.warning("old snapshots and logs could not be removed", reason=str(error))
+        self._answer(result)
+
+    def drop(self, reason: str) -> None:
+        """End the running snapshot, if there is one, as a failure."""
+        if self.job is not None:
+            self.close()
+            self.failed(reason)
+
+    def failed(self, reason: str) -> None:
+        self.last_error = reason
+        self._region.store(Word.SNAPSHOTTING, 0)
+        self._region.store_text(Text.SNAPSHOT_ERROR, reason)
+        self._region.store(Word.SNAPSHOTS_FAILED, self._region.word(Word.SNAPSHOTS_FAILED) + 1)
+        self._log.error("snapshot failed", reason=reason)
+        self.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
+        self.times.failed(self.retry_at)
+        self._answer(ShmcacheError(f"snapshot failed: {reason}"))
+
+    def _answer(self, result: Any) -> None:
+        waiting, self.waiting = self.waiting, []
+        for reply in waiting:
+            reply(result)
+
+    def status(self, used_bytes: int) -> dict[str, Any]:
+        """The snapshots' part of the keeper's status. The used memory estimates the size of a running one."""
+        making = last = None
+        if self.job is not None:
+            walk = self.job.walk
+            making = {
+                "number": walk.number,
+                "shard": walk.shard,
+                "bytes": walk.walked_bytes,
+                "expected_bytes": used_bytes,
+                "seconds": time.monotonic() - self.job.began,
+                "permille": walk.permille,
+            }
+        if self.last is not None:
+            names = "number", "began_ms", "ended_ms", "bytes", "keys"
+            last = {name: getattr(self.last, name) for name in names}
+        return {
+            "snapshots": snapshot_numbers(self._folder),
+            "last_snapshot": last,
+            "making": making,
+            "made": self._made,
+            "snapshot_overdue": self.times.is_overdue(time.monotonic()),
+            "save_points": self.times.save_points,
+            "snapshot_every_ms": self._settings.snapshot_every_ms,
+            "snapshot_after_writes": self._settings.snapshot_after_writes,
+            "records_since_snapshot": self.times.records,
+        }
+
+    def close(self) -> None:
+        """Wait for the job's threads. Its files are removed unless it has published them."""
+        job, self.job = self.job, None
+        if job is not None:
+            job.close()
