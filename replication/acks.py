@@ -25,6 +25,8 @@ class Follower:
     """The newest version of the write log whose records it knows."""
     is_read_replica: bool = False
     """Its acknowledgements only show its lag: the workers never see them."""
+    may_be_replaced: bool = False
+    """A new replica of its name has connected since its last acknowledgement. That may be the same one after a cold start."""
 
     def is_connected(self, now: float) -> bool:
         return now - self.heard_at <= LINK_SILENCE_MS_MAX / 1000
@@ -50,10 +52,10 @@ class Acknowledgements:
         """A replica has connected. False if there is no row for it."""
         follower = self.followers.get(replica_id)
         if follower is None:
-            used = {other.row for other in self.followers.values()}
-            free = next((row for row in range(REPLICAS_MAX) if row not in used), None)
-            if free is None:
+            if (free := self._free_row(now)) is None:
                 return False
+            for other in self.followers.values():
+                other.may_be_replaced |= other.name == name
             follower = self.followers[replica_id] = Follower(free, replica_id, name, router, route)
         # What it acknowledged before it went away is still true only if it says so again.
         self._region.clear_row(follower.row)
@@ -65,6 +67,15 @@ class Acknowledgements:
         self._publish_known()
         self._publish_offline(now)
         return True
+
+    def _free_row(self, now: float) -> int | None:
+        """A replica has a new id after each cold start, so a full table drops the one that has been away longest."""
+        if len(self.followers) == REPLICAS_MAX:
+            oldest = min(self.followers.values(), key=lambda follower: follower.heard_at)
+            if oldest.is_connected(now):
+                return None
+            self.forget(oldest.replica_id)
+        return min(set(range(REPLICAS_MAX)) - {follower.row for follower in self.followers.values()})
 
     def require(self, standbys: list[str], members: int) -> None:
         """In a cluster: the replicas that must have a write before it counts as acknowledged, and how many the set has."""
@@ -84,7 +95,7 @@ class Acknowledgements:
         self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, len(self._counted())))
 
     def _publish_offline(self, now: float) -> None:
-        online = (follower for follower in self._counted() if follower.is_connected(now) and not follower.syncing)
+        online = (follower for follower in self._counted() if follower.is_connected(now) and not follower.syncing and not follower.may_be_replaced)
         self._offline_rows = (1 << REPLICAS_MAX) - 1 - sum(1 << follower.row for follower in online)
         self._region.store(Word.OFFLINE_ROWS, self._offline_rows)
 
@@ -97,7 +108,7 @@ class Acknowledgements:
 
     def ack(self, follower: Follower, positions: list[tuple[int, int]], now: float) -> list[int]:
         """A replica says how far it has come, by (shard, position); returns the shards in which that is news."""
-        follower.heard_at = now
+        follower.heard_at, follower.may_be_replaced = now, False
         news = []
         for shard, position in positions:
             follower.syncing.discard(shard)

@@ -11,9 +11,11 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache._engine import ACKS_LAYOUT
+from shmcache.limits import REPLICAS_MAX
 from shmcache.protocol.commands import slot_of_key
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from shmcache.protocol.wire import codec
+from shmcache.replication.acks import Acknowledgements
 from tests.cluster.redis_port import Raw, stopped
 from tests.replication.pairs import pair, primary, relay_pid, replica, role, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
@@ -203,6 +205,35 @@ def test_only_online_replicas_that_have_every_shard_count(connect):
             wait_until(lambda: acks.take_waiters([0, 1]) == [ACKS_LAYOUT["FIRST_PORT_WAITER"]], 10)
             region.store_ack(0, 1, 1 << 40)
             assert client.reply() == 1
+
+
+@pytest.mark.slow
+def test_a_replica_counts_once_and_is_admitted_after_any_number_of_cold_starts(connect):
+    """The test runs the relay's table with its own clock."""
+    with primary(workers=1, **RESP) as one, stopped(relay_pid(one)):
+        client = connect(one)
+        assert client.ask("SET a 1") == "+OK"
+        table = Acknowledgements(ReplicationRegion.open(one.name, writable=True), 1, 0, 0)
+
+        def join(replica_id, name, now):
+            assert table.hello(replica_id, name, "", [], now)
+            table.ack(table.followers[replica_id], [(0, 1 << 40)], now)
+
+        join("first", "cache", 100)
+        join("other", "reports", 100)
+        join("second", "cache", 101)
+        assert client.ask("WAIT 3 10") == 2
+        table.ack(table.followers["first"], [], 101)
+        assert client.ask("WAIT 3 10") == 3, "both of that name are alive"
+
+        for start in range(REPLICAS_MAX + 5):
+            table.ack(table.followers["other"], [], now := 110 + 10 * start)
+            join(f"start {start}", "cache", now)
+        assert client.ask("WAIT 3 10") == 2
+        for number in range(REPLICAS_MAX - 2):
+            join(f"more {number}", f"more {number}", now)
+        assert not table.hello("too many", "cache", "", [], now)
+        assert client.ask("WAIT 99 10") == REPLICAS_MAX
 
 
 @pytest.mark.slow
