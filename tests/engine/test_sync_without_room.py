@@ -150,8 +150,9 @@ def test_new_data_that_do_not_fit_are_refused(writers, tight_replicas):
     replica.owner.verify()
 
 
-@pytest.mark.long("endurance: free memory goes back to the system after ten seconds")
+@pytest.mark.slow
 def test_a_shard_makes_room_for_another(writers, tight_replicas):
+    """Free memory goes back to the system after ten seconds."""
     shrinking, growing = tight_replicas("one"), tight_replicas("two")
     sync(fill(writers(), "old", 1000), shrinking)
     primary, until = fill(writers(), "new", 1000), time.monotonic() + 60
