@@ -41,7 +41,7 @@ _KINDS: Final = {
 }
 _BULK: Final = (
     "All servers have the same keys and values, and a GB is what these take in shmcache's memory. "
-    "Each row names the better of Redis and Valkey. "
+    "Each row names the better of the peers that ran. "
     "[The method](../../internals/benchmarking.md#bulk-operations) "
     "has the servers' options."
 )
@@ -106,7 +106,8 @@ SECTIONS: Final = {
         f"bulk-{kind}": Section(
             f"Bulk operations, 10 GB, values of {values}",
             _BULK,
-            f"--gb 10 --kinds {kind}",
+            # With small values Valkey is the faster peer, and two Redis servers would need 28 GB.
+            f"--gb 10 --kinds {kind}" + (" --peers valkey" if kind.startswith("64-") else ""),
             "--gb 0.002",
             command="bulk",
         )
@@ -144,6 +145,11 @@ GROUPS: Final = {
         "Empty jobs through the Redis port, ten at a time. BullMQ is its Python package.",
     ),
     "client": ("Multi-key and asyncio calls", "The Python client; redis-py uses a Unix socket."),
+    "acknowledged": (
+        "Acknowledged writes",
+        "One client writes once a millisecond, and each primary has one replica on loopback. shmcache has "
+        "two workers, as a pair and as a cluster. The peers' side of `ack=1` is SET, then WAIT 1.",
+    ),
 }
 """The title and description of each `Row.group`."""
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from shmcache.cli.bench import report
 from shmcache.cli.bench.cluster import acknowledged
 
 
@@ -63,3 +64,4 @@ def test_a_move_is_measured_and_a_missing_peer_is_named():
 def test_acknowledged_writes_are_measured_for_a_pair_and_a_cluster(redis_server_program):
     rows = [row for row in acknowledged.run(5) if row.peer == "redis-server"]
     assert [row.ratio > 0 and row.p99_us >= row.value for row in rows] == [True] * 6
+    assert {row.group for row in rows} <= report.GROUPS.keys()

@@ -23,7 +23,7 @@ from ..common.results import Row, missing
 from ..common.timing import cpu_time_ns, percentiles, without_garbage_collection
 from .failover_servers import settled, shmcache_cluster
 
-_GROUP: Final = "Acknowledged writes, one a millisecond"
+_GROUP: Final = "acknowledged"
 _PAUSE_NS: Final = 1_000_000
 _ROUNDS: Final = 5
 _TIMEOUT_MS: Final = 5000
