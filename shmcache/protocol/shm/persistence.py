@@ -156,6 +156,10 @@ class PersistenceRegion:
     def store(self, word: Word, value: int) -> None:
         self._map.store(_WORDS_AT + 8 * word, value)
 
+    def increment(self, word: Word) -> None:
+        """Not atomic: only the word's one writer may call it."""
+        self.store(word, self.word(word) + 1)
+
     def text(self, text: Text) -> str:
         """Empty if the writer stays in the middle of a change."""
         for _ in range(_TEXT_ATTEMPTS_MAX):

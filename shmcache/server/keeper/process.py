@@ -227,7 +227,7 @@ class Keeper:
             if self._snapshots.is_owed and self._snapshots.may_start(time.monotonic()):
                 self._begin_snapshot("the instance is stopping")
             if busy := self._turn():
-                self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+                self._region.increment(Word.STOP_PROGRESS)
             if busy or self._snapshots.job is not None:
                 idle_since = time.monotonic()
             elif time.monotonic() - idle_since > KEEPER_STOP_IDLE_S:

@@ -103,7 +103,7 @@ class Snapshots:
 
     def _publish_progress(self, progress: Progress) -> None:
         self._region.store(Word.SNAPSHOT_PROGRESS, pack_progress(progress))
-        self._region.store(Word.STOP_PROGRESS, self._region.word(Word.STOP_PROGRESS) + 1)
+        self._region.increment(Word.STOP_PROGRESS)
 
     def watch(self, job: SnapshotJob, validate: Callable[[], None]) -> None:
         """`validate` is the last chance to `drop` a snapshot whose files are written."""
@@ -143,7 +143,7 @@ class Snapshots:
         self.last_error = reason
         self._region.store(Word.SNAPSHOTTING, 0)
         self._region.store_text(Text.SNAPSHOT_ERROR, reason)
-        self._region.store(Word.SNAPSHOTS_FAILED, self._region.word(Word.SNAPSHOTS_FAILED) + 1)
+        self._region.increment(Word.SNAPSHOTS_FAILED)
         self._log.error("snapshot failed", reason=reason)
         self.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
         self.times.failed(self.retry_at)
