@@ -71,7 +71,9 @@ def test_a_client_that_breaks_the_protocol_is_cut_off_and_nobody_else(instance: 
                     os.ftruncate(memory, 0)
                 # The head of the requests (layout/line.rs).
                 os.pwrite(memory, damage, 64)
-                bell.send(b"\0")
+                # A worker that is awake finds the damage and closes the socket before it is woken.
+                with contextlib.suppress(BrokenPipeError):
+                    bell.send(b"\0")
                 bell.settimeout(10)
                 with contextlib.suppress(ConnectionResetError):
                     assert bell.recv(1) == b"", "closed"
