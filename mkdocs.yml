@@ -56,6 +56,7 @@ nav:
       - operations/import-export.md
       - operations/replication.md
       - operations/cluster.md
+      - operations/kubernetes.md
       - operations/security.md
       - Threat model: SECURITY.md
       - operations/monitoring.md
