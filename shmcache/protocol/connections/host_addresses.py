@@ -17,13 +17,30 @@ from typing import Final
 from ...limits import DNS_LOOKUPS_MAX, DNS_NAMES_MAX, DNS_PREFETCH_S, DNS_QUICK_S, DNS_REPEAT_S
 
 Addresses = tuple[str, ...]
-"""IPv4 first, as servers that listen at a name choose it."""
+"""In the order of `preferred`."""
 _LOOPBACK: Final = ("127.0.0.1", "::1")
 _NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
 class Unresolved(OSError):
     """No address of a name is known. `strerror` says why."""
+
+
+def _has_route(ip: str) -> bool:
+    """Connecting a datagram socket only consults the routing table."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            return probe.connect_ex((ip, 1)) == 0
+    except OSError:
+        return False
+
+
+def preferred(addresses: Iterable[str]) -> Addresses:
+    """IPv4 first, as servers that listen at a name choose it, unless this host has a route to IPv6 only."""
+    ips = dict.fromkeys(addresses)
+    v4, v6 = [ip for ip in ips if ":" not in ip], [ip for ip in ips if ":" in ip]
+    is_v6_only = v4 and v6 and not any(map(_has_route, v4)) and any(map(_has_route, v6))
+    return (*v6, *v4) if is_v6_only else (*v4, *v6)
 
 
 @dataclass(slots=True)
@@ -72,7 +89,7 @@ class _Cache:
         began = time.monotonic()
         try:
             found = [str(one[4][0]) for one in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-            name.addresses, name.error = tuple(sorted(dict.fromkeys(found), key=lambda ip: ":" in ip)), ""
+            name.addresses, name.error = preferred(found), ""
         except (OSError, ValueError) as error:
             name.error = getattr(error, "strerror", None) or str(error)
             if getattr(error, "errno", None) in _NO_SUCH_NAME:
@@ -98,6 +115,14 @@ def host_of(endpoint: str) -> str:
     return endpoint.removeprefix("tcp://").rpartition(":")[0].strip("[]")
 
 
+def host_and_port(host: str, port: int) -> str:
+    """`HOST:PORT`, with brackets for IPv6. An IPv4 peer of a socket at `::` gets its IPv4 address."""
+    host = host.strip("[]")
+    if "." in host:
+        host = host.removeprefix("::ffff:")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def hosts_of(endpoints: Iterable[str]) -> list[str]:
     return [host_of(endpoint) for endpoint in endpoints if endpoint.startswith("tcp://")]
 
@@ -121,7 +146,7 @@ def addresses_of(host: str, timeout_s: float = DNS_QUICK_S) -> Addresses:
     lookup = name.lookup
     if lookup is not None and is_new and not name.is_slow:
         lookup.wait(min(timeout_s, DNS_QUICK_S))
-    if found := name.addresses or tuple(_cache.fallback(host)):
+    if found := name.addresses or preferred(_cache.fallback(host)):
         return found
     if lookup is not None and timeout_s > DNS_QUICK_S:
         lookup.wait(timeout_s - DNS_QUICK_S)

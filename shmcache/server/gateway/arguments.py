@@ -4,6 +4,7 @@ from typing import Any
 
 from ...errors import CommandFailed
 from ...protocol import numbers
+from ...protocol.connections.host_addresses import host_and_port
 
 
 def integer(text: bytes, complaint: str = "value is not an integer or out of range") -> int:
@@ -35,4 +36,4 @@ def address(name: Any) -> str:
         return ""
     if type(name) is str:
         return f"{name}:0"
-    return f"[{name[0]}]:{name[1]}" if ":" in str(name[0]) else f"{name[0]}:{name[1]}"
+    return host_and_port(name[0], name[1])

@@ -1,7 +1,5 @@
 """HTTP for a bounded number of connections at a time: the base of the metrics endpoint and of the page."""
 
-import socket
-import socketserver
 import sys
 import threading
 import time
@@ -12,6 +10,7 @@ from typing import Any
 from ...errors import ShmcacheError
 from ...limits import METRICS_CONNECTION_S_MAX, METRICS_UNACCEPTED_S
 from ..common.logs import say_unaccepted
+from ..common.network.tcp import bound_socket
 
 
 class Listener(ThreadingHTTPServer):
@@ -26,14 +25,14 @@ class Listener(ThreadingHTTPServer):
         self.log = log
         self._places = threading.BoundedSemaphore(connections_max)
         self.request_queue_size = connections_max
-        if ":" in host:
-            self.address_family = socket.AF_INET6
         super().__init__((host, port), handler)
 
     def server_bind(self) -> None:
         # Not HTTPServer's, which asks the name service for a name that nobody needs.
-        socketserver.TCPServer.server_bind(self)
-        self.server_name, self.server_port = self.server_address[:2]  # type: ignore[assignment]
+        self.socket.close()
+        self.socket = bound_socket(*self.server_address, shared=False)
+        self.server_address = self.socket.getsockname()
+        self.server_name, self.server_port = self.server_address[:2]
 
     def get_request(self) -> Any:
         try:

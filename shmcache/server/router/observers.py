@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...limits import ROUTER_CLIENTS_LISTED_MAX, ROUTER_OBSERVERS_MAX
+from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.presence import count_clients
 from ..common.gather import Gatherer, silent_shards
@@ -97,6 +98,6 @@ def _clients(since: dict[int, float]) -> dict[str, Any]:
             held.callback(peer.detach)
             idle_ms, sent, received = _TCP_INFO.unpack(peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
             host, port, *_ = peer.getpeername()
-            address, age = f"[{host}]:{port}" if ":" in host else f"{host}:{port}", int(time.monotonic() - accepted)
+            address, age = host_and_port(host, port), int(time.monotonic() - accepted)
             rows.append({"addr": address, "age": age, "idle": idle_ms // 1000, "bytes_in": received, "bytes_out": sent})
     return {"tcp": sorted(rows, key=lambda row: (row["idle"], -row["bytes_in"])), "tcp_count": len(since)}

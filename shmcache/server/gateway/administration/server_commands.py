@@ -6,6 +6,7 @@ from ....client.requests.shards import command_steps
 from ....client.routing.exchange import Deadline
 from ....errors import CommandFailed, ReadOnly, ShmcacheError, Unblocked
 from ....limits import RESP_TIMEOUT_S
+from ....protocol.connections.host_addresses import host_and_port
 from .. import asking, blocking
 from ..arguments import integer, syntax, word
 from ..commands.sentinel_commands import refuse_in_cluster
@@ -39,7 +40,7 @@ async def _relay_state(gateway: Any) -> dict[str, Any]:
         links = found["links"]
         state |= {
             "is_replica": True,
-            "host": host,
+            "host": host.strip("[]"),
             "port": int(port or 0),
             "is_up": any(link["state"] in ("following", "copying") for link in links),
             "is_copying": any(link["state"] == "copying" for link in links),
@@ -67,7 +68,7 @@ def _replica(found: dict[str, Any], log_bytes: int) -> dict[str, Any]:
     host, _, port = found["router"].removeprefix("tcp://").rpartition(":")
     return {
         "id": found["replica"],
-        "host": host or "unknown",
+        "host": host.strip("[]") or "unknown",
         "port": int(port) if port.isdecimal() else 0,
         "offset": log_bytes - found["lag_bytes"],
         "is_connected": found["connected"],
@@ -101,7 +102,7 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
         raise CommandFailed("ERR", "Invalid master port")
     await gateway.administration.start("relay")
     try:
-        await asking.call_process(gateway, "relay", "replicate", primary=f"tcp://{args[1].decode('latin-1')}:{port}")
+        await asking.call_process(gateway, "relay", "replicate", primary=f"tcp://{host_and_port(args[1].decode('latin-1'), port)}")
     except ShmcacheError as error:
         raise CommandFailed("ERR", str(error)) from None
     return "OK"
