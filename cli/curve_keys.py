@@ -44,7 +44,7 @@ def generate(
     from shmcache.protocol.connections import curve
 
     secret, public = curve.generate(folder, name)
-    print(f"{secret}  secret: keep it on this host\n{public}  {curve.public_key(public).decode()}")
+    print(f"{secret}  secret: only for the hosts that use this key pair\n{public}  {curve.public_key(public).decode()}")
 
 
 @keys.command(context_settings={"ignore_unknown_options": True})

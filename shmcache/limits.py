@@ -1081,7 +1081,11 @@ CLUSTER_FAILOVERS_FREQUENT: Final = 3
 CLUSTER_DOCTOR_S: Final = 3.0
 """`doctor` waits so long for each name, port and call."""
 CLUSTER_JOIN_S: Final = 3.0
-"""A new node tries so long to reach etcd. Then its start fails."""
+"""A starting node waits for etcd without a limit, but only so long while etcd seems to be misconfigured."""
+CLUSTER_JOIN_PAUSE_S_MAX: Final = 1.0
+"""Between its attempts."""
+CLUSTER_JOIN_LINE_S: Final = 30.0
+"""It repeats the cause in its log so often."""
 CLUSTER_PROBE_S: Final = 0.5
 """A starting node waits so long for an answer of the node that has its name."""
 CLUSTER_OLDER_STATE_S: Final = 10.0

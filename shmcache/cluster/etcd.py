@@ -31,6 +31,10 @@ NO_SPACE: Final = (
 )
 
 
+class Misconfigured(Unavailable):
+    """Every member answers, but its JSON gateway does not work. Waiting is unlikely to help."""
+
+
 class Entry(NamedTuple):
     value: str
     revision: int
@@ -222,7 +226,7 @@ class Etcd:
         self._attempts = attempts = _Attempts()
         self._reload_certificates()
         failures = []
-        is_tls_fault = True
+        is_tls_fault, hints = True, 0
         for _ in range(len(self._urls)):
             url = self._urls[0]
             try:
@@ -234,7 +238,7 @@ class Etcd:
                 attempts.may_arrive |= refusal.code not in _UNEXECUTED
                 self._raise_if_final(url, refusal)
                 failures.append(f"{url}: {refusal}{_hint(url, refusal)}")
-                is_tls_fault = False
+                is_tls_fault, hints = False, hints + bool(_hint(url, refusal))
             except (urllib3.exceptions.HTTPError, OSError) as error:
                 attempts.may_arrive |= not _is_unsent(error)
                 failures.append(f"{url}: {_reason(error, timeout_s)}")
@@ -243,7 +247,8 @@ class Etcd:
         if is_tls_fault:
             options = "--etcd-ca, --etcd-cert, --etcd-key and the URL's scheme and host"
             raise ConfigError(f"etcd: TLS failed ({'; '.join(failures)}); check {options}")
-        raise Unavailable(f"etcd is unreachable ({'; '.join(failures)})")
+        kind = Misconfigured if hints == len(self._urls) else Unavailable
+        raise kind(f"etcd is unreachable ({'; '.join(failures)})")
 
     def _reload_certificates(self) -> None:
         """If their files have changed. A pair that is only half renewed is tried again at the next call."""

@@ -31,6 +31,7 @@ from .options import (
     SecurityConfig,
 )
 from .resp_options import RespConfig
+from .shorthands import expand_keys, expand_ports
 
 __all__ = ["OPTIONS", "Config", "Option", "format_size", "load", "parse_size", "reference"]
 
@@ -171,13 +172,15 @@ def load(
     for name, (value, _) in values.items():
         groups.setdefault(_BY_NAME[name].group, {})[name] = value
     try:
-        return Config.model_validate(groups)
+        config = Config.model_validate(groups)
     except ValidationError as error:
         first = error.errors()[0]
         option_name = str(first["loc"][1])
         value, source = values[option_name]
         reason = first["msg"].removeprefix("Value error, ")
         raise ConfigError(f"{option_name}: {reason}, got {value!r} (from {source})") from None
+    ports = expand_ports(config.network, config.replication, config.channels, config.cluster)
+    return config.model_copy(update={**ports, "security": expand_keys(config.security)})
 
 
 def reference() -> str:

@@ -18,6 +18,7 @@ from .value_types import Duration, TextList
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", re.ASCII)
 _HOST = r"\[[0-9a-fA-F:.]+\]|[A-Za-z0-9_.-]{1,253}"
+_ADVERTISED = rf"({_HOST})(?::([0-9]{{1,5}}))?"
 
 
 def check_name(value: str) -> str:
@@ -32,7 +33,9 @@ class ClusterConfig(Group):
 
     cluster: str = Field(default="", description="Name of the cluster to join; empty: no automatic failover.")
     replica_set: str = Field(
-        default="", description="Name of this node's replica set: one primary and its replicas."
+        default="s0",
+        description="Name of this node's replica set: one primary and its replicas. "
+        "It must be given if `--initial-sets` names several.",
     )
     initial_sets: TextList = Field(
         default=(),
@@ -43,7 +46,8 @@ class ClusterConfig(Group):
     advertise: str = Field(
         default="",
         description="DNS name or IP address by which other hosts reach this node; "
-        "empty: the host of the first `--listen` address.",
+        "empty: the host of the first `--listen` address. Behind NAT or a container's published ports, give "
+        "`HOST:PORT` with that address's public port; all other ports must be mapped by the same offset.",
     )
     zone: str = Field(
         default="", description="Failure zone of this node. A standby in another one is preferred."
@@ -64,7 +68,7 @@ class ClusterConfig(Group):
     agent_listen: str = Field(
         default="",
         description="Where other nodes' agents connect, `tcp://HOST:PORT`; "
-        "empty: two ports above `--relay-listen`, or a free port without that option.",
+        "empty: two ports above the relay's, or a free port if that is one.",
     )
     etcd: TextList = Field(
         default=(), description="URLs of etcd (3.4 or later), `https://HOST:PORT`; `http` only on loopback."
@@ -95,10 +99,22 @@ class ClusterConfig(Group):
     @field_validator("advertise")
     @classmethod
     def _advertise(cls, value: str) -> str:
-        host = f"[{value}]" if value.count(":") > 1 and not value.startswith("[") else value
-        if host and not re.fullmatch(_HOST, host):
-            raise ValueError("expected a DNS name or an IP address, without scheme or port")
-        return host
+        address = f"[{value}]" if value.count(":") > 1 and not value.startswith("[") else value
+        found = re.fullmatch(_ADVERTISED, address)
+        if address and not (found and 0 < int(found[2] or 1) < 65536):
+            raise ValueError("expected HOST or HOST:PORT, with a DNS name or an IP address and no scheme")
+        return address
+
+    @property
+    def advertised_host(self) -> str:
+        found = re.fullmatch(_ADVERTISED, self.advertise)
+        return found[1] if found else ""
+
+    @property
+    def advertised_port(self) -> int:
+        """0 if `--advertise` has none."""
+        found = re.fullmatch(_ADVERTISED, self.advertise)
+        return int(found[2] or 0) if found else 0
 
     @field_validator("agent_listen")
     @classmethod

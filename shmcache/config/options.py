@@ -34,6 +34,8 @@ Policy = Literal[
     "volatile-ttl",
 ]
 POLICIES: tuple[str, ...] = get_args(Policy)
+PORTS_PER_NODE = 6
+"""The size of a range in `--listen`."""
 
 
 class Group(BaseModel):
@@ -136,13 +138,20 @@ class NetworkConfig(Group):
     """Where clients that are not on the host connect."""
 
     listen: TextList = Field(
-        default=(), description="Addresses for Python clients of other hosts and for replicas, `tcp://HOST:PORT`; port 0 takes a free one."
+        default=(),
+        description="Addresses for Python clients of other hosts and for replicas, `tcp://HOST:PORT`; port 0 takes a free one. "
+        "The first may have a range of six ports, such as `7400-7405`: clients connect to the first, and the relay, agent and hub take the others.",
     )
 
     @field_validator("listen")
     @classmethod
     def _listen(cls, value: tuple[str, ...]) -> tuple[str, ...]:
-        for endpoint in value:
+        for number, endpoint in enumerate(value):
+            if ports := re.fullmatch(r"(.*:)([0-9]{1,5})-([0-9]{1,5})", endpoint):
+                first, last = int(ports[2]), int(ports[3])
+                if number or not first or last - first != PORTS_PER_NODE - 1:
+                    raise ValueError(f"only the first address may have a range, and of {PORTS_PER_NODE} ports, such as 7400-7405")
+                endpoint = f"{ports[1]}{last}"
             if not re.fullmatch(r"tcp://(\[[0-9a-fA-F:.]+(%[\w.-]+)?\]|[^:/\s]+):(\d{1,5}|\*)", endpoint):
                 raise ValueError(f"{endpoint!r} is not tcp://HOST:PORT")
             if not endpoint.endswith("*") and int(endpoint.rpartition(":")[2]) > 65535:
@@ -160,6 +169,10 @@ class SecurityConfig(Group):
     curve: Literal["auto", "on", "off"] = Field(
         default="auto",
         description="Encrypt and authenticate tcp connections with CURVE; `auto`: on all addresses but loopback.",
+    )
+    keys: str = Field(
+        default="",
+        description="Key directory of nodes that share the key pair `node`. It stands for `--server-key DIR/node.key --peer-keys DIR/node.pub --authorized DIR`.",
     )
     server_key: str = Field(
         default="",
@@ -290,7 +303,7 @@ class ReplicationConfig(Group):
 
     relay_listen: str = Field(
         default="",
-        description="Where replicas connect, `tcp://HOST:PORT`; the next port publishes the logs. Port 0 takes free ones.",
+        description="Where replicas connect, `tcp://HOST:PORT`; the next port publishes the logs. Port 0 takes free ones. Empty: the second port of the range in `--listen`, or free ones.",
     )
     replica_of: str = Field(
         default="", description="Router address (`--listen`) of the primary that this instance follows, `tcp://HOST:PORT`."
@@ -309,7 +322,7 @@ class ReplicationConfig(Group):
     )
     announce: str = Field(
         default="",
-        description="Router address by which other instances reach this one; empty: the first of `--listen` that names a host.",
+        description="Router address by which other instances reach this one; empty: `--advertise` if it has a port, or the first of `--listen` that names a host.",
     )
     forward_writes: bool = Field(
         default=False, description="As a replica, forward writes to the primary instead of refusing them."
@@ -371,7 +384,7 @@ class ChannelsConfig(Group):
     channels_listen: str = Field(
         default="",
         description="Where the hub listens for other hosts, `tcp://HOST:PORT` (messages go out at PORT + 1); "
-        "empty: free ports of the first `--listen` host, if there is one.",
+        "empty: the last two ports of the range in `--listen`, or free ports of its first host.",
     )
     channels_upstream: TextList = Field(
         default=(), description="Router addresses of an instance to link pub/sub channels with; the first that answers is used."

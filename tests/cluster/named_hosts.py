@@ -7,7 +7,7 @@ from tests.support.etcd import etcd_cluster
 from tests.support.hosts import hosts
 from tests.support.replica_set import replica_set
 
-_WITH_HOSTS_FILE = ["unshare", "--mount", "--", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"']
+WITH_HOSTS_FILE = ["unshare", "--mount", "--", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"']
 
 
 class NamedHosts:
@@ -26,7 +26,7 @@ class NamedHosts:
         self._numbers[node.options["advertise"]] = number
         node.prefix = [
             *netns.command_prefix(self.wires[number].namespace),
-            *_WITH_HOSTS_FILE,
+            *WITH_HOSTS_FILE,
             str(self._file),
         ]
         lines = (f"{self.wires[host].address} {name}\n" for name, host in self._numbers.items())

@@ -15,7 +15,7 @@ from shmcache.config import load
 from shmcache.errors import ConfigError
 from shmcache.protocol.connections import curve
 from shmcache.server.supervisor.joining import agent_settings
-from shmcache.server.supervisor.plan import make_plan
+from shmcache.server.supervisor.plan import hub_settings, make_plan, relay_settings
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.ports import free_port
@@ -33,7 +33,7 @@ NODE = {
     ("changes", "cause"),
     [
         ({"etcd": None}, "needs --etcd"),
-        ({"replica_set": None, "listen": None}, "needs --replica-set and --listen"),
+        ({"replica_set": None, "initial_sets": "s0,s1", "listen": None}, "needs --replica-set and --listen"),
         ({"cluster": None}, "needs --cluster"),
         ({"cluster": "a/b"}, "cluster: expected 1 to 63"),
         ({"node_name": "a b"}, "node_name: expected"),
@@ -45,7 +45,24 @@ NODE = {
         ({"etcd_user": "cache"}, "--etcd-password-file"),
         ({"etcd_ca": "ca.pem"}, "need https"),
         ({"listen": "tcp://0.0.0.0:7400"}, "--advertise"),
-        ({"advertise": "tcp://host:1"}, "without scheme or port"),
+        ({"advertise": "tcp://host:1"}, "expected HOST or HOST:PORT"),
+        ({"advertise": "host:0"}, "expected HOST or HOST:PORT"),
+        ({"advertise": "[::1]:65536"}, "expected HOST or HOST:PORT"),
+        ({"advertise": "0.0.0.0:7400", "listen": "tcp://127.0.0.1:7400"}, "cannot connect to 0.0.0.0"),
+        ({"advertise": "host:7400"}, "needs --listen with a fixed port"),
+        ({"advertise": "host:7400", "listen": None}, "needs --listen with a fixed port"),
+        ({"advertise": "host:7400", "listen": "tcp://127.0.0.1:65531"}, "and the 5 above it"),
+        (
+            {"advertise": "host:65531", "listen": "tcp://127.0.0.1:7400"},
+            "channels_listen: .* out of the range",
+        ),
+        ({"advertise": "host:1000", "listen": "tcp://127.0.0.1:7400", "resp": "6379"}, "resp: .* by -6400"),
+        ({"advertise": "host:7400", "listen": "tcp://127.0.0.1:7400", "resp": "0"}, "resp: a free port"),
+        ({"listen": "tcp://127.0.0.1:7400-7404"}, "of 6 ports"),
+        ({"listen": "tcp://127.0.0.1:0-5"}, "of 6 ports"),
+        ({"listen": "tcp://127.0.0.1:65531-65536"}, "the highest port"),
+        ({"listen": "tcp://127.0.0.1:7400,tcp://[::1]:7400-7405"}, "only the first"),
+        ({"listen": "tcp://192.0.2.1:7400", "keys": "/nowhere"}, "/nowhere/node.key"),
         ({"failover_after": "2"}, "failover_after"),
         (dict.fromkeys(NODE) | {"resp_cluster": True}, "resp_cluster: this option needs --cluster"),
         ({"initial_sets": "s0,s1", "resp": "0"}, "add --resp-cluster"),
@@ -63,6 +80,40 @@ def test_wrong_options_are_named(changes, cause, tmp_path):
         check()
 
 
+def test_only_a_range_takes_neighbouring_ports(tmp_path):
+    def ports(**changes):
+        config = load(NODE | changes, environ={})
+        plan = make_plan(config, {0}, tmp_path, -1, 1)
+        (agent,) = agent_settings(config, plan)
+        relay, hub = relay_settings(config, plan), hub_settings(config, plan)
+        addresses = *config.network.listen, relay.relay_listen, agent.listen, *hub.listen[2:]
+        return " ".join(address.removeprefix("tcp://127.0.0.1:") for address in addresses)
+
+    assert ports(listen="tcp://127.0.0.1:7400") == "7400 0 0 * *"
+    assert ports(listen="tcp://127.0.0.1:7400", advertise="fd77::1") == "7400 0 0 * *"
+    assert ports(listen="tcp://127.0.0.1:7400-7405") == "7400 7401 7403 7404 7405"
+    assert ports(listen="tcp://127.0.0.1:7400", advertise="[fd77::1]:80") == "7400 7401 7403 7404 7405"
+    explicit = {"relay_listen": "tcp://127.0.0.1:8000", "channels_listen": "tcp://127.0.0.1:9000"}
+    assert ports(listen="tcp://127.0.0.1:7400-7405", **explicit) == "7400 8000 8002 9000 9001"
+
+
+def test_an_explicit_key_option_wins_over_the_directory():
+    security = load({"keys": "k", "authorized": "clients"}, environ={}).security
+    assert (security.server_key, security.peer_keys, security.authorized) == (
+        "k/node.key",
+        "k/node.pub",
+        "clients",
+    )
+
+
+def test_the_default_set_is_not_added_to_a_cluster_that_lacks_it(etcd):
+    with replica_set(etcd, (1,), replica_set="main") as nodes, instance_folder() as other:
+        joining = {"cluster": nodes.name, "etcd": etcd.option, "node_name": "z"}
+        assert refusal(other, **joining).endswith(
+            f"give --replica-set; the sets of cluster {nodes.name} are main"
+        )
+
+
 def refusal(node, **changes):
     """The last line of a start that fails."""
     options = {name: value for name, value in (node.options | changes).items() if value is not None}
@@ -71,7 +122,7 @@ def refusal(node, **changes):
     return node.log().splitlines()[-1]
 
 
-def test_an_unreachable_etcd_and_a_used_name_leave_the_data_alone(etcd):
+def test_a_refused_start_and_a_wait_for_etcd_leave_the_data_alone(etcd):
     with replica_set(etcd, (1,)) as nodes, running_instance(ephemeral=False) as other:
         with shmcache.connect(other.url) as client:
             client.set("kept", 1)
@@ -79,7 +130,11 @@ def test_an_unreachable_etcd_and_a_used_name_leave_the_data_alone(etcd):
         joining = {"cluster": nodes.name, "replica_set": "s0", "etcd": etcd.option, "cold": True}
         assert "'a' is running" in refusal(other, **joining, node_name="a")
         closed = f"http://127.0.0.1:{free_port()}"
-        assert f"unreachable ({closed}: Connection refused" in refusal(other, **joining | {"etcd": closed})
+        with other.launch(**other.options | joining | {"etcd": closed}) as process:
+            try:
+                wait_until(lambda: f"unreachable ({closed}: Connection refused" in other.log(), SETTLE_S)
+            finally:
+                process.terminate()
         with shmcache.connect(other.start().url) as client:
             assert client.get("kept") == b"1"
         assert list(memory_of(nodes.primary()).nodes) == ["a"]

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 
 from tests.cluster.pods import MOUNTS
 from tests.support import netns
+from tests.support.firewall import map_ports
 from tests.support.hosts import hosts
 from tests.support.instance import wait_until
 from tests.support.markdown import code_in, shell_lines
@@ -28,12 +30,19 @@ def test_three_hosts(tmp_path):
         XDG_RUNTIME_DIR="",
     )
     lines = [line.replace("/etc/shmcache", str(tmp_path)) for line in shell_lines(PAGE)]
-    *keys, etcd, serve, status, failover = (line.replace("10.0.0.", "10.77.0.") for line in lines[:6])
+    *keys, etcd, serve, status, failover = (line.replace("10.0.0.", "10.77.0.") for line in lines[:7])
+    assert serve.count(" --") <= 7
+    application = tmp_path / "application"
+    application.mkdir()
     for line in keys:
-        subprocess.run(shlex.split(line), env=variables, check=True)
+        subprocess.run(shlex.split(line), env=variables, cwd=application, check=True)
+    shutil.copy(tmp_path / "keys/node.pub", application)
+    assert not (tmp_path / "keys/app.key").exists()
     with hosts(3) as machines:
         prefixes = []
         for host in machines:
+            # The firewall that the page describes.
+            map_ports(host.namespace, host.address, {port: port for port in (2379, 2380, *range(7400, 7406))})
             private = [
                 "unshare",
                 "--mount",
@@ -56,13 +65,10 @@ def test_three_hosts(tmp_path):
             host.run(*prefixes[host.number], *shlex.split(own + end + rest), env=variables)
 
         def succeeds(*words, prefix=prefixes[2]):
-            return subprocess.run([*prefix, *words], env=variables, cwd=tmp_path / "keys").returncode == 0
+            return subprocess.run([*prefix, *words], env=variables, cwd=application).returncode == 0
 
         for host in machines:
             start(host, etcd, "--initial-cluster")
-        health = "etcdctl", "--endpoints=http://10.77.0.1:2379", "endpoint", "health"
-        wait_until(lambda: succeeds(*health), START_S, "etcd")
-        for host in machines:
             start(host, serve, "--cluster")
         for prefix in prefixes:
             probe = "shmcache", "cluster", "probe", "ready"

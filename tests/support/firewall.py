@@ -4,7 +4,8 @@ import contextlib
 import re
 import subprocess
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 from tests.support import netns
 from tests.support.programs import program_or_skip
@@ -12,16 +13,35 @@ from tests.support.programs import program_or_skip
 _COMMAND_S_MAX = 20.0
 
 
+def _nft(namespace: str, script: str) -> str:
+    command = [*netns.command_prefix(namespace), program_or_skip("nft"), script]
+    return subprocess.run(
+        command, stdout=subprocess.PIPE, text=True, check=True, timeout=_COMMAND_S_MAX
+    ).stdout
+
+
+def map_ports(namespace: str, address: str, ports: Mapping[int, int]) -> None:
+    """NAT from the outer ports (the keys) to those of `address`, without hairpin. Closes all others."""
+    outside = ", ".join(map(str, ports))
+    rules = [
+        "add table ip nat",
+        "add chain ip nat closed { type filter hook prerouting priority -150; }",
+        f"add rule ip nat closed iifname eth0 ct state new tcp dport != {{ {outside} }} drop",
+        "add chain ip nat mapped { type nat hook prerouting priority -100; }",
+        *(
+            f"add rule ip nat mapped tcp dport {outer} dnat to {address}:{inner}"
+            for outer, inner in ports.items()
+        ),
+    ]
+    _nft(namespace, "; ".join(rules))
+
+
 @contextlib.contextmanager
 def dropping(namespace: str, match: str) -> Iterator[Callable[[], int]]:
     """Drops the incoming packets that match, such as `tcp dport 7400`. Yields a function that counts them."""
     table = f"inet t{uuid.uuid4().hex[:8]}"
 
-    def nft(script: str) -> str:
-        command = [*netns.command_prefix(namespace), program_or_skip("nft"), script]
-        return subprocess.run(
-            command, stdout=subprocess.PIPE, text=True, check=True, timeout=_COMMAND_S_MAX
-        ).stdout
+    nft = partial(_nft, namespace)
 
     def count() -> int:
         return int(re.findall(r"counter packets (\d+)", nft(f"list table {table}"))[0])

@@ -20,7 +20,15 @@ from .directory import Directory
 from .persistence import PersistenceRegion, Word
 from .presence import is_running
 
-_OPERATIONS: Final = ("snapshot", "restore", "download", "resharding", "key check", "cleanup")
+_OPERATIONS: Final = (
+    "snapshot",
+    "restore",
+    "download",
+    "resharding",
+    "key check",
+    "cleanup",
+    "wait for etcd",
+)
 _NO_PERMILLE: Final = (1 << 10) - 1
 _NO_SECONDS: Final = (1 << 20) - 1
 

@@ -108,7 +108,7 @@ class Agent:
         routers = snapshot.router_endpoints
 
         def advertised(bound: str) -> str:
-            return f"{self._settings.advertise}:{bound.rpartition(':')[2]}"
+            return self._settings.advertised(int(bound.rpartition(":")[2]))
 
         self._node.change_record(
             agent=f"tcp://{advertised(endpoint)}",

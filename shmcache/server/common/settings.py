@@ -41,6 +41,20 @@ class Settings(Part):
     """By which it says that it serves, and hears that it is to end."""
     kept_fds: tuple[int, ...] = ()
     """Sockets that the supervisor listens at for it."""
+    advertise: str = ""
+    """The host by which other hosts reach this one. An agent always has it."""
+    port_offset: int | None = None
+    """What NAT adds to each port. None unless `--advertise` has a port."""
+
+    def advertised(self, port: int) -> str:
+        """`HOST:PORT` by which other hosts reach one of the instance's ports."""
+        return f"{self.advertise}:{port + (self.port_offset or 0)}"
+
+    def public(self, endpoint: str) -> str:
+        """A bound endpoint as it is given to other hosts."""
+        if self.port_offset is None or not endpoint.startswith("tcp://"):
+            return endpoint
+        return f"tcp://{self.advertised(int(endpoint.rpartition(':')[2]))}"
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -151,8 +165,6 @@ class AgentSettings(Settings):
     """Of its control socket."""
     relay_endpoint: str
     listen: str
-    advertise: str
-    """The host by which other nodes reach this one."""
     resp_port: int = 0
     is_resp_public: bool = False
     """Whether other hosts are meant to reach that port."""

@@ -83,6 +83,7 @@ class Routing:
         self._forwarder = Forwarder(connect, self._replication, self._forwarded, lambda: round(clock() * 1e6))
         self._unsent: set[tuple[tuple[bytes, ...], int]] = set()
         """Route and request id of the writes that wait for a primary."""
+        self._public = settings.public
         self._per_client_max: int = settings.outstanding_per_client
         self._per_shard_max: int = settings.outstanding_per_shard
         self._wait_s: float = settings.unavailable_wait_ms / 1000
@@ -420,12 +421,12 @@ class Routing:
                 result["cluster"] = describe(self._cluster.memory()) | {
                     "has_lease": self._cluster.has_lease(),
                     "served": self._cluster.served(),
-                    "hub": list(self._snapshot.hub_endpoints[2:4]),
+                    "hub": self._hub_endpoints(),
                 }
         elif call == "clock":
             result = {"us": now_us()}
         elif call == "channels":
-            result = {"endpoints": list(self._snapshot.hub_endpoints[2:4])}
+            result = {"endpoints": self._hub_endpoints()}
             if self._cluster is not None:
                 result["in_cluster"] = True
         elif call == "stats" and arguments.get("router"):
@@ -436,7 +437,7 @@ class Routing:
             return True
         elif call == "replication":
             try:
-                result = relay_addresses(self._snapshot.instance)
+                result = {name: self._public(one) for name, one in relay_addresses(self._snapshot.instance).items()}
             except ShmcacheError as error:
                 if any(endpoint.startswith("tcp://") for endpoint in self._snapshot.router_endpoints):
                     # It has done without so far.
@@ -455,6 +456,9 @@ class Routing:
             return False
         self._tell(message, header, result)
         return True
+
+    def _hub_endpoints(self) -> list[str]:
+        return [self._public(endpoint) for endpoint in self._snapshot.hub_endpoints[2:4]]
 
     def _tell(self, message: Message, header: frames.Header, result: Any) -> None:
         if isinstance(result, Exception):

@@ -3,19 +3,19 @@
 import contextlib
 import hashlib
 import os
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from ... import _engine
 from ...cluster.settings import EtcdSettings
 from ...config import Config
 from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
-from ...limits import CLUSTER_JOIN_S, CLUSTER_PROBE_S, ETCD_TIMEOUT_S_MAX
+from ...limits import CLUSTER_PROBE_S
 from ...protocol.connections import curve
+from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us, read_memory
 from ...protocol.shm.names import cluster_name
@@ -30,11 +30,11 @@ from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings
 from ..common.slots_file import Provenance
 from ..common.versions import OWN_VERSION
+from .early_stop import uninterrupted
 from .node_names import node_name
 from .plan import Plan, common_settings
+from .progress import Steps
 from .startup_data.restored_slots import restored_provenance
-
-_WILDCARDS: Final = ("0.0.0.0", "[::]", "*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,8 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
     """None without `--cluster`. Raises ConfigError if the options contradict each other."""
     options = config.cluster
     if not options.cluster:
-        if given := sorted(name for name in options.model_fields_set if getattr(options, name)):
+        names = options.model_fields_set - ({"advertise"} if options.advertised_port else set())
+        if given := sorted(name for name in names if getattr(options, name)):
             raise ConfigError(f"{given[0]}: this option needs --cluster NAME")
         if config.resp.resp_cluster:
             raise ConfigError("resp_cluster: this option needs --cluster NAME")
@@ -66,7 +67,6 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         endpoint=ipc_endpoint(plan.folder, plan.instance, "agent"),
         relay_endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
         listen=options.agent_listen or _agent_address(config),
-        advertise=_advertised(config),
         data_dir=_absolute(config.persistence.data_dir),
         ack=config.replication.ack,
         failover_ms=options.failover_after,
@@ -81,7 +81,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
 
 def with_redis_port(agent: AgentSettings, host: str, port: int) -> AgentSettings:
     """A port on loopback serves only its own host, although the node's record names it."""
-    is_local = host == "::1" or curve.is_loopback(f"tcp://{host}:{port}")
+    is_local = curve.is_loopback(f"tcp://{host_and_port(host, port)}")
     return replace(agent, resp_port=port, is_resp_public=bool(port) and not is_local)
 
 
@@ -91,7 +91,8 @@ def _absolute(path: str) -> str:
 
 def check_options(config: Config) -> None:
     options, replication = config.cluster, config.replication
-    needed = {"etcd": options.etcd, "replica-set": options.replica_set, "listen": config.network.listen}
+    is_set_known = options.replica_set and (_names_set(config) or len(options.initial_sets) < 2)
+    needed = {"etcd": options.etcd, "replica-set": is_set_known, "listen": config.network.listen}
     if missing := [f"--{name}" for name, value in needed.items() if not value]:
         raise ConfigError(f"cluster: a node also needs {' and '.join(missing)}")
     if config.resp.resp_cluster and replication.forward_writes:
@@ -116,6 +117,10 @@ def check_options(config: Config) -> None:
     for name, (value, reason) in excluded.items():
         if value:
             raise ConfigError(f"cluster: it cannot be combined with --{name}: {reason}")
+
+
+def _names_set(config: Config) -> bool:
+    return "replica_set" in config.cluster.model_fields_set
 
 
 def _check_redis_port(config: Config, sets: Sequence[str]) -> None:
@@ -151,19 +156,6 @@ def etcd_settings(options: ClusterConfig) -> EtcdSettings:
         user=options.etcd_user,
         password_file=_absolute(options.etcd_password_file),
     )
-
-
-def _host(endpoint: str) -> str:
-    return endpoint.removeprefix("tcp://").rpartition(":")[0]
-
-
-def _advertised(config: Config) -> str:
-    host = config.cluster.advertise or _host(config.network.listen[0])
-    if host in _WILDCARDS:
-        raise ConfigError(
-            f"advertise: other nodes cannot connect to {host}: give --advertise NAME_OR_ADDRESS"
-        )
-    return host
 
 
 def _agent_address(config: Config) -> str:
@@ -212,30 +204,23 @@ def former_memory(config: Config) -> Memory | None:
     return None
 
 
-def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
+def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: Any) -> Joined:
     """Whether this node may join. It changes nothing, here or in etcd. Raises ConfigError, Unavailable."""
-    # Most instances need neither these nor the HTTP library.
-    from ...cluster.etcd import Etcd
-    from ...cluster.registry import Registry, prefix_of
+    # Most instances need neither this nor the HTTP library.
+    with uninterrupted():
+        from .etcd_wait import read_registry
 
     former = former_memory(config)
     memory = _memory(config, former, replica_id_of(former.node.id) if former else "")
-    until = time.monotonic() + CLUSTER_JOIN_S
-    etcd = Etcd(EtcdSettings.from_json(settings.etcd), prefix_of(memory.cluster))
-    with contextlib.closing(etcd):
-        while True:
-            try:
-                etcd.check_version(ETCD_TIMEOUT_S_MAX / 2)
-                registry = Registry.parse(etcd.read(ETCD_TIMEOUT_S_MAX / 2))
-                break
-            except Unavailable as error:
-                if memory.state.version:
-                    log.warning("starting without etcd, in the previous role", reason=str(error))
-                    _check_read_replica(memory.node, memory.state)
-                    return _joined(config, memory, 0)
-                if time.monotonic() >= until:
-                    raise
-                time.sleep(0.2)
+    etcd, has_role = EtcdSettings.from_json(settings.etcd), bool(memory.state.version)
+    try:
+        registry = read_registry(etcd, memory.cluster, steps, log, waits=not has_role)
+    except Unavailable as error:
+        if not has_role:
+            raise
+        log.warning("starting without etcd, in the previous role", reason=str(error))
+        _check_read_replica(memory.node, memory.state)
+        return _joined(config, memory, 0)
     registry.check(memory)
     _check_read_replica(memory.node, registry.state_of(memory.set))
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
@@ -261,6 +246,11 @@ def check_cluster(config: Config, settings: AgentSettings, log: Any) -> Joined:
         if memory.set not in memory.owners.ranges:
             raise ConfigError(f"initial_sets: the list lacks this node's set, {memory.set}")
     if memory.set not in memory.owners.ranges:
+        if not _names_set(config) and memory.node.name not in registry.nodes:
+            sets = ", ".join(sorted(memory.owners.sets))
+            raise ConfigError(
+                f"replica_set: give --replica-set; the sets of cluster {memory.cluster} are {sets}"
+            )
         log.warning("this node's set has no slots until `shmcache cluster add-set`", set=memory.set)
     return replace(_joined(config, memory, registry.state_of(memory.set).epoch), restored=restored)
 

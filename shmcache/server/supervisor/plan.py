@@ -28,6 +28,7 @@ from ..common.settings import (
     TlsSettings,
     WorkerSettings,
 )
+from .advertising import advertised_host, port_offset
 from .node_names import archive_url
 from .sizing import Sizes, choose_capacity, choose_sizes
 
@@ -98,7 +99,8 @@ def _absolute(path: str) -> str:
 
 def common_settings(config: Config, plan: Plan) -> dict[str, Any]:
     """The fields of `Settings`, which every process gets."""
-    place = {"instance": plan.instance, "folder": str(plan.folder), "gid": plan.gid}
+    place: dict[str, Any] = {"instance": plan.instance, "folder": str(plan.folder), "gid": plan.gid}
+    place |= {"advertise": advertised_host(config), "port_offset": port_offset(config)}
     return place | {"log_level": config.log.log_level, "log_format": config.log.log_format}
 
 
@@ -213,7 +215,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         replica_of=options.replica_of,
         peers=tuple(options.peers),
         node=options.node,
-        announce=options.announce,
+        announce=options.announce or (f"tcp://{config.cluster.advertise}" if config.cluster.advertised_port else ""),
         in_cluster=bool(config.cluster.cluster),
         forward_writes=options.forward_writes or bool(config.cluster.cluster),
         replicas=options.replicas,

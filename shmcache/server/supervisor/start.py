@@ -118,7 +118,8 @@ def _run(config: Config, launch: Launch | None) -> int:
     with contextlib.ExitStack() as held:
         traits = Trait.PRIVATE_MARK | (Trait.BACKGROUND if launch else Trait.NONE)
         directory = _take_name(config, plan, held, traits | (Trait.ACKS if config.replication.ack != "0" else Trait.NONE))
-        joined = next((check_cluster(config, agent, log) for agent in settings[AGENT]), None)
+        steps = Steps(directory, log)
+        joined = next((check_cluster(config, agent, steps, log) for agent in settings[AGENT]), None)
         plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.is_sharded)
         directory.update(slots=plan.table.packed)
         settings[WORKER] = WORKER.settings(config, plan)
@@ -141,7 +142,6 @@ def _run(config: Config, launch: Launch | None) -> int:
         if joined is not None and joined.restored is not None:
             # Before the data, so that no interrupted start leaves them without it.
             joined.restored.store(config.persistence.data_dir)
-        steps = Steps(directory, log)
         found = find_data(config, plan, log, steps, forbidden_in_memory(config, joined))
         settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         if joined is not None:

@@ -25,6 +25,9 @@ def node_id(gateway: Any) -> bytes:
 def _address(client: Connection) -> tuple[bytes, int]:
     """As this client reached the server, so that it can do so again."""
     host, _, port = client.local.rpartition(":")
+    # NAT hides the address that the client has used. A Unix socket has port 0.
+    if client.gateway.settings.port_offset is not None and int(port or 0):
+        host, _, port = client.gateway.settings.advertised(int(port)).rpartition(":")
     return host.strip("[]").encode(), int(port or 0)
 
 
