@@ -92,6 +92,7 @@ nav:
       - internals/observation.md
       - internals/replication.md
       - internals/cluster.md
+      - internals/kubernetes.md
       - internals/slot-moves.md
       - internals/platforms.md
       - internals/platforms.md

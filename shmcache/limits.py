@@ -1129,7 +1129,16 @@ RECOVERY_VERSIONS: Final = 1_000_000_000
 KUBERNETES_NAME_CHARS_MAX: Final = 47
 """Of a cluster. A StatefulSet's name has at most 52 characters, and the longest ends in `-etcd`."""
 KUBERNETES_FILE_BYTES_MAX: Final = 96 << 10
-"""Of each file in a Secret, which holds 1 MB."""
+"""Of each file in a Secret, which holds 1 MB, and of the values file."""
+KUBERNETES_VALUES_MAX: Final = 10_000
+KUBERNETES_VALUES_DEPTH_MAX: Final = 16
+"""Of a values file, after its aliases are expanded."""
+KUBERNETES_CALL_S: Final = 3.0
+"""Of each request that a pod's helper sends to etcd, DNS, the API server or its node."""
+KUBERNETES_RETRY_S: Final = 0.5
+KUBERNETES_ROLE_POLL_S: Final = 0.25
+KUBERNETES_RELABEL_S: Final = 10.0
+"""The primary writes its label again at this interval."""
 FAILOVER_AFTER_MS: Final = 1_500
 FAILOVER_AFTER_MS_MIN: Final = 500
 FAILOVER_AFTER_MS_MAX: Final = 60_000

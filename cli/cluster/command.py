@@ -1,4 +1,4 @@
-"""`shmcache cluster status | failover | leave | forget | recover | upgrade | probe | manifests`."""
+"""`shmcache cluster status | failover | leave | forget | recover | upgrade | probe | manifests | pod`."""
 
 import json
 import secrets
@@ -13,6 +13,7 @@ from shmcache.protocol.shown import shown
 
 from ..common.options import Json, finite
 from . import move_commands
+from .kubernetes import pod_commands
 from .manifests import manifests
 from .options import LocalNode, Timeout, with_access
 
@@ -30,6 +31,7 @@ def register(app: typer.Typer) -> None:
     group = typer.Typer(no_args_is_help=True, help="Inspect and operate a cluster with automatic failover.")
     for command in (status, failover, leave, forget, recover, upgrade, probe, manifests, *move_commands.ALL):
         group.command(command.__name__.replace("_", "-"))(command)
+    pod_commands.register(group)
     app.add_typer(group, name="cluster")
 
 
@@ -151,6 +153,15 @@ def leave(
     wait: Annotated[
         float, typer.Option("--wait", help="Seconds to wait for the hand-over.", min=0, callback=finite)
     ] = 30.0,
+    sync_wait: Annotated[
+        float,
+        typer.Option(
+            "--sync-wait",
+            help="Seconds that a primary waits in addition while a replica catches up and is not leaving.",
+            min=0,
+            callback=finite,
+        ),
+    ] = 0.0,
     cancel: Annotated[bool, typer.Option("--cancel", help="Let the node take roles again.")] = False,
     timeout: Timeout = 5.0,
 ) -> None:
@@ -163,7 +174,7 @@ def leave(
         call_agent(instance, "stay", timeout)
         print(f"instance {instance} can become standby or primary again")
     else:
-        print(shown(handover.leave(instance, wait, timeout)))
+        print(shown(handover.leave(instance, wait, timeout, sync_wait)))
 
 
 @with_access
@@ -206,9 +217,21 @@ def probe(
     ],
     instance: LocalNode = None,
     timeout: Timeout = 4.0,
+    pods: Annotated[
+        str,
+        typer.Option(
+            "--pods",
+            help="DNS names of the StatefulSet's pods, separated by commas. "
+            "A node without a primary is ready while a later pod is missing.",
+        ),
+    ] = "",
 ) -> None:
     """Exit with 0 if this host's node is live, or ready. It does not ask etcd."""
     from .local import local_node
-    from .probes import check_live, check_ready
+    from .probes import check_live, check_pod_ready, check_ready
 
-    print((check_live if kind is Probe.LIVE else check_ready)(instance or local_node(), timeout))
+    instance = instance or local_node()
+    if kind is Probe.LIVE:
+        print(check_live(instance, timeout))
+    else:
+        print(check_pod_ready(instance, timeout, pods.split(",")) if pods else check_ready(instance, timeout))

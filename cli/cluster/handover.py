@@ -65,8 +65,11 @@ def await_lease(access: Access, node: NodeRecord, epoch: int, failover_ms: int) 
         time.sleep(CLUSTER_COMMAND_POLL_S)
 
 
-def leave(instance: str, wait_s: float, timeout_s: float) -> str:
-    """Returns the news once the set no longer depends on the node. Ctrl-C undoes it. Raises ShmcacheError."""
+def leave(instance: str, wait_s: float, timeout_s: float, sync_wait_s: float = 0.0) -> str:
+    """Returns the news once the set no longer depends on the node. Ctrl-C undoes it. Raises ShmcacheError.
+
+    `sync_wait_s`: how much longer a primary waits while it has a replica that may still catch up.
+    """
     memory = Answer.from_json(call_agent(instance, "state", timeout_s)).memory
     name = memory.node.name
     if memory.role == "primary" and len(memory.eligible()) < 2:
@@ -75,20 +78,22 @@ def leave(instance: str, wait_s: float, timeout_s: float) -> str:
             f"node {name} is the only one of set {memory.set}{besides}: no other can take its role"
         )
     try:
-        return _await_leaving(instance, name, wait_s, timeout_s)
+        return _await_leaving(instance, name, wait_s, timeout_s, sync_wait_s)
     except KeyboardInterrupt:
         call_agent(instance, "stay", timeout_s)
         raise
 
 
-def _await_leaving(instance: str, name: str, wait_s: float, timeout_s: float) -> str:
-    until = time.monotonic() + wait_s
+def _await_leaving(instance: str, name: str, wait_s: float, timeout_s: float, sync_wait_s: float) -> str:
+    began, total_s = time.monotonic(), wait_s
     # Each call starts another attempt, if the previous one has timed out.
     while not (answer := Answer.from_json(call_agent(instance, "leave", timeout_s))).has_left:
-        if time.monotonic() >= until:
+        if answer.has_staying_replica:
+            total_s = wait_s + min(time.monotonic() - began, sync_wait_s)
+        if time.monotonic() >= began + total_s:
             reason = "no other node has caught up" if answer.reaches_etcd else "etcd does not answer"
             raise ConfigError(
-                f"node {name} is still the {answer.memory.role} after {wait_s:g} s: {reason}. "
+                f"node {name} is still the {answer.memory.role} after {total_s:g} s: {reason}. "
                 "Repeat the command, or undo it with --cancel"
             )
         time.sleep(CLUSTER_COMMAND_POLL_S)

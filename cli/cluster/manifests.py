@@ -1,10 +1,8 @@
 """`shmcache cluster manifests`: checks the options, creates the keys once, and prints the YAML."""
 
-import os
 import re
-import secrets
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -12,32 +10,13 @@ from shmcache.errors import ConfigError
 from shmcache.limits import (
     CLUSTER_NODES_MAX,
     CLUSTER_SETS_MAX,
-    KUBERNETES_FILE_BYTES_MAX,
     KUBERNETES_NAME_CHARS_MAX,
     REPLICAS_MAX,
 )
 from shmcache.option_values import parse_size
 
 if TYPE_CHECKING:
-    from shmcache.config import Config
-
-    from .kubernetes import Deployment
-
-_FILE_OPTIONS: Final = (
-    *("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file"),
-    *("resp_tls_cert", "resp_tls_key", "resp_tls_ca", "resp_acl_file", "data_key_file"),
-)
-"""Options of `serve` that name a file. The node Secret gets a copy of it."""
-_RESERVED: Final = (
-    "node_name",
-    "advertise",
-    "memory",
-    "workers",
-    "resp_password",
-    "runtime_dir",
-    "initial_sets",
-)
-_LABEL: Final = r"[a-z0-9]([a-z0-9-]*[a-z0-9])?"
+    from .kubernetes.deployment import Deployment
 
 
 def manifests(
@@ -80,9 +59,22 @@ def manifests(
             help="Another option of `serve`, such as etcd-ca=ca.pem. Files go into a Secret. Repeatable.",
         ),
     ] = None,
+    values: Annotated[
+        Path | None,
+        typer.Option(
+            "--values",
+            help="YAML file with resources, tolerations, environment variables, Services and more.",
+        ),
+    ] = None,
 ) -> None:
     """Print Kubernetes manifests for a cluster. They contain its keys, so pipe them to `kubectl apply`."""
-    from . import kubernetes, yaml_text
+    from .kubernetes.deployment import Deployment
+    from .kubernetes.etcd_objects import etcd_objects
+    from .kubernetes.files import own_files
+    from .kubernetes.node_objects import node_objects, node_resources
+    from .kubernetes.node_options import node_options
+    from .kubernetes.values import Values, read_values
+    from .kubernetes.yaml_text import documents
 
     if (nodes := sets * (replicas + 1)) > CLUSTER_NODES_MAX:
         raise ConfigError(
@@ -90,7 +82,7 @@ def manifests(
         )
     if bool(etcd) == bool(etcd_image):
         raise ConfigError("give either --etcd URLS or --etcd-image IMAGE")
-    deployment = kubernetes.Deployment(
+    deployment = Deployment(
         cluster=cluster,
         namespace=namespace,
         image=image,
@@ -99,19 +91,17 @@ def manifests(
         storage_bytes=_storage_bytes(storage) if storage else 0,
         storage_class=storage_class,
         etcd_image=etcd_image,
+        values=read_values(values) if values else Values(),
     )
     _check_names(deployment)
-    fixed = kubernetes.fixed_options(deployment) | {"memory": memory, "workers": str(workers)}
-    fixed |= {"etcd": etcd} if etcd else {}
-    options = fixed | ({"aof": "everysec"} if storage else {}) | _more_options(option or [], fixed)
-    config = _checked(options)
-    files = {name: _read(Path(options[name])) for name in _FILE_OPTIONS if options.get(name)}
-    options |= {name: f"{kubernetes.PRIVATE}/{name}" for name in files}
-    own = _own_files(keys)
-    node_files = files | {name: own[name] for name in ("node.key", "node.pub", "client.pub", "password")}
-    client_files = {name: own[name] for name in ("node.pub", "client.key", "password")}
-    demand = kubernetes.demand_of(config.memory.memory, config.memory.log_size, workers)
-    print(yaml_text.documents(kubernetes.objects(deployment, options, demand, node_files, client_files)))
+    if etcd and "etcd" in deployment.values.model_fields_set:
+        raise ConfigError(f"{values}: etcd: these values are for the pods of --etcd-image")
+    flags = {"memory": memory, "workers": str(workers)} | ({"etcd": etcd} if etcd else {})
+    node = node_options(deployment, flags, option or [])
+    # Everything is checked before keys are created.
+    node_resources(deployment, node)
+    members = etcd_objects(deployment) if etcd_image else []
+    print(documents([*members, *node_objects(deployment, node, own_files(keys))]))
 
 
 def _storage_bytes(text: str) -> int:
@@ -125,73 +115,19 @@ def _storage_bytes(text: str) -> int:
 
 
 def _check_names(deployment: "Deployment") -> None:
+    from .kubernetes.values import DNS_LABEL, DNS_NAME
+
     letters = "lower-case letters, digits and `-`"
     rules = {
         "cluster": (
-            rf"(?=[a-z].{{0,{KUBERNETES_NAME_CHARS_MAX - 1}}}$){_LABEL}",
+            rf"(?=[a-z].{{0,{KUBERNETES_NAME_CHARS_MAX - 1}}}$){DNS_LABEL}",
             f"up to {KUBERNETES_NAME_CHARS_MAX} {letters}, starting with a letter",
         ),
-        "namespace": (rf"(?=.{{1,63}}$){_LABEL}", f"up to 63 {letters}"),
-        "storage_class": (rf"({_LABEL}(\.{_LABEL})*)?", letters),
+        "namespace": (rf"(?=.{{1,63}}$){DNS_LABEL}", f"up to 63 {letters}"),
+        "storage_class": (rf"({DNS_NAME})?", letters),
         "image": (r"[!-~]+", "the name of an image"),
         "etcd_image": (r"[!-~]*", "the name of an image"),
     }
     for name, (pattern, expected) in rules.items():
         if not re.fullmatch(pattern, value := getattr(deployment, name)):
             raise ConfigError(f"--{name.replace('_', '-')}: expected {expected}, got {value!r}")
-
-
-def _more_options(given: list[str], fixed: dict[str, str]) -> dict[str, str]:
-    options = {}
-    for text in given:
-        flag, separator, value = text.partition("=")
-        name = flag.removeprefix("--").replace("-", "_")
-        if not separator or not text.isprintable():
-            raise ConfigError(f"--option: expected NAME=VALUE, got {text!r}")
-        if name in fixed or name in _RESERVED:
-            raise ConfigError(f"--option {flag}: the manifests set this option themselves")
-        options[name] = value
-    return options
-
-
-def _checked(options: dict[str, str]) -> "Config":
-    """Raises what `serve` would in the pod. Gives each switch the value `true` or `false`."""
-    from shmcache.config import OPTIONS, load
-    from shmcache.server.supervisor.joining import check_options, etcd_settings
-
-    config = load(options, environ={})
-    check_options(config)
-    etcd_settings(config.cluster)
-    if config.persistence.aof != "off" and not config.persistence.data_dir:
-        raise ConfigError("--option aof: it needs --storage")
-    for option in (option for option in OPTIONS if option.kind is bool and option.name in options):
-        options[option.name] = str(getattr(getattr(config, option.group), option.name)).lower()
-    return config
-
-
-def _read(path: Path) -> bytes:
-    with open(path, "rb") as file:
-        content = file.read(KUBERNETES_FILE_BYTES_MAX + 1)
-    if len(content) > KUBERNETES_FILE_BYTES_MAX:
-        raise ConfigError(f"{path} has more than {KUBERNETES_FILE_BYTES_MAX} bytes")
-    return content
-
-
-def _own_files(directory: Path) -> dict[str, bytes]:
-    """Existing ones are kept: pods with new keys could not talk to the running ones."""
-    from shmcache.protocol.connections import curve
-
-    for name in ("node", "client"):
-        if not (directory / f"{name}.key").exists() and not (directory / f"{name}.pub").exists():
-            curve.generate(directory, name)
-        if curve.load_keypair(directory / f"{name}.key").public != curve.public_key(
-            directory / f"{name}.pub"
-        ):
-            raise ConfigError(f"{directory}: {name}.key and {name}.pub are not a pair")
-    if not (directory / "password").exists():
-        with open(os.open(directory / "password", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            file.write(secrets.token_hex(24))
-    files = {name: _read(directory / name) for name in ("node.key", "node.pub", "client.key", "client.pub")}
-    if not (password := _read(directory / "password").rstrip(b"\r\n")):
-        raise ConfigError(f"{directory / 'password'} is empty")
-    return files | {"password": password}

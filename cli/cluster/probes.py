@@ -1,5 +1,7 @@
 """`shmcache cluster probe`: Kubernetes' probes. They ask only this host, never etcd."""
 
+from collections.abc import Sequence
+
 from shmcache.errors import CacheTimeout, ConfigError
 from shmcache.limits import PROGRESS_TIMEOUT_S, STANDBY_LAG_BYTES_MAX
 from shmcache.protocol.shm.directory import Directory
@@ -7,7 +9,12 @@ from shmcache.protocol.shm.progress import read_progress
 from shmcache.protocol.wire import control
 
 from ..common.connection import call_supervisor, process_endpoint
+from .kubernetes.pods import missing_successor
 from .local import call_agent
+
+
+class _NoPrimary(ConfigError):
+    """The node loads its data or waits for a primary. Its set may need more nodes to get one."""
 
 
 def check_live(instance: str, timeout_s: float) -> str:
@@ -27,7 +34,8 @@ def check_live(instance: str, timeout_s: float) -> str:
 def check_ready(instance: str, timeout_s: float) -> str:
     """Raises ShmcacheError unless the node takes writes, or is a replica that keeps up."""
     if (progress := read_progress(instance)) is not None and progress.operation != "snapshot":
-        raise ConfigError(f"not ready: {progress}")
+        is_starting = Directory.open(instance).snapshot().state == "starting"
+        raise (_NoPrimary if is_starting else ConfigError)(f"not ready: {progress}")
     state = call_agent(instance, "state", timeout_s)
     snapshot = Directory.open(instance).snapshot()
     if snapshot.state != "serving":
@@ -47,7 +55,7 @@ def check_ready(instance: str, timeout_s: float) -> str:
         return "ready: primary"
     if not state["hears_primary"]:
         etcd = f"; {error}" if (error := state["memory"]["etcd_error"]) else ""
-        raise ConfigError(f"not ready: the node has no lease and hears no primary{etcd}")
+        raise _NoPrimary(f"not ready: the node has no lease and hears no primary{etcd}")
     # The agent's report does not tell a new replica from one that has finished its full sync.
     links = control.call(process_endpoint(instance, "relay"), "replicas", {}, timeout_s)["links"]
     is_able = state["report"]["can_stand_by"] or state["memory"]["node"].get("is_read_replica")
@@ -56,3 +64,17 @@ def check_ready(instance: str, timeout_s: float) -> str:
     if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX:
         raise ConfigError(f"not ready: the node is {links[0]['lag_bytes']} bytes behind the primary")
     return "ready: replica"
+
+
+def check_pod_ready(instance: str, timeout_s: float, hosts: Sequence[str]) -> str:
+    """A StatefulSet creates a pod only when the earlier ones are ready, and a set may need it for a primary.
+
+    So a pod without a primary passes while a later one is missing. That missing pod blocks rollouts and
+    evictions meanwhile (docs/internals/kubernetes.md).
+    """
+    try:
+        return check_ready(instance, timeout_s)
+    except _NoPrimary:
+        if not (missing := missing_successor(hosts)):
+            raise
+        return f"ready: no primary yet, waiting for pod {missing} to be created"

@@ -36,6 +36,7 @@ class Answer:
     is_handing_over: bool = False
     is_leaving: bool = False
     has_left: bool = False
+    has_staying_replica: bool = False
     is_resp_public: bool = False
     move: MoveReport | None = None
 
@@ -48,6 +49,7 @@ class Answer:
             "is_handing_over",
             "is_leaving",
             "has_left",
+            "has_staying_replica",
             "is_resp_public",
         )
         try:

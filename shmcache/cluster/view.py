@@ -211,7 +211,16 @@ class View:
             can_stand_by=is_able and not (relay.is_syncing or relay.needs_sync or relay.disk_error),
             lacks_etcd=bool(memory.etcd_error),
             has_doubt=memory.pending is not None,
+            is_leaving=self.is_leaving,
         )
+
+    def has_staying_replica(self, now_us: int) -> bool:
+        """Whether this is a primary whose role another node could take, at least after a full sync."""
+        peers = (self.peer(node.id) for node in self.eligible_others())
+        stays = any(
+            now_us - one.heard_us < self.timing.silence and not one.report.is_leaving for one in peers
+        )
+        return self.is_primary and stays
 
     def _rank(self) -> int:
         """A copy can have the newest write of one shard, and still lack older writes of another."""

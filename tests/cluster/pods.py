@@ -3,9 +3,13 @@
 The image is this machine's file system, mounted read-only. There are no cgroups and no pid namespace.
 """
 
+import base64
 import contextlib
+import http.client
 import os
 import re
+import shlex
+import signal
 import subprocess
 import sys
 import time
@@ -20,7 +24,6 @@ mount -o remount,bind,ro /
 echo mounted
 exec cat
 """
-HEALTH = "import sys, urllib.request; urllib.request.urlopen(sys.argv[1], timeout=5)"
 
 
 def pod_from(stateful_set, number):
@@ -38,12 +41,13 @@ def pod_from(stateful_set, number):
 
 
 class Pod:
-    """`directory` has the file `hosts`, and gets the log. All volumes start empty."""
+    """`directory` has the file `hosts`, and gets the log and the claims. `secrets`: the objects, by name."""
 
     def __init__(self, manifest, secrets, host, directory):
         self.name, self._spec, self._secrets = manifest["metadata"]["name"], manifest["spec"], secrets
         (self.container,) = self._spec["containers"]
         self._host, self._hosts_file, self._log = host, directory / "hosts", directory / f"{self.name}.log"
+        self._directory = directory
         self._user = self._spec["securityContext"]["runAsUser"]
         # As in packaging/Containerfile.
         self._variables = {
@@ -51,6 +55,15 @@ class Pod:
             "SHMCACHE_RUNTIME_DIR": "/dev/shm/shmcache-run",
             "XDG_STATE_HOME": "/var/lib",
         }
+        for source in self.container.get("envFrom", ()):
+            files = self._files(source["secretRef"]["name"])
+            self._variables |= {name: content.decode() for name, content in files.items()}
+        for container in (*self._spec["initContainers"], self.container):
+            for variable in container.get("env", ()):
+                assert (
+                    "value" in variable or variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"
+                )
+                self._variables[variable["name"]] = self._expanded(variable.get("value", self.name))
         self._cleanup = contextlib.ExitStack()
 
     def __enter__(self):
@@ -64,26 +77,38 @@ class Pod:
                 # The clone or its Python is in a private directory.
                 self._user = 0
             self._mount_volumes()
-            for container in self._spec.get("initContainers", []):
-                done = self.execute(*container["command"])
-                assert done.returncode == 0, done
-            words = map(self._expanded, [*self.container["command"], *self.container["args"]])
+            # Only the file `hosts` answers, and at once.
+            self._as_root("echo 'hosts: files' > /run/names; mount --bind /run/names /etc/nsswitch.conf")
+            *first, last = (
+                shlex.join(map(self._expanded, [*container["command"], *container.get("args", ())]))
+                for container in (*self._spec["initContainers"], self.container)
+            )
+            words = "sh", "-ec", "\n".join([*first, f"exec {last}"])
             with open(self._log, "ab") as log:
                 self.process = subprocess.Popen(
-                    self._inside(*words), env=self._variables, stdout=log, stderr=log
+                    self._inside(*words), env=self._variables, stdout=log, stderr=log, start_new_session=True
                 )
             cleanup.enter_context(self.process)
-            cleanup.callback(self.process.kill)
+            cleanup.callback(self._kill)
             self._cleanup = cleanup.pop_all()
         return self
 
     def __exit__(self, kind, *_):
         self._cleanup.close()
         if kind is not None:
-            print(f"--- pod {self.name}", *self._log.read_text().splitlines()[-30:], sep="\n")
+            print(f"--- pod {self.name}", *self.log().splitlines()[-30:], sep="\n")
+
+    def _kill(self):
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+
+    def log(self):
+        return self._log.read_text()
+
+    def _files(self, secret):
+        return {name: base64.b64decode(content) for name, content in self._secrets[secret]["data"].items()}
 
     def _expanded(self, word):
-        assert [variable["name"] for variable in self.container["env"]] == ["POD_NAME"]
         return re.sub(r"\$\$|\$\(POD_NAME\)", lambda found: "$" if found[0] == "$$" else self.name, word)
 
     def _inside(self, *words, is_root=False):
@@ -98,12 +123,19 @@ class Pod:
         containers = [*self._spec.get("initContainers", []), self.container]
         paths = {mount["name"]: mount["mountPath"] for one in containers for mount in one["volumeMounts"]}
         for volume in self._spec["volumes"]:
+            if claim := volume.get("persistentVolumeClaim"):
+                kept = self._directory / claim["claimName"]
+                kept.mkdir(exist_ok=True)
+                os.chown(kept, self._user, self._user)
+                script = 'mkdir -p "$2"; mount --bind "$1" "$2"; mount -o remount,bind,rw "$2"'
+                self._as_root(script, kept, paths[volume["name"]])
+                continue
             size = volume.get("emptyDir", {}).get("sizeLimit", "1024Mi").removesuffix("i")
             options = f"size={size},gid={self._user},mode=2777"
             self._as_root('mkdir -p "$1"; mount -t tmpfs -o "$2" tmpfs "$1"', paths[volume["name"]], options)
             if secret := volume.get("secret"):
                 self.add_files(
-                    paths[volume["name"]], self._secrets[secret["secretName"]], secret["defaultMode"]
+                    paths[volume["name"]], self._files(secret["secretName"]), secret["defaultMode"]
                 )
 
     def add_files(self, directory, files, mode, *, is_own=False):
@@ -119,19 +151,24 @@ class Pod:
     def probe(self, kind):
         """Each probe starts an interpreter, so a failed one pauses before its caller asks again."""
         if not (is_passed := self._passes(kind)):
-            time.sleep(1)
+            time.sleep(0.5)
         return is_passed
 
     def _passes(self, kind):
         probe = self.container[kind]
-        if get := probe.get("httpGet"):
-            url = f"http://{self._host.address}:{get['port']}{get['path']}"
-            return self.execute("python", "-c", HEALTH, url).returncode == 0
         assert self.process.poll() is None, f"{self.name} has ended"
+        if get := probe.get("httpGet"):
+            with self._host.inside(), contextlib.suppress(OSError, http.client.HTTPException):
+                with contextlib.closing(
+                    http.client.HTTPConnection(self._host.address, get["port"], 5)
+                ) as link:
+                    link.request("GET", get["path"])
+                    return link.getresponse().status == 200
+            return False
         return self.execute(*probe["exec"]["command"]).returncode == 0
 
     def terminate(self):
-        """Returns the exit code. The volumes are deleted."""
+        """Returns the exit code. Only the claims stay."""
         self.process.terminate()
         code = self.process.wait(self._spec["terminationGracePeriodSeconds"])
         self._cleanup.close()

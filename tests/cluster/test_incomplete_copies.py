@@ -8,14 +8,16 @@ import sys
 import pytest
 
 import shmcache
+from cli.cluster.handover import leave
 from cli.moving.reading import FolderSource
 from cli.replication import relay_call
+from shmcache.errors import ConfigError
 from shmcache.protocol.shm.persistence import PersistenceRegion, State
 from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.cluster.simulation import settled
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
-from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.replica_set import SETTLE_S, agent_call, replica_set
 
 KEYS = 40_000
 
@@ -97,6 +99,30 @@ def test_a_node_that_was_syncing_does_not_win_after_a_restart_of_all(etcd, endin
         assert len(keys_on_disk(a.folder / "data")) == 0
         nodes.start()
         assert size(nodes.primary()) == KEYS + 1
+
+
+@pytest.mark.slow
+def test_a_primary_that_leaves_waits_for_a_full_sync_but_not_for_a_node_that_leaves_too(etcd):
+    with replica_set(etcd, (1, 1), starts=False, failover_after="5s") as nodes:
+        a, b = nodes.nodes.values()
+        a.start()
+        fill(a)
+        # A replica asks the router for the relay's address.
+        os.kill(a.router_pid(), signal.SIGSTOP)
+        try:
+            b.start()
+            wait_until(lambda: agent_call(a, "state")["has_staying_replica"], SETTLE_S, "a replica")
+            with pytest.raises(ConfigError, match="still the primary after 1 s"):
+                leave(a.name, 0.5, SETTLE_S, sync_wait_s=0.5)
+            agent_call(b, "leave")
+            wait_until(lambda: not agent_call(a, "state")["has_staying_replica"], SETTLE_S, "its leaving")
+            with pytest.raises(ConfigError, match=r"still the primary after 0\.1 s"):
+                leave(a.name, 0.1, SETTLE_S, sync_wait_s=SETTLE_S)
+            agent_call(b, "stay")
+        finally:
+            os.kill(a.router_pid(), signal.SIGCONT)
+        leave(a.name, 10, SETTLE_S, sync_wait_s=SETTLE_S)
+        assert (nodes.primary(), size(b)) == (b, KEYS)
 
 
 @pytest.mark.slow

@@ -26,33 +26,33 @@ def environment(port: int) -> dict[str, str]:
 class S3:
     """What a test does with the server, without the library under test."""
 
-    def __init__(self, port: int) -> None:
-        self.port = port
+    def __init__(self, port: int, host: str = "127.0.0.1") -> None:
+        self.host, self.port = host, port
         self.url = f"s3://{BUCKET}/some/prefix"
         self.environment = environment(port)
 
-    def _call(self, method: str, path: str, data: bytes | None = None) -> bytes:
-        request = urllib.request.Request(f"http://127.0.0.1:{self.port}/{path}", data=data, method=method)
+    def call(self, method: str, path: str, data: bytes | None = None) -> bytes:
+        request = urllib.request.Request(f"http://{self.host}:{self.port}/{path}", data=data, method=method)
         # Not looked at, but without it this would be an anonymous call.
         request.add_header("Authorization", "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0")
         with urllib.request.urlopen(request, timeout=30) as answer:
             return bytes(answer.read())
 
     def make_bucket(self) -> None:
-        self._call("PUT", BUCKET)
+        self.call("PUT", BUCKET)
 
     def get(self, name: str) -> bytes:
-        return self._call("GET", f"{BUCKET}/some/prefix/{name}")
+        return self.call("GET", f"{BUCKET}/some/prefix/{name}")
 
     def put(self, name: str, data: bytes) -> None:
-        self._call("PUT", f"{BUCKET}/some/prefix/{name}", data)
+        self.call("PUT", f"{BUCKET}/some/prefix/{name}", data)
 
     def delete(self, name: str) -> None:
-        self._call("DELETE", f"{BUCKET}/some/prefix/{name}")
+        self.call("DELETE", f"{BUCKET}/some/prefix/{name}")
 
     def names(self) -> list[str]:
         """All of them, without the prefix."""
-        page = self._call("GET", f"{BUCKET}?list-type=2&max-keys=1000").decode()
+        page = self.call("GET", f"{BUCKET}?list-type=2&max-keys=1000").decode()
         return [part.split("</Key>")[0].removeprefix("some/prefix/") for part in page.split("<Key>")[1:]]
 
 

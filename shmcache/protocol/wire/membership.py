@@ -228,3 +228,4 @@ class Report(Record):
     """etcd refuses the sender, or has been silent for long. So the sender could not take over."""
     has_doubt: bool = False
     """The sender does not know the outcome of its put. The primary's next put settles it."""
+    is_leaving: bool = False

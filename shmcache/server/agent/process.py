@@ -295,6 +295,7 @@ class Agent:
             "is_leaving": view.is_leaving,
             "has_left": has_left(view),
             "can_leave": self._can_leave(),
+            "has_staying_replica": view.has_staying_replica(boot_us()),
         }
 
     def _hand_over(self, name: str) -> None:

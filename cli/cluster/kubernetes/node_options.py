@@ -1,0 +1,213 @@
+"""The options of `serve` in a pod. Each `--option` gets its port, file or credentials, or is refused."""
+
+import posixpath
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from shmcache.config import OPTIONS, Config, load
+from shmcache.errors import ConfigError
+from shmcache.persistence.blocks import open_cipher
+from shmcache.persistence.credentials import check_credentials
+from shmcache.server.common.settings import TlsSettings
+from shmcache.server.gateway.tls import make_context
+from shmcache.server.supervisor.joining import check_options, etcd_settings
+from shmcache.server.supervisor.plan import needs_keeper
+
+from .deployment import Deployment
+from .etcd_objects import etcd_urls
+from .files import read_file, read_public_keys
+
+PRIVATE: Final = "/run/keys"
+"""Where a pod has its copy of the node Secret."""
+STATE: Final = "/var/lib/shmcache"
+"""A pod's working directory, and its only place for data."""
+PORT_NAMES: Final = {
+    "listen": "native",
+    "relay_listen": "relay",
+    "agent_listen": "agent",
+    "channels_listen": "channels",
+    "resp": "redis",
+    "metrics": "metrics",
+    "resp_tls": "redis-tls",
+}
+"""Options that open a port to other pods, and its name in the pod and the Services."""
+FILE_READERS: Final[Mapping[str, Callable[[Path], bytes]]] = {
+    **dict.fromkeys(("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file"), read_file),
+    **dict.fromkeys(("resp_tls_cert", "resp_tls_key", "resp_tls_ca", "resp_acl_file"), read_file),
+    "data_key_file": read_file,
+    "operator_keys": read_public_keys,
+}
+"""Options that name a file. The node Secret gets a copy of it."""
+_OWN: Final = "the manifests set this option themselves"
+_REFUSED: Final = {
+    **dict.fromkeys(("node_name", "advertise", "runtime_dir", "initial_sets", "keys"), _OWN),
+    "memory": f"{_OWN}: use --memory",
+    "workers": f"{_OWN}: use --workers",
+    **dict.fromkeys(("resp_password", "resp_password_file"), f"{_OWN}: edit the file `password` of --keys"),
+    "group": "a pod has one user, and no named groups",
+}
+_USER_PORTS: Final = range(1024, 65536)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions:
+    options: dict[str, str]
+    """Of the first set, without those that name the pod. A switch is `true` or `false`."""
+    config: Config
+    ports: dict[str, int]
+    files: dict[str, bytes]
+
+
+def node_options(deployment: Deployment, flags: Mapping[str, str], given: Sequence[str]) -> NodeOptions:
+    """`flags`: those with their own flag. `given`: the texts of `--option`. Raises ConfigError, OSError."""
+    wildcard = "[::]" if "IPv6" in deployment.values.ip_families else "0.0.0.0"
+    fixed = _fixed(deployment, wildcard) | dict(flags)
+    added = _parsed(given, fixed)
+    added |= {name: _public(name, added[name], wildcard) for name in PORT_NAMES if added.get(name)}
+    options = fixed | ({"aof": "everysec"} if deployment.storage_bytes else {}) | added
+    config = load(options, environ={})
+    check_options(config)
+    _check_etcd(deployment, config)
+    _check_storage(deployment, config)
+    if config.cluster.read_replica:
+        raise ConfigError("--option read-replica: it would apply to every pod, so none could be the primary")
+    ports = _ports(options, config)
+    files = {name: read(Path(options[name])) for name, read in FILE_READERS.items() if options.get(name)}
+    _check_files(options, files)
+    options |= {name: f"{PRIVATE}/{name}" for name in files}
+    for option in (option for option in OPTIONS if option.kind is bool and option.name in options):
+        options[option.name] = str(getattr(getattr(config, option.group), option.name)).lower()
+    return NodeOptions(options, config, ports, files)
+
+
+def _fixed(deployment: Deployment, wildcard: str) -> dict[str, str]:
+    """The options that the objects depend on."""
+    options = {
+        "name": "default",
+        "cluster": deployment.cluster,
+        "replica_set": deployment.sets[0],
+        "listen": f"tcp://{wildcard}:7400",
+        "relay_listen": f"tcp://{wildcard}:7401",
+        "agent_listen": f"tcp://{wildcard}:7403",
+        "channels_listen": f"tcp://{wildcard}:7404",
+        "resp": f"{wildcard}:6379",
+        "resp_password_file": f"{PRIVATE}/password",
+        "metrics": f"{wildcard}:9121",
+        "server_key": f"{PRIVATE}/node.key",
+        "peer_keys": f"{PRIVATE}/node.pub",
+        "authorized": PRIVATE,
+    }
+    if len(deployment.sets) > 1:
+        options |= {"initial_sets": ",".join(deployment.sets), "resp_cluster": "true"}
+    if deployment.storage_bytes:
+        options["data_dir"] = f"{STATE}/data"
+    if deployment.etcd_image:
+        options |= {"etcd": etcd_urls(deployment), "etcd_plaintext": "true"}
+    return options
+
+
+def _parsed(given: Sequence[str], fixed: Mapping[str, str]) -> dict[str, str]:
+    options = {}
+    for text in given:
+        flag, separator, value = text.partition("=")
+        name = flag.removeprefix("--").replace("-", "_")
+        if not separator or not text.isprintable():
+            raise ConfigError(f"--option: expected NAME=VALUE, got {text!r}")
+        closes_plain_port = (name, value) == ("resp", "")
+        if name in _REFUSED or (name in fixed and not closes_plain_port):
+            raise ConfigError(f"--option {flag}: {_REFUSED.get(name, _OWN)}")
+        options[name] = value
+    return options
+
+
+def _refusal(name: str, reason: str) -> ConfigError:
+    return ConfigError(f"--option {name.replace('_', '-')}: {reason}")
+
+
+def _public(name: str, address: str, wildcard: str) -> str:
+    """For `serve`, a bare port is one of 127.0.0.1, which no Service reaches."""
+    host, _, port = address.removeprefix("tcp://").rpartition(":")
+    if host not in ("", "*", "0.0.0.0", "[::]") or not port.isdecimal():
+        raise _refusal(name, f"a pod listens on all its addresses, so give only a port; got {address!r}")
+    return f"{wildcard}:{port}"
+
+
+def _ports(options: Mapping[str, str], config: Config) -> dict[str, int]:
+    opened = {name: int(options[name].rpartition(":")[2]) for name in PORT_NAMES if options.get(name)}
+    # The relay and the hub also use the port after theirs.
+    taken = {opened[name] + 1: PORT_NAMES[name] for name in ("relay_listen", "channels_listen")}
+    page = int(config.metrics.page.rpartition(":")[2] or 0)
+    for name, port in (opened | ({"page": page} if page else {})).items():
+        if port not in _USER_PORTS:
+            raise _refusal(name, f"a pod needs a fixed port of at least {_USER_PORTS.start}, got {port}")
+        if port in taken:
+            raise _refusal(name, f"{port} is the pod's {taken[port]} port")
+        taken[port] = PORT_NAMES.get(name, name)
+    return {PORT_NAMES[name]: port for name, port in opened.items()}
+
+
+def _check_etcd(deployment: Deployment, config: Config) -> None:
+    if etcd_settings(config.cluster).user and deployment.etcd_image:
+        raise _refusal("etcd_user", "the etcd of --etcd-image has no users")
+
+
+def _check_storage(deployment: Deployment, config: Config) -> None:
+    options = config.persistence
+    try:
+        needs_keeper(config)
+    except ConfigError:
+        names = "aof", "archive", "restore", "snapshot_every", "snapshot_after_writes", "until"
+        name = next(name for name in names if getattr(options, name) not in ("off", "", 0))
+        raise _refusal(name, "it needs --storage") from None
+    directories = {"data_dir": options.data_dir, "lost_writes_folder": config.replication.lost_writes_folder}
+    for name, url in (("archive", options.archive), ("restore", options.restore)):
+        if url.startswith("file://"):
+            directories[name] = url.removeprefix("file://")
+        elif url:
+            _check_credentials(deployment, name, url)
+    for name, path in directories.items():
+        if path and not Path(posixpath.normpath(posixpath.join(STATE, path))).is_relative_to(STATE):
+            raise _refusal(name, f"a pod has no volume at {path}; its only one for data is {STATE}")
+
+
+def _check_credentials(deployment: Deployment, name: str, url: str) -> None:
+    values = deployment.values
+    # The variables of these two are known only in the pod, where `serve` checks them.
+    if values.env_from or values.service_account_name:
+        return
+    try:
+        check_credentials(url, {one.name: "true" if one.value_from else one.value for one in values.env})
+    except ConfigError:
+        raise _refusal(
+            name,
+            f"the pods have no credentials for {url}: give them with env, envFrom or serviceAccountName in "
+            "the file of --values (docs/operations/kubernetes.md)",
+        ) from None
+
+
+def _check_files(options: Mapping[str, str], files: Mapping[str, bytes]) -> None:
+    """With the server's own checks, on private copies as in the pod."""
+    with tempfile.TemporaryDirectory() as directory:
+        copies = {name: f"{directory}/{name}" for name in files}
+        for name, content in files.items():
+            Path(copies[name]).touch(0o600)
+            Path(copies[name]).write_bytes(content)
+        try:
+            open_cipher(copies.get("data_key_file", ""))
+            if any(options.get(name) for name in PORT_NAMES if name.endswith("_tls")):
+                _check_certificate(copies)
+        except ConfigError as error:
+            text = str(error)
+            for name in sorted(copies, reverse=True):
+                text = text.replace(copies[name], options[name])
+            raise ConfigError(text) from None
+
+
+def _check_certificate(paths: Mapping[str, str]) -> None:
+    cert, key, ca = (paths.get(f"resp_tls_{part}", "") for part in ("cert", "key", "ca"))
+    if not cert or not key:
+        raise _refusal("resp_tls", "it needs --option resp-tls-cert=FILE and --option resp-tls-key=FILE")
+    make_context(TlsSettings(listen="", host="", port=0, cert=cert, key=key, ca=ca, clients="required"))
