@@ -230,7 +230,7 @@ class Port:
     def configure(
         self, checks_all: bool, has_monitors: bool, is_in_cluster: bool, output: list[tuple[int, int, int]], input_bytes_max: int,
         idle_timeout_s: int, slow_us: int, tracked_keys_max: int,
-        redirects: tuple[tuple[int, ...], bytes, list[str | None], bool] | None,
+        redirects: tuple[tuple[int, ...], bytes, list[tuple[str, str] | None], bool] | None,
     ) -> None:
         """It applies before the next command. `output`: the limits of ordinary clients and of subscribers.
 
@@ -252,7 +252,10 @@ class Port:
         """It takes over both descriptors."""
     def invalidate_all(self) -> None:
         """Invalidate all tracked and watched keys."""
-    def add(self, id: int, fd: int, tls: TlsContext | None, needs_login: bool, rights: bytes | None, refusal: bytes) -> None:
+    def add(
+        self, id: int, fd: int, tls: TlsContext | None, is_sentinel: bool, needs_login: bool,
+        rights: bytes | None, refusal: bytes,
+    ) -> None:
         """It takes over the descriptor. With a `refusal`, it sends that and closes the connection."""
     def set_session(self, id: int, resp3: bool, is_monitor: bool, needs_login: bool, rights: bytes | None) -> None: ...
     def set_reads_stale(self, id: int, reads_stale: bool) -> None: ...
@@ -273,6 +276,8 @@ class Port:
     def states(self, ids: list[int]) -> list[tuple[tuple[Any, ...], tuple[Any, ...]]]: ...
     def gauges(self) -> list[int]:
         """Tracked keys, their readers, tracked prefixes, parked commands."""
+    def subscribers(self, channels: list[bytes]) -> list[int]:
+        """The ids of the connections that are subscribed to one of these, by name or by a pattern."""
     def take_counts(self) -> list[tuple[tuple[int, int, int, int, int], float, dict[str, int], dict[str, Any]]]: ...
     def stop(self) -> None: ...
 

@@ -26,6 +26,11 @@ class RespConfig(Group):
         default=False,
         description="With `--cluster`: the Redis port speaks Redis Cluster. Required with several replica sets.",
     )
+    resp_cluster_emulation: bool = Field(
+        default=True,
+        description="Without `--resp-cluster`: answer CLUSTER as one node that owns all slots. "
+        "Libraries that are known to detect the mode by it are always refused.",
+    )
     resp_processes: int = Field(
         default=1, ge=1, le=RESP_PROCESSES_MAX, description="Processes that serve this port; the kernel divides the connections among them."
     )
@@ -61,6 +66,21 @@ class RespConfig(Group):
     resp_tls_clients: Literal["required", "optional"] = Field(
         default="required", description="With `--resp-tls-ca`: whether a client must present a certificate. An invalid one is always refused."
     )
+    resp_sentinel: str = Field(
+        default="",
+        description="With `--cluster`: act as a Redis Sentinel at `HOST:PORT`, or at a port of 127.0.0.1. "
+        "This port gives no access to data.",
+    )
+    resp_sentinel_tls: str = Field(
+        default="", description="The same over TLS, with the certificates of `--resp-tls`."
+    )
+    resp_sentinel_password: str = Field(
+        default="",
+        description="Password of the Sentinel ports. Without one, they are open and refuse SENTINEL FAILOVER.",
+    )
+    resp_sentinel_password_file: str = Field(
+        default="", description="File with that password as its only line, mode 0600."
+    )
 
     @field_validator("resp")
     @classmethod
@@ -88,7 +108,7 @@ class RespConfig(Group):
         """Path of its Unix socket; empty if it has none."""
         return next((part.removeprefix(UNIX) for part in self.resp.split(",") if part.startswith(UNIX)), "")
 
-    @field_validator("resp_tls")
+    @field_validator("resp_tls", "resp_sentinel", "resp_sentinel_tls")
     @classmethod
     def _port(cls, value: str) -> str:
         if not value:

@@ -299,7 +299,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "SENTINEL",
         "Every node of a [cluster](../operations/cluster.md) answers it at its Redis port, with that port's "
-        "users and passwords. The master's name is the replica set's. The only event is `+switch-master`. "
+        "users and passwords, and at `--resp-sentinel`. The master's name is the replica set's. The events "
+        "are `+switch-master`, `+slave`, `+sentinel`, and `sdown` and `odown` of the master and replicas. "
         "Ping times and offsets are 0. Outside a cluster, and with `--resp-cluster`, the command is unknown.",
     ),
     (

@@ -2,21 +2,39 @@
 
 import contextlib
 import os
+import re
 import signal
 import socket
+import ssl
 
 from tests.resp.replies import read_reply
+from tests.resp.test_tls import Authority
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of
 
 RESP = {"resp": "127.0.0.1:0"}
 
 
+def tls_options(folder):
+    """For a data port with TLS. The CA's certificate is `authority.pem` in the folder."""
+    cert, key = Authority(folder, "authority").issue("server")
+    return {"resp_tls": "127.0.0.1:0", "resp_tls_cert": cert, "resp_tls_key": key}
+
+
+def port_of(node, kind="RESP", *, tls=False):
+    """`kind`: RESP or Sentinel."""
+    return int(re.search(rf"{kind}{' with TLS' * tls} at \S+:(\d+),", node.ready_line)[1])
+
+
 class Raw(contextlib.AbstractContextManager):
     """A connection that neither retries nor interprets replies."""
 
-    def __init__(self, port, *first):
+    def __init__(self, port, *first, tls=False):
         self.socket = socket.create_connection(("127.0.0.1", port), SETTLE_S)
+        if tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            self.socket = context.wrap_socket(self.socket)
         for command in first:
             assert not str(self.ask(command)).startswith("-")
 
@@ -30,10 +48,12 @@ class Raw(contextlib.AbstractContextManager):
         self.socket.sendall("\r\n".join([*lines, ""]).encode())
 
     def read(self, count):
-        data = self.socket.recv(count, socket.MSG_WAITALL)
-        if not data:
-            raise ConnectionResetError
-        return data if len(data) == count else data + self.read(count - len(data))
+        data = bytearray()
+        while len(data) < count:
+            if not (part := self.socket.recv(count - len(data))):
+                raise ConnectionResetError
+            data += part
+        return bytes(data)
 
     def reply(self):
         """None if the server has closed the connection."""

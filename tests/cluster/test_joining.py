@@ -15,7 +15,7 @@ from shmcache.config import load
 from shmcache.errors import ConfigError
 from shmcache.protocol.connections import curve
 from shmcache.server.supervisor.joining import agent_settings
-from shmcache.server.supervisor.plan import hub_settings, make_plan, relay_settings
+from shmcache.server.supervisor.plan import gateway_settings, hub_settings, make_plan, relay_settings
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.ports import free_port
@@ -67,14 +67,24 @@ NODE = {
         (dict.fromkeys(NODE) | {"resp_cluster": True}, "resp_cluster: this option needs --cluster"),
         ({"initial_sets": "s0,s1", "resp": "0"}, "add --resp-cluster"),
         ({"resp_cluster": True, "forward_writes": True}, "--forward-writes"),
-        ({"resp_cluster": True, "resp": "0", "resp_tls": "0"}, "one TCP port"),
-        ({"resp_cluster": True, "resp": "unix:///tmp/redis.sock"}, "one TCP port"),
+        ({"resp_cluster": True, "resp": "unix:///tmp/redis.sock"}, "a TCP port"),
+        (
+            dict.fromkeys(NODE) | {"resp": "0", "resp_sentinel": "0"},
+            "resp_sentinel: this option needs --cluster",
+        ),
+        ({"resp_sentinel": "0"}, "need a data port"),
+        ({"resp": "0", "resp_sentinel": "port"}, "neither HOST:PORT nor a port"),
+        ({"resp": "0", "resp_sentinel_tls": "0"}, "add --resp-tls"),
+        ({"resp": "0", "resp_sentinel": "0", "resp_cluster": True}, "--resp-cluster"),
+        ({"resp": "0", "resp_sentinel_password": "secret"}, "needs --resp-sentinel"),
     ],
 )
 def test_wrong_options_are_named(changes, cause, tmp_path):
     def check():
         config = load(NODE | changes, environ={})
-        agent_settings(config, make_plan(config, {0}, tmp_path, -1, 1))
+        plan = make_plan(config, {0}, tmp_path, -1, 1)
+        agent_settings(config, plan)
+        gateway_settings(config, plan)
 
     with pytest.raises(ConfigError, match=cause):
         check()

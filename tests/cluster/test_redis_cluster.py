@@ -16,7 +16,8 @@ from redis.retry import Retry
 
 from shmcache._engine import key_slot
 from shmcache.protocol.commands import TABLE
-from tests.cluster.redis_port import RESP, Raw, fail_over, fields, stopped
+from tests.cluster.handshakes import CLIENTS, Server
+from tests.cluster.redis_port import RESP, Raw, fail_over, fields, port_of, stopped, tls_options
 from tests.cluster.test_joining import refusal
 from tests.resp.replies import unordered
 from tests.resp.test_random_commands import ask
@@ -57,8 +58,9 @@ def wait_listed(cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster(etcd):
-    with sharded_cluster(etcd, ((2, 1), (1,)), failover_after="20s", **OPTIONS) as found:
+def cluster(etcd, tmp_path_factory):
+    options = OPTIONS | tls_options(tmp_path_factory.mktemp("tls"))
+    with sharded_cluster(etcd, ((2, 1), (1,)), failover_after="20s", **options) as found:
         wait_listed(found)
         yield found
 
@@ -128,6 +130,29 @@ def test_a_replica_serves_only_reads_after_readonly(cluster, nodes):
         assert heard.result() == [b"smessage", key.encode(), b"m"]
 
 
+@pytest.mark.parametrize("tls", [False, True])
+def test_the_handshakes_of_cluster_clients_name_the_kind_of_port_that_they_used(nodes, tls):
+    primary, replica, other = (port_of(node, tls=tls) for node in nodes)
+    for client in CLIENTS:
+        with Raw(primary, tls=tls) as raw:
+            Server("cluster", {primary, other}, {replica}).replay(raw, client)
+
+
+def test_a_client_with_tls_is_redirected_to_ports_with_tls(cluster, nodes):
+    primary, replica, other = (port_of(node, tls=True) for node in nodes)
+    own, foreign = cluster.key_in("s0"), cluster.key_in("s1")
+    with Raw(replica, tls=True) as raw, Raw(nodes[1].resp_port) as watcher:
+        # With a monitor, Python redirects.
+        for monitor in ("PING", "MONITOR"):
+            watcher.ask(monitor)
+            for form in ("SET @ 1", "BLPOP @ 0", "LEASE @ me 100"):
+                for key, port in ((own, primary), (foreign, other)):
+                    assert raw.ask(form.replace("@", key)) == f"-MOVED {key_slot(key)} 127.0.0.1:{port}"
+            assert raw.ask(f"SSUBSCRIBE {foreign}").endswith(f":{other}")
+        [found] = raw.ask("CLUSTER SHARDS")[1][3]
+        assert found[2:6] == [b"port", nodes[2].resp_port, b"tls-port", other]
+
+
 def test_nodes_describe_the_cluster(cluster, nodes):
     def id_of(node):
         memory = memory_of(node)
@@ -142,7 +167,7 @@ def test_nodes_describe_the_cluster(cluster, nodes):
             shard_ids.append(raw.ask("CLUSTER MYSHARDID"))
             shards = raw.ask("CLUSTER SHARDS")
             assert shards[1][1][:4] == [128, 255, 384, 511]
-            roles = [[(one[1], one[9], one[13]) for one in shard[3]] for shard in shards]
+            roles = [[(one[1], one[11], one[15]) for one in shard[3]] for shard in shards]
             assert roles[0] == [(entries[0][2], b"master", b"online"), (entries[1][2], b"replica", b"online")]
             [line] = raw.ask(f"CLUSTER REPLICAS {id_of(nodes[0]).decode()}")
             assert line.startswith(id_of(nodes[1])) and line in raw.ask("CLUSTER NODES").splitlines()
@@ -305,10 +330,25 @@ def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers)
 
 # --- failovers ---
 @pytest.mark.slow
-def test_a_set_without_a_primary_is_down(etcd):
+def test_only_the_slots_of_a_set_without_a_primary_are_down(etcd):
     with replica_set(etcd, (1,), initial_sets="s0,s1", **OPTIONS) as own, Raw(own.primary().resp_port) as raw:
         assert (raw.ask("SET b 1"), raw.ask("GET d")) == (DOWN, "$-1")
-        assert {b"cluster_state:fail", b"cluster_slots_assigned:8192"} <= set(raw.ask("CLUSTER INFO").split())
+        assert {b"cluster_state:ok", b"cluster_slots_assigned:8192"} <= set(raw.ask("CLUSTER INFO").split())
+
+
+@pytest.mark.slow
+def test_with_one_set_stopped_new_clients_still_connect(etcd):
+    with sharded_cluster(etcd, ((1,), (1,)), **OPTIONS) as found:
+        running, gone = (found.sets[name].primary() for name in ("s0", "s1"))
+        server = Server("cluster", {running.resp_port, gone.resp_port}, set())
+        gone.stop()
+        with Raw(running.resp_port) as raw:
+            wait_until(lambda: raw.ask(f"GET {found.key_in('s1')}") == DOWN, SETTLE_S, "the stop is known")
+            assert b"cluster_slots_fail:8192" in raw.ask("CLUSTER INFO").split()
+            assert raw.ask("CONFIG GET cluster-require-full-coverage")[1] == b"no"
+        for client in CLIENTS:
+            with Raw(running.resp_port) as raw:
+                server.replay(raw, client)
 
 
 @pytest.mark.slow

@@ -108,7 +108,11 @@ class NodeRecord(Record):
     agent: str = ""
     router: str = ""
     resp: str = ""
-    """HOST:PORT of its Redis port, if it has one."""
+    """HOST:PORT of its Redis port, if it has one: the one with TLS if there is no other."""
+    resp_tls: str = ""
+    """The same with TLS. Earlier releases name only `resp`."""
+    sentinel: str = ""
+    sentinel_tls: str = ""
     has_plain_resp: bool = False
     """It serves Redis clients without `--resp-cluster`, so it cannot be in a sharded cluster."""
     place: str = ""

@@ -110,10 +110,16 @@ class Agent:
         def advertised(bound: str) -> str:
             return self._settings.advertised(int(bound.rpartition(":")[2]))
 
+        redis_ports = {
+            "resp": self._settings.resp_port,
+            "resp_tls": self._settings.resp_tls_port,
+            "sentinel": self._settings.sentinel_port,
+            "sentinel_tls": self._settings.sentinel_tls_port,
+        }
         self._node.change_record(
             agent=f"tcp://{advertised(endpoint)}",
             router=f"tcp://{advertised(routers[0])}" if routers else "",
-            resp=advertised(str(self._settings.resp_port)) if self._settings.resp_port else "",
+            **{field: advertised(str(port)) if port else "" for field, port in redis_ports.items()},
             release=OWN_VERSION,
             formats=_engine.LOG_VERSION,
         )

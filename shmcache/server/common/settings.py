@@ -166,8 +166,12 @@ class AgentSettings(Settings):
     relay_endpoint: str
     listen: str
     resp_port: int = 0
+    """With TLS if there is no other."""
     is_resp_public: bool = False
     """Whether other hosts are meant to reach that port."""
+    resp_tls_port: int = 0
+    sentinel_port: int = 0
+    sentinel_tls_port: int = 0
     ack: str = "0"
     data_dir: str = ""
     failover_ms: int
@@ -240,12 +244,17 @@ class MetricsSettings(Settings):
 
 
 @dataclass(frozen=True, kw_only=True)
-class TlsSettings(Part):
-    """Of the RESP port with TLS."""
-
+class PortSettings(Part):
     listen: str
+    """As it is configured."""
     host: str
     port: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class TlsSettings(PortSettings):
+    """Of the RESP port with TLS."""
+
     cert: str
     key: str
     ca: str
@@ -265,6 +274,8 @@ class GatewaySettings(Settings):
     path: str = ""
     """Of the unix socket, which the supervisor listens at."""
     tls: TlsSettings | None
+    sentinel: PortSettings | None = None
+    sentinel_tls: PortSettings | None = None
     protected: bool
     acl_file: str
     users_turn: str = ""
@@ -277,10 +288,12 @@ class GatewaySettings(Settings):
     data_dir: str
     in_cluster: bool = False
     resp_cluster: bool = False
+    emulates_cluster: bool = True
     forward_writes: bool = False
     """As the operator gave it. In a cluster the replication region always says yes, for native clients."""
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:
-        tls = found["tls"]
-        return super().from_json(found | {"tls": tls and TlsSettings.from_json(tls)})
+        kinds: dict[str, type[Part]] = dict(tls=TlsSettings, sentinel=PortSettings, sentinel_tls=PortSettings)
+        parts = {name: kind.from_json(found[name]) for name, kind in kinds.items() if found.get(name)}
+        return super().from_json(found | parts)

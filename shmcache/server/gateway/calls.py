@@ -27,6 +27,10 @@ async def check(client: Connection, args: list[bytes]) -> bytes | None:
     gateway, row = client.gateway, _row(args)
     node = gateway.node
     gateway.keep_up()
+    if client.is_sentinel:
+        # Pauses, scripts and the node's role concern only the data port.
+        refusal = gateway.guard.refusal(client, row, args)
+        return None if refusal is None else client.encode(gateway.refuses(row, args, refusal))
     while not client.is_closing and not client.is_in_exec:
         if gateway.pause.holds(client, row, args):
             await gateway.pause.wait(row, args)

@@ -54,6 +54,10 @@ class Connection:
     def __init__(self, gateway: "Gateway", id_: int, peer: str, local: str, descriptor: int) -> None:
         self.gateway, self.id = gateway, id_
         self.peer, self.local, self.descriptor = peer, local, descriptor
+        self.has_tls = self.is_sentinel = False
+        """The kind of port that it came by."""
+        self.detects_cluster = False
+        """Its library takes any answer to CLUSTER for cluster mode. A wrapper may rename the library later."""
         self.created = gateway.loop.time()
         self.name: bytes = b""
         self.library: dict[bytes, bytes] = {b"LIB-NAME": b"", b"LIB-VER": b""}
@@ -82,6 +86,13 @@ class Connection:
     def state(self) -> State:
         found = self.gateway.states([self.id])
         return found.get(self.id) or State(self.id, 0, 0, "NULL", 0, 0, 0, -1, 0, [], [[], [], []], None, None)
+
+    @property
+    def mode(self) -> str:
+        """As HELLO and INFO name it."""
+        if self.is_sentinel:
+            return "sentinel"
+        return "cluster" if self.gateway.settings.resp_cluster else "standalone"
 
     def encode(self, value: Any) -> bytes:
         return encode(value, self.resp)

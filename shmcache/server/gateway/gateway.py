@@ -171,7 +171,7 @@ class Gateway:
         """Drive an exchange of the client package."""
         return await self._channels.run(steps)
 
-    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -213,7 +213,7 @@ class Gateway:
         return {name: sum(shard.get(name, 0) for shard in shards) for name in ("hits", "misses", "expired", "evicted")}
 
     # --- clients ------------------------------------------------------------------------------------
-    def admit(self, own: socket.socket, tls: TlsContext | None) -> None:
+    def admit(self, own: socket.socket, tls: TlsContext | None, *, is_sentinel: bool) -> None:
         """Give a new client to the port, or close it. Raises OSError, EngineError."""
         local = address(own.getsockname())
         # A client of a Unix socket has no name.
@@ -227,6 +227,7 @@ class Gateway:
         if len(self.clients) >= self.clients_max:
             self.hear()
         client, refusal = Connection(self, self._next_id, peer, local, own.fileno()), b""
+        client.has_tls, client.is_sentinel = tls is not None, is_sentinel
         self._next_id += 1
         if len(self.clients) >= self.clients_max:
             self.rejected += 1
@@ -236,7 +237,7 @@ class Gateway:
         elif not self.guard.welcome(client):
             refusal = PROTECTED
         session = self.guard.needs_login(client), self.guard.rights(client)
-        self.port.add(client.id, own.detach(), tls, *session, refusal)
+        self.port.add(client.id, own.detach(), tls, is_sentinel, *session, refusal)
         if not refusal:
             self.connections += 1
             self.clients[client.id] = client
@@ -355,13 +356,15 @@ class Gateway:
             self.refresh()
 
     async def housekeeping(self) -> None:
-        """Once a second: figures, users, channels, certificates."""
+        """Once a second: figures, users, channels, Sentinel's replicas, certificates."""
         while True:
             await asyncio.sleep(_HOUSEKEEPING_S)
             self.figures.look()
             # Clients that only listen or wait bring no packet to notice a change by.
             self.keep_up()
             self.topology.connect()
+            if self.node is not None and self.node.redirector is None:
+                self.node.sentinel.watch_replicas(self.node.standing)
             if self.certificates is not None:
                 self.certificates.review()
 

@@ -15,7 +15,7 @@ from ..common import exit_codes
 from ..common.logs import say_unaccepted
 from ..common.network.tcp import bound_socket
 from ..common.role import StopFlag, process_main, report, start_failed
-from ..common.settings import GatewaySettings, TlsSettings
+from ..common.settings import GatewaySettings, PortSettings
 from . import catalogue  # noqa: F401 (registers the commands)
 from .gateway import Gateway
 from .tls import Certificates
@@ -37,7 +37,7 @@ async def _start_port(gateway: Gateway, stop: asyncio.Event) -> bool:
     return True
 
 
-async def _bind(gateway: Gateway, settings: GatewaySettings | TlsSettings) -> socket.socket:
+async def _bind(gateway: Gateway, settings: GatewaySettings | PortSettings) -> socket.socket:
     """Raises OSError if the port stays taken."""
     until = gateway.loop.time() + RESP_BIND_S_MAX
     while True:
@@ -49,7 +49,9 @@ async def _bind(gateway: Gateway, settings: GatewaySettings | TlsSettings) -> so
             await asyncio.sleep(0.1)
 
 
-async def _accept(gateway: Gateway, listener: socket.socket, certificates: Certificates | None) -> None:
+async def _accept(
+    gateway: Gateway, listener: socket.socket, certificates: Certificates | None, is_sentinel: bool
+) -> None:
     with listener:
         while True:
             try:
@@ -60,7 +62,7 @@ async def _accept(gateway: Gateway, listener: socket.socket, certificates: Certi
                 continue
             # A client may be gone already.
             with own, contextlib.suppress(OSError, EngineError):
-                gateway.admit(own, certificates.context if certificates else None)
+                gateway.admit(own, certificates.context if certificates else None, is_sentinel=is_sentinel)
 
 
 def _say(found: dict[str, Any], log: Any) -> None:
@@ -92,18 +94,24 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
         loop.add_signal_handler(signal.SIGHUP, lambda: certificates.review(always=True))
     if not await _start_port(gateway, stop):
         return exit_codes.STOPPED
-    listeners: list[tuple[socket.socket, Certificates | None]] = []
-    for at, tls in ((settings, None), (settings.tls, certificates)):
+    listeners: list[tuple[socket.socket, Certificates | None, bool]] = []
+    for at, tls, is_sentinel in (
+        (settings, None, False),
+        (settings.tls, certificates, False),
+        (settings.sentinel, None, True),
+        (settings.sentinel_tls, certificates, True),
+    ):
         if not at or not at.listen:
             continue
         try:
-            listeners.append((await _bind(gateway, at), tls))
+            listeners.append((await _bind(gateway, at), tls, is_sentinel))
         except OSError as error:
             return start_failed(settings, f"resp: cannot listen at {at.listen}: {error.strerror or error}")
-    for listener, tls in (*listeners, *((socket.socket(fileno=fd), None) for fd in settings.kept_fds)):
+    listeners += [(socket.socket(fileno=fd), None, False) for fd in settings.kept_fds]
+    for listener, tls, is_sentinel in listeners:
         listener.setblocking(False)
         listener.listen(LISTEN_BACKLOG_CONNECTIONS)
-        gateway.start(_accept(gateway, listener, tls))
+        gateway.start(_accept(gateway, listener, tls, is_sentinel))
     await gateway.figures.listen()
     gateway.start(gateway.housekeeping())
     report(settings, ready=True, port=settings.port)

@@ -27,7 +27,7 @@ from ...protocol.wire.membership import NodeRecord, SetState, name_of, replica_i
 from ...protocol.wire.moves import MoveOrders
 from ...protocol.wire.slot_owners import SlotOwners, bitmap_of
 from ..common.paths import ipc_endpoint
-from ..common.settings import AgentSettings
+from ..common.settings import AgentSettings, GatewaySettings
 from ..common.slots_file import Provenance
 from ..common.versions import OWN_VERSION
 from .early_stop import uninterrupted
@@ -79,10 +79,18 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
     return [settings]
 
 
-def with_redis_port(agent: AgentSettings, host: str, port: int) -> AgentSettings:
+def with_redis_ports(agent: AgentSettings, gateway: GatewaySettings) -> AgentSettings:
     """A port on loopback serves only its own host, although the node's record names it."""
-    is_local = curve.is_loopback(f"tcp://{host_and_port(host, port)}")
-    return replace(agent, resp_port=port, is_resp_public=bool(port) and not is_local)
+    first = gateway if gateway.port or gateway.tls is None else gateway.tls
+    is_local = curve.is_loopback(f"tcp://{host_and_port(first.host, first.port)}")
+    return replace(
+        agent,
+        resp_port=first.port,
+        is_resp_public=bool(first.port) and not is_local,
+        resp_tls_port=gateway.tls.port if gateway.tls else 0,
+        sentinel_port=gateway.sentinel.port if gateway.sentinel else 0,
+        sentinel_tls_port=gateway.sentinel_tls.port if gateway.sentinel_tls else 0,
+    )
 
 
 def _absolute(path: str) -> str:
@@ -97,14 +105,8 @@ def check_options(config: Config) -> None:
         raise ConfigError(f"cluster: a node also needs {' and '.join(missing)}")
     if config.resp.resp_cluster and replication.forward_writes:
         raise ConfigError("resp_cluster: it cannot be combined with --forward-writes: replicas answer MOVED")
-    if (
-        config.resp.resp_cluster
-        and config.resp.resp
-        and bool(config.resp.resp_port) == bool(config.resp.resp_tls)
-    ):
-        raise ConfigError(
-            "resp_cluster: redirects name one TCP port: give one in either --resp or --resp-tls"
-        )
+    if config.resp.resp_cluster and config.resp.resp and not (config.resp.resp_port or config.resp.resp_tls):
+        raise ConfigError("resp_cluster: redirects name a TCP port: give one in --resp or --resp-tls")
     if len(options.initial_sets) > 1:
         _check_redis_port(config, options.initial_sets)
     excluded = {

@@ -23,6 +23,7 @@ from ..common.settings import (
     HubSettings,
     KeeperSettings,
     MetricsSettings,
+    PortSettings,
     RelaySettings,
     RouterSettings,
     TlsSettings,
@@ -287,6 +288,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
     """Settings of the processes of the RESP port, without the port in force; empty if there is none. Raises ConfigError."""
     options = config.resp
     listen = options.resp_port
+    _check_sentinel(config)
     if not options.resp and not options.resp_tls:
         return []
     host, _, port = listen.rpartition(":")
@@ -298,6 +300,8 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         port=int(port or 0),
         path=options.resp_path,
         tls=_tls_settings(options),
+        sentinel=_port_settings(options.resp_sentinel),
+        sentinel_tls=_port_settings(options.resp_sentinel_tls),
         protected=options.resp_protected,
         acl_file=_absolute(options.resp_acl_file),
         processes=options.resp_processes,
@@ -309,9 +313,32 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         data_dir=str(data_folder(config)),
         in_cluster=bool(config.cluster.cluster),
         resp_cluster=options.resp_cluster,
+        emulates_cluster=options.resp_cluster_emulation,
         forward_writes=config.replication.forward_writes,
     )
     return [replace(first, number=number) for number in range(options.resp_processes)]
+
+
+def _check_sentinel(config: Config) -> None:
+    """Raises ConfigError."""
+    options = config.resp
+    name = "resp_sentinel_tls" if options.resp_sentinel_tls else "resp_sentinel"
+    if not getattr(options, name):
+        if options.resp_sentinel_password or options.resp_sentinel_password_file:
+            raise ConfigError("resp_sentinel_password: it needs --resp-sentinel or --resp-sentinel-tls")
+    elif not config.cluster.cluster:
+        raise ConfigError(f"{name}: this option needs --cluster NAME")
+    elif options.resp_cluster:
+        raise ConfigError(f"{name}: it cannot be combined with --resp-cluster, whose clients use no Sentinel")
+    elif options.resp_sentinel_tls and not options.resp_tls:
+        raise ConfigError("resp_sentinel_tls: its clients need a data port with TLS: add --resp-tls")
+    elif not options.resp_port and not options.resp_tls:
+        raise ConfigError("resp_sentinel: its clients need a data port: give a TCP port in --resp")
+
+
+def _port_settings(listen: str) -> PortSettings | None:
+    host, _, port = listen.rpartition(":")
+    return PortSettings(listen=listen, host=host.strip("[]"), port=int(port)) if listen else None
 
 
 def _tls_settings(options: RespConfig) -> TlsSettings | None:

@@ -28,12 +28,13 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
     # Only with a RESP port: all its commands are loaded to check the rules.
     with uninterrupted():
         from ..gateway import catalogue  # noqa: F401 (registers the commands)
+        from ..gateway.acl import sentinel_user
         from ..gateway.acl.shared import begin, end, turn_file
         from ..gateway.tls import make_context
 
     options = config.resp
     first = ported[0]
-    default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config), log)
+    default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config, "resp_password"), log)
     held.callback(end, plan.folder, plan.instance)
     # Held open here, all gateways have the same one, also after somebody has removed the file.
     turn = os.open(turn_file(plan.folder, plan.instance), os.O_RDWR | os.O_CLOEXEC)
@@ -51,18 +52,22 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
             log.warning("any client that reaches the RESP port can use it: the default user has no password", listen=listen)
         if not encrypted:
             log.warning("passwords and data cross the network unencrypted: this RESP address has no TLS", listen=listen)
-    port, tls = first.port, first.tls
+    if first.sentinel or first.sentinel_tls:
+        password = _password(config, "resp_sentinel_password")
+        held.callback(sentinel_user.store(plan.folder, plan.instance, password).unlink, missing_ok=True)
     kept: tuple[int, ...] = ()
-    if tls:
-        make_context(tls)
+    if first.tls:
+        make_context(first.tls)
+    taken: dict[str, Any] = {}
     if first.listen:
-        port = _hold(held, reserve_port(first.host, port)).getsockname()[1]
-    if tls:
-        tls = replace(tls, port=_hold(held, reserve_port(tls.host, tls.port)).getsockname()[1])
+        taken["port"] = _hold(held, reserve_port(first.host, first.port)).getsockname()[1]
+    for name in ("tls", "sentinel", "sentinel_tls"):
+        if at := getattr(first, name):
+            taken[name] = replace(at, port=_hold(held, reserve_port(at.host, at.port)).getsockname()[1])
     if first.path:
         # It is listened at here: nobody is refused while a gateway is replaced.
         kept = (_hold(held, listen_at(first.path, plan.gid)).fileno(),)
-    return [replace(each, port=port, tls=tls, kept_fds=kept, users_turn=f"/proc/{os.getpid()}/fd/{turn}") for each in ported]
+    return [replace(each, **taken, kept_fds=kept, users_turn=f"/proc/{os.getpid()}/fd/{turn}") for each in ported]
 
 
 def _hold(held: ExitStack, found: socket.socket) -> socket.socket:
@@ -77,23 +82,26 @@ def addresses(ported: Sequence[GatewaySettings]) -> str:
     if not ported:
         return ""
     first, found = ported[0], ""
-    for settings, what in ((first, "RESP at"), (first.tls, "RESP with TLS at")):
+    data = (first, "RESP at"), (first.tls, "RESP with TLS at")
+    sentinel = (first.sentinel, "Sentinel at"), (first.sentinel_tls, "Sentinel with TLS at")
+    for settings, what in (*data, *sentinel):
         if settings and settings.listen:
             found += f"{what} {settings.listen.rpartition(':')[0]}:{settings.port}, "
     return found + (f"RESP at unix://{first.path}, " if first.path else "")
 
 
-def _password(config: Config) -> str:
-    """Raises ConfigError."""
-    password, path = config.resp.resp_password, config.resp.resp_password_file
+def _password(config: Config, option: str) -> str:
+    """From the option or its `_file`. Raises ConfigError."""
+    password: str = getattr(config.resp, option)
+    path = getattr(config.resp, f"{option}_file")
     if not path:
         return password
     if password:
-        raise ConfigError("resp_password_file: resp_password is set too: use only one of them")
-    text = read_secret("resp_password_file:", path, RESP_SECRET_BYTES_MAX)
+        raise ConfigError(f"{option}_file: {option} is set too: use only one of them")
+    text = read_secret(f"{option}_file:", path, RESP_SECRET_BYTES_MAX)
     found = text.decode("utf-8", "surrogateescape").removesuffix("\n").removesuffix("\r")
     if not found or len(text) > RESP_SECRET_BYTES_MAX or "\n" in found:
-        raise ConfigError(f"resp_password_file: {path} must hold one line of at most {RESP_SECRET_BYTES_MAX} bytes")
+        raise ConfigError(f"{option}_file: {path} must hold one line of at most {RESP_SECRET_BYTES_MAX} bytes")
     return found
 
 

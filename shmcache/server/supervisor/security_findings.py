@@ -11,7 +11,10 @@ from ...protocol.shown import shown
 
 _FILE_OPTIONS: Final = {
     "security": ("server_key", "authorized", "peer_keys", "operator_keys"),
-    "resp": ("resp_acl_file", "resp_password_file", "resp_tls_cert", "resp_tls_key", "resp_tls_ca"),
+    "resp": (
+        *("resp_acl_file", "resp_password_file", "resp_sentinel_password_file"),
+        *("resp_tls_cert", "resp_tls_key", "resp_tls_ca"),
+    ),
     "persistence": ("data_key_file",),
     "cluster": ("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file"),
 }

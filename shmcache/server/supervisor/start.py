@@ -33,7 +33,7 @@ from .auto_start.lifetime import Lifetime
 from .cgroups import Allowance, allowance
 from .children import Child
 from .early_stop import interrupt_at_signals, uninterrupted
-from .joining import check_cluster, ready_text, take_cluster_region, with_redis_port
+from .joining import check_cluster, ready_text, take_cluster_region, with_redis_ports
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
 from .progress import Steps
@@ -129,9 +129,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             _end_own_instance(log)
         if settings[GATEWAY]:
             settings[GATEWAY] = begin_port(config, plan, settings[GATEWAY], held, log)
-            gateway = settings[GATEWAY][0]
-            port = gateway if gateway.port or gateway.tls is None else gateway.tls
-            settings[AGENT] = [with_redis_port(agent, port.host, port.port) for agent in settings[AGENT]]
+            settings[AGENT] = [with_redis_ports(agent, settings[GATEWAY][0]) for agent in settings[AGENT]]
         absent = [missing["text"] for missing in missing_files(config)]
         for text in absent:
             log.warning("a security file is missing", detail=text)

@@ -118,7 +118,7 @@ type StateRow = (
     (i64, usize, Request, [Request; 3], Option<Request>, Option<TrackingRow>),
 );
 /// The fields of `gateway.failover.redis_cluster.Redirects`.
-type RedirectsRow = (Vec<u16>, Vec<u8>, Vec<Option<String>>, bool);
+type RedirectsRow = (Vec<u16>, Vec<u8>, Vec<Option<[String; 2]>>, bool);
 type TrackingRow = (bool, Option<bool>);
 
 fn state_row(own: &Connection) -> StateRow {
@@ -302,6 +302,7 @@ impl PyPort {
         id: u64,
         fd: i32,
         tls: Option<&PyTlsContext>,
+        is_sentinel: bool,
         needs_login: bool,
         rights: Option<&[u8]>,
         refusal: &[u8],
@@ -309,6 +310,7 @@ impl PyPort {
         let socket = owned_fd(fd);
         let tls = tls.map(|context| context.0.accept(fd)).transpose().map_err(failed)?;
         let mut connection = Connection::new(id, socket, tls);
+        connection.is_sentinel = is_sentinel;
         log_in(&mut connection, needs_login, rights);
         if !refusal.is_empty() {
             connection.push(refusal);
@@ -410,6 +412,14 @@ impl PyPort {
             ]
         });
         std::array::from_fn(|at| found.iter().map(|gauges| gauges[at]).sum())
+    }
+
+    fn subscribers(&self, py: Python, channels: Vec<Vec<u8>>) -> Vec<u64> {
+        let found = self.each(py, false, |io| {
+            let listening = io.connections.values().filter(|own| own.hears_any(&channels));
+            listening.map(|own| own.id).collect::<Vec<_>>()
+        });
+        found.concat()
     }
 
     fn take_counts(&self, py: Python) -> PyResult<Vec<Py<PyAny>>> {

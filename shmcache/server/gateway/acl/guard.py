@@ -9,7 +9,8 @@ from ....errors import CommandFailed, ConfigError, ResponseError, ShmcacheError
 from ....protocol.connections.curve import is_loopback
 from ....protocol.wire.channels import PATTERN
 from ...common.settings import GatewaySettings
-from ..rows import Row
+from ..rows import Row, unknown
+from . import sentinel_user
 from .journal import Journal
 from .shared import SharedUsers
 from .users import DEFAULT, User
@@ -26,6 +27,9 @@ HELLO_FIRST: Final = ResponseError(
 _WRONG: Final = ResponseError("WRONGPASS", "invalid username-password pair or user is disabled.")
 _NO_PASSWORD: Final = CommandFailed(
     "ERR", "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?"
+)
+_NO_FAILOVER: Final = ResponseError(
+    "NOPERM", "a Sentinel port without a password starts no failover: set --resp-sentinel-password"
 )
 _DENIED: Final = {
     "key": "this user has no permissions to access one of the keys used as arguments",
@@ -53,6 +57,9 @@ class Guard:
     def __init__(self, settings: GatewaySettings, clients: dict[int, "Connection"], log: Any) -> None:
         """Raises ConfigError."""
         self._shared = SharedUsers(Path(settings.folder), settings.instance, settings.users_turn)
+        self._sentinel_users: dict[str, User] = {}
+        if settings.sentinel or settings.sentinel_tls:
+            self._sentinel_users = sentinel_user.load(Path(settings.folder), settings.instance)
         self._clients, self._log = clients, log
         self._is_protected: bool = settings.protected
         self.acl_file: str = settings.acl_file
@@ -69,6 +76,10 @@ class Guard:
     @property
     def default(self) -> User:
         return self.users.get(DEFAULT, _NOBODY)
+
+    def _user(self, client: "Connection", name: str) -> User:
+        """Among the users of the client's port."""
+        return (self._sentinel_users if client.is_sentinel else self.users).get(name, _NOBODY)
 
     # --- changes ------------------------------------------------------------------------------------
     def keep_up(self) -> None:
@@ -97,7 +108,7 @@ class Guard:
         self.seen = self._shared.seen
         for client in list(self._clients.values()):
             user = self.users.get(client.user)
-            if user is before.get(client.user) and client.user != DEFAULT:
+            if client.is_sentinel or (user is before.get(client.user) and client.user != DEFAULT):
                 continue
             if user is None:
                 _end(client)
@@ -109,7 +120,7 @@ class Guard:
 
     def rights(self, client: "Connection") -> bytes | None:
         """What the port checks a client's commands against; None if it may do everything."""
-        user = self.users.get(client.user, _NOBODY)
+        user = self._user(client, client.user)
         return None if user.may_everything else user.for_scripts
 
     # --- clients ------------------------------------------------------------------------------------
@@ -117,21 +128,22 @@ class Guard:
         """A new one, or one that wants to be as new (RESET); False: it may not even try."""
         # Who comes after a password was set, at another gateway, is no client from before.
         self.keep_up()
-        client.user, client.is_authenticated = DEFAULT, self.default.is_open
+        client.user, client.is_authenticated = DEFAULT, self._user(client, DEFAULT).is_open
+        if client.is_sentinel:
+            return True
         return not (self._is_protected and self.default.is_open and client.peer and not client.peer.startswith("/") and not is_loopback(f"tcp://{client.peer}"))
 
     def needs_login(self, client: "Connection") -> bool:
-        return not client.is_authenticated and not self.default.is_open
+        return not client.is_authenticated and not self._user(client, DEFAULT).is_open
 
     def login(self, client: "Connection", name: bytes | None, password: bytes, command: str) -> None:
         """AUTH, or HELLO with AUTH. Raises ResponseError; then the client stays who it was."""
         self.keep_up()
-        if name is None and self.default.needs_no_password:
+        if name is None and self._user(client, DEFAULT).needs_no_password:
             raise _NO_PASSWORD
         text = DEFAULT if name is None else name.decode("utf-8", "surrogateescape")
-        user = self.users.get(text)
         # Whether a name exists cannot be told from the time that the answer takes.
-        if not (user or _NOBODY).accepts(password) or user is None:
+        if not self._user(client, text).accepts(password):
             self.failed += 1
             self._note(client, "auth", command, text)
             if self.failed & (self.failed - 1) == 0:
@@ -151,10 +163,12 @@ class Guard:
         """Why a client may not do this; None if it may. The number of arguments must be right."""
         if self.needs_login(client):
             return None if "no_auth" in row.flags else NOAUTH
-        found = self.users.get(client.user, _NOBODY).denial(row, args)
+        found = self._user(client, client.user).denial(row, args)
         if found is None:
             return None
         kind, what = found
+        if client.is_sentinel:
+            return _NO_FAILOVER if what == "sentinel|failover" else unknown(args)
         self._note(client, kind, what, client.user)
         return ResponseError("NOPERM", _DENIED.get(kind) or f"this user has no permissions to run the '{what}' command")
 

@@ -38,6 +38,7 @@ def _fixed(client: Connection) -> dict[str, str]:
         "port": str(settings.port),
         "dir": settings.data_dir,
         "cluster-enabled": "yes" if settings.resp_cluster else "no",
+        **({"cluster-require-full-coverage": "no"} if settings.resp_cluster else {}),
         "io-threads": str(settings.processes),
         "unixsocket": "",
         "masterauth": "",

@@ -15,14 +15,15 @@ from ..replies import NO_REPLY
 from ..rows import answers
 
 
-async def replication_state(gateway: Any) -> dict[str, Any]:
+async def replication_state(client: Connection) -> dict[str, Any]:
     """Role and links, as ROLE and INFO need them; of an instance without a relay: a primary without replicas."""
+    gateway = client.gateway
     state = await _relay_state(gateway)
     if gateway.node is None:
         return state
     from ..failover.sentinel import redis_addresses
 
-    return redis_addresses(gateway.node.look(), state)
+    return redis_addresses(gateway.node.look(), state, client.has_tls)
 
 
 async def _relay_state(gateway: Any) -> dict[str, Any]:
@@ -80,7 +81,9 @@ def _replica(found: dict[str, Any], log_bytes: int) -> dict[str, Any]:
 
 @answers("ROLE")
 async def role(client: Connection, args: list[bytes]) -> Any:
-    state = await replication_state(client.gateway)
+    if client.is_sentinel and client.gateway.node is not None:
+        return [b"sentinel", [client.gateway.node.standing.memory.set.encode()]]
+    state = await replication_state(client)
     if state["is_replica"]:
         link = b"sync" if state["is_copying"] else b"connected" if state["is_up"] else b"connect"
         return [b"slave", state["host"].encode(), state["port"], link, state["offset"]]
@@ -93,7 +96,7 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
     gateway = client.gateway
     refuse_in_cluster(client, word(args[0]))
     if word(args[1]) == "NO" and word(args[2]) == "ONE":
-        state = await replication_state(gateway)
+        state = await replication_state(client)
         if state["is_replica"]:
             await asking.call_process(gateway, "relay", "promote")
         return "OK"

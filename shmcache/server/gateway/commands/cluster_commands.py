@@ -41,6 +41,9 @@ def _address(client: Connection) -> tuple[bytes, int]:
 async def cluster(client: Connection, args: list[bytes]) -> Any:
     name = word(args[1])
     gateway = client.gateway
+    emulates = gateway.settings.emulates_cluster and not client.detects_cluster
+    if not (gateway.settings.resp_cluster or emulates):
+        raise CommandFailed("ERR", _DISABLED)
     if name == "KEYSLOT":
         return slot_of_key(args[2])
     if name in ("COUNTKEYSINSLOT", "GETKEYSINSLOT"):
@@ -61,7 +64,7 @@ async def cluster(client: Connection, args: list[bytes]) -> Any:
     }
     if gateway.node is not None and gateway.node.redirector is not None:
         gateway.node.look()
-        return await gateway.node.redirector.answer(args, fields)
+        return await gateway.node.redirector.answer(args, fields, client.has_tls)
     host, port = _address(client)
     me = node_id(gateway)
     match name:
@@ -73,10 +76,11 @@ async def cluster(client: Connection, args: list[bytes]) -> Any:
         case "SLOTS":
             return [[0, SLOTS - 1, [host, port, me, {}]]]
         case "SHARDS":
-            state = await replication_state(gateway)
+            state = await replication_state(client)
             node = {
                 b"id": me,
                 b"port": port,
+                **({b"tls-port": port} if client.has_tls else {}),
                 b"ip": host,
                 b"endpoint": host,
                 b"role": b"replica" if state["is_replica"] else b"master",

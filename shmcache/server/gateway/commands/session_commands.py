@@ -8,6 +8,7 @@ from ....protocol.commands import REDIS_VERSION
 from ..acl.guard import HELLO_FIRST
 from ..arguments import integer
 from ..rows import answers
+from .libraries import has_detecting_name
 
 
 @answers("TIME")
@@ -47,15 +48,17 @@ def hello(client: Any, args: list[bytes]) -> Any:
         raise HELLO_FIRST
     if name is not None:
         client.name = name
+        client.detects_cluster |= has_detecting_name(name)
     client.resp = resp
     client.refresh()
+    role = b"slave" if client.gateway.route.replica_age() is not None else b"master"
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
         b"proto": resp,
         b"id": client.id,
-        b"mode": b"cluster" if client.gateway.settings.resp_cluster else b"standalone",
-        b"role": b"slave" if client.gateway.route.replica_age() is not None else b"master",
+        b"mode": client.mode.encode(),
+        **({} if client.is_sentinel else {b"role": role}),
         b"modules": [],
     }
 

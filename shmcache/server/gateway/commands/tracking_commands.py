@@ -49,6 +49,9 @@ def tracking(client: Connection, args: list[bytes]) -> Any:
         return "OK"
     if word(args[2]) != "ON":
         raise syntax()
+    if client.is_sentinel:
+        # rueidis turns it on for every connection. Invalidations would show the names of keys.
+        return "OK"
     former: Tracking | None = client.tracking
     is_broadcast = "BCAST" in flags
     if prefixes and not is_broadcast:

@@ -23,6 +23,7 @@ from .memory_figures import MemoryFigures
 SECTIONS: Final = (
     "server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules", "commandstats", "errorstats", "latencystats", "cluster", "keyspace",
 )  # fmt: skip
+_OF_SENTINEL: Final = ("server", "sentinel")
 _ALL: Final = frozenset({"all", "everything"})
 _NOT_BY_DEFAULT: Final = frozenset({"commandstats", "latencystats"})
 _ALSO_HUMAN: Final = frozenset(
@@ -40,7 +41,8 @@ def _human(size: int) -> str:
 async def info(client: Connection, args: list[bytes]) -> Any:
     asked = {word(part).lower() for part in args[1:]}
     by_default = not asked or "default" in asked
-    chosen = [name for name in SECTIONS if asked & _ALL or name in asked or (by_default and name not in _NOT_BY_DEFAULT)]
+    known = _OF_SENTINEL if client.is_sentinel else SECTIONS
+    chosen = [name for name in known if asked & _ALL or name in asked or (by_default and name not in _NOT_BY_DEFAULT)]
     gateway = client.gateway
     gateway.count()
     shards = await asking.call_workers(gateway, "stats") if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
@@ -66,7 +68,7 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": 0,
-        "redis_mode": "cluster" if gateway.settings.resp_cluster else "standalone",
+        "redis_mode": client.mode,
         "shmcache_version": OWN_VERSION,
         "instance": gateway.instance,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
@@ -79,7 +81,7 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "process_id": os.getpid(),
         "process_supervised": "yes",
         "run_id": _run_id(client),
-        "tcp_port": gateway.settings.port,
+        "tcp_port": _tcp_port(client),
         "server_time_usec": time.time_ns() // 1000,
         "uptime_in_seconds": uptime,
         "uptime_in_days": uptime // 86_400,
@@ -92,7 +94,22 @@ def _server(client: Connection, shards: list[Any]) -> dict[str, Any]:
     }
 
 
+def _tcp_port(client: Connection) -> int:
+    """As in Redis, the port with TLS only if there is no other."""
+    settings = client.gateway.settings
+    ports = (settings.sentinel, settings.sentinel_tls) if client.is_sentinel else (settings, settings.tls)
+    return next((at.port for at in ports if at and at.port), 0)
+
+
+def _sentinel(client: Connection, shards: list[Any]) -> dict[str, Any]:
+    node = client.gateway.node
+    assert node is not None, "only a cluster's node has a Sentinel port"
+    return node.sentinel.info(client, node.look())
+
+
 def _run_id(client: Connection) -> str:
+    if client.is_sentinel and (node := client.gateway.node) is not None:
+        return node.sentinel.own_id(node.standing)
     attachment = client.gateway.attachment() or client.gateway.route.attachment
     return "0" * 40 if attachment is None else run_id(attachment.snapshot)
 
@@ -252,7 +269,7 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
 async def _replication(client: Connection, shards: list[Any]) -> dict[str, Any]:
     from ..administration.server_commands import replication_state
 
-    state = await replication_state(client.gateway)
+    state = await replication_state(client)
     ring, written = _total(shards, "log_bytes"), _total(shards, "log_head") if state["has_relay"] else 0
     fields: dict[str, Any] = {"role": "slave" if state["is_replica"] else "master"}
     if state["is_replica"]:

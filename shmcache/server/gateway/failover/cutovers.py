@@ -43,12 +43,12 @@ class Cutovers:
             hold_s = node.standing.hold_us / 1e6 if is_last_resort else RESP_REDIRECT_HOLD_MS / 1000
             await self._wait(client, slot, hold_s)
         if slot is not None and not redirector.slots.is_own(slot):
-            return redirector.moved(slot)
+            return redirector.moved(slot, client.has_tls)
         if not redirector.slots.holds(slot):
             return None
         if redirector.redirects.is_primary:
             return try_again(slot)
-        return None if slot is None else redirector.moved(slot)
+        return None if slot is None else redirector.moved(slot, client.has_tls)
 
     async def _wait(self, client: "Connection", slot: int | None, hold_s: float) -> None:
         """The commands of a pipeline share one time limit."""

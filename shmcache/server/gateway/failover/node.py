@@ -286,7 +286,7 @@ class Node:
             # A script has returned it, perhaps after a write, so the client must not repeat it.
             return error
         await self.wait(client, lambda: self._is_undecided)
-        return self.redirector.redirect(error, commands)
+        return self.redirector.redirect(error, commands, client.has_tls)
 
     async def wait(self, client: "Connection", is_held: Callable[[], bool]) -> None:
         """Hold a client. `is_held` is asked again whenever the phase or the redirects change."""

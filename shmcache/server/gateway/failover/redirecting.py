@@ -55,20 +55,22 @@ class Redirector:
         self.redirects = Redirects(sets, held, primaries, is_primary)
         return self.redirects != before
 
-    def moved(self, slot: int) -> Redirect:
+    def moved(self, slot: int, has_tls: bool) -> Redirect:
         """The error that sends a client to the primary of the slot's set."""
         primary = self.redirects.primaries[self.redirects.sets[slot]]
-        return Redirect("MOVED", f"{slot} {primary}") if primary else Redirect(*_DOWN)
+        return Redirect("MOVED", f"{slot} {primary[has_tls]}") if primary else Redirect(*_DOWN)
 
-    def redirect(self, error: ShmcacheError, commands: Iterable[tuple[Row, Sequence[Any]]]) -> ShmcacheError:
+    def redirect(
+        self, error: ShmcacheError, commands: Iterable[tuple[Row, Sequence[Any]]], has_tls: bool
+    ) -> ShmcacheError:
         """The error for commands of this node's set that it has refused because of its role."""
         # In a transaction, the check of the watched keys comes first.
         keys = [key for _, args in commands for key in keys_in(args)]
         if keys:
-            return self.moved(slot_of_key(keys[-1]))
+            return self.moved(slot_of_key(keys[-1]), has_tls)
         return error if self._standing.memory.orders.role == "replica" else Redirect(*_DOWN)
 
-    async def answer(self, args: list[bytes], info_fields: dict[str, Any]) -> Any:
+    async def answer(self, args: list[bytes], info_fields: dict[str, Any], has_tls: bool) -> Any:
         """The reply to CLUSTER. `info_fields`: the defaults of CLUSTER INFO. Raises CommandFailed."""
         match name := word(args[1]):
             case "MYID":
@@ -76,27 +78,27 @@ class Redirector:
             case "MYSHARDID":
                 return redis_cluster.shard_id(self._standing).encode()
             case "INFO":
-                fields = info_fields | ClusterMap(self._standing, {}).info()
+                fields = info_fields | ClusterMap(self._standing, {}, has_tls).info()
                 return Verbatim("".join(f"{field}:{value}\r\n" for field, value in fields.items()))
             case "SLOTS":
-                return (await self._map()).slots()
+                return (await self._map(has_tls)).slots()
             case "SHARDS":
-                return (await self._map()).shards(b"tls-port" if self._gateway.settings.tls else b"port")
+                return (await self._map(has_tls)).shards()
             case "NODES":
-                return Verbatim((await self._map()).nodes())
+                return Verbatim((await self._map(has_tls)).nodes())
             case "REPLICAS" | "SLAVES":
-                return (await self._map()).replicas(args[2].decode("latin-1"))
+                return (await self._map(has_tls)).replicas(args[2].decode("latin-1"))
         command = "shmcache cluster move-slots" if name in _OF_SLOTS else "shmcache cluster"
         raise CommandFailed("ERR", f"CLUSTER {name} is not supported: use `{command}`")
 
-    async def _map(self) -> ClusterMap:
+    async def _map(self, has_tls: bool) -> ClusterMap:
         standing, known = self._standing, self._agents
         agents = {
             name: known.get(name) or PrimaryAgent(self._gateway, name) for name in standing.memory.states()
         }
         self._agents = agents
         found = await asyncio.gather(*(self._close_replicas(standing, *one) for one in agents.items()))
-        return ClusterMap(self._standing, dict(zip(agents, found, strict=True)))
+        return ClusterMap(self._standing, dict(zip(agents, found, strict=True)), has_tls)
 
     @staticmethod
     async def _close_replicas(standing: Standing, name: str, agent: PrimaryAgent) -> Collection[str] | None:

@@ -6,10 +6,9 @@ from typing import Any, NamedTuple, Self
 
 from ....errors import CommandFailed
 from ....protocol.shm.cluster import Memory
-from ....protocol.shm.directory import SLOTS
 from ....protocol.wire.membership import NodeRecord, SetState, name_of
 from ....protocol.wire.slot_owners import SlotOwners, mask_of
-from .standing import Standing, address_of, digest, redis_id
+from .standing import Address, Standing, address_of, digest, redis_id
 
 
 class Redirects(NamedTuple):
@@ -19,8 +18,8 @@ class Redirects(NamedTuple):
     """The set of each slot; this node's is 0."""
     held: bytes
     """A bitmap of the slots whose commands `Cutovers` must see first."""
-    primaries: list[str | None]
-    """`HOST:PORT` by set; None if clients cannot be sent there."""
+    primaries: list[tuple[str, str] | None]
+    """By set: `HOST:PORT` for clients without and with TLS; None if clients cannot be sent there."""
     is_primary: bool
     """The port does not redirect the commands of this node's set."""
 
@@ -76,22 +75,23 @@ def master_of(standing: Standing, name: str) -> tuple[NodeRecord | None, bool]:
     return (node, is_down) if address_of(node) else (None, True)
 
 
-def primaries(standing: Standing) -> list[str | None]:
+def primaries(standing: Standing) -> list[tuple[str, str] | None]:
     """See `Redirects`. A node never redirects to itself."""
     masters = (master_of(standing, name) for name in standing.memory.states())
     own = standing.memory.node.name
     return [
-        None if node is None or is_down or node.name == own else _place(node) for node, is_down in masters
+        None if node is None or is_down or node.name == own else (_place(node, False), _place(node, True))
+        for node, is_down in masters
     ]
 
 
-def _address(node: NodeRecord) -> tuple[str, int]:
-    return address_of(node) or ("", 0)
+def _address(node: NodeRecord, has_tls: bool) -> Address:
+    return address_of(node, has_tls) or ("", 0)
 
 
-def _place(node: NodeRecord) -> str:
+def _place(node: NodeRecord, has_tls: bool) -> str:
     """As in Redis, an IPv6 address has no brackets."""
-    return "{}:{}".format(*_address(node))
+    return "{}:{}".format(*_address(node, has_tls))
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,9 +154,11 @@ def shard_id(standing: Standing) -> str:
 
 
 class ClusterMap:
-    def __init__(self, standing: Standing, close: Mapping[str, Collection[str] | None]) -> None:
+    def __init__(
+        self, standing: Standing, close: Mapping[str, Collection[str] | None], has_tls: bool
+    ) -> None:
         """`close`: by set, the ids of the replicas that keep up, as far as its primary has said."""
-        memory = standing.memory
+        memory, self._has_tls = standing.memory, has_tls
         self._own_id, self._own_epoch = redis_id(standing, memory.node), _config_epoch(memory, memory.state)
         self._shards = [_shard(standing, name, close.get(name)) for name in sorted(memory.states())]
 
@@ -164,17 +166,24 @@ class ClusterMap:
         found = []
         for shard in self._shards:
             listed = (one for one in shard.members if one is shard.master or not one.is_down)
-            places = ((*_address(one.record), one.id) for one in listed)
+            places = ((*_address(one.record, self._has_tls), one.id) for one in listed)
             nodes = [[host.encode(), port, id_.encode(), {}] for host, port, id_ in places]
             found += [[first, last, *nodes] for first, last in shard.ranges if shard.master]
         return sorted(found, key=lambda entry: entry[0])
 
-    def shards(self, port_field: bytes) -> list[Any]:
+    def _ports(self, node: NodeRecord) -> dict[bytes, int]:
+        plain, tls = (_address(node, has_tls)[1] for has_tls in (False, True))
+        if plain != tls:
+            return {b"port": plain, b"tls-port": tls}
+        # A node of an earlier release does not say which kind its port is.
+        return {b"tls-port" if node.resp_tls or self._has_tls else b"port": plain}
+
+    def shards(self) -> list[Any]:
         def describe(shard: Shard, member: Member) -> dict[bytes, Any]:
-            host, port = _address(member.record)
+            host, _ = _address(member.record, self._has_tls)
             return {
                 b"id": member.id.encode(),
-                port_field: port,
+                **self._ports(member.record),
                 b"ip": host.encode(),
                 b"endpoint": host.encode(),
                 b"role": b"master" if member is shard.master else b"replica",
@@ -209,7 +218,13 @@ class ClusterMap:
         has_failed = member.is_down and not is_own
         flags = ["myself"] * is_own + ["master" if is_master else "slave"] + ["fail"] * has_failed
         followed = shard.master.id if shard.master and not is_master else "-"
-        words = [member.id, f"{_place(member.record)}@0", ",".join(flags), followed, f"0 0 {shard.epoch}"]
+        words = [
+            member.id,
+            f"{_place(member.record, self._has_tls)}@0",
+            ",".join(flags),
+            followed,
+            f"0 0 {shard.epoch}",
+        ]
         words.append("disconnected" if has_failed else "connected")
         if is_master:
             words += (str(first) if first == last else f"{first}-{last}" for first, last in shard.ranges)
@@ -220,7 +235,8 @@ class ClusterMap:
         assigned = [(shard.slots, shard.master.is_down) for shard in self._shards if shard.master]
         served = sum(slots for slots, is_down in assigned if not is_down)
         return {
-            "cluster_state": "ok" if served == SLOTS else "fail",
+            # Clients that read `fail` send no command, not even for the slots that are served.
+            "cluster_state": "ok" if served else "fail",
             "cluster_slots_assigned": sum(slots for slots, _ in assigned),
             "cluster_slots_ok": served,
             "cluster_slots_fail": sum(slots for slots, is_down in assigned if is_down),

@@ -12,6 +12,7 @@ from ....protocol.wire.membership import NodeRecord, name_of
 from ....protocol.wire.slot_owners import ALL_SLOTS, Served
 
 UNSHARDED: Final = Served(0, ALL_SLOTS)
+Address = tuple[str, int]
 
 
 class Phase(Enum):
@@ -123,8 +124,13 @@ def redis_id(standing: Standing, node: NodeRecord) -> str:
     return digest(f"{standing.memory.cluster_id}{node.name}")
 
 
-def address_of(node: NodeRecord | None) -> tuple[str, int] | None:
-    """Host and port of a node's Redis port, if it has one."""
-    host, _, port = (node.resp if node else "").rpartition(":")
+def address_of(node: NodeRecord | None, has_tls: bool = False) -> Address | None:
+    """A node's Redis port for a client with or without TLS. If it has only one, that one."""
+    return parse_address(((has_tls and node.resp_tls) or node.resp) if node else "")
+
+
+def parse_address(text: str) -> Address | None:
+    """A field of a node's record; None unless it is `HOST:PORT`."""
+    host, _, port = text.rpartition(":")
     is_valid = host.isprintable() and " " not in host and port.isascii() and port.isdecimal()
     return (host.strip("[]"), int(port)) if host and is_valid else None

@@ -103,6 +103,8 @@ pub struct Connection {
     /// The same as scripts take them along.
     pub packed_rights: Vec<u8>,
     pub is_monitor: bool,
+    /// It came by a Sentinel port, which may have no password. The hub never learns of its subscriptions.
+    pub is_sentinel: bool,
     /// It has sent READONLY.
     pub reads_stale: bool,
     /// With `--resp-cluster`: those of the command that is being begun.
@@ -181,6 +183,7 @@ impl Connection {
             rights: None,
             packed_rights: Vec::new(),
             is_monitor: false,
+            is_sentinel: false,
             reads_stale: false,
             slots: Slots::None,
             is_muted: false,
@@ -217,6 +220,10 @@ impl Connection {
             } else {
                 self.skips_reply
             }
+    }
+
+    pub(super) fn has_tls(&self) -> bool {
+        self.stream.tls.is_some()
     }
 
     pub fn is_parked(&self) -> bool {
@@ -302,7 +309,7 @@ impl Connection {
         } else if self.has_ended && (self.wait != Wait::Nothing || !self.input.rest().is_empty()) {
             cx.shared.tell(Event::HungUp(self.id));
         }
-        let most = if self.needs_login {
+        let most = if self.needs_login || self.is_sentinel {
             INPUT_LOGIN_BYTES_MAX
         } else {
             cx.options.input_bytes_max

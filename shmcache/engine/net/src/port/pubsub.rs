@@ -8,11 +8,14 @@ use crate::hub::feed::Event;
 use protocol::reply::Sink;
 use protocol::resp::RespSink;
 use protocol::{Args, Fail, WRONG_SET};
+use shm::glob::matches;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 const KINDS: [u8; 3] = *b"cps";
 const SUBSCRIPTIONS_MAX: usize = 10_000;
+/// For the names of all subscriptions of one client of a Sentinel port.
+const SENTINEL_TOPICS_BYTES_MAX: usize = 1024;
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 /// A ticket is a connection's id without the gateway's number, then the place of a unit.
 const UNIT_BITS: u32 = 16;
@@ -31,6 +34,20 @@ impl Connection {
     #[inline]
     pub fn is_subscribed(&self) -> bool {
         self.topics.iter().any(|names| !names.is_empty())
+    }
+
+    /// Whether it is subscribed to one of these channels, by name or by a pattern.
+    pub fn hears_any(&self, channels: &[Vec<u8>]) -> bool {
+        let [names, patterns, _] = &self.topics;
+        let hears = |channel: &Vec<u8>| names.contains(channel) || patterns.iter().any(|own| matches(own, channel));
+        self.is_subscribed() && channels.iter().any(hears)
+    }
+
+    /// The size of its subscriptions' names with these added.
+    fn topics_bytes(&self, kind: u8, names: &Args) -> usize {
+        let added = names.iter().filter(|name| !self.topics[place(kind)].contains(**name));
+        let known = self.topics.iter().flatten().map(Vec::len);
+        known.chain(added.map(|name| name.len())).sum()
     }
 
     fn listener(&self) -> u32 {
@@ -74,9 +91,14 @@ impl Connection {
 
     /// The replies go out when the hub has applied the change. They are messages: CLIENT REPLY does not drop them.
     pub(super) fn subscribe(&mut self, cx: &mut Context, row: &Row, args: &Args, kind: u8, is_on: bool) -> Result<Flow, Fail> {
+        let uses_hub = !self.is_sentinel;
         if !self.queue.units.is_empty() {
             return Ok(Flow::Again);
-        } else if let Some(flow) = is_on.then(|| self.reach_hub(cx, row, args)).flatten() {
+        } else if is_on && self.is_sentinel && self.topics_bytes(kind, &args[1..]) > SENTINEL_TOPICS_BYTES_MAX {
+            return Err(Fail::err(format!(
+                "the subscriptions of a Sentinel client can have at most {SENTINEL_TOPICS_BYTES_MAX} bytes"
+            )));
+        } else if let Some(flow) = (is_on && uses_hub).then(|| self.reach_hub(cx, row, args)).flatten() {
             return Ok(flow);
         } else if is_on && self.topics.iter().map(|names| names.len()).sum::<usize>() + args.len() - 1 > SUBSCRIPTIONS_MAX {
             return Err(Fail::err(format!(
@@ -95,9 +117,11 @@ impl Connection {
         for topic in args[1..].iter().copied().chain(all.iter().map(Vec::as_slice)) {
             if is_on && !topics.contains(topic) {
                 topics.insert(topic.to_vec());
-                added.push(topic.to_vec());
-                cx.feed.subscribe(listener, kind, topic, ticket);
-            } else if !is_on && topics.remove(topic) {
+                if uses_hub {
+                    added.push(topic.to_vec());
+                    cx.feed.subscribe(listener, kind, topic, ticket);
+                }
+            } else if !is_on && topics.remove(topic) && uses_hub {
                 cx.feed.unsubscribe(listener, kind, topic);
                 has_left = true;
             }
@@ -143,7 +167,7 @@ impl Connection {
     /// The hub's refusal of the current command as a Redis client gets it.
     fn hub_error(&self, cx: &Context, fail: Fail) -> Fail {
         match (&cx.options.redirects, self.slots.only()) {
-            (Some(redirects), Some(slot)) if fail.code == WRONG_SET => redirects.channel_error(slot, self.is_in_exec),
+            (Some(redirects), Some(slot)) if fail.code == WRONG_SET => redirects.channel_error(slot, self),
             _ => fail,
         }
     }
@@ -218,10 +242,10 @@ pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: 
                 connection.confirmed(cx, result);
             }
         }
-        // In a cluster only the gateway speaks on Sentinel's channel: a message there could send clients anywhere.
+        // In a cluster only the gateway speaks on Sentinel's channels: a message there could send clients anywhere.
         Event::Message {
             kind: b'c' | b'p',
-            channel: b"+switch-master",
+            channel: b"+switch-master" | b"+sentinel" | b"+slave" | b"+reboot" | b"+sdown" | b"-sdown" | b"+odown" | b"-odown",
             ..
         } if cx.options.is_in_cluster => {}
         Event::Message {

@@ -17,15 +17,15 @@ pub struct Redirects {
     sets: Vec<u16>,
     /// The slots whose commands Python may hold because they are moving. Slot s is bit s % 8 of byte s / 8.
     held: Vec<u8>,
-    /// By set: `HOST:PORT` of its primary, if clients can be sent there.
-    primaries: Vec<Option<String>>,
+    /// By set: `HOST:PORT` of its primary for clients without and with TLS, if they can be sent there.
+    primaries: Vec<Option<[String; 2]>>,
     /// This node executes the commands of its set, or Python holds or refuses them.
     is_primary: bool,
 }
 
 impl Redirects {
     /// None unless each slot has one of the sets.
-    pub fn new(sets: Vec<u16>, held: Vec<u8>, primaries: Vec<Option<String>>, is_primary: bool) -> Option<Redirects> {
+    pub fn new(sets: Vec<u16>, held: Vec<u8>, primaries: Vec<Option<[String; 2]>>, is_primary: bool) -> Option<Redirects> {
         let is_complete = sets.len() == SLOT_COUNT && sets.iter().all(|&set| usize::from(set) < primaries.len());
         (is_complete && held.len() == SLOT_COUNT / 8).then_some(Redirects {
             sets,
@@ -50,18 +50,18 @@ impl Redirects {
     }
 
     /// The error for a shard channel that the hub has refused, although the port had admitted it.
-    pub(super) fn channel_error(&self, slot: u16, is_in_exec: bool) -> Fail {
+    pub(super) fn channel_error(&self, slot: u16, client: &Connection) -> Fail {
         match self.is_own(slot) {
-            _ if is_in_exec => moved_in_exec(slot),
+            _ if client.is_in_exec => moved_in_exec(slot),
             true => Fail::new("TRYAGAIN", format!("Slot {slot} is being moved")),
-            false => self.error(slot),
+            false => self.error(slot, client),
         }
     }
 
     #[cold]
-    fn error(&self, slot: u16) -> Fail {
+    fn error(&self, slot: u16, client: &Connection) -> Fail {
         match &self.primaries[usize::from(self.sets[usize::from(slot)])] {
-            Some(address) => Fail::new("MOVED", format!("{slot} {address}")),
+            Some(addresses) => Fail::new("MOVED", format!("{slot} {}", addresses[usize::from(client.has_tls())])),
             None => Fail::new("CLUSTERDOWN", "The cluster is down"),
         }
     }
@@ -152,7 +152,7 @@ impl Connection {
                     // The rest of a transaction that has committed runs in any role.
                     (true, is_in_exec) if may_run || is_in_exec => return None,
                     (false, true) => moved_in_exec(slot),
-                    _ => redirects.error(slot),
+                    _ => redirects.error(slot, self),
                 }
             }
         };
