@@ -222,7 +222,7 @@ def probe(
         typer.Option(
             "--pods",
             help="DNS names of the StatefulSet's pods, separated by commas. "
-            "A node without a primary is ready while a later pod is missing.",
+            "A node that has no primary or cannot write is ready while a later pod is missing.",
         ),
     ] = "",
 ) -> None:

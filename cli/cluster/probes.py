@@ -13,8 +13,8 @@ from .kubernetes.pods import missing_successor
 from .local import call_agent
 
 
-class _NoPrimary(ConfigError):
-    """The node loads its data or waits for a primary. Its set may need more nodes to get one."""
+class _Waiting(ConfigError):
+    """The node loads its data, has no primary or cannot write. That may last until more nodes run."""
 
 
 def check_live(instance: str, timeout_s: float) -> str:
@@ -35,7 +35,7 @@ def check_ready(instance: str, timeout_s: float) -> str:
     """Raises ShmcacheError unless the node takes writes, or is a replica that keeps up."""
     if (progress := read_progress(instance)) is not None and progress.operation != "snapshot":
         is_starting = Directory.open(instance).snapshot().state == "starting"
-        raise (_NoPrimary if is_starting else ConfigError)(f"not ready: {progress}")
+        raise (_Waiting if is_starting else ConfigError)(f"not ready: {progress}")
     state = call_agent(instance, "state", timeout_s)
     snapshot = Directory.open(instance).snapshot()
     if snapshot.state != "serving":
@@ -44,7 +44,7 @@ def check_ready(instance: str, timeout_s: float) -> str:
         raise ConfigError(f"not ready: no worker serves shard(s) {', '.join(shards)}")
     # A read replica stores no writes of its own, so its disk does not matter to its clients.
     if (error := state["memory"].get("write_error")) and not state["memory"]["node"].get("is_read_replica"):
-        raise ConfigError(f"not ready: {error}")
+        raise _Waiting(f"not ready: {error}")
     try:
         control.call(process_endpoint(instance, "router"), "topology", {}, timeout_s)
     except CacheTimeout:
@@ -55,7 +55,7 @@ def check_ready(instance: str, timeout_s: float) -> str:
         return "ready: primary"
     if not state["hears_primary"]:
         etcd = f"; {error}" if (error := state["memory"]["etcd_error"]) else ""
-        raise _NoPrimary(f"not ready: the node has no lease and hears no primary{etcd}")
+        raise _Waiting(f"not ready: the node has no lease and hears no primary{etcd}")
     # The agent's report does not tell a new replica from one that has finished its full sync.
     links = control.call(process_endpoint(instance, "relay"), "replicas", {}, timeout_s)["links"]
     is_able = state["report"]["can_stand_by"] or state["memory"]["node"].get("is_read_replica")
@@ -67,14 +67,14 @@ def check_ready(instance: str, timeout_s: float) -> str:
 
 
 def check_pod_ready(instance: str, timeout_s: float, hosts: Sequence[str]) -> str:
-    """A StatefulSet creates a pod only when the earlier ones are ready, and a set may need it for a primary.
+    """A StatefulSet creates a pod only when the earlier ones are ready, and those may be waiting for it.
 
-    So a pod without a primary passes while a later one is missing. That missing pod blocks rollouts and
+    So a waiting pod passes while a later one is missing. That missing pod blocks rollouts and
     evictions meanwhile (docs/internals/kubernetes.md).
     """
     try:
         return check_ready(instance, timeout_s)
-    except _NoPrimary:
+    except _Waiting as error:
         if not (missing := missing_successor(hosts)):
             raise
-        return f"ready: no primary yet, waiting for pod {missing} to be created"
+        return f"ready until pod {missing} is created, and otherwise {error}"

@@ -14,11 +14,11 @@ from shmcache.persistence.credentials import check_credentials
 from shmcache.server.common.settings import TlsSettings
 from shmcache.server.gateway.tls import make_context
 from shmcache.server.supervisor.joining import check_options, etcd_settings
-from shmcache.server.supervisor.plan import needs_keeper
+from shmcache.server.supervisor.plan import check_sentinel, needs_keeper
 
 from .deployment import Deployment
 from .etcd_objects import etcd_urls
-from .files import read_file, read_public_keys
+from .files import read_file, read_password, read_public_keys
 
 PRIVATE: Final = "/run/keys"
 """Where a pod has its copy of the node Secret."""
@@ -32,12 +32,15 @@ PORT_NAMES: Final = {
     "resp": "redis",
     "metrics": "metrics",
     "resp_tls": "redis-tls",
+    "resp_sentinel": "sentinel",
+    "resp_sentinel_tls": "sentinel-tls",
 }
 """Options that open a port to other pods, and its name in the pod and the Services."""
 FILE_READERS: Final[Mapping[str, Callable[[Path], bytes]]] = {
     **dict.fromkeys(("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file"), read_file),
     **dict.fromkeys(("resp_tls_cert", "resp_tls_key", "resp_tls_ca", "resp_acl_file"), read_file),
     "data_key_file": read_file,
+    "resp_sentinel_password_file": read_password,
     "operator_keys": read_public_keys,
 }
 """Options that name a file. The node Secret gets a copy of it."""
@@ -47,6 +50,7 @@ _REFUSED: Final = {
     "memory": f"{_OWN}: use --memory",
     "workers": f"{_OWN}: use --workers",
     **dict.fromkeys(("resp_password", "resp_password_file"), f"{_OWN}: edit the file `password` of --keys"),
+    "resp_sentinel_password": "it would be visible in the pods' arguments: use resp-sentinel-password-file",
     "group": "a pod has one user, and no named groups",
 }
 _USER_PORTS: Final = range(1024, 65536)
@@ -70,14 +74,18 @@ def node_options(deployment: Deployment, flags: Mapping[str, str], given: Sequen
     options = fixed | ({"aof": "everysec"} if deployment.storage_bytes else {}) | added
     config = load(options, environ={})
     check_options(config)
+    check_sentinel(config)
     _check_etcd(deployment, config)
     _check_storage(deployment, config)
     if config.cluster.read_replica:
         raise ConfigError("--option read-replica: it would apply to every pod, so none could be the primary")
     ports = _ports(options, config)
     files = {name: read(Path(options[name])) for name, read in FILE_READERS.items() if options.get(name)}
-    _check_files(options, files)
+    _check_files(options, files, config)
     options |= {name: f"{PRIVATE}/{name}" for name in files}
+    # An operator's key must also be authorized, as each `.pub` file of that directory is.
+    for number, key in enumerate(files.get("operator_keys", b"").split()):
+        files[f"operator-{number}.pub"] = b'public-key = "%s"\n' % key
     for option in (option for option in OPTIONS if option.kind is bool and option.name in options):
         options[option.name] = str(getattr(getattr(config, option.group), option.name)).lower()
     return NodeOptions(options, config, ports, files)
@@ -188,7 +196,7 @@ def _check_credentials(deployment: Deployment, name: str, url: str) -> None:
         ) from None
 
 
-def _check_files(options: Mapping[str, str], files: Mapping[str, bytes]) -> None:
+def _check_files(options: Mapping[str, str], files: Mapping[str, bytes], config: Config) -> None:
     """With the server's own checks, on private copies as in the pod."""
     with tempfile.TemporaryDirectory() as directory:
         copies = {name: f"{directory}/{name}" for name in files}
@@ -197,8 +205,10 @@ def _check_files(options: Mapping[str, str], files: Mapping[str, bytes]) -> None
             Path(copies[name]).write_bytes(content)
         try:
             open_cipher(copies.get("data_key_file", ""))
-            if any(options.get(name) for name in PORT_NAMES if name.endswith("_tls")):
+            if config.resp.resp_tls:
                 _check_certificate(copies)
+            if "resp_acl_file" in copies:
+                _check_users(Path(copies["resp_acl_file"]), config)
         except ConfigError as error:
             text = str(error)
             for name in sorted(copies, reverse=True):
@@ -211,3 +221,13 @@ def _check_certificate(paths: Mapping[str, str]) -> None:
     if not cert or not key:
         raise _refusal("resp_tls", "it needs --option resp-tls-cert=FILE and --option resp-tls-key=FILE")
     make_context(TlsSettings(listen="", host="", port=0, cert=cert, key=key, ca=ca, clients="required"))
+
+
+def _check_users(path: Path, config: Config) -> None:
+    from shmcache.server.gateway import catalogue  # noqa: F401 (registers the commands that rules name)
+    from shmcache.server.gateway.acl.shared import read_users
+    from shmcache.server.gateway.acl.users import DEFAULT
+
+    default = read_users(path).get(DEFAULT)
+    if default is not None and default.is_open and config.resp.resp_protected:
+        raise _refusal("resp_acl_file", "its user `default` has no password, and every pod could connect")

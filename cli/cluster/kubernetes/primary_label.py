@@ -4,6 +4,7 @@ Only a node with a lease changes labels. It also removes its predecessor's, whic
 """
 
 import os
+import ssl
 import time
 from collections.abc import Sequence
 from http import HTTPStatus
@@ -53,7 +54,7 @@ def follow_role(instance: str, pods: Sequence[str], account: Path) -> NoReturn:
 def _has_lease(instance: str) -> bool:
     try:
         return bool(call_agent(instance, "state", KUBERNETES_CALL_S)["lease_left_ms"])
-    except ShmcacheError:
+    except (ShmcacheError, OSError):
         return False
 
 
@@ -61,8 +62,12 @@ def _api_server(account: Path) -> urllib3.HTTPSConnectionPool:
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{part}", "") for part in ("HOST", "PORT"))
     if not host or not port.isdecimal():
         raise ConfigError("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT must name the API server")
-    ca = str(account / "ca.crt")
-    return urllib3.HTTPSConnectionPool(host, int(port), ca_certs=ca, retries=False, timeout=KUBERNETES_CALL_S)
+    context = ssl.create_default_context(cadata=(account / "ca.crt").read_text())
+    # Python 3.13 sets it, and then refuses the authorities of older clusters. The chain is still verified.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return urllib3.HTTPSConnectionPool(
+        host, int(port), ssl_context=context, retries=False, timeout=KUBERNETES_CALL_S
+    )
 
 
 def _label(pool: urllib3.HTTPSConnectionPool, account: Path, pod: str, value: str | None) -> None:

@@ -223,14 +223,18 @@ def _plain(node: yaml.Node, budget: Iterator[int], depth: int = 0) -> Any:
 def read_values(path: Path) -> Values:
     """Raises ConfigError, OSError. No message shows a variable's value, which may be a secret."""
     text = decoded(read_file(path), str(path))
+    # In text that is pasted from a web page. YAML would take it as a part of the key.
+    if found := re.search(r"^[ -]*([\w./-]+:)?\xa0", text, re.MULTILINE):
+        line = text.count("\n", 0, found.start()) + 1
+        raise ConfigError(f"{path}, line {line}: replace the non-breaking space by a plain one")
     try:
         root = yaml.compose(text, yaml.SafeLoader)
         given = root and _plain(root, iter(range(KUBERNETES_VALUES_MAX)))
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         cause = ", ".join(filter(None, (error.context, error.problem)))
-        hint = "; indent with spaces, not tabs" if "'\\t'" in cause else ""
-        raise ConfigError(f"{path}, line {line}: {cause}{hint}") from None
+        cause = "indent with spaces, not tabs" if "character '\\t'" in cause else cause
+        raise ConfigError(f"{path}, line {line}: {cause}") from None
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         raise ConfigError(f"{path}, line {line}: YAML allows no control characters") from None

@@ -288,7 +288,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
     """Settings of the processes of the RESP port, without the port in force; empty if there is none. Raises ConfigError."""
     options = config.resp
     listen = options.resp_port
-    _check_sentinel(config)
+    check_sentinel(config)
     if not options.resp and not options.resp_tls:
         return []
     host, _, port = listen.rpartition(":")
@@ -319,7 +319,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
     return [replace(first, number=number) for number in range(options.resp_processes)]
 
 
-def _check_sentinel(config: Config) -> None:
+def check_sentinel(config: Config) -> None:
     """Raises ConfigError."""
     options = config.resp
     name = "resp_sentinel_tls" if options.resp_sentinel_tls else "resp_sentinel"

@@ -100,6 +100,8 @@ def test_each_set_has_its_own_pods_and_the_same_list_of_sets(generate):
         ([*OWN_ETCD, *options("resp-tls=6379")], "the pod's redis port"),
         ([*OWN_ETCD, *options("page=7402")], "the pod's relay port"),
         ([*OWN_ETCD, *options("resp-password=secret")], "edit the file `password`"),
+        ([*OWN_ETCD, *options("resp-sentinel=26379", "resp-sentinel-password=a")], "would be visible"),
+        ([*OWN_ETCD, *options("resp-sentinel=26379"), "--sets", "2"], "use no Sentinel"),
         ([*OWN_ETCD, *options("group=web")], "no named groups"),
         ([*OWN_ETCD, *options("read-replica=yes")], "none could be the primary"),
         ([*OWN_ETCD, *options("etcd-user=a", "etcd-password-file=/dev/null")], "has no users"),
@@ -126,19 +128,24 @@ def test_only_a_healthy_node_gets_time_for_a_full_sync_and_a_snapshot(generate):
 
 def test_each_option_with_a_file_a_port_or_a_password_is_known(generate):
     """A new option of such a kind fails here until the manifests provide for it, or refuse it."""
-    words = r"PEM|mode 0600|[Ff]ile with|ACL file|[Kk]ey directory|[Pp]ublic keys|HOST:PORT|^Password"
+    words = (
+        r"PEM|mode 0600|[Ff]ile with|ACL file|[Kk]ey directory|[Pp]ublic keys|HOST:PORT|over TLS|^Password"
+    )
     for option in OPTIONS:
         if re.search(words, option.doc) and option.name not in (*FILE_READERS, *PORT_NAMES):
             refused(generate(*OWN_ETCD, *options(f"{option.name}=tcp://10.0.0.1:1")))
 
 
-def test_a_tls_port_is_in_the_pod_and_the_services(generate, tmp_path):
+def test_tls_and_sentinel_ports_are_in_the_pod_and_the_services(generate, tmp_path):
     words = *OWN_ETCD, *certificate_options(tmp_path), *options("resp-tls=6380")
     found = parsed(generate(*words, values="primaryService: {enabled: true}"))
     assert "--resp-tls=0.0.0.0:6380" in server_of(found)["args"]
     assert {"name": "redis-tls", "containerPort": 6380} in server_of(found)["ports"]
     for service in ("shop", "shop-s0", "shop-s0-primary"):
         assert ports_of(found, service).items() >= {"redis": 6379, "redis-tls": 6380}.items()
+    sentinels = parsed(generate(*words, *options("resp-sentinel=26379", "resp-sentinel-tls=26380")))
+    assert ports_of(sentinels, "shop").items() >= {"sentinel": 26379, "sentinel-tls": 26380}.items()
+    assert parsed(generate(*words, "--sets", 2))
     only_tls = parsed(generate(*words, *options("resp="), "--sets", 2))
     assert ports_of(only_tls, "shop") == {"native": 7400, "redis-tls": 6380}
     wrong_key = options(f"resp-tls-key={tmp_path / 'ca.pem'}")
@@ -159,12 +166,22 @@ def test_an_archive_gets_its_credentials_from_the_values(generate, values):
     assert "--archive=s3://b/p" in server_of(found)["args"]
 
 
-def test_operator_keys_may_be_a_directory(generate, tmp_path):
+def test_operator_keys_are_listed_and_authorized(generate, tmp_path):
     _, public = curve.generate(tmp_path / "operators", "admin")
     found = parsed(generate(*OWN_ETCD, *options(f"operator-keys={public.parent}")))
     assert "--operator-keys=/run/keys/operator_keys" in server_of(found)["args"]
-    (tmp_path / "copy").write_bytes(files_of(found["Secret", "shop-node"])["operator_keys"])
-    assert list(curve.load_allowed(tmp_path / "copy")) == [curve.public_key(public)]
+    for name, content in files_of(found["Secret", "shop-node"]).items():
+        (tmp_path / name).write_bytes(content)
+    assert list(curve.load_allowed(tmp_path / "operator_keys")) == [curve.public_key(public)]
+    assert curve.public_key(public) in curve.load_allowed(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("rules", "cause"), [("app on +nothing", "users.acl"), ("default on nopass", "no password")]
+)
+def test_users_that_serve_would_refuse_are_refused(generate, tmp_path, rules, cause):
+    (tmp_path / "users.acl").write_text(f"user {rules}\n")
+    refused(generate(*OWN_ETCD, *options(f"resp-acl-file={tmp_path / 'users.acl'}")), cause)
 
 
 def test_each_change_of_the_secret_replaces_the_nodes_but_not_etcd(generate, tmp_path):

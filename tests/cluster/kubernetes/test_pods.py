@@ -167,7 +167,9 @@ def test_an_ipv6_cluster_with_tls_and_an_archive_starts_again_after_all_pods_sto
         *certificate_options(tmp_path),
         *options("resp-tls=6380", "archive=s3://bucket/shop", "aof=always"),
     )
-    words += "--replicas", 1, "--storage", "1GB", *options("archive-every=1s")
+    words += "--replicas", 1, "--storage", "1GB", *options("archive-every=1s", "ack=1")
+    (tmp_path / "sentinel").write_text("watch\r\n", encoding="utf-8-sig")
+    words += (*options("resp-sentinel-tls=26380", f"resp-sentinel-password-file={tmp_path / 'sentinel'}"),)
     cluster.objects = parsed(generate(*OWN_ETCD, *SMALL, *words, values=values))
 
     def bucket(method):
@@ -176,8 +178,11 @@ def test_an_ipv6_cluster_with_tls_and_an_archive_starts_again_after_all_pods_sto
 
     cluster.start("etcd")
     wait_until(lambda: bucket("PUT") is not None, START_S, "a bucket")
-    pods = cluster.start("s0")
-    wait_until(lambda: pods[0].execute("shmcache", "cluster", "status").returncode == 0, START_S)
+    pods = [cluster.create("s0", 0)]
+    # With ack=1, this primary takes no writes before the second pod exists.
+    wait_until(lambda: "ack 1 needs a standby" in readiness(pods[0]), START_S, "a primary")
+    assert pods[0].probe("readinessProbe")
+    await_ready(cluster.create("s0", 1), pods[0])
     cluster.use(pods[0], "write")
     wait_until(lambda: b"shop/shop-s0-0/log/" in bucket("GET"), START_S, "an archived segment")
 
@@ -185,7 +190,7 @@ def test_an_ipv6_cluster_with_tls_and_an_archive_starts_again_after_all_pods_sto
         cluster.delete("s0", number)
     # Alone it gets no primary: the other may still run, or have newer data.
     first = cluster.create("s0", 0)
-    wait_until(lambda: "waiting for pod shop-s0-1" in readiness(first), START_S, "the first pod waits")
+    wait_until(lambda: "hears no primary" in readiness(first), START_S, "the first pod waits")
     assert first.probe("readinessProbe")
     with dropping(cluster.machines[1].namespace, "tcp sport 2379"):
         second = cluster.create("s0", 1)
@@ -193,8 +198,11 @@ def test_an_ipv6_cluster_with_tls_and_an_archive_starts_again_after_all_pods_sto
     await_ready(first, second)
     cluster.use(first, "read")
     first.add_files("/run/client", {"ca.pem": (tmp_path / "ca.pem").read_bytes()}, 0o644)
-    tls = "--tls", "--cacert", "/run/client/ca.pem", "-h", "shop-s0-1.shop-s0.web.svc", "-p", "6380"
-    assert redis_cli(first, (tmp_path / "keys/password").read_text(), *tls, "DBSIZE") == "20000\n"
+    tls = "--tls", "--cacert", "/run/client/ca.pem"
+    sentinel = "-h", "shop-s0-1.shop-s0.web.svc", "-p", "26380", "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "s0"
+    host, port = redis_cli(first, "watch", *tls, *sentinel).split()
+    password = (tmp_path / "keys/password").read_text()
+    assert (port, redis_cli(first, password, *tls, "-h", host, "-p", port, "DBSIZE")) == ("6380", "20000\n")
 
 
 def test_etcd_pods_that_lose_their_volumes_return(cluster, generate):
