@@ -35,7 +35,9 @@ def inspect(access: Access, survey: Survey) -> Inspection:
 
 def _client_error(access: Access, primary: Answer) -> str:
     node = primary.node
-    if reason := client_ports_error(node, access.timeout_s, is_resp_public=primary.is_resp_public):
+    if not primary.is_mapped_here and (
+        reason := client_ports_error(node, access.timeout_s, is_resp_public=primary.is_resp_public)
+    ):
         return reason
     for _ in range(_ATTEMPTS):
         try:

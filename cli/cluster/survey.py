@@ -38,6 +38,8 @@ class Answer:
     has_left: bool = False
     has_staying_replica: bool = False
     is_resp_public: bool = False
+    is_mapped_here: bool = False
+    """The node is on this host and behind NAT, so its public ports may be reachable only from outside."""
     move: MoveReport | None = None
 
     @classmethod
@@ -51,6 +53,7 @@ class Answer:
             "has_left",
             "has_staying_replica",
             "is_resp_public",
+            "is_mapped_here",
         )
         try:
             return cls(

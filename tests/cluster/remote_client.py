@@ -1,8 +1,9 @@
-"""Checks of `test_addresses.py`. They run as a program, on a host that is no node."""
+"""Checks of `test_addresses.py`. They run as a program, on one of its hosts."""
 
 import json
 import sys
 import urllib.request
+from functools import partial
 
 import redis
 from redis.sentinel import Sentinel
@@ -16,7 +17,8 @@ KEYS = [f"key{number}" for number in range(40)]
 
 def native(routers, value):
     """Each node alone leads a client to all data, and its hub to the others' messages."""
-    with shmcache.connect(routers[0], timeout=WAIT_S) as writer:
+    url = "tcp://" + ",".join(router.removeprefix("tcp://") for router in routers)
+    with shmcache.connect(url, timeout=WAIT_S) as writer:
         for key in KEYS:
             writer.set(key, value)
         for router in routers:
@@ -32,21 +34,34 @@ def native(routers, value):
                 assert wait_until(arrives, WAIT_S, f"a message at {router}")["data"] == value.encode()
 
 
-def sentinel(seed, primary, replica):
-    sentinels = Sentinel([tuple(seed)], socket_timeout=WAIT_S)
-    wait_until(lambda: sentinels.discover_slaves("s0") == [tuple(replica)], WAIT_S, "the replica")
-    assert sentinels.discover_master("s0") == tuple(primary)
-    assert sentinels.master_for("s0").execute_command("ROLE")[2][0][:2] == [
-        str(part).encode() for part in replica
-    ]
-    assert sentinels.master_for("s0").set("by sentinel", 1)
-    wait_until(lambda: sentinels.slave_for("s0").get("by sentinel") == b"1", WAIT_S, "the replica's copy")
+def local(url, value):
+    """On a node, whose client reaches the primaries by itself."""
+    with shmcache.connect(url, timeout=WAIT_S) as client:
+        assert all(client.set(key, value) for key in KEYS)
 
 
-def redis_cluster(seed, nodes, value):
-    with redis.RedisCluster(*seed, socket_timeout=WAIT_S) as client:
-        assert sorted([node.host, node.port] for node in client.get_nodes()) == sorted(nodes)
-        assert client.mget_nonatomic(KEYS) == [value.encode()] * len(KEYS)
+def _connection(has_tls):
+    return {"socket_timeout": WAIT_S} | ({"ssl": True, "ssl_cert_reqs": "none"} if has_tls else {})
+
+
+def sentinel(kinds):
+    """For each kind of port: the two Sentinels, the primary, the replica, and whether they use TLS."""
+    for seed, other, primary, replica, has_tls in kinds:
+        options = _connection(has_tls)
+        found = Sentinel([tuple(seed)], sentinel_kwargs=options, **options)
+        wait_until(partial(found.discover_slaves, "s0"), WAIT_S, "the replica")
+        assert [*found.discover_master("s0"), *found.discover_slaves("s0")[0]] == [*primary, *replica]
+        assert [[one["ip"], one["port"]] for one in found.sentinels[0].sentinel_sentinels("s0")] == [other]
+        assert found.master_for("s0").role()[2][0][:2] == [str(part).encode() for part in replica]
+        assert found.slave_for("s0").role()[1:3] == [primary[0].encode(), primary[1]]
+
+
+def redis_cluster(kinds, value):
+    """For each kind of port: all nodes, and whether they use TLS."""
+    for nodes, has_tls in kinds:
+        with redis.RedisCluster(*nodes[0], **_connection(has_tls)) as client:
+            assert sorted([node.host, node.port] for node in client.get_nodes()) == sorted(nodes)
+            assert client.mget_nonatomic(KEYS) == [value.encode()] * len(KEYS)
 
 
 def metrics(urls):

@@ -11,7 +11,9 @@ import pytest
 import redis
 
 import shmcache
+from shmcache.protocol.connections import curve
 from tests.cluster.named_hosts import WITH_HOSTS_FILE
+from tests.cluster.test_joining import write_certificate
 from tests.support import netns
 from tests.support.etcd import etcd_cluster
 from tests.support.firewall import map_ports
@@ -23,7 +25,7 @@ from tests.support.words import environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 ROOT = Path(__file__).resolve().parents[2]
-PORTS = (*range(7400, 7406), 6379, 9121)
+PORTS = (*range(7400, 7406), 6379, 6380, 26379, 26380, 9121)
 NAMES = "::1 localhost\nfd77::2 b.test\nfd77::3 c.test\n10.77.0.3 c.test\nfd77::4 etcd.test\n"
 """No host has a route to the IPv4 address."""
 
@@ -51,44 +53,48 @@ class Place:
     def router(self):
         return f"tcp://{self.address(7400)}"
 
-    @property
-    def resp(self):
-        return [self.public.strip("[]"), 6379 + (self.offset or 0)]
+    def resp(self, port=6379):
+        return [self.public.strip("[]"), port + (self.offset or 0)]
 
 
-def behind_nat(machines):
-    """The last node listens at an address that exists only on its own host, as in a container."""
-    netns.ip("address", "add", "172.31.0.2/32", "dev", "eth0", namespace=machines[2].namespace)
-    places = [
-        Place("0.0.0.0", "10.77.0.1", 10_000),
-        Place("10.77.0.2", "10.77.0.2", -2_000),
-        Place("172.31.0.2", "10.77.0.3", 0),
-    ]
-    for host, place in zip(machines, places, strict=False):
-        inner = host.address if place.bound == "0.0.0.0" else place.bound
-        map_ports(host.namespace, inner, {port + place.offset: port for port in PORTS})
-    return places, machines[3].address
-
-
-def ipv6_only(machines):
+def connect_by_ipv6(machines):
+    """Two nodes are behind NAT, one of them at an address that only its own host has, as in a container."""
     for host in machines:
         lines = ["address flush dev eth0", f"address add fd77::{host.number + 1}/64 dev eth0 nodad"]
         netns.ip(namespace=host.namespace, lines=lines)
-    return [Place("[fd77::1]", "[fd77::1]"), Place("b.test", "b.test"), Place("[::]", "c.test")], "[fd77::4]"
+    netns.ip(
+        namespace=machines[2].namespace, lines=["address add fd99::2/128 dev eth0 nodad preferred_lft 0"]
+    )
+    places = (
+        Place("[::]", "[fd77::1]", 10_000),
+        Place("b.test", "b.test"),
+        Place("[fd99::2]", "c.test", -2_000),
+    )
+    for host, place, inner in zip(machines, places, ("fd77::1", "fd77::2", "fd99::2"), strict=False):
+        map_ports(host.namespace, inner, {port + (place.offset or 0): port for port in PORTS})
+    return places
 
 
-@pytest.mark.parametrize("network", [behind_nat, ipv6_only])
-def test_a_cluster_fails_over_and_grows(network, tmp_path):
+def test_a_cluster_with_mapped_ports_and_ipv6_only_fails_over_and_grows(tmp_path):
     (tmp_path / "hosts").write_text(NAMES)
     with contextlib.ExitStack() as stack:
         machines = stack.enter_context(hosts(4))
-        found, etcd_host = network(machines)
+        found = connect_by_ipv6(machines)
         prefixes = [
             [*netns.command_prefix(host.namespace), *WITH_HOSTS_FILE, str(tmp_path / "hosts")]
             for host in machines
         ]
-        etcd = stack.enter_context(etcd_cluster(hosts=[(etcd_host, prefixes[3])]))
-        options = {"curve": "off", "etcd_plaintext": True, "channels": True, "resp_protected": False}
+        etcd = stack.enter_context(etcd_cluster(hosts=[("[fd77::4]", prefixes[3])]))
+        secret, public = map(str, curve.generate(tmp_path / "keys", "node"))
+        options = {
+            "keys": tmp_path / "keys",
+            "etcd_plaintext": True,
+            "channels": True,
+            "resp_protected": False,
+        }
+        certificate, key = write_certificate(tmp_path / "redis")
+        key.chmod(0o600)
+        options |= {"resp_tls_cert": certificate, "resp_tls_key": key, "failover_after": "5s"}
         cluster = stack.enter_context(
             sharded_cluster(etcd, ((1, 1), (1,)), starts=False, initial=1, **options)
         )
@@ -96,44 +102,58 @@ def test_a_cluster_fails_over_and_grows(network, tmp_path):
         for (node, place), prefix in zip(places.items(), prefixes, strict=False):
             node.prefix = prefix
             node.options |= place.options() | {"etcd": etcd.option.replace("[fd77::4]", "etcd.test")}
+            ports = {"resp_tls": 6380, "resp_sentinel": 26379, "resp_sentinel_tls": 26380}
+            node.options |= {name: f"{place.bound}:{port}" for name, port in ports.items()}
 
-        def run(*words, prefix=prefixes[3]):
-            variables = environment(SHMCACHE_CURVE="off")
-            return subprocess.run([*prefix, sys.executable, *words], env=variables, cwd=ROOT).returncode
+        def run(*words, host=3, **more):
+            variables = environment(SHMCACHE_SERVER_KEY=public, SHMCACHE_CLIENT_KEY=secret)
+            return subprocess.run([*prefixes[host], sys.executable, *words], env=variables, cwd=ROOT, **more)
 
         def command(*words):
             access = "--cluster", cluster.name, "--etcd", etcd.option, "--etcd-plaintext"
-            return run("-m", "shmcache.cli", "cluster", *words, *access)
+            return run("-m", "shmcache.cli", "cluster", *words, *access).returncode
 
-        def check(**checks):
-            assert run("-m", "tests.cluster.remote_client", json.dumps(checks)) == 0
+        def status():
+            """On a primary that does not reach its own public ports."""
+            return run("-m", "shmcache.cli", "cluster", "status", "--name", last.name, host=2).returncode
 
-        first = cluster.sets["s0"]
+        def check(host=3, **checks):
+            run("-m", "tests.cluster.remote_client", json.dumps(checks), host=host, check=True)
+
+        first, last = cluster.sets["s0"], cluster.nodes["s1a"]
         first.start()
         _, standby = first.settle()
         assert command("failover", "--to", memory_of(standby).node.name) == 0
         primary, replica = (places[node] for node in first.settle())
         assert primary is places[standby]
-        check(
-            native=[[replica.router, primary.router], "old"],
-            sentinel=[replica.resp, primary.resp, replica.resp],
-        )
+        kinds = [
+            [replica.resp(port), primary.resp(port), primary.resp(data), replica.resp(data), data == 6380]
+            for port, data in ((6379, 6379), (26379, 6379), (26380, 6380))
+        ]
+        check(native=[[replica.router, primary.router], "old"], sentinel=[kinds])
 
         for node in first.running():
             first.kill_processes(node)
         for node, place in places.items():
-            node.options |= place.options() | {"resp_cluster": True}
+            node.options |= place.options() | {
+                "resp_cluster": True,
+                "resp_sentinel": "",
+                "resp_sentinel_tls": "",
+            }
         cluster.start()
         cluster.settle()
         assert command("add-set", "s1") == 0
         # Both sets take writes, but the new one has no standby.
-        wait_until(lambda: command("status") == 3, SETTLE_S, "two primaries")
+        wait_until(lambda: status() == 3, SETTLE_S, "two primaries")
         check(
-            redis_cluster=[found[0].resp, [place.resp for place in found], "old"],
+            redis_cluster=[
+                [[[place.resp(port) for place in found], port == 6380] for port in (6379, 6380)],
+                "old",
+            ],
             native=[[place.router for place in reversed(found)], "new"],
             metrics=[[f"http://{place.address(9121)}/metrics" for place in found]],
         )
-        assert run("-m", "shmcache.cli", "get", "key0", "--url", found[2].router) == 0
+        check(host=2, local=[last.url, "local"])
 
 
 def test_a_plain_primary_and_replica_behind_nat():
@@ -144,12 +164,12 @@ def test_a_plain_primary_and_replica_behind_nat():
             map_ports(host.namespace, host.address, {port + 10_000: port for port in PORTS})
             options = place.options() | more | {"resp_protected": False}
             instances.append(stack.enter_context(host.running_instance(**options)))
-        with machines[1].inside(), redis.RedisCluster(*places[0].resp) as client:
-            assert [[node.host, node.port] for node in client.get_nodes()] == [places[0].resp]
+        with machines[1].inside(), redis.RedisCluster(*places[0].resp()) as client:
+            assert [[node.host, node.port] for node in client.get_nodes()] == [places[0].resp()]
             client.set("k", "v")
             with shmcache.connect(instances[1].url) as copy:
                 wait_until(lambda: copy.get("k") == b"v", SETTLE_S, "the copy")
-            with redis.Redis(*places[0].resp) as primary:
+            with redis.Redis(*places[0].resp()) as primary:
                 assert primary.execute_command("ROLE")[2][0][:2] == [b"10.77.0.2", b"17400"]
 
 
@@ -164,7 +184,7 @@ def test_the_ipv6_wildcard_serves_both_families():
             for ip, address in (("10.77.0.1", "10.77.0.1"), ("::1", "[::1]")):
                 checks = {
                     "native": [[f"tcp://{address}:7400"], ip],
-                    "redis_cluster": [[ip, 6379], [[ip, 6379]], ip],
+                    "redis_cluster": [[[[[ip, 6379]], False]], ip],
                     "metrics": [[f"http://{address}:9121/metrics"]],
                 }
                 words = "-m", "tests.cluster.remote_client", json.dumps(checks)

@@ -58,6 +58,10 @@ NODE = {
         ),
         ({"advertise": "host:1000", "listen": "tcp://127.0.0.1:7400", "resp": "6379"}, "resp: .* by -6400"),
         ({"advertise": "host:7400", "listen": "tcp://127.0.0.1:7400", "resp": "0"}, "resp: a free port"),
+        (
+            {"advertise": "h:60000", "listen": "tcp://127.0.0.1:7400", "resp_sentinel": "26379"},
+            "out of the range",
+        ),
         ({"listen": "tcp://127.0.0.1:7400-7404"}, "of 6 ports"),
         ({"listen": "tcp://127.0.0.1:0-5"}, "of 6 ports"),
         ({"listen": "tcp://127.0.0.1:65531-65536"}, "the highest port"),

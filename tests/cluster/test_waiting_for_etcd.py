@@ -26,20 +26,21 @@ def waiting_node(url):
         manager.settimeout(SETTLE_S)
         node.environment = {"NOTIFY_SOCKET": f"@{node.name}"}
         node.process = node.launch(**node.options)
-        wait_until(lambda: read_progress(node.name), SETTLE_S, "the wait")
+        wait_until(lambda: "waiting for etcd" in node.log(), SETTLE_S, "the wait")
         yield node, manager
 
 
 @pytest.mark.slow
 def test_it_says_why_it_waits_and_starts_with_etcd(capsys):
     with etcd_cluster() as etcd:
+        etcd.wait_ready()
         etcd.kill()
         with waiting_node(etcd.option) as (node, manager):
             extension = f"EXTEND_TIMEOUT_USEC={PROGRESS_TIMEOUT_S * 10**6}\nSTATUS=wait for etcd"
             # A second apart at least, so the wait has outlasted that for a misconfigured etcd.
             for _ in range(5):
                 assert manager.recv(1000).decode().startswith(extension)
-            (line,) = (line for line in node.log().splitlines() if "waiting for etcd" in line)
+            line = next(line for line in node.log().splitlines() if "waiting for etcd" in line)
             assert f"{etcd.option}: Connection refused" in line
             assert b"wait for etcd" in in_process(capsys, "status", node.name).stdout
             assert in_process(capsys, "cluster", "probe", "live", "--name", node.name).returncode == 0

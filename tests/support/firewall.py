@@ -23,13 +23,14 @@ def _nft(namespace: str, script: str) -> str:
 def map_ports(namespace: str, address: str, ports: Mapping[int, int]) -> None:
     """NAT from the outer ports (the keys) to those of `address`, without hairpin. Closes all others."""
     outside = ", ".join(map(str, ports))
+    table, host = ("ip6 nat", f"[{address}]") if ":" in address else ("ip nat", address)
     rules = [
-        "add table ip nat",
-        "add chain ip nat closed { type filter hook prerouting priority -150; }",
-        f"add rule ip nat closed iifname eth0 ct state new tcp dport != {{ {outside} }} drop",
-        "add chain ip nat mapped { type nat hook prerouting priority -100; }",
+        f"add table {table}",
+        f"add chain {table} closed {{ type filter hook prerouting priority -150; }}",
+        f"add rule {table} closed iifname eth0 ct state new tcp dport != {{ {outside} }} drop",
+        f"add chain {table} mapped {{ type nat hook prerouting priority -100; }}",
         *(
-            f"add rule ip nat mapped tcp dport {outer} dnat to {address}:{inner}"
+            f"add rule {table} mapped tcp dport {outer} dnat to {host}:{inner}"
             for outer, inner in ports.items()
         ),
     ]

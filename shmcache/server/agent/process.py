@@ -296,6 +296,7 @@ class Agent:
             "reaches_etcd": view.reaches_etcd,
             "standby_lacks_etcd": view.peer(view.memory.state.standby).report.lacks_etcd,
             "is_resp_public": self._settings.is_resp_public,
+            "is_mapped_here": is_local and self._settings.port_offset is not None,
             "hears_primary": 0 < view.primary_heard_us > boot_us() - view.timing.promise,
             "is_handing_over": view.handover is not None,
             "is_leaving": view.is_leaving,

@@ -33,6 +33,8 @@ def port_offset(config: Config) -> int | None:
         "channels_listen": (config.channels.channels_listen, 1),
         "resp": (config.resp.resp_port, 0),
         "resp_tls": (config.resp.resp_tls, 0),
+        "resp_sentinel": (config.resp.resp_sentinel, 0),
+        "resp_sentinel_tls": (config.resp.resp_sentinel_tls, 0),
     }
     for name, (address, more) in addresses.items():
         if not address:
