@@ -31,7 +31,8 @@ CLIENTS = {
     "StackExchange.Redis": Handshake(
         f"HELLO 2, CLIENT SETNAME web(SE.Redis-v2.8.0), {_named('SE.Redis')}, CLIENT ID",
         "CONFIG GET timeout, CONFIG GET replica-read-only, CONFIG GET databases, ?SENTINEL MASTERS, "
-        "INFO replication, INFO server, ?CLUSTER NODES, ECHO tracer, ROLE",
+        "INFO replication, INFO server, ?CLUSTER SLOTS, ?CLUSTER NODES, ?GET __Booksleeve_TieBreak, "
+        "ECHO tracer, ROLE",
         f"SENTINEL MASTERS, INFO server, PING, {_ADDRESS}, SENTINEL REPLICAS s0, SENTINEL SENTINELS s0, "
         "SUBSCRIBE +switch-master, SUBSCRIBE +sentinel",
         "CLUSTER NODES, CLUSTER SLOTS, READONLY",
@@ -117,6 +118,8 @@ class Server:
             has_failed = isinstance(reply, str) and reply.startswith("-")
             if words[0] == "CLUSTER" and self.mode == "standalone":
                 assert reply == "-ERR This instance has cluster support disabled", client
+            elif words == ["SENTINEL", "MASTERS"] and self.mode != "sentinel":
+                assert reply[:20] == "-ERR unknown command", client
             elif has_failed:
                 assert command.startswith("?"), (command, reply)
             elif words[0].endswith("SUBSCRIBE"):

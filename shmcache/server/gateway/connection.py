@@ -56,8 +56,8 @@ class Connection:
         self.peer, self.local, self.descriptor = peer, local, descriptor
         self.has_tls = self.is_sentinel = False
         """The kind of port that it came by."""
-        self.detects_cluster = False
-        """Its library takes any answer to CLUSTER for cluster mode. A wrapper may rename the library later."""
+        self.detects_mode = False
+        """See `libraries.py`. It stays set, because a wrapper may rename the library later."""
         self.created = gateway.loop.time()
         self.name: bytes = b""
         self.library: dict[bytes, bytes] = {b"LIB-NAME": b"", b"LIB-VER": b""}

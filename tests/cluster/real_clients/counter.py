@@ -18,6 +18,7 @@ def like_redis_py():
 
 def glide():
     module = importlib.import_module("glide_sync")
+    module.Logger.set_logger_config(module.LogLevel.OFF)
     name = "GlideClusterClient" if mode == "cluster" else "GlideClient"
     nodes = [module.NodeAddress(*address) for address in addresses]
     timeouts = getattr(module, f"Advanced{name}Configuration")(connection_timeout=5000)
@@ -31,7 +32,7 @@ async def serve(client):
             result = client.incr(key)
             print(result if isinstance(result, int) else await result, flush=True)
         except Exception as error:
-            print(repr(error), flush=True)
+            print(repr(str(error)), flush=True)
 
 
 async def main():
@@ -39,7 +40,8 @@ async def main():
         return await serve(glide() if library == "glide" else like_redis_py())
     coredis = importlib.import_module("coredis")
     if mode == "sentinel":
-        async with coredis.Sentinel(addresses) as sentinel, sentinel.primary_for("s0") as client:
+        locations = [coredis.connection.TCPLocation(*address) for address in addresses]
+        async with coredis.Sentinel(locations) as sentinel, sentinel.primary_for("s0") as client:
             return await serve(client)
     async with (coredis.RedisCluster if mode == "cluster" else coredis.Redis)(*addresses[0]) as client:
         return await serve(client)

@@ -10,7 +10,7 @@ from ..diagnostics.memory_figures import held_bytes
 from ..replies import NO_REPLY, Verbatim
 from ..rows import answers
 from .client_filters import chosen
-from .libraries import detects_cluster, has_detecting_name
+from .libraries import detects_mode, has_detecting_name
 from .session_commands import check_name
 
 
@@ -81,7 +81,7 @@ def _getname(client: Connection, args: list[bytes]) -> Any:
 @answers("CLIENT SETNAME")
 def _setname(client: Connection, args: list[bytes]) -> Any:
     client.name = check_name(args[2], "Client names cannot contain spaces, newlines or special characters.")
-    client.detects_cluster |= has_detecting_name(client.name)
+    client.detects_mode |= has_detecting_name(client.name)
     return "OK"
 
 
@@ -92,7 +92,7 @@ def _setinfo(client: Connection, args: list[bytes]) -> Any:
         raise CommandFailed("ERR", f"Unrecognized option '{args[2].decode('utf-8', 'replace')}'")
     shown = option.decode().lower()
     client.library[option] = check_name(args[3], f"{shown} cannot contain spaces, newlines or special characters.")
-    client.detects_cluster |= detects_cluster(client.library[b"LIB-NAME"])
+    client.detects_mode |= detects_mode(client.library[b"LIB-NAME"])
     return "OK"
 
 

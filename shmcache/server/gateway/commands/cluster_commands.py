@@ -41,7 +41,7 @@ def _address(client: Connection) -> tuple[bytes, int]:
 async def cluster(client: Connection, args: list[bytes]) -> Any:
     name = word(args[1])
     gateway = client.gateway
-    emulates = gateway.settings.emulates_cluster and not client.detects_cluster
+    emulates = gateway.settings.emulates_cluster and not client.detects_mode
     if not (gateway.settings.resp_cluster or emulates):
         raise CommandFailed("ERR", _DISABLED)
     if name == "KEYSLOT":

@@ -1,7 +1,10 @@
-"""Client libraries that switch to cluster mode if CLUSTER answers. They name themselves first."""
+"""Client libraries that take an answer to CLUSTER or SENTINEL MASTERS for the server's mode.
+
+They name themselves before they send these.
+"""
 
 
-def detects_cluster(library: bytes) -> bool:
+def detects_mode(library: bytes) -> bool:
     """By CLIENT SETINFO: StackExchange.Redis, to whose name wrappers append theirs, rueidis and valkey-go."""
     return library.startswith((b"SE.Redis", b"rueidis")) or library == b"valkey"
 

@@ -4,6 +4,7 @@ from typing import Any
 
 from ....errors import CommandFailed
 from ....protocol.subcommands import SUBCOMMANDS
+from ..arguments import word
 from ..connection import Connection
 from ..rows import answers, unknown
 
@@ -12,6 +13,9 @@ from ..rows import answers, unknown
 async def sentinel(client: Connection, args: list[bytes]) -> Any:
     node = client.gateway.node
     if node is None or node.redirector is not None:
+        raise unknown(args)
+    if client.detects_mode and not client.is_sentinel and word(args[1]) == "MASTERS":
+        # StackExchange.Redis probes every server with it. A demotion must still close that connection.
         raise unknown(args)
     return await node.sentinel.answer(client, node.look(), args)
 

@@ -48,7 +48,7 @@ def hello(client: Any, args: list[bytes]) -> Any:
         raise HELLO_FIRST
     if name is not None:
         client.name = name
-        client.detects_cluster |= has_detecting_name(name)
+        client.detects_mode |= has_detecting_name(name)
     client.resp = resp
     client.refresh()
     role = b"slave" if client.gateway.route.replica_age() is not None else b"master"
