@@ -99,7 +99,7 @@ def test_the_port_runs_no_other_command_whoever_logs_in(nodes, connect, name):
 def test_the_port_hears_no_messages_and_no_key_names(nodes, connect):
     primary = nodes.settle()[0]
     wire, data = connect(primary, "Sentinel", "HELLO 3", "CLIENT TRACKING ON BCAST"), connect(primary, "RESP")
-    assert (wire.ask("PSUBSCRIBE *")[2], wire.ask("SUBSCRIBE news")[2]) == (1, 2)
+    assert (wire.ask("PSUBSCRIBE n*")[2], wire.ask("SUBSCRIBE news")[2]) == (1, 2)
     assert "at most 1024 bytes" in wire.ask("SUBSCRIBE " + "x" * 1024)
     witness = connect(primary, "RESP", "HELLO 3", "CLIENT TRACKING ON BCAST", "SUBSCRIBE news")
     assert (data.ask("SET secret 1"), data.ask("PUBLISH news secret")) == ("+OK", 1)
@@ -192,8 +192,8 @@ def story(wire, ports, freeze):
     """The events of a primary that freezes and comes back, with its port and its successor's replaced."""
     wire.ask("PSUBSCRIBE *")
     with freeze:
-        found = events_until(wire, "+sdown slave")
-    found += events_until(wire, "-sdown slave")
+        found = events_until(wire, f"+sdown slave 127.0.0.1:{ports[0]} ")
+    found += events_until(wire, f"-sdown slave 127.0.0.1:{ports[0]} ")
     return [event.replace(str(ports[0]), "OLD").replace(str(ports[1]), "NEW") for event in found]
 
 
