@@ -151,7 +151,7 @@ class Pod:
     def probe(self, kind):
         """Each probe starts an interpreter, so a failed one pauses before its caller asks again."""
         if not (is_passed := self._passes(kind)):
-            time.sleep(0.5)
+            time.sleep(1)
         return is_passed
 
     def _passes(self, kind):

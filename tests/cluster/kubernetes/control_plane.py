@@ -79,7 +79,7 @@ class ControlPlane:
 def _running(name, options, directory):
     words = [_program(name), *(f"--{option}={value}" for option, value in options.items())]
     with open(directory / f"{name}.log", "wb") as log:
-        with subprocess.Popen(words, env={}, stdout=log, stderr=log) as process:
+        with subprocess.Popen(words, env={"GOGC": "400"}, stdout=log, stderr=log) as process:
             try:
                 yield
             finally:
@@ -103,6 +103,7 @@ def control_plane(directory):
             "secure-port": plane.port,
             "advertise-address": "127.0.0.1",
             "endpoint-reconciler-type": "none",
+            "enable-priority-and-fairness": "false",
             "authorization-mode": "RBAC",
             "token-auth-file": directory / "tokens",
             "service-account-key-file": directory / "accounts.key",
@@ -135,11 +136,13 @@ class Namespace:
             lambda: plane.request("GET", f"{self.path}/serviceaccounts/default").status == 200, "an account"
         )
 
-    def try_apply(self, manifests):
-        return self.plane.shell("kubectl apply --validate=strict --warnings-as-errors -f -", manifests)
+    def try_apply(self, manifests, *, is_strict=False):
+        """The schemas take most of kubectl's time, so only a strict call reads them."""
+        checks = "--validate=strict" if is_strict else "--validate=false --openapi-patch=false"
+        return self.plane.shell(f"kubectl apply {checks} --warnings-as-errors -f -", manifests)
 
-    def apply(self, manifests):
-        done = self.try_apply(manifests)
+    def apply(self, manifests, *, is_strict=False):
+        done = self.try_apply(manifests, is_strict=is_strict)
         assert (done.returncode, done.stderr) == (0, b""), done.stderr.decode()
 
     def pods(self, part):

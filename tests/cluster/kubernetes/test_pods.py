@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -89,9 +90,12 @@ def await_ready(*pods):
         wait_until(lambda pod=pod: pod.probe("readinessProbe"), START_S, f"{pod.name} is ready")
 
 
-def readiness(pod):
-    done = pod.execute(*pod.container["readinessProbe"]["exec"]["command"])
-    return done.stdout + done.stderr
+def await_reason(pod, text):
+    def has_it():
+        done = pod.execute(*pod.container["readinessProbe"]["exec"]["command"])
+        return text in done.stdout + done.stderr or time.sleep(1)
+
+    wait_until(has_it, START_S, f"{pod.name}: {text}")
 
 
 def redis_cli(pod, password, *words):
@@ -111,7 +115,7 @@ def test_a_rollout_with_a_new_password_keeps_the_data(cluster, generate, tmp_pat
     cluster.objects = parsed(generate(*OWN_ETCD, *SMALL))
     with dropping(cluster.machines[0].namespace, "tcp dport { 7401, 7402 }"):
         pods[1] = cluster.create("s0", 1)
-        wait_until(lambda: "in a full sync" in readiness(pods[1]), START_S, "a pod that hears its primary")
+        await_reason(pods[1], "in a full sync")
         assert not pods[1].probe("readinessProbe")
     await_ready(pods[1])
     cluster.use(pods[1], "read", "shm://default")
@@ -180,7 +184,7 @@ def test_an_ipv6_cluster_with_tls_and_an_archive_starts_again_after_all_pods_sto
     wait_until(lambda: bucket("PUT") is not None, START_S, "a bucket")
     pods = [cluster.create("s0", 0)]
     # With ack=1, this primary takes no writes before the second pod exists.
-    wait_until(lambda: "ack 1 needs a standby" in readiness(pods[0]), START_S, "a primary")
+    await_reason(pods[0], "ack 1 needs a standby")
     assert pods[0].probe("readinessProbe")
     await_ready(cluster.create("s0", 1), pods[0])
     cluster.use(pods[0], "write")
@@ -190,7 +194,7 @@ def test_an_ipv6_cluster_with_tls_and_an_archive_starts_again_after_all_pods_sto
         cluster.delete("s0", number)
     # Alone it gets no primary: the other may still run, or have newer data.
     first = cluster.create("s0", 0)
-    wait_until(lambda: "hears no primary" in readiness(first), START_S, "the first pod waits")
+    await_reason(first, "hears no primary")
     assert first.probe("readinessProbe")
     with dropping(cluster.machines[1].namespace, "tcp sport 2379"):
         second = cluster.create("s0", 1)

@@ -140,10 +140,11 @@ def test_the_api_server_accepts_the_longest_names_and_all_values(space, manifest
     values = code_in(PAGE, "yaml").replace("serviceMonitor:\n  enabled: true", "serviceMonitor:")
     values += "podLabels: {team: 010}\npodAnnotations: {note: no}\n"
     words = "--cluster", "s" * 47, "--sets", 2, "--replicas", 1, "--storage-class", "fast"
-    space.apply(manifests(*words, values=values))
+    space.apply(manifests(*words, values=values), is_strict=True)
     for part in ("s0", "s1", "etcd"):
         eventually(lambda part=part: space.pods(part), f"a pod of {part}")
-    assert b"unknown field" in space.try_apply(manifests().replace(b"readinessProbe", b"readyProbe")).stderr
+    wrong = manifests(*words, values=values).replace(b"readinessProbe", b"readyProbe")
+    assert b"unknown field" in space.try_apply(wrong, is_strict=True).stderr
 
 
 def test_the_primary_service_follows_a_failover(space, generate, etcd, tmp_path):
