@@ -93,6 +93,13 @@ def use_disk(instance, folder):
             assert client.get("greeting") == b"hello"
 
 
+def use_manifests(folder):
+    """PyYAML."""
+    (folder / "values.yaml").write_text("nodeSelector: {pool: memory}")
+    words = "--cluster=shop", "--image=image", "--etcd-image=etcd", f"--keys={folder}/keys"
+    cli("cluster", "manifests", *words, f"--values={folder}/values.yaml")
+
+
 if __name__ == "__main__":
     assert "site-packages" in shmcache.__file__
     with running_instance(resp="127.0.0.1:0", metrics="0") as server, tempfile.TemporaryDirectory() as name:
@@ -101,4 +108,5 @@ if __name__ == "__main__":
         use_cache(server)
         use_ports(server)
         use_disk(server, Path(name))
+        use_manifests(Path(name))
         assert "child died" not in server.log()
