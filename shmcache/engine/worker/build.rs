@@ -3,17 +3,11 @@
 use std::env;
 use std::path::Path;
 
-/// A rule for `make` that patches one line of LuaJIT's copy in `OUT_DIR`.
-///
-/// A string's ID decides its place in a table, and so the order of `pairs`, cjson and cmsgpack. LuaJIT takes IDs from a
-/// counter, so that order would depend on all earlier scripts. As in Lua 5.1, the patch derives the ID from the bytes.
-const STRING_ID_RULE: &str = "\
-lj_str.o: lj_str.patched
-lj_str.patched:
-\tsed 's/s->sid = g->str.id++;/s->sid = hash_dense(0, hash_sparse(0, str, len), str, len);/' lj_str.c > $@
-\tgrep -q 's->sid = hash_dense' $@
-\tcp $@ lj_str.c
-";
+/// `make` finds them in `OUT_DIR`, and patches its copy of LuaJIT.
+const PATCHES: [(&str, &str); 2] = [
+    ("patches.mk", include_str!("luajit/patches.mk")),
+    ("lua51_tables.h", include_str!("luajit/lua51_tables.h")),
+];
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
@@ -32,7 +26,9 @@ fn main() {
         "-O2"
     };
     let out_dir = env::var("OUT_DIR").expect("cargo sets OUT_DIR");
-    std::fs::write(Path::new(&out_dir).join("string_ids.mk"), STRING_ID_RULE).expect("OUT_DIR is writable");
+    for (name, text) in PATCHES {
+        std::fs::write(Path::new(&out_dir).join(name), text).expect("OUT_DIR is writable");
+    }
     // LuaJIT's Makefile takes its variables from the environment.
     let variables = [
         (
@@ -46,7 +42,7 @@ fn main() {
         ("HOST_CFLAGS", "-O0".into()),
         ("TARGET_AR", format!("{} rcs", env::var("AR").unwrap_or("ar".into()))),
         // Relative to OUT_DIR/luajit-build/src, because make splits this variable at spaces.
-        ("MAKEFILES", "../../string_ids.mk".into()),
+        ("MAKEFILES", "../../patches.mk".into()),
         ("TARGET_STRIP", ":".into()),
         ("TARGET_T", "libluajit.a".into()),
         ("MAKEFLAGS", format!("-j{}", env::var("NUM_JOBS").unwrap_or("1".into()))),

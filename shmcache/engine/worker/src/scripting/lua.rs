@@ -107,6 +107,9 @@ methods! {
     is_less = lua_lessthan(left: i32, right: i32) -> i32;
     check_number = luaL_checknumber(at: i32) -> f64;
     optional_number = luaL_optnumber(at: i32, default: f64) -> f64;
+    /// C's conversion, as in Lua 5.1: beyond 64 bits the result depends on the CPU. Lua's `int` arguments are this `as i32`.
+    check_integer = luaL_checkinteger(at: i32) -> isize;
+    optional_integer = luaL_optinteger(at: i32, default: isize) -> isize;
     check_any = luaL_checkany(at: i32);
     check_kind = luaL_checktype(at: i32, kind: i32);
     /// Replaces the key on top by its value, with metamethods.

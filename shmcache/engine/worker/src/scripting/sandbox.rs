@@ -180,7 +180,7 @@ pub fn install(lua: &Lua) {
         lua.set(1, name);
     };
 
-    select(lua, "string", "byte char format len lower rep reverse sub upper");
+    select(lua, "string", "char format len lower rep reverse upper");
     lua.define(strings::FUNCTIONS);
     lua.define(&[("format", Lua::forward), ("rep", timed)]);
     lua.push("");
@@ -195,10 +195,11 @@ pub fn install(lua: &Lua) {
     lua.set(4, "__metatable");
     lua.set_top(1);
 
-    select(lua, "table", "concat foreach foreachi getn insert maxn remove sort");
+    select(lua, "table", "concat foreach foreachi getn insert maxn sort");
     lua.define(&[
         ("concat", timed),
         ("insert", insert),
+        ("remove", remove),
         ("sort", sort),
         ("setn", |lua| lua.raise("'setn' is obsolete")),
     ]);
@@ -408,7 +409,7 @@ fn insert(lua: &Lua) -> i32 {
         return lua.forward();
     }
     // All positions from there on move, also billions of empty ones below 1.
-    let at = lua.check_number(2) as i32;
+    let at = lua.check_integer(2) as i32;
     for position in (at..=lua.length(1) as i32).rev() {
         lua.spend(1);
         lua.get_at(1, position);
@@ -416,6 +417,25 @@ fn insert(lua: &Lua) -> i32 {
     }
     lua.set_at(1, at);
     0
+}
+
+/// LuaJIT's own compares a fractional position before it cuts it.
+fn remove(lua: &Lua) -> i32 {
+    lua.check(1, Type::Table);
+    let last = lua.length(1) as i32;
+    let at = lua.optional_integer(2, last as isize) as i32;
+    if !(1..=last).contains(&at) {
+        return 0;
+    }
+    lua.spend((last - at) as usize);
+    lua.get_at(1, at);
+    for position in at..last {
+        lua.get_at(1, position + 1);
+        lua.set_at(1, position);
+    }
+    lua.push_nil();
+    lua.set_at(1, last);
+    1
 }
 
 fn sort(lua: &Lua) -> i32 {
@@ -435,9 +455,7 @@ fn sort(lua: &Lua) -> i32 {
 }
 
 fn seed(lua: &Lua) -> i32 {
-    lua.context()
-        .random
-        .set(Some((lua.check_number(1) as i64 as u64) << 16 | 0x330e));
+    lua.context().random.set(Some((lua.check_integer(1) as u64) << 16 | 0x330e));
     0
 }
 
@@ -451,13 +469,14 @@ fn random(lua: &Lua) -> i32 {
     let state = state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1);
     lua.context().random.set(Some(state));
     let fraction = ((state >> 17) % i32::MAX as u64) as f64 / f64::from(i32::MAX);
+    let bound = |at| f64::from(lua.check_integer(at) as i32);
     let (low, high) = match lua.top() {
         0 => {
             lua.push_number(fraction);
             return 1;
         }
-        1 => (1.0, lua.check_number(1).trunc()),
-        2 => (lua.check_number(1).trunc(), lua.check_number(2).trunc()),
+        1 => (1.0, bound(1)),
+        2 => (bound(1), bound(2)),
         _ => lua.raise("wrong number of arguments"),
     };
     if low > high {

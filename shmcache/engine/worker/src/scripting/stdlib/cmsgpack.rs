@@ -75,10 +75,10 @@ pub fn open(lua: &Lua) -> i32 {
     lua.new_table(0, 0);
     lua.define(&[
         ("pack", pack),
-        ("unpack", |lua| unpack(lua, 0.0, 0.0) - 1),
-        ("unpack_one", |lua| unpack(lua, 1.0, lua.optional_number(2, 0.0))),
+        ("unpack", |lua| unpack(lua, 0, 0)),
+        ("unpack_one", |lua| unpack(lua, 1, lua.optional_integer(2, 0))),
         ("unpack_limit", |lua| {
-            unpack(lua, lua.check_number(2), lua.optional_number(3, 0.0))
+            unpack(lua, lua.check_integer(2), lua.optional_integer(3, 0))
         }),
     ]);
     for (name, text) in [("_NAME", "cmsgpack"), ("_VERSION", "lua-cmsgpack 0.4.0")] {
@@ -142,14 +142,21 @@ fn write_value(lua: &Lua, out: &mut Vec<u8>, depth: usize) {
     lua.pop(1);
 }
 
-/// Pushes the next offset, or -1 at the end, and then up to `limit` values; 0 means all.
-fn unpack(lua: &Lua, limit: f64, offset: f64) -> i32 {
+/// Pushes the next offset, or -1 at the end, and then up to `limit` values. If both are 0, it returns all values and no offset.
+fn unpack(lua: &Lua, limit: isize, offset: isize) -> i32 {
     let text = lua.check_text(1);
-    let Some(mut data) = text.get(offset as usize..).filter(|_| offset >= 0.0) else {
+    if offset < 0 || limit < 0 {
+        lua.raise(format!(
+            "Invalid request to unpack with offset of {offset} and limit of {}.",
+            text.len()
+        ));
+    }
+    let Some(mut data) = text.get(offset as usize..) else {
         lua.raise(format!("Start offset {offset} greater than input length {}.", text.len()));
     };
+    let takes_all = limit == 0 && offset == 0;
     lua.set_top(2);
-    while !data.is_empty() && (limit < 1.0 || lua.top() - 2 < limit as i32) {
+    while !data.is_empty() && (takes_all || lua.top() as isize - 2 < limit) {
         if lua.has_room(1) == 0 {
             lua.raise("too many results to unpack");
         }
@@ -161,7 +168,7 @@ fn unpack(lua: &Lua, limit: f64, offset: f64) -> i32 {
         (text.len() - data.len()) as f64
     });
     lua.replace(2);
-    lua.top() - 1
+    lua.top() - 1 - i32::from(takes_all)
 }
 
 fn push_value(lua: &Lua, data: &mut &[u8], depth: usize) {

@@ -1,4 +1,5 @@
-//! string.find, match, gmatch and gsub on `patterns.rs`. The hook cannot interrupt LuaJIT's own search.
+//! The string functions that replace LuaJIT's. The hook cannot interrupt its search, so find, match, gmatch and gsub use
+//! `patterns.rs`. Its sub and byte take positions of only 32 bits.
 
 use super::patterns::{self, Capture, Pattern, Search};
 use crate::scripting::lua::{upvalue, Lua, Native, Type};
@@ -10,7 +11,33 @@ pub const FUNCTIONS: &[(&str, Native)] = &[
     ("gmatch", gmatch),
     ("gfind", gmatch),
     ("gsub", gsub),
+    ("sub", |lua| {
+        lua.push(slice(lua.check_text(1), lua.check_integer(2), lua.optional_integer(3, -1)));
+        1
+    }),
+    ("byte", byte),
 ];
+
+/// A position from 1 on, or 0 before the text. A negative argument counts from the end.
+fn position_in(text: &[u8], argument: isize) -> usize {
+    usize::try_from(argument).unwrap_or_else(|_| (text.len() + 1).saturating_add_signed(argument))
+}
+
+fn slice(text: &[u8], first: isize, last: isize) -> &[u8] {
+    let range = position_in(text, first).saturating_sub(1)..position_in(text, last).min(text.len());
+    text.get(range).unwrap_or_default()
+}
+
+fn byte(lua: &Lua) -> i32 {
+    let (text, first) = (lua.check_text(1), lua.optional_integer(2, 1));
+    let bytes = slice(text, first, lua.optional_integer(3, first));
+    let count = i32::try_from(bytes.len()).unwrap_or(i32::MAX);
+    if lua.has_room(count) == 0 {
+        lua.raise("stack overflow (string slice too long)");
+    }
+    bytes.iter().for_each(|&byte| lua.push_number(byte.into()));
+    count
+}
 
 fn compile(lua: &Lua, pattern: &[u8], has_anchor: bool) -> Pattern {
     lua.check_size(pattern.len() * patterns::ITEM_BYTES);
@@ -37,8 +64,9 @@ fn push_captures(lua: &Lua, text: &[u8], search: &Search, whole: Option<Range<us
 
 fn find(lua: &Lua, gives_range: bool) -> i32 {
     let (text, pattern) = (lua.check_text(1), lua.check_text(2));
-    let start = lua.optional_number(3, 1.0) as i64;
-    let start = (if start < 0 { start + text.len() as i64 } else { start - 1 }).clamp(0, text.len() as i64) as usize;
+    let start = position_in(text, lua.optional_integer(3, 1))
+        .saturating_sub(1)
+        .min(text.len());
     let spend = |steps| lua.spend(steps);
     let push_range = |range: Range<usize>| {
         lua.push_number(range.start as f64 + 1.0);
@@ -90,7 +118,7 @@ fn gsub(lua: &Lua) -> i32 {
     if template.is_none() && !matches!(lua.kind(3), Type::Table | Type::Function) {
         lua.bad_argument(3, "string/function/table expected");
     }
-    let count_max = (lua.optional_number(4, f64::MAX) as usize).min(if pattern.is_anchored { 1 } else { usize::MAX });
+    let count_max = (lua.optional_integer(4, i32::MAX as isize) as i32).min(if pattern.is_anchored { 1 } else { i32::MAX });
     lua.set_top(3);
     let spend = |steps| lua.spend(steps);
     let mut search = Search::new(&pattern, text, &spend);

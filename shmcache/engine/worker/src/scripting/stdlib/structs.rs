@@ -119,7 +119,7 @@ fn pack(lua: &Lua) -> i32 {
 
 fn unpack(lua: &Lua) -> i32 {
     let (mut format, data) = (Format::of(lua), lua.check_text(2));
-    let mut end = match lua.optional_number(3, 1.0) as i32 {
+    let mut end = match lua.optional_integer(3, 1) {
         0 => lua.bad_argument(3, "offset must be 1 or greater"),
         ..0 => lua.bad_argument(2, TOO_SHORT),
         first => first as usize - 1,
