@@ -99,6 +99,13 @@ def test_a_script_reaches_other_sets_and_the_count_is_local(cluster):
         ]  # fmt: skip
 
 
+def test_numsub_adds_up_to_the_subscribers_of_all_nodes(cluster):
+    nodes = cluster.running()
+    with subscribed(nodes + nodes[1:], "counted") as (clients, _):
+        assert [client.pubsub_numsub("counted")[0][1] for client in clients[:3]] == [1, 2, 2]
+        assert [client.publish("counted", "x") for client in clients[:3]] == [1, 2, 2]
+
+
 def test_keyspace_notifications_stay_in_their_set(cluster):
     keys = [cluster.key_in(name, "told") for name in ("s0", "s1", "s1")]
     with subscribed([cluster.sets["s0"].primary(), *primary_and_replica(cluster)], "end") as found:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
+import redis
 
 import shmcache
 from tests.support.instance import RunningInstance, running_instance, wait_until
@@ -20,7 +21,7 @@ def joined(instance: RunningInstance) -> None:
 def pair() -> Iterator[tuple[RunningInstance, RunningInstance]]:
     """A primary and a replica whose hub is joined to it."""
     with (
-        running_instance(channels=True) as primary,
+        running_instance(channels=True, resp="127.0.0.1:0") as primary,
         running_instance(channels=True, channels_upstream=primary.tcp) as replica,
     ):
         joined(replica)
@@ -55,9 +56,47 @@ def test_subscription_at_the_replica_is_in_force_at_the_primary(
         for turn in range(20):
             with below.pubsub(True) as subscriber:
                 subscriber.subscribe(f"force-{turn}")
-                assert above.publish(f"force-{turn}", "x") == 1
+                assert above.publish(f"force-{turn}", "x") == 0
                 assert messages(subscriber, 1)[0]["data"] == b"x"
-        wait_until(lambda: above.pubsub_channels("force-*") == [])
+        wait_until(lambda: hub_stats(primary)["topics"] == 0)
+
+
+def test_linked_hubs_do_not_count_as_subscribers(pair: tuple[RunningInstance, RunningInstance]) -> None:
+    """Socket.IO's adapter waits for as many answers as NUMSUB gives, summed over the nodes."""
+    primary, replica = pair
+    script = "return redis.call('publish', 'room', 'x')"
+
+    def counts() -> list[object]:
+        info = client.info("stats")
+        return [
+            client.pubsub_numsub("room")[0][1],
+            client.pubsub_shardnumsub("room")[0][1],
+            client.pubsub_numpat(),
+            len(client.pubsub_channels()),
+            len(client.pubsub_shardchannels()),
+            client.spublish("room", "x"),
+            client.publish("room", "x") / 2,
+            client.eval(script, 0) / 2,
+            *(info[name] for name in ("pubsub_channels", "pubsub_patterns", "pubsubshard_channels")),
+        ]
+
+    with (
+        redis.Redis(port=primary.resp_port) as client,
+        shmcache.connect(primary.tcp) as above,
+        shmcache.connect(replica.url) as below,
+        below.pubsub(True) as far,
+        above.pubsub(True) as near,
+    ):
+        for expected, subscriber in enumerate((far, near)):
+            subscriber.subscribe("room")
+            subscriber.psubscribe("ro*")
+            subscriber.ssubscribe("room")
+            wait_until(lambda n=expected: hub_stats(primary)["subscriptions"] == 3 * (n + 1))
+            assert counts() == [expected] * 11
+            assert len(messages(far, 5)) == 5
+        far.close()
+        wait_until(lambda: hub_stats(primary)["subscriptions"] == 3)
+        assert counts() == [1] * 11
 
 
 def test_order_of_one_publisher_holds_across_instances(pair: tuple[RunningInstance, RunningInstance]) -> None:
@@ -113,5 +152,6 @@ def test_lost_upstream_does_not_stop_the_replica() -> None:
                 primary.start()
                 joined(replica)
                 with shmcache.connect(primary.url) as above:
-                    wait_until(lambda: above.publish("home", "back") == 1)
+                    wait_until(lambda: hub_stats(primary)["topics"])
+                    above.publish("home", "back")
                 assert messages(subscriber, 1)[-1]["data"] == b"back"

@@ -35,6 +35,8 @@ PROBE: Final = b"?"
 END: Final = b"\0"
 """Ends every topic. No name contains it, so that no topic is the beginning of another."""
 VERSION: Final = 1
+LINK: Final = bytes([VERSION])
+"""A hub subscribes to a topic with this at its end, so that it does not count as a client. The same frames match."""
 REFUSED: Final = 1
 FOREIGN: Final = 2
 NONCE_BYTES: Final = 8

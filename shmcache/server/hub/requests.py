@@ -142,12 +142,12 @@ class Requests:
         if what in ("CHANNELS", "SHARDCHANNELS") and len(words) <= 1:
             return core.names(kind, check_name(words[0]) if words else b"*")
         if what in ("NUMSUB", "SHARDNUMSUB"):
-            return [part for name in words for part in (name, core.subscribers(topic_of(kind, name)))]
+            return [part for name in words for part in (name, core.clients(topic_of(kind, name)))]
         if what in ("RECEIVERS", "SHARDRECEIVERS") and len(words) == 1:
             if kind == SHARD and (refusal := core.shard_refusal(words[0])):
                 return ResponseError(*refusal)
             # What PUBLISH would answer: scripts ask first, and publish when their writes are done.
-            return core.subscribers(topic_of(kind, words[0])) + (core.pattern_subscribers(words[0]) if kind == CHANNEL else 0)
+            return core.clients(topic_of(kind, words[0])) + (core.pattern_clients(words[0]) if kind == CHANNEL else 0)
         if what == "NUMPAT" and not words:
             return core.patterns
         return ResponseError("ERR", "unknown PUBSUB subcommand or wrong number of arguments")
@@ -156,7 +156,7 @@ class Requests:
     def _control(self, call: str, arguments: dict[str, Any], local: bool) -> Any:
         core = self._core
         if call == "ping":
-            return {"generation": core.generation}
+            return {"generation": core.generation, "knows_links": True}
         if call == "stats":
             return {"hub": self._stats()}
         if call == "replay":

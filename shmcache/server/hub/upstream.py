@@ -18,12 +18,14 @@ from ...errors import ProtocolError
 from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
 from ...protocol.wire.channels import (
     FOREIGN,
+    LINK,
     NONCE_BYTES,
     PATTERN,
     PROBE,
     REFUSED,
     Message,
     is_local,
+    is_whole,
     name_of,
     probe_topic,
     probed_topic,
@@ -43,6 +45,8 @@ class UpstreamLink(HubConnection):
         self._messages: Connection | None = None
         self._outbox: list[Forwarded] = []
         self._generation = 0
+        self._suffix = LINK
+        """Of the subscriptions. It is empty for a hub of an earlier release, which would match no patterns with it."""
         self._last: dict[bytes, int] = {}
         """Topic -> sequence number that came last from upstream."""
         self._confirming: dict[bytes, float] = {}
@@ -59,7 +63,7 @@ class UpstreamLink(HubConnection):
         """Somebody here wants a topic."""
         if self._sub is None or not self._carries(topic):
             return
-        self._sub.subscribe(topic)
+        self._sub.subscribe(self._subscription(topic))
         if self.up and topic.endswith(b"\0"):
             self._sub.subscribe(probe_topic(os.urandom(NONCE_BYTES), topic))
             self._confirming[topic] = time.monotonic() + CHANNEL_CONFIRM_S
@@ -69,7 +73,22 @@ class UpstreamLink(HubConnection):
         self._last.pop(topic, None)
         self._confirming.pop(topic, None)
         if self._sub is not None and self._carries(topic):
-            self._sub.unsubscribe(topic)
+            self._sub.unsubscribe(self._subscription(topic))
+
+    def _subscription(self, topic: bytes) -> bytes:
+        return topic + self._suffix if is_whole(topic) else topic
+
+    def _answered(self, answer: Any) -> None:
+        if isinstance(answer, dict):
+            self._use_suffix(LINK if answer.get("knows_links") else b"")
+        super()._answered(answer)
+
+    def _use_suffix(self, suffix: bytes) -> None:
+        former, self._suffix = self._suffix, suffix
+        if suffix != former and self._sub is not None:
+            for topic in filter(self._carries, filter(is_whole, self._core.topics())):
+                self._sub.subscribe(topic + suffix)
+                self._sub.unsubscribe(topic + former)
 
     @staticmethod
     def _carries(topic: bytes) -> bool:

@@ -113,6 +113,16 @@ pub fn is_whole(topic: &[u8]) -> bool {
     matches!(topic, [CHANNEL | PATTERN | SHARD, name @ .., 0] if !name.is_empty() && !name.contains(&0))
 }
 
+/// The topic that a ZeroMQ subscription means, and whether it is another hub's.
+///
+/// A hub subscribes to a topic and the version byte that follows it in every frame.
+pub fn split_link(subscription: &[u8]) -> (&[u8], bool) {
+    match subscription {
+        [topic @ .., VERSION] if is_whole(topic) => (topic, true),
+        _ => (subscription, false),
+    }
+}
+
 pub fn check_name(name: &[u8]) -> Result<(), Fail> {
     if name.is_empty() {
         Err(Fail::err("a channel name must not be empty"))

@@ -2,7 +2,7 @@
 
 use crate::convert::borrow_fd;
 use net::hub::{Hub, Limits, Work};
-use protocol::hub_wire::{self, Origin, CHANNEL, SHARD};
+use protocol::hub_wire::{Origin, CHANNEL, SHARD};
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict, PyTuple};
 use pyo3::IntoPyObjectExt;
@@ -173,10 +173,14 @@ impl PyHubCore {
         self.0.channels.table.count(topic)
     }
 
-    fn pattern_subscribers(&mut self, channel: &[u8]) -> u64 {
+    fn clients(&self, topic: &[u8]) -> u64 {
+        self.0.channels.table.clients(topic)
+    }
+
+    fn pattern_clients(&mut self, channel: &[u8]) -> u64 {
         let channels = &mut self.0.channels;
         let patterns = channels.table.matching(channel, &channels.limits);
-        patterns.iter().map(|pattern| channels.table.count(pattern)).sum()
+        patterns.iter().map(|pattern| channels.table.clients(pattern)).sum()
     }
 
     fn topics(&self) -> Vec<&[u8]> {
@@ -184,17 +188,15 @@ impl PyHubCore {
         table.topics.keys().chain(table.prefixes.keys()).map(Vec::as_slice).collect()
     }
 
-    fn names(&self, kind: &[u8], pattern: &[u8]) -> Vec<&[u8]> {
-        let topics = self.0.channels.table.topics.keys().filter(|topic| topic.starts_with(kind));
-        topics
-            .map(|topic| hub_wire::name_of(topic))
-            .filter(|name| glob::matches(pattern, name))
-            .collect()
+    fn names(&self, kind: [u8; 1], pattern: &[u8]) -> Vec<&[u8]> {
+        let names = self.0.channels.table.names(kind[0]);
+        names.filter(|name| glob::matches(pattern, name)).collect()
     }
 
     #[getter]
     fn patterns(&self) -> usize {
-        self.0.channels.table.patterns.len()
+        let table = &self.0.channels.table;
+        table.patterns.iter().filter(|topic| table.clients(topic) > 0).count()
     }
 
     fn replayed(&mut self, topic: &[u8], upto: u64, messages: u64, age_ms: u64, after: u64, bytes_max: usize) -> Vec<&[u8]> {
@@ -231,6 +233,9 @@ impl PyHubCore {
             ("topics", (table.topics.len() + table.prefixes.len()) as u64),
             ("subscriptions", subscriptions),
             ("patterns", table.patterns.len() as u64),
+            ("client_channels", table.names(CHANNEL).count() as u64),
+            ("client_shard_channels", table.names(SHARD).count() as u64),
+            ("client_patterns", self.patterns() as u64),
             ("refused_subscriptions", counts.refused_subscriptions),
             ("replay_messages", channels.replay.count() as u64),
             ("replay_bytes", channels.replay.bytes as u64),

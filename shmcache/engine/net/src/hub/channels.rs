@@ -4,7 +4,7 @@
 
 use super::peers::Peers;
 use super::replay::Replay;
-use super::table::{Table, TOPIC_BYTES_MAX};
+use super::table::{Table, Topic, TOPIC_BYTES_MAX};
 use super::{Limits, Names, Work};
 use hashlink::LinkedHashSet;
 use protocol::hub_wire::{Message, Origin, CHANNEL, FRAME, PATTERN, PREFIX_BYTES, PROBE, PROBE_BYTES, SHARD};
@@ -107,7 +107,7 @@ impl Channels {
         Ok(())
     }
 
-    /// Publishes a client's message and returns the number of subscriptions that it matched.
+    /// Publishes a client's message and returns the number of clients' subscriptions that it matched.
     pub fn publish(&mut self, kind: u8, channel: &[u8], payload: &[u8], unix_ms: u64) -> Result<u64, Fail> {
         hub_wire::check_name(channel)?;
         self.check_set(kind, channel)?;
@@ -215,7 +215,11 @@ impl Channels {
             channel,
             payload,
         };
-        let mut receivers = self.table.count(&topic);
+        let (mut receivers, mut links) = self
+            .table
+            .topics
+            .get(&topic)
+            .map_or((0, 0), |entry| (entry.count, entry.links));
         if receivers > 0 || !self.table.prefixes.is_empty() {
             self.send(&topic, &message);
         }
@@ -230,6 +234,7 @@ impl Channels {
                 let entry = &mut self.table.topics[&**pattern];
                 entry.seq = entry.seq.wrapping_add(1);
                 receivers += entry.count;
+                links += entry.links;
                 let topic_seq = entry.seq;
                 self.send(
                     pattern,
@@ -243,7 +248,7 @@ impl Channels {
         }
         self.topic = topic;
         self.counts.delivered += receivers;
-        receivers
+        receivers - links
     }
 
     fn track(&mut self, topic: &[u8]) -> &mut Channel {
@@ -313,11 +318,13 @@ impl Channels {
     /// It also keeps one to another set's shard channel: the subscriber may have learned of a slot move before this hub.
     pub fn subscribe(&mut self, from: Option<RawFd>, topic: &[u8]) {
         self.end_frame();
+        let (topic, is_link) = from.map_or_else(|| hub_wire::split_link(topic), |_| (topic, false));
         let is_probe = topic.first() == Some(&PROBE);
         let holders = if is_probe {
             from.map(|_| self.probes.entry(topic.to_vec()).or_insert_with(Vec::new))
         } else if let Some(entry) = self.table.add(topic, &self.limits) {
             entry.remote += from.is_none() as u64;
+            entry.links += is_link as u64;
             if entry.count == 1 && self.is_linked {
                 self.work.push(Work::FirstSubscriber(topic.to_vec()));
             }
@@ -346,6 +353,7 @@ impl Channels {
     /// Takes back one `subscribe`. Unknown and refused subscriptions are ignored.
     pub fn unsubscribe(&mut self, from: Option<RawFd>, topic: &[u8]) {
         self.end_frame();
+        let (topic, is_link) = from.map_or_else(|| hub_wire::split_link(topic), |_| (topic, false));
         let mut leaving = None;
         if let Some(fd) = from {
             let Some(topics) = self.peers.get(fd).map(|peer| &mut peer.topics) else {
@@ -357,10 +365,12 @@ impl Channels {
                 Some(times) => *times -= 1,
             }
         } else {
-            let Some(entry) = self.table.get(topic).filter(|entry| entry.remote > 0) else {
+            let held = |entry: &Topic| if is_link { entry.links } else { entry.remote - entry.links };
+            let Some(entry) = self.table.get(topic).filter(|entry| held(entry) > 0) else {
                 return;
             };
             entry.remote -= 1;
+            entry.links -= is_link as u64;
         }
         self.release(topic, 1, leaving);
     }

@@ -14,10 +14,19 @@ pub struct Topic {
     pub count: u64,
     /// Those of ZeroMQ sockets.
     pub remote: u64,
+    /// Those of `remote` that are other hubs'.
+    pub links: u64,
     /// The subscribed stream connections, each once.
     pub peers: Vec<RawFd>,
     /// Of a pattern: the number of messages sent under it.
     pub seq: u64,
+}
+
+impl Topic {
+    /// The subscriptions that PUBLISH, PUBSUB and INFO count.
+    pub fn clients(&self) -> u64 {
+        self.count - self.links
+    }
 }
 
 #[derive(Default)]
@@ -79,6 +88,19 @@ impl Table {
 
     pub fn count(&self, topic: &[u8]) -> u64 {
         self.topics.get(topic).map_or(0, |entry| entry.count)
+    }
+
+    pub fn clients(&self, topic: &[u8]) -> u64 {
+        self.topics.get(topic).map_or(0, Topic::clients)
+    }
+
+    /// The channels or patterns of one kind to which a client has subscribed.
+    pub fn names(&self, kind: u8) -> impl Iterator<Item = &[u8]> {
+        let topics = self
+            .topics
+            .iter()
+            .filter(move |(topic, entry)| topic[0] == kind && entry.clients() > 0);
+        topics.map(|(topic, _)| name_of(topic))
     }
 
     /// The topics of the patterns that match a channel's name.
