@@ -213,6 +213,18 @@ def test_redis_py(nodes, protocol):
     asyncio.run(use())
 
 
+def test_redis_loads_the_files_of_a_cluster_backup(cluster, nodes, tmp_path):
+    port, keys = nodes[1].resp_port, [cluster.key_in(name) for name in cluster.sets]
+    for key in keys:
+        run("redis-cli", "-c", "-p", port, "SET", key, "saved")
+    run("redis-cli", "--cluster", "backup", f"127.0.0.1:{port}", tmp_path)
+    found = []
+    for path in tmp_path.glob("*.rdb"):
+        with real_redis(program("redis-server"), "--dir", str(tmp_path), "--dbfilename", path.name) as real:
+            found.append(real.client.mget(keys))
+    assert len(found) == 2 and [b"saved", None] in found and [None, b"saved"] in found
+
+
 def test_redis_tools(cluster, nodes):
     port = nodes[1].resp_port
     for name in cluster.sets:

@@ -1,6 +1,7 @@
 """INFO keyspace by database, COMMANDLOG, HOTKEYS, and SYNC with REPLCONF for `redis-cli --rdb`."""
 
 import shutil
+import socket
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -102,5 +103,13 @@ def test_redis_loads_the_file_of_redis_cli_rdb(
 
 
 def test_a_redis_replica_is_refused(client: redis.Redis) -> None:
-    assert "Unrecognized" in ask(client, "REPLCONF", "listening-port", 1)
+    assert "Unrecognized" in ask(client, "REPLCONF", "unknown", 1)
+    assert "replication is not supported" in ask(client, "REPLCONF", "listening-port", 1)
     assert "replication is not supported" in ask(client, "SYNC")
+
+
+def test_a_bare_sync_gets_the_file_and_the_connection_closes(instance: RunningInstance) -> None:
+    with socket.create_connection(("127.0.0.1", instance.resp_port), 50) as raw, raw.makefile("rb") as stream:
+        raw.sendall(b"SYNC\r\n")
+        size, data = int(stream.readline()[1:]), stream.read()
+    assert data.startswith(b"REDIS00") and data[size - 9 : size] == b"\xff" + bytes(8)

@@ -1,7 +1,7 @@
 """What Python keeps of a client. Its socket, and all that commands with keys need, are the port's."""
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from ..._engine import glob_matches
 from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD
@@ -62,6 +62,8 @@ class Connection:
         self.name: bytes = b""
         self.library: dict[bytes, bytes] = {b"LIB-NAME": b"", b"LIB-VER": b""}
         self.resp = 2
+        self.sync_wants: Literal["data", "functions", "stream"] = "data"
+        """What REPLCONF has announced for SYNC."""
         self.user: str = "default"
         self.is_authenticated = self.is_monitor = self.no_evict = self.no_touch = False
         self.reads_stale = False

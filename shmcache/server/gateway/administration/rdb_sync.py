@@ -1,15 +1,15 @@
-"""SYNC and REPLCONF, as far as `redis-cli --rdb` needs them: one RDB file and no replication stream."""
+"""SYNC and REPLCONF, for the backups of `redis-cli`: one RDB file and no replication stream."""
 
 import asyncio
-from collections import deque
 from typing import Any, Final
 
 from ...._engine import DATABASE_PREFIXES, split_database
 from ....client.blocking import Client
 from ....errors import CommandFailed
-from ....limits import EXPORT_TIMEOUT_S, RDB_REQUESTS_MAX, RDB_SYNC_BYTES_MAX
+from ....limits import EXPORT_TIMEOUT_S, RDB_SYNC_BYTES_MAX
 from ....protocol.shm.full_syncs import without_full_sync
 from ..arguments import syntax, word
+from ..connection import Connection
 from ..rows import answers
 
 _SELECT_DB: Final = b"\xfe"
@@ -22,10 +22,8 @@ _OLDEST_VERSION: Final = 9
 _PATTERNS: Final = (b"*", DATABASE_PREFIXES[1].replace(b"\x01", b"?") + b"*")
 """The keys of database 0, and those of all others."""
 _STEP_KEYS: Final = 200
+_NO_REPLICAS: Final = "Redis replication is not supported: a replica must be a shmcache instance"
 
-_wants_rdb: Final[deque[int]] = deque(maxlen=RDB_REQUESTS_MAX)
-"""The ids of connections that sent `REPLCONF rdb-only 1`."""
-_wants_no_keys: Final[deque[int]] = deque(maxlen=RDB_REQUESTS_MAX)
 _building: Final = asyncio.Lock()
 
 
@@ -84,27 +82,30 @@ def _build(instance: str, with_keys: bool) -> bytes:
 
 
 @answers("REPLCONF")
-async def replconf(client: Any, args: list[bytes]) -> Any:
+async def replconf(client: Connection, args: list[bytes]) -> Any:
     if len(args) % 2 == 0:
         raise syntax()
     for option, value in zip(args[1::2], args[2::2], strict=True):
         match word(option), word(value):
-            case "RDB-ONLY", "1":
-                _wants_rdb.append(client.id)
             case "RDB-FILTER-ONLY", "FUNCTIONS":
-                _wants_no_keys.append(client.id)
-            case "CAPA", _:
+                client.sync_wants = "functions"
+            case ("CAPA", _) | ("RDB-ONLY", "1"):
                 pass
+            case "LISTENING-PORT", _:
+                # A Redis replica ignores this error, and sends SYNC when PSYNC fails.
+                client.sync_wants = "stream"
+                raise CommandFailed("ERR", _NO_REPLICAS)
             case _:
                 raise CommandFailed("ERR", f"Unrecognized REPLCONF option: {option[:64].decode('latin-1')}")
     return "OK"
 
 
 @answers("SYNC")
-async def sync(client: Any, args: list[bytes]) -> Any:
-    # A Redis replica would load the file and then silently fall behind.
-    if client.id not in _wants_rdb:
-        raise CommandFailed("ERR", "Redis replication is not supported: SYNC needs REPLCONF rdb-only 1")
-    with_keys = client.id not in _wants_no_keys
+async def sync(client: Connection, args: list[bytes]) -> Any:
+    if client.sync_wants == "stream":
+        raise CommandFailed("ERR", _NO_REPLICAS)
     async with _building:
-        return await asyncio.to_thread(_build, client.gateway.instance, with_keys)
+        file = await asyncio.to_thread(_build, client.gateway.instance, client.sync_wants == "data")
+    # A client that expects the later writes must not take silence for their absence.
+    client.close_after_reply()
+    return file
