@@ -281,6 +281,16 @@ def test_decode_responses(connected: Any) -> None:
     assert cache.pipeline().get("a").set("a", 2).type("a").execute() == ["1", True, "string"]
 
 
+def test_dumps_stay_bytes_with_decode_responses(connected: Any) -> None:
+    cache = connected(decode_responses=True)
+    cache.set("a", "é")
+    payload = cache.dump("a")
+    assert type(payload) is bytes and cache.dump("nope") is None
+    assert cache.pipeline(transaction=False).dump("a").get("a").execute() == [payload, "é"]
+    assert cache.restore("b", 0, payload) and cache.get("b") == "é"
+    assert type(cache.function_dump()) is bytes
+
+
 def test_pipeline(cache: Any) -> None:
     """Results in order over all shards; reads see the writes before them."""
     pipeline = cache.pipeline(transaction=False)

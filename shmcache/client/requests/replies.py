@@ -44,6 +44,8 @@ def finish(args: Sequence[Any], result: Any, decode: bool) -> Any:
     other = _OTHERS.get(args[0])
     if other is None or isinstance(result, Exception):
         return _engine.finish(args, result, decode)
+    if args[0] == "FUNCTION" and len(args) > 1 and args[1].upper() in ("DUMP", b"DUMP"):
+        return result
     result = other(result)
     return _engine.finish(args, result, True) if decode else result
 

@@ -7,7 +7,7 @@ use crate::keys::Words;
 use crate::number::parse_int;
 use crate::table::Spec;
 use Reply::{
-    Above, Cursor, Differs, Fields, If, Int, Keyed, List, Map, Nth, OrEmpty, OrNil, Pairs, Part, Place, Plain, Record, Row,
+    Above, Binary, Cursor, Differs, Fields, If, Int, Keyed, List, Map, Nth, OrEmpty, OrNil, Pairs, Part, Place, Plain, Record, Row,
     Score, Set, Status, Text, Truth, Tuple,
 };
 
@@ -20,6 +20,8 @@ pub enum Reply {
     Truth,
     /// A str in Python, whatever the client decodes.
     Text,
+    /// Bytes in Python, whatever the client decodes.
+    Binary,
     /// Digits, a number in Python.
     Int,
     /// A number that is digits for all Redis clients.
@@ -62,6 +64,7 @@ pub enum Reply {
 }
 
 pub const PLAIN: Reply = Plain;
+pub const BINARY: Reply = Differs(&Binary, &Plain);
 pub const OK: Reply = Status("OK");
 pub const PONG: Reply = Status("PONG");
 pub const TRUTH: Reply = Truth;

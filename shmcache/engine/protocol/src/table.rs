@@ -153,7 +153,7 @@ commands! {
     Delex       "DELEX"       -2 (1 1 1) [WRITE | FAST] "none" "write" "string" "RW access delete" PLAIN "" "<key> [IFEQ <value> | IFNE <value> | IFDEQ <digest> | IFDNE <digest>]" "Delete a key, optionally only if its value or digest equals or differs from the given one.";
     Delifeq     "DELIFEQ"      3 (1 1 1) [WRITE | FAST] "none" "write" "string" "RW access delete" PLAIN "" "<key> <value>" "Delete a string if it equals the given value.";
     Digest      "DIGEST"       2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "string" "" PLAIN "" "<key>" "Return the XXH3 hash of a string as 16 hexadecimal digits, for IFDEQ and IFDNE.";
-    Dump        "DUMP"         2 (1 1 1) [READONLY] "none" "keyspace" "generic" "" PLAIN "" "<key>" "Serialize a key's value for RESTORE.";
+    Dump        "DUMP"         2 (1 1 1) [READONLY] "none" "keyspace" "generic" "" BINARY "" "<key>" "Serialize a key's value for RESTORE.";
     Echo        "ECHO"         2 () [READONLY | FAST] "any" "server" "connection" "" PLAIN "" "<message>" "Return the message.";
     Exists      "EXISTS"      -2 (1 -1 1) [READONLY | FAST | LOCAL] "sum" "read" "generic" "RO" PLAIN "" "<key> [<key> ...]" "Count how many of the keys exist. A repeated key counts each time.";
     Expire      "EXPIRE"      -3 (1 1 1) [WRITE | FAST] "none" "expiry" "generic" "RW update" TRUTH "expire" "<key> <seconds> [NX|XX|GT|LT]" "Set a key's TTL in seconds.";
@@ -544,12 +544,12 @@ others! {
     "SUBSCRIBE" -2 () "always loading noscript pubsub stale" "pubsub" "" "<channel> [<channel> ...]" "Subscribe to channels.";
     "SUNSUBSCRIBE" -1 () "always loading noscript pubsub stale" "pubsub" "" "[<channel> ...]" "Unsubscribe from the given shard channels, or from all.";
     "SWAPDB" 3 () "fast write" "server dangerous keyspace" "" "<db1> <db2>" "Swap the keys of two databases.";
-    "SYNC" 1 () "admin no_async_loading no_multi noscript" "server" "" "" "Return all data as an RDB file, after REPLCONF rdb-only 1.";
+    "SYNC" 1 () "admin no_async_loading no_multi noscript" "server" "" "" "Return all data as an RDB file, and close the connection.";
     "TIME" 1 () "fast loading stale" "server" "" "" "Return the server's clock as Unix seconds and microseconds.";
     "UNSUBSCRIBE" -1 () "always loading noscript pubsub stale" "pubsub" "" "[<channel> ...]" "Unsubscribe from the given channels, or from all.";
     "UNWATCH" 1 () "allow_busy fast loading noscript stale" "transactions" "" "" "Stop watching all keys.";
     "WAIT" 3 () "noscript" "generic connection" "" "<numreplicas> <milliseconds>" "Wait until enough replicas have all earlier writes, and return how many do.";
-    "WAITAOF" 4 () "noscript" "server" "" "<numlocal> <numreplicas> <milliseconds>" "Wait until all earlier writes are fsynced to the append-only file.";
+    "WAITAOF" 4 () "noscript" "server" "" "<numlocal> <numreplicas> <milliseconds>" "Wait until all earlier writes are fsynced to the append-only file, here and on enough replicas.";
     "WATCH" -2 (1 -1 1) "allow_busy at_once fast loading noscript stale" "transactions" "RO" "<key> [<key> ...]" "Make the next EXEC fail if one of the keys changes first.";
     "XGROUP CREATE" -5 (2 2 1) "denyoom write" "" "RW insert" "<key> <group> (<id>|$) [MKSTREAM] [ENTRIESREAD <count>]" "Create a consumer group that reads the entries after an ID.";
     "XGROUP CREATECONSUMER" 5 (2 2 1) "denyoom write" "" "RW insert" "<key> <group> <consumer>" "Add a consumer to a group.";

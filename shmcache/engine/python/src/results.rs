@@ -25,6 +25,7 @@ fn made<'py>(reply: &Reply, value: Bound<'py, PyAny>, to: For) -> PyResult<Bound
     let py = value.py();
     match reply {
         Reply::Plain => return plain(value, to),
+        Reply::Binary => return Ok(value),
         Reply::Differs(client, _) => return made(client, value, to),
         Reply::OrEmpty(_) if value.is_none() => return Ok(PyList::empty(py).into_any()),
         Reply::OrNil(one) | Reply::OrEmpty(one) => return made(one, value, to),
