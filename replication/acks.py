@@ -5,7 +5,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shmcache.limits import LINK_SILENCE_MS_MAX, REPLICAS_MAX
-from shmcache.protocol.shm.replication import IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
+from shmcache.protocol.shm.replication import FSYNCS_AT, IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
+
+from .frames import FSYNCED
 
 
 @dataclass(slots=True)
@@ -112,7 +114,10 @@ class Acknowledgements:
         news = []
         for shard, position in positions:
             follower.syncing.discard(shard)
-            if position > follower.positions.get(shard, 0) and shard < self._shards:
+            if shard >= self._shards:
+                if 0 <= shard - FSYNCED < self._shards <= FSYNCS_AT and not follower.is_read_replica:
+                    self._region.store_ack(follower.row, FSYNCS_AT + shard - FSYNCED, position)
+            elif position > follower.positions.get(shard, 0):
                 follower.positions[shard] = position
                 if not follower.is_read_replica:
                     self._region.store_ack(follower.row, shard, position)

@@ -35,6 +35,7 @@ from .lineage import Lineage
 from .lost import Loss, save_lost
 from .receiving.applying import Applier, Batch
 from .receiving.arrivals import Arrivals
+from .receiving.fsyncs import Fsyncs
 from .receiving.link import Link
 from .roles import Roles, nothing
 from .settings import RelayOptions
@@ -86,6 +87,7 @@ class Relay:
         self.libraries = Libraries(libraries, lambda: self.identity.replica_id, log)
         self.lineage = Lineage(identity.replica_id, lambda: self.identity.upstream if self.identity.role == "replica" else "", host.ask)
         self.arrivals = Arrivals(region, self.heads)
+        self.fsyncs = Fsyncs(snapshot.instance, self.heads)
         self.backlog = Backlog() if settings.in_cluster else None
         self.copies = Copies(logs, pool)
         self.roles = Roles(self, settings, host.ask, host.request, log)
@@ -301,6 +303,7 @@ class Relay:
                 if not link.is_copying:
                     self._copied(link)
             case "current":
+                self.fsyncs.wake()
                 if not link.merge:
                     self.arrivals.advance(link, fields["shards"])
             case "heartbeat" if not link.merge:
@@ -443,6 +446,8 @@ class Relay:
                 link.tick(now)
             if link.follows_replica:
                 self.arrivals.tick(link, now)
+        if now >= self.fsyncs.due_at:
+            self.fsyncs.step(self.links.values(), now)
         if now >= self._review_at:
             self._review_at = now + REVIEW_MS / 1000
             self._review(now)

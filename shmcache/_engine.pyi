@@ -242,9 +242,9 @@ class Port:
         is_direct: bool, is_read_only: bool, message_bytes: int,
     ) -> None:
         """Once a guard changes or the lease ends, Python checks each command. The first guard is that of the users."""
-    def set_logs(self, logs: list[int]) -> None:
-        """Descriptors of the write logs, which are copied."""
-    def set_acks(self, acks: Acks, logs: list[int], first_waiter: int) -> None:
+    def set_logs(self, logs: list[int], disk_path: str) -> None:
+        """Descriptors of the write logs, which are copied, and the path of the persistence region, which may appear later."""
+    def set_acks(self, acks: Acks, first_waiter: int) -> None:
         """What WAIT reads, once the instance has a relay. `first_waiter`: the first thread's number for `Acks.take_waiters`."""
     def missing_lines(self, serving: list[bool]) -> list[list[int]]:
         """By thread: the serving shards that it has no channel to. The others get no further frames."""
@@ -568,6 +568,8 @@ class Dispatcher:
 
 ACKS_LAYOUT: Final[dict[str, int]]
 """The constants of engine/shm/src/acks.rs that Python needs, by name."""
+DISK_LAYOUT: Final[dict[str, int]]
+"""Those of engine/shm/src/disk.rs."""
 NAMED_ACKS: Final[list[str]]
 
 def needed_acks(level: int, replicas: int, has_standby: bool) -> int:
@@ -581,6 +583,8 @@ class Acks:
         """Raises EngineError unless the region is writable."""
     def standby_position(self, shard: int) -> int | None:
         """Up to where all standbys have this shard's log; None if there is no standby."""
+    def fsynced_rows(self, shard: int, position: int) -> int:
+        """A bit for each replica that has this shard's log on disk up to the position."""
     def take_waiters(self, shards: list[int]) -> list[int]:
         """For the relay, after it has stored positions in these shards: the workers and gateway threads to ring."""
 
@@ -1394,8 +1398,10 @@ class HubCore:
         """A topic, prefix or probe of a ZeroMQ socket."""
     def unsubscribe(self, topic: bytes) -> None: ...
     def answer_probe(self, probe: bytes) -> None: ...
-    def subscribers(self, topic: bytes) -> int: ...
-    def pattern_subscribers(self, channel: bytes) -> int: ...
+    def subscribers(self, topic: bytes) -> int:
+        """Clients and linked hubs. `names` and `patterns` concern only clients."""
+    def clients(self, topic: bytes) -> int: ...
+    def pattern_clients(self, channel: bytes) -> int: ...
     def topics(self) -> list[bytes]:
         """All that have subscribers, including prefixes."""
     def names(self, kind: bytes, pattern: bytes) -> list[bytes]: ...

@@ -450,6 +450,10 @@ ACK_PAUSE_MS: Final = 0.5
 """A replica that is busy applying acknowledges no more often than this; one that has applied everything, at once."""
 ACK_PAUSE_MS_MAX: Final = 500
 """A replica that has nothing to acknowledge still says this often that it lives."""
+FSYNC_POLL_MS: Final = 4
+"""How often a replica with `--aof always` looks whether its disk has what it has applied. With other policies: REVIEW_MS."""
+FSYNC_CHECKPOINTS_MAX: Final = 256
+"""Applied positions that wait for a replica's disk. A further one replaces the newest."""
 LINK_LOOK_MS: Final = 20
 """How often a link that lacks nothing looks whether it still does."""
 LINK_SILENCE_MS_MAX: Final = 3_000
@@ -745,8 +749,6 @@ RESP_BIND_S_MAX: Final = 3.0
 RESP_DEBUG_SLEEP_S_MAX: Final = 1_000_000.0
 RDB_SYNC_BYTES_MAX: Final = 512 * 1024 * 1024
 """The reply to SYNC, which a gateway builds in its memory."""
-RDB_REQUESTS_MAX: Final = 64
-"""Connections whose REPLCONF options a gateway remembers for their SYNC."""
 RESP_SLOWLOG_ENTRIES_MAX: Final = 100_000
 RESP_SLOWLOG_SENDERS_MAX: Final = 256
 """Messages that took long, of which a gateway remembers who sent them."""

@@ -465,8 +465,11 @@ class Link:
                 # All of it: an acknowledgement may have been lost.
                 self.acks_due = {number for number, shard in enumerate(self.shards) if shard.phase == "following"}
             due, self.acks_due = self.acks_due, set()
-            self._wires.acknowledge(pack_acks(self._identity().replica_id, [(number, self.shards[number].applied) for number in due]))
+            self.acknowledge([(number, self.shards[number].applied) for number in due])
             self._on_event("current", {"shards": due})
+
+    def acknowledge(self, positions: list[tuple[int, int]]) -> None:
+        self._wires.acknowledge(pack_acks(self._identity().replica_id, positions))
 
     def flush(self) -> None:
         """Acknowledge at once what has just been applied. To be called when there are `acks_due`."""

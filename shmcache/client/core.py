@@ -218,6 +218,13 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """
         return self._run(("WAIT", num_replicas, timeout))
 
+    def waitaof(self, num_local: int, num_replicas: int, timeout: int) -> "Result[list[int]]":
+        """Wait until all writes so far are fsynced on `num_local` (0 or 1) primaries and `num_replicas` replicas.
+
+        Return both numbers as they are by then. `timeout` is as for `wait`.
+        """
+        return self._run(("WAITAOF", num_local, num_replicas, timeout))
+
     def execute_command(self, *args: Any, timeout: float | None = None) -> Any:
         """Run any command by name, as in `execute_command("SET", "k", 1)`. The result is that of
         its method.

@@ -32,7 +32,6 @@ INSTEAD: Final[dict[str, str]] = {
     "shutdown": "`shmcache stop` stops an instance",
     "config_resetstat": "counters cannot be reset: subtract the results of two `info()` calls",
     "config_rewrite": "the server never rewrites its configuration file: edit the file",
-    "waitaof": "with `--aof always`, a write returns after fsync",
     "digest_local": _NEWER,
     "stralgo": "use `lcs()`",
     "script_debug": "there is no debugger for scripts",

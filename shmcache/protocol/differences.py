@@ -266,7 +266,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "SYNC, REPLCONF",
-        "It serves `redis-cli --rdb` and `--functions-rdb`, not replicas. The gateway builds the file in "
+        "It serves `redis-cli --rdb`, `--functions-rdb` and `--cluster backup`. No writes follow the file, "
+        "and a Redis replica is refused. The gateway builds the file in "
         "memory, up to 512 MB and without a checksum. Each key is consistent, but the file is not a "
         "point-in-time snapshot.",
     ),
@@ -325,8 +326,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "WAITAOF",
-        "`numreplicas` must be 0. It also blocks inside MULTI, and works on a replica. "
-        "Scripts cannot call it.",
+        "As for WAIT, but it is never forwarded: a replica answers for its own disk and its own replicas, "
+        "and refuses a `numreplicas` above 0 if it forwards writes. Replicas of earlier releases never "
+        "count. Replicas count only for an instance with up to 512 workers.",
     ),
     (
         "ACL SETUSER",

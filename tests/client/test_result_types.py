@@ -21,8 +21,6 @@ GENERATOR = runpy.run_path(str(ROOT / "scripts/client_types.py"))
 COMMANDS = GENERATOR["commands"](ClientCore)
 
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
-BINARY = {"dump", "function_dump"}
-"""Their results are no UTF-8, so a client that decodes raises UnicodeDecodeError."""
 KEYS = {"hash": "h", "list": "l", "set": "s", "zset": "z", "geo": "g", "stream": "x", "value": "l"}
 """The key for a module's commands. The others get the string `k`."""
 KEY_PARAMETERS = "name key key1 key2 keys src source first_list names".split()
@@ -65,6 +63,7 @@ SPECIAL = {
     "script_exists": {"shas": "0" * 40},
     "script_load": {"script": "return 1"},
     "wait": {"timeout": 1},
+    "waitaof": {"num_local": 0, "timeout": 1},
     "xadd": {"fields": {"a": 1}},
     "xgroup_create": {"groupname": "new"},
     "xpending_range": {"min": "-", "max": "+"},
@@ -150,8 +149,6 @@ def test_results_have_the_declared_types(tmp_path):
                     (decoding, str, True),
                     (raw, bytes, False),
                 ]:
-                    if data is str and name in BINARY:
-                        continue
                     raw.flushall()
                     if is_filled:
                         fill(raw)

@@ -3,6 +3,7 @@
 import pytest
 
 import shmcache
+from tests.cluster.redis_port import RESP, Raw
 from tests.replication.pairs import wait_equal
 from tests.support.instance import wait_until
 from tests.support.releases import BUILD_S_MAX, release_python, served_by
@@ -16,7 +17,7 @@ KEYS = [f"key{number}" for number in range(200)]
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path):
     old = served_by(release_python("d4b18a8b"))
-    options = {"ephemeral": False, "failover_after": "4s", "aof": "everysec"}
+    options = {"ephemeral": False, "failover_after": "4s", "aof": "everysec", "resp_cluster": True} | RESP
     with sharded_cluster(etcd, ((2, 1), (1, 3)), starts=False, **options) as cluster:
         for name, node in cluster.nodes.items():
             node.prefix, node.options["data_dir"] = old, tmp_path / name
@@ -34,8 +35,28 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path):
                     pipeline.incr(key)
                 assert pipeline.execute() == [rounds] * len(KEYS)
                 assert client.dbsize() == len(KEYS)
+            check_counts()
             for nodes in (first, second):
                 wait_equal(*nodes.running(), seconds=SETTLE_S)
+
+        def check_counts():
+            """Earlier replicas report no fsyncs, and earlier hubs take their links for clients."""
+            primary, standby = first.settle()
+            with (
+                shmcache.connect(primary.url + "?direct=true", timeout=SETTLE_S) as above,
+                shmcache.connect(standby.url + "?direct=true", timeout=SETTLE_S) as below,
+                below.pubsub(True) as subscriber,
+            ):
+                subscriber.psubscribe("ne*")
+                wait_until(
+                    lambda: (above.publish("news", "x"), subscriber.get_message(timeout=0.1))[1], SETTLE_S
+                )
+                assert above.pubsub_numpat() == bool(primary.prefix or standby.prefix)
+                if not primary.prefix:
+                    replicas = int(not standby.prefix)
+                    assert above.waitaof(1, replicas, 0) == [1, replicas]
+                    with Raw(primary.resp_port) as raw:
+                        assert raw.ask(f"WAITAOF 1 1 {30_000 if replicas else 10}") == [1, replicas]
 
         def upgrade(node):
             assert node.stop() == 0

@@ -56,8 +56,9 @@ def test_wrong_ranges_of_bits_are_told_without_a_key(client: redis.Redis):
 def test_waitaof_tells_when_writes_are_on_the_disk(instance: RunningInstance, client: redis.Redis):
     client.set("k", "v")
     assert client.waitaof(1, 0, 10_000) == [1, 0]
+    assert client.waitaof(1, 1, 10)[1] == 0
     assert client.waitaof(0, 0, 0) in ([0, 0], [1, 0])
-    for words in ((2, 0, 0), (0, -1, 0), (1, 0, -1), (1, 1, 10)):
+    for words in ((2, 0, 0), (0, -1, 0), (1, 0, -1)):
         with pytest.raises(redis.ResponseError):
             client.waitaof(*words)
 

@@ -150,7 +150,7 @@ def test_help_tells_of_what_there_is(name: str, client: redis.Redis) -> None:
 
 def test_rows_are_answered_and_tested() -> None:
     """What neither the engine nor a worker carries out has a function that `answers` marks; and the tests name each command."""
-    of_port = {"DISCARD", "EXEC", "MULTI", "PUBLISH", "SELECT", "SPUBLISH", "UNWATCH", "WATCH"}
+    of_port = {"DISCARD", "EXEC", "MULTI", "PUBLISH", "SELECT", "SPUBLISH", "UNWATCH", "WAITAOF", "WATCH"}
     of_port |= {f"{kind}{undo}SUBSCRIBE" for kind in ("", "P", "S") for undo in ("", "UN")}
     assert {row.name for row in ROWS.values() if row.handler is None and row.name not in TABLE} == of_port
     marked = {name: row.parts.keys() - {""} for name, row in ROWS.items() if row.parts}

@@ -54,10 +54,11 @@ _OF_ALL_SETS: Final[dict[str, Combine]] = {
     "SCRIPT": merge_scripts,
     "UNLEASE": sum,
     "WAIT": min,
+    "WAITAOF": lambda results: [min(counts) for counts in zip(*results, strict=True)],
 }
 SWEEPS: Final = frozenset({"DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS", "RANDOMKEY", "SCAN"})
 """Commands about all keys (sweeps.py)."""
-_OF_USED_SETS: Final = frozenset({"UNLEASE", "WAIT"})
+_OF_USED_SETS: Final = frozenset({"UNLEASE", "WAIT", "WAITAOF"})
 """They concern only this client's writes, so a set that it does not know yet does not matter."""
 _FUNCTION_CHANGES: Final = frozenset({b"DELETE", b"FLUSH", b"LOAD", b"RESTORE"})
 _SPLIT: Final = frozenset({"DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"})

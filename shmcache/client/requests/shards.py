@@ -1,9 +1,12 @@
 """Commands and pipelines for the shards of one instance: the retry loop's planner for them. No I/O."""
 
+import math
 import time
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
+from functools import reduce
 from itertools import chain, count
+from operator import and_
 from typing import Any, Final
 
 from ...errors import (
@@ -19,11 +22,11 @@ from ...errors import (
     Wider,
     WrongSet,
 )
-from ...limits import REPLICAS_MAX, WAIT_MARGIN_MS
+from ...limits import CLIENT_POLL_MS, FSYNC_POLL_MS, REPLICAS_MAX, WAIT_MARGIN_MS
 from ...protocol.commands import LOCAL, READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
 from ...protocol.wire import frames
 from ...protocol.wire.codec import encode_commands, encode_control, encode_options
-from ..routing.exchange import Deadline, Request, Step, Steps, batch_bytes, exchange, sole
+from ..routing.exchange import Deadline, Receive, Request, Step, Steps, batch_bytes, exchange, sole
 from ..routing.routes import AnyRoute, pause
 from ..transport.lines import Rest
 from . import administration
@@ -35,6 +38,7 @@ from .retry import RULES, Planning, Refresh, Wave, held_back, in_place, only_res
 _OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
 _LOCAL_IN_BATCHES: Final = READ_ONLY - {"SCRIPT", "EVALSHA_RO"}
 """A forwarding replica answers a batch of these by itself. The primary's script cache is the complete one."""
+_WAITAOF_ON_REPLICA: Final = "WAITAOF cannot be used with replica instances: connect to the primary"
 _NO_SLOTS: Final = SlotMap((), ())
 
 
@@ -213,6 +217,52 @@ class _Wait(CommandPlanner):
         return min(counts)
 
 
+class _WaitAof(_Wait):
+    """WAITAOF numlocal numreplicas timeout_ms. An fsync takes milliseconds, so the client polls."""
+
+    def _ask(self, args: Args, slots: SlotMap) -> Steps:
+        try:
+            local, replicas, timeout_ms = (int(part) for part in args[1:])
+        except ValueError:
+            local = replicas = timeout_ms = -1
+        if local not in (0, 1) or replicas < 0 or timeout_ms < 0:
+            raise CommandFailed("ERR", "WAITAOF takes 0 or 1, a number of replicas and a timeout in ms")
+        if slots.forwarded:
+            raise CommandFailed("ERR", _WAITAOF_ON_REPLICA)
+        self.writes, began = False, time.monotonic()
+        until = min(began + (timeout_ms / 1000 or math.inf), self.deadline.at - WAIT_MARGIN_MS / 1000)
+        marks = [None] * len(slots.slot_of)
+        while True:
+            found = yield from self._poll(slots, marks)
+            marks = [shard["mark"] for shard in found]
+            if any(shard["is_replica"] for shard in found):
+                raise CommandFailed("ERR", _WAITAOF_ON_REPLICA)
+            if local and any(shard["local"] is None for shard in found):
+                raise CommandFailed(
+                    "ERR", "WAITAOF cannot be used when numlocal is set but appendonly is disabled."
+                )
+            rows = reduce(and_, (shard["rows"] for shard in found))
+            counts, now = [int(all(shard["local"] for shard in found)), rows.bit_count()], time.monotonic()
+            if (counts[0] >= local and counts[1] >= replicas) or now >= until:
+                return counts
+            pause_s = min(max((now - began) / 4, FSYNC_POLL_MS / 1000), CLIENT_POLL_MS / 1000)
+            yield Receive(min(until, now + pause_s))
+
+    def _poll(self, slots: SlotMap, marks: list[Any]) -> Steps:
+        requests = [
+            Request(shard, slot, frames.CONTROL, encode_control("fsyncs", {"mark": mark}), plan=slots.tag)
+            for shard, (slot, mark) in enumerate(zip(slots.slot_of, marks, strict=True))
+        ]
+        yield from exchange(self.route, requests, self.deadline)
+        for request in requests:
+            if type(request.outcome) is StalePlan:
+                raise request.outcome
+        return [sole(request) for request in requests]
+
+
+_WAITS: Final = {"WAIT": _Wait, "WAITAOF": _WaitAof}
+
+
 def command_steps(
     route: AnyRoute, args: Args, deadline: Deadline, options: RequestOptions = NO_OPTIONS
 ) -> Steps:
@@ -221,7 +271,7 @@ def command_steps(
     if name in administration.COMMANDS:
         yield from route.prepare(deadline)
         return (yield from administration.administration_steps(route, args, deadline))
-    planner = (_Wait if name == "WAIT" else CommandPlanner)(route, deadline, options, name not in READ_ONLY)
+    planner = _WAITS.get(name, CommandPlanner)(route, deadline, options, name not in READ_ONLY)
     results = yield from run_steps(planner, [args])
     if name in _OF_SCRIPT_CACHE and _needs_primary(route, name, results[0]):
         planner.writes = True

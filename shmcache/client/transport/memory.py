@@ -39,6 +39,8 @@ class Call:
         call, arguments = codec.decode_control(payload)
         if call == "wait":
             return codec.encode_results([0])
+        if call == "fsyncs":
+            return codec.encode_results([{"mark": None, "is_replica": False, "local": None, "rows": 0}])
         command = arguments.get("words", [call])[0]
         hint = (
             "; SHMCACHE_MEMORY and SHMCACHE_POLICY set the limit and the policy"

@@ -21,7 +21,7 @@ import time
 from enum import IntEnum
 from typing import Final, Self
 
-from ..._engine import Pages
+from ..._engine import DISK_LAYOUT, Pages
 from .directory import SHARDS_MAX
 from .names import persistence_name
 from .regions import mapped, opened, taken
@@ -30,8 +30,8 @@ PERSISTENCE_LAYOUT_VERSION: Final = 1
 _MAGIC: Final = b"SHMCKEEP"
 _HEADER: Final = struct.Struct("<8sII48x")
 _WORDS_AT: Final = 64
-_ROWS_AT: Final = _WORDS_AT + 64 * 8
-_ROW_BYTES: Final = 64
+_ROWS_AT: Final = DISK_LAYOUT["ROWS_AT"]
+_ROW_BYTES: Final = DISK_LAYOUT["ROW_BYTES"]
 _BYTES: Final = _ROWS_AT + SHARDS_MAX * _ROW_BYTES
 _TEXT_ATTEMPTS_MAX: Final = 10
 _TEXT_PAUSE_S: Final = 0.001
@@ -60,7 +60,7 @@ class Word(IntEnum):
     """A number for these logs, drawn when their regions were new."""
     CONTINUES = 1
     """Segment of the append-only file that the data were read up to at a cold start, and after which it goes on; 0: none."""
-    STATE = 2
+    STATE = DISK_LAYOUT["STATE"]
     ALWAYS = 3
     """1: a reply to a write waits until it is on the disk (`aof always`)."""
     REFUSES = 4

@@ -12,7 +12,8 @@ where there is or was a relay, and lives as long as the data regions.
     64      32 x 8  words, uint64: see `Word`
     320     256     a bit for each worker and gateway thread, which sets it to be woken (`engine/shm/src/acks.rs`)
     576     8192    stamps: for each shard of the upstream, up to which stamp its log is applied here
-    8768    262144  acks: 32 replicas x 1024 shards, uint64: log position that the replica has applied
+    8768    262144  acks: 32 replicas x 1024 shards, uint64: log position that the replica has applied.
+                    With up to 512 shards, column 512 + shard is 1 + the position that it has fsynced, or 0
     270912  524288  two bodies of 262144: length (4), crc32 (4), JSON of `Identity`; word BODY names the one in force
 
 Every word is written whole, by one aligned store. Positions and stamps only grow while a link lasts.
@@ -87,6 +88,8 @@ class Word(IntEnum):
     """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
 
 
+FSYNCS_AT: Final = ACKS_LAYOUT["FSYNCS_AT"]
+"""The first column of fsyncs, and so the largest number of shards that can have them."""
 IN_CLUSTER: Final = 1 << 62
 STANDBY_ABSENT: Final = ACKS_LAYOUT["STANDBY_ABSENT"]
 """A standby has no row: nothing counts as acknowledged."""

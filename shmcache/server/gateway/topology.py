@@ -7,6 +7,7 @@ from ..._engine import EngineError, Pages
 from ...client.routing.routes import Attachment, LocalRoute
 from ...errors import InstanceNotFound
 from ...limits import MESSAGE_BYTES_MAX
+from ...protocol.shm.names import persistence_name
 from ...protocol.shm.regions import opened
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.lines import SCHEME, Opening
@@ -76,15 +77,15 @@ class Topology:
         if logs == self._logs and not needs_acks:
             return
         with contextlib.suppress(InstanceNotFound, EngineError), contextlib.ExitStack() as stack:
-            names = [shard.log_name for shard in attachment.snapshot.shards]
-            descriptors = [stack.enter_context(opened(name, writable=True)) for name in names]
             if logs != self._logs:
-                gateway.port.set_logs(descriptors)
+                names = [shard.log_name for shard in attachment.snapshot.shards]
+                descriptors = [stack.enter_context(opened(name, writable=True)) for name in names]
+                gateway.port.set_logs(descriptors, f"/dev/shm{persistence_name(gateway.instance)}")
                 self._logs = logs
             if needs_acks:
                 region = ReplicationRegion.open(gateway.instance, writable=True)
                 acks = region.acks(is_in_cluster=gateway.node is not None)
-                gateway.port.set_acks(acks, descriptors, first_waiter(gateway.settings.number))
+                gateway.port.set_acks(acks, first_waiter(gateway.settings.number))
                 self._logs_of_acks = logs
 
     def connect(self) -> None:

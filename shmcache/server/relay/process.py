@@ -214,7 +214,7 @@ class RelayProcess:
                 poll_ms = idle_ms
                 for wires in self._wires:
                     wires.look()
-            self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000)))
+            self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000, (relay.fsyncs.due_at - now) * 1000)))
             for link in relay.links.values():
                 if link.acks_due:
                     link.flush()

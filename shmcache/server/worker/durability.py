@@ -2,7 +2,7 @@
 
 from ...errors import InstanceNotFound, LayoutMismatch
 from ...protocol.shm.names import persistence_name
-from ...protocol.shm.persistence import PersistenceRegion, Row, Word
+from ...protocol.shm.persistence import PersistenceRegion, Row, State, Word
 
 
 class Disk:
@@ -35,6 +35,12 @@ class Disk:
         if self._region is None or not self.refuses:
             return ""
         return self._region.trouble
+
+    def has(self, position: int) -> bool | None:
+        """Whether the append-only file has the log on disk up to there; None without such a file."""
+        if self._region is None or self._region.state == State.OFF:
+            return None
+        return self._region.row(self._shard, Row.DURABLE) >= position
 
     def position(self) -> int | None:
         """Log position up to which everything is on the disk; None unless replies wait for it."""

@@ -296,6 +296,8 @@ class Service:
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._doors.lines.fenced_writes
             return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more
+        if call == "fsyncs":
+            return self._replicating.fsyncs(arguments.get("mark"))
         if call == "leases":
             return {"leases": self._owner.leases, "waiters": len(self._waiters.parked)}
         if call == "command_calls":

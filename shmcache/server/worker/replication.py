@@ -1,5 +1,6 @@
 """What a worker has to do with replication: its role, records to apply, the replicas' acknowledgements."""
 
+import secrets
 import time
 from typing import Any, Final
 
@@ -8,7 +9,7 @@ from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
 from ...limits import DROP_SLICE_US, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.shm.cluster import ClusterRegion
-from ...protocol.shm.replication import ReplicationRegion, Word, digest_word
+from ...protocol.shm.replication import FSYNCS_AT, ReplicationRegion, Word, digest_word
 from ...protocol.wire import codec, frames
 from ...protocol.wire.needs import Ack, parse_ack
 from ..common.paths import bell_path
@@ -44,6 +45,8 @@ class Replicating:
         self.disk = Disk(settings.instance, self._shard)
         self.watches_writes = False
         """Whether writes may be refused or held, so that the engine's rule has to be renewed often."""
+        self._token = secrets.randbits(62)
+        """Tells this worker's log positions from those of another instance."""
         self._open_region()
         self._note_needs()
 
@@ -144,6 +147,19 @@ class Replicating:
         if region is None or acks is None or acks.standby_position(self._shard) is None:
             return True
         return region.word(Word.STANDBY_LIBRARIES) == digest_word(digest)
+
+    def fsyncs(self, mark: list[int] | None) -> dict[str, Any]:
+        """Which disks have the log up to the `mark` of an earlier answer, or else up to its end."""
+        self.look()
+        region, acks = self._region, self._acks
+        token = self._token + (region.word(Word.FULL_SYNCS) if region else 0)
+        position = mark[1] if mark and mark[0] == token else self._owner.log_position
+        return {
+            "mark": [token, position],
+            "is_replica": region is not None and bool(region.word(Word.IS_REPLICA)),
+            "local": self.disk.has(position),
+            "rows": acks.fsynced_rows(self._shard, position) if acks and region and region.shards <= FSYNCS_AT else 0,
+        }
 
     # --- the relay's calls --------------------------------------------------------------------------
     def call(self, name: str, arguments: dict[str, Any]) -> Any:

@@ -5,6 +5,7 @@ use crate::pages::PyPages;
 use protocol::sockets::Ringer;
 use pyo3::prelude::*;
 use shm::acks::{self, Acks};
+use shm::disk;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use worker::ack::Ack;
@@ -29,6 +30,10 @@ impl PyAcks {
 
     fn standby_position(&self, shard: u64) -> PyResult<Option<u64>> {
         Ok(self.0.standby_position(checked_shard(shard)?))
+    }
+
+    fn fsynced_rows(&self, shard: u64, position: u64) -> PyResult<u32> {
+        Ok(self.0.rows_with([(checked_shard(shard)?, position)].into_iter(), true))
     }
 
     fn take_waiters(&self, shards: Vec<u64>) -> PyResult<Vec<u64>> {
@@ -71,9 +76,16 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
         ("OFFLINE_ROWS", acks::OFFLINE_ROWS),
         ("STANDBY_ABSENT", acks::STANDBY_ABSENT),
         ("ROWS_AT", acks::ROWS_AT),
+        ("FSYNCS_AT", acks::FSYNCS_AT),
         ("FIRST_PORT_WAITER", acks::FIRST_PORT_WAITER),
     ]);
     module.add("ACKS_LAYOUT", layout)?;
+    let layout = [
+        ("STATE", disk::STATE),
+        ("ROWS_AT", disk::ROWS_AT),
+        ("ROW_BYTES", disk::ROW_BYTES),
+    ];
+    module.add("DISK_LAYOUT", HashMap::from(layout))?;
     module.add("NAMED_ACKS", worker::ack::NAMES.into_pyobject(module.py())?)?;
     module.add_function(wrap_pyfunction!(needed_acks, module)?)?;
     module.add_class::<PyAcks>()?;

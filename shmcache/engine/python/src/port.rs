@@ -8,8 +8,8 @@ use crate::pages::PyPages;
 use crate::reading::reader::PyReader;
 use net::port::rows::ROWS;
 use net::port::{
-    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Question, Redirects,
-    Replication, Request, Shared, Thread, Topology, Tracking, Verdict,
+    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Question, Redirects, Request,
+    Shared, Thread, Topology, Tracking, Verdict,
 };
 use protocol::acl::Rights;
 use protocol::lines::Line;
@@ -247,25 +247,23 @@ impl PyPort {
         Ok(())
     }
 
-    fn set_logs(&self, py: Python, logs: Vec<i32>) -> PyResult<()> {
+    fn set_logs(&self, py: Python, logs: Vec<i32>, disk_path: PathBuf) -> PyResult<()> {
+        let pages = logs.iter().map(|&fd| Pages::new(borrow_fd(fd)?).map_err(failed));
+        let pages: Arc<[Pages]> = pages.collect::<PyResult<_>>()?;
         let logs = Arc::new(logs.into_iter().map(copy_of).collect::<PyResult<Vec<_>>>()?);
-        self.each(py, true, |io| io.cx.changes.set_logs(logs.clone()));
+        self.each(py, true, |io| {
+            io.cx.changes.set_logs(logs.clone());
+            io.cx.waits.set_logs(pages.clone(), disk_path.clone());
+        });
         Ok(())
     }
 
-    fn set_acks(&self, py: Python, acks: &PyAcks, logs: Vec<i32>, first_waiter: u64) -> PyResult<()> {
+    fn set_acks(&self, py: Python, acks: &PyAcks, first_waiter: u64) -> PyResult<()> {
         if !(FIRST_PORT_WAITER..=WAITERS - self.threads.len() as u64).contains(&first_waiter) {
             return Err(failed(format!("{first_waiter} is not the number of a thread")));
         }
-        let logs = logs.into_iter().map(|fd| Pages::new(borrow_fd(fd)?).map_err(failed));
-        let replication = Arc::new(Replication {
-            acks: acks.0.clone(),
-            logs: logs.collect::<PyResult<_>>()?,
-        });
         self.each(py, true, |io| {
-            io.cx
-                .waits
-                .set_replication(replication.clone(), first_waiter + io.number as u64)
+            io.cx.waits.set_acks(acks.0.clone(), first_waiter + io.number as u64)
         });
         Ok(())
     }

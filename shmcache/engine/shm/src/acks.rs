@@ -31,6 +31,9 @@ pub const STANDBY_ABSENT: u64 = 1 << 61;
 pub const ROWS_AT: u64 = 8768;
 pub const ROWS: u64 = 32;
 const SHARDS: u64 = 1024;
+/// The column of shard 0's fsync: 1 + the position that the replica's append-only file has on disk, or 0 without a report.
+/// An instance with more shards than this needs these columns for positions.
+pub const FSYNCS_AT: u64 = SHARDS / 2;
 /// A worker's number as a waiter is its shard. The threads of the Redis port follow.
 pub const FIRST_PORT_WAITER: u64 = SHARDS;
 pub const WAITERS: u64 = 2 * SHARDS;
@@ -117,20 +120,28 @@ impl Acks {
         positions.filter(|&position| position > 0).collect()
     }
 
-    /// How many online replicas have every shard's log up to its end in `ends`.
-    pub fn count(&self, ends: &[u64]) -> u32 {
+    /// A bit for the row of each online replica that has all these (shard, position); if `on_disk`, in its append-only file.
+    pub fn rows_with(&self, ends: impl Iterator<Item = (u64, u64)> + Clone, on_disk: bool) -> u32 {
         let offline = self.word(OFFLINE_ROWS);
-        let ends = || (0..).zip(ends.iter().copied());
-        let has_all = |&row: &u64| ends().all(|(shard, end)| self.position(row, shard) >= end);
-        let count = ones(!offline % (1 << ROWS)).filter(has_all).count() as u32;
+        let is_fsynced = |row, shard, end| shard < FSYNCS_AT && self.position(row, FSYNCS_AT + shard) > end;
+        let has = |row, (shard, end)| self.position(row, shard) >= end && (!on_disk || is_fsynced(row, shard, end));
+        let rows = ones(!offline % (1 << ROWS)).filter(|&row| ends.clone().all(|end| has(row, end)));
+        let rows = rows.fold(0, |bits, row| bits | 1 << row);
         // A row may have passed to another replica meanwhile.
-        let is_valid = count > 0 && ends().all(|(shard, end)| self.ceiling(shard) >= end) && self.word(OFFLINE_ROWS) == offline;
-        // A relay of an earlier release marks no row as offline, and every row has empty logs.
+        let is_valid =
+            rows != 0 && ends.clone().all(|(shard, end)| self.ceiling(shard) >= end) && self.word(OFFLINE_ROWS) == offline;
         if is_valid {
-            count.min(self.replicas())
+            rows
         } else {
             0
         }
+    }
+
+    /// How many online replicas have every shard's log up to its end in `ends`.
+    pub fn count(&self, ends: &[u64], on_disk: bool) -> u32 {
+        let rows = self.rows_with((0..).zip(ends.iter().copied()), on_disk);
+        // A relay of an earlier release marks no row as offline, and every row has empty logs.
+        rows.count_ones().min(self.replicas())
     }
 
     /// Have the relay ring this waiter after the next acknowledgement. Read the positions after this call.

@@ -10,6 +10,7 @@ pub mod clock;
 pub mod compact;
 pub mod curve;
 pub mod databases;
+pub mod disk;
 pub mod entropy;
 pub mod envelope;
 pub mod events;

@@ -55,7 +55,7 @@ pub(super) enum Wait {
     Python(Question, bool),
     /// So many confirmations of the hub.
     Subscriptions(usize),
-    /// It is blocked in WAIT.
+    /// It is blocked in WAIT or WAITAOF.
     Replicas,
 }
 

@@ -22,7 +22,6 @@ mod waves;
 
 pub use connection::{Closing, Connection, Verdict};
 pub use redirects::Redirects;
-pub use replicas::Replication;
 pub use thread::{Io, Thread};
 pub use tracking::Tracking;
 pub use waves::{Failure, Handed, Outcome};

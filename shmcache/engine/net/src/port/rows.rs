@@ -63,7 +63,7 @@ fn action(name: &str) -> Action {
         "DISCARD" => Action::Discard,
         "WATCH" => Action::Watch,
         "UNWATCH" => Action::Unwatch,
-        "WAIT" => Action::Wait,
+        "WAIT" | "WAITAOF" => Action::Wait,
         "PUBLISH" | "SPUBLISH" => Action::Publish {
             is_shard: name == "SPUBLISH",
         },
