@@ -810,6 +810,29 @@ IMPORT_STATE_S: Final = 1.0
 """How often an import from a Redis notes how far it has come."""
 REDIS_TIMEOUT_S: Final = 30.0
 """A Redis that has not answered by then is taken for gone."""
+IMPORT_NOTE_BYTES_MAX: Final = 1 << 20
+"""What an import that follows a Redis keeps in a worker of the target: some hundred bytes for each Redis node."""
+FOLLOW_SPOOL_MEMORY_BYTES_MAX: Final = 64 << 20
+"""Received data that wait in memory, for all primaries together. More waits in temporary files."""
+FOLLOW_SPOOL_FILE_BYTES: Final = 64 << 20
+"""One of those files. Each is deleted when it has been read."""
+FOLLOW_READ_BYTES: Final = 1 << 20
+FOLLOW_FRAME_BYTES: Final = 1 << 20
+"""Commands that are sent to a worker at a time, a larger transaction excepted."""
+FOLLOW_POLL_S: Final = 0.2
+"""How often an import asks for the source's offset, acknowledges, and updates its state in the target."""
+FOLLOW_PROBE_TIMEOUT_S: Final = 2.0
+"""For connecting to a Redis node, and for asking it who the primary is."""
+FOLLOW_SILENCE_S: Final = 60.0
+"""A replication link without any data for so long is broken. Redis' `repl-timeout` has the same default."""
+FOLLOW_DEAD_S: Final = 5.0
+"""An import whose state has not changed for so long has ended, and another one may take its lock."""
+CUTOVER_PAUSE_S: Final = 5.0
+"""The pause of the source's writes before the target opens. A cutover that needs longer is given up."""
+CUTOVER_DUMP_BYTES_MAX: Final = 128 << 20
+"""Of a key that takes more memory in Redis, a cutover compares only the length and the TTL."""
+CUTOVER_HOLD_S: Final = 86_400.0
+"""The pause after the target has opened. It has to outlast a killed cutover, or the held writes would be lost."""
 
 assert IMPORT_BATCH_COMMANDS <= CLIENT_BATCH_COMMANDS_MAX
 assert MOVED_PAGE_BYTES <= IMPORT_BATCH_BYTES <= REQUEST_BYTES_SOFT_MAX

@@ -298,6 +298,8 @@ class Service:
             return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more
         if call == "fsyncs":
             return self._replicating.fsyncs(arguments.get("mark"))
+        if call == "import_lock":
+            return self._replicating.import_lock.call(arguments)
         if call == "leases":
             return {"leases": self._owner.leases, "waiters": len(self._waiters.parked)}
         if call == "command_calls":

@@ -15,6 +15,7 @@ from ...protocol.wire.needs import Ack, parse_ack
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 from .durability import Disk
+from .import_lock import ImportLock
 from .listener import Doors
 
 _NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp"})
@@ -37,6 +38,7 @@ class Replicating:
         self._region: ReplicationRegion | None = None
         self._acks: _engine.Acks | None = None
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
+        self.import_lock = ImportLock(owner)
         self.paused = False
         self._grace_until = 0.0
         """The end of the pause of a demoted worker whose instance forwards writes; 0: there is none."""
@@ -67,7 +69,8 @@ class Replicating:
     @property
     def mode(self) -> int:
         """What the engine may do with plain batches by itself at this moment (`_engine.Lines.serve`)."""
-        return _engine.LINES_ANSWER if self.refuse(0, 0, {}) is None else _engine.LINES_PASS
+        is_open = not self.import_lock.sees_writes and self.refuse(0, 0, {}) is None
+        return _engine.LINES_ANSWER if is_open else _engine.LINES_PASS
 
     def _open_region(self) -> None:
         if self._region is None:
@@ -89,6 +92,8 @@ class Replicating:
                 return "NOTDURABLE", f"{trouble}; not executed"
             if self._min_replicas and self._lacks_replicas():
                 return "NOREPLICAS", f"fewer than {self._min_replicas} replicas are connected and within --min-replicas-lag; not executed"
+            if refusal := self.import_lock.refuse(options):
+                return refusal
         staleness_ms = options.get("max_staleness_ms")
         after = options.get("after_stamp")
         if staleness_ms is None and after is None:
@@ -195,6 +200,7 @@ class Replicating:
                 self._owner.configure(replica=bool(arguments["replica"]) or self.paused, epoch=int(arguments["epoch"]))
                 if arguments["replica"]:
                     _engine.unblock_writers(self._owner)
+                    self.import_lock.release()
                 self._owner.raise_stamp(int(arguments.get("stamp", 0)))
                 self._owner.set_primary(str(arguments["primary"]))
                 self._log.info("role", **arguments)

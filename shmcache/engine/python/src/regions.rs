@@ -155,7 +155,8 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
     dict.set_item("clean", load(header::CLEAN) == 1)?;
     dict.set_item("is_spread", load(header::IS_SPREAD) != 0)?;
     dict.set_item("is_replica", load(header::REPLICA) != 0)?;
-    dict.set_item("policy", Policy::stored(&load).name())?;
+    let is_importing = load(header::IMPORT_LOCK) != 0;
+    dict.set_item("policy", if is_importing { Policy::NoEviction } else { Policy::stored(&load) }.name())?;
     let state = match load(header::STATE) {
         STATE_SERVING | STATE_SHARDED => "serving",
         STATE_RETIRED => "retired",

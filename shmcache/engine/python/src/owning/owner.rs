@@ -450,6 +450,16 @@ impl PyOwner {
         Ok(self.get()?.is_replica())
     }
 
+    #[getter]
+    fn import_lock(&mut self) -> PyResult<u64> {
+        Ok(self.get()?.import_lock())
+    }
+
+    fn set_import_lock(&mut self, token: u64) -> PyResult<()> {
+        self.get()?.set_import_lock(token);
+        Ok(())
+    }
+
     fn raise_stamp(&mut self, stamp: u64) -> PyResult<()> {
         self.get()?.note_stamp(stamp);
         Ok(())

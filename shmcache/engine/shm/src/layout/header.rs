@@ -15,6 +15,8 @@ pub const CREATED_MS: u64 = 72;
 pub const STAMP_BASE: u64 = 80;
 /// Unix time in ms at which the clock of a `memory://` cache stands; 0: the system's clock counts, as for every server.
 pub const FIXED_MS: u64 = 88;
+/// The token of the import that has locked this shard; 0 = none (`owner/role/import_lock.rs`).
+pub const IMPORT_LOCK: u64 = 96;
 /// 1: the instance gives neighbouring slots to different shards (`protocol/shm/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 

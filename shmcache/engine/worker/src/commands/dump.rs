@@ -137,7 +137,7 @@ pub fn restore(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<()
     };
     // The shard may borrow the other shards' memory.
     let payload = Payload::open(args[3], owner.granted_bytes().saturating_mul(owner.shard().1) as usize)?;
-    let is_gone = deadline != 0 && deadline <= owner.now_ms;
+    let is_gone = deadline != 0 && deadline <= owner.expiry_ms();
     if payload.kind == Kind::String {
         let value = payload.string()?;
         if is_gone {
@@ -147,13 +147,13 @@ pub fn restore(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<()
         }
     } else {
         // All of it is looked through before any of it counts.
-        let (living, bytes) = count(&payload, owner.now_ms)?;
+        let (living, bytes) = count(&payload, owner.expiry_ms())?;
         if is_gone || living == 0 && !options.append {
             owner.remove(key);
         } else if taken && options.append {
             append(owner, key, &payload)?;
         } else if living <= BATCH && bytes <= BATCH_BYTES && payload.kind != Kind::Stream {
-            let elements = small(&payload, owner.now_ms)?;
+            let elements = small(&payload, owner.expiry_ms())?;
             owner.store(key, payload.kind, &elements, deadline)?;
         } else {
             owner.store_filled(key, payload.kind, deadline, bytes, |owner, large| {
@@ -219,7 +219,7 @@ fn fill(
     payload: &Payload,
     put: &mut dyn FnMut(&mut Owner, &[Element]) -> Read<()>,
 ) -> Result<(), Fail> {
-    let (now_ms, mut batch, mut bytes, mut state) = (owner.now_ms, Vec::new(), 0, State::default());
+    let (now_ms, mut batch, mut bytes, mut state) = (owner.expiry_ms(), Vec::new(), 0, State::default());
     payload.visit(&mut |name, value, deadline| {
         if large.kind == Kind::Stream && name == STATE {
             state = State::of_value(value);

@@ -308,7 +308,7 @@ fn expire(
     let old = owner.deadline(&entry) as i64;
     let refused = nx && old != 0 || xx && old == 0 || gt && (old == 0 || deadline <= old) || lt && old != 0 && deadline >= old;
     if !refused {
-        if deadline <= owner.now_ms as i64 {
+        if deadline <= owner.expiry_ms() as i64 {
             owner.remove(args[1]);
         } else {
             owner.set_deadline(args[1], &entry, deadline as u64)?;

@@ -349,7 +349,7 @@ impl Owner {
             let offset = write.pending.offset?;
             let meta = self.map.meta(offset);
             let deadline = self.map.deadline(offset, meta);
-            (!meta.is_part() && (deadline == 0 || deadline > self.now_ms)).then(|| (key.to_vec(), meta.kind_code()))
+            (!meta.is_part() && (deadline == 0 || deadline > self.expiry_ms())).then(|| (key.to_vec(), meta.kind_code()))
         });
         live.collect()
     }

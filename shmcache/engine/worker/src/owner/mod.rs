@@ -314,7 +314,7 @@ impl Owner {
     #[inline]
     fn is_expired(&self, entry: &Entry) -> bool {
         let deadline = self.deadline(entry);
-        deadline != 0 && deadline <= self.now_ms
+        deadline != 0 && deadline <= self.expiry_ms()
     }
 
     pub fn index_state(&self) -> IndexState {

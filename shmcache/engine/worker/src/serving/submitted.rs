@@ -146,7 +146,7 @@ impl Lines {
     }
 }
 
-/// The reply to a batch that turns out to only read, while too few replicas or a failing disk forbid writes. It waits for nothing.
+/// The reply to a batch that turns out to only read, while too few replicas, a failing disk or an import forbid writes. It waits for nothing.
 ///
 /// Clients cannot know whether a script writes, and the gateway does not flag transactions as read-only.
 fn execute_reads(batch: &[u8], flags: u32, refusal: Refusal, owner: &mut Owner, latencies: &mut Latencies) -> Option<Vec<u8>> {
@@ -154,6 +154,7 @@ fn execute_reads(batch: &[u8], flags: u32, refusal: Refusal, owner: &mut Owner, 
     let code = match refusal.0 {
         "NOREPLICAS" => "NOREPLICAS",
         "NOTDURABLE" => "MISCONF",
+        "LOADING" => "LOADING",
         _ => return None,
     };
     let may_only_read = |name: &[u8]| match table::find(name) {

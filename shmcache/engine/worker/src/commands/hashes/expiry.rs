@@ -270,7 +270,7 @@ fn expire(owner: &mut Owner, args: &Args, factor: i64, from: i64, name: &str, ou
     let deadline = deadline.ok_or_else(|| invalid_expire(name))? as u64;
     let condition = Condition::named(args[3]);
     let fields = fields_at(args, 3 + condition.is_some() as usize, 1)?;
-    let decide = change_of(deadline, owner.now_ms, condition.unwrap_or(Condition::Always));
+    let decide = change_of(deadline, owner.expiry_ms(), condition.unwrap_or(Condition::Always));
     let codes = change_fields(owner, args[1], fields, decide)?;
     write_codes(&codes, out);
     Ok(())
@@ -345,7 +345,7 @@ fn get_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     let deadline = options.deadline(owner.now_ms, "hgetex")?;
     write_values(owner, args[1], fields, out)?;
     if let Some(deadline) = deadline {
-        change_fields(owner, args[1], fields, change_of(deadline, owner.now_ms, Condition::Always))?;
+        change_fields(owner, args[1], fields, change_of(deadline, owner.expiry_ms(), Condition::Always))?;
     } else if options.persist {
         owner.set_event(HPERSIST);
         change_fields(owner, args[1], fields, |old| match old {
@@ -381,7 +381,7 @@ fn set_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
         }
     }
     match deadline {
-        Some(deadline) if deadline <= owner.now_ms => {
+        Some(deadline) if deadline <= owner.expiry_ms() => {
             let fields: Vec<&[u8]> = pairs.iter().map(|pair| pair.0).collect();
             owner.set_event(HDEL);
             delete_fields(owner, args[1], &fields)?;

@@ -3,6 +3,7 @@
 use super::args::{id_arg, parse_id, start_arg};
 use super::groups::{group_at, meet};
 use super::{write_entry, write_id};
+use super::progress::Extent;
 use crate::owner::collections::large::Large;
 use crate::owner::collections::stream::{Group, Pending, StreamId};
 use crate::owner::Owner;
@@ -99,14 +100,10 @@ fn claim(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
     let terms = Terms::parse(&args[5 + ids.len()..], least_idle, owner.now_ms)?;
     let claimed = owner.several(2 * ids.len() + 2, |owner| {
         if terms.last > group.last {
-            owner.put_group(
-                &large,
-                name,
-                Group {
-                    last: terms.last,
-                    ..group
-                },
-            )?;
+            // Redis 7.0 replicates XREADGROUP as one XCLAIM for each entry, without the group's read counter.
+            let is_read = owner.import_lock() != 0 && ids == [terms.last];
+            let read = if is_read { Extent::of(owner, &large).read(group.read, terms.last) } else { group.read };
+            owner.put_group(&large, name, Group { last: terms.last, read })?;
         }
         let mut claimed = Vec::new();
         for &id in &ids {

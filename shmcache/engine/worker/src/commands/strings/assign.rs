@@ -201,7 +201,7 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
 
 /// Store a value with a deadline (0: none), or with that of the `old` entry. A deadline in the past deletes the key.
 fn assign(owner: &mut Owner, key: &[u8], value: &[u8], old: Option<Entry>, deadline: Option<u64>) -> Result<(), Fail> {
-    if deadline.is_some_and(|deadline| deadline != 0 && deadline <= owner.now_ms) {
+    if deadline.is_some_and(|deadline| deadline != 0 && deadline <= owner.expiry_ms()) {
         owner.set_event(DEL);
         owner.remove(key);
         return Ok(());
@@ -288,7 +288,7 @@ pub fn getex(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
         _ => lifetime.deadline(owner, "getex")?,
     };
     if let (Some(deadline), Some(entry)) = (deadline, owner.lookup(args[1])) {
-        if deadline != 0 && deadline <= owner.now_ms {
+        if deadline != 0 && deadline <= owner.expiry_ms() {
             owner.set_event(DEL);
             owner.remove(args[1]);
         } else {

@@ -393,7 +393,7 @@ impl Owner {
 
     /// Whether this owner evicts living keys.
     pub(crate) fn evicts(&self) -> bool {
-        !self.is_replica() && self.evictor.policy != Policy::NoEviction
+        !self.is_replica() && self.evictor.policy != Policy::NoEviction && self.import_lock() == 0
     }
 
     /// Whether the entry of this word would go if everything went that may.

@@ -310,7 +310,7 @@ impl Owner {
     /// False for a hash's field whose deadline has passed, and that is not reclaimed yet.
     pub fn item_lives(&self, item: Item) -> bool {
         let deadline = self.item_deadline(item);
-        deadline == 0 || deadline > self.now_ms
+        deadline == 0 || deadline > self.expiry_ms()
     }
 
     /// What an entry says of itself.

@@ -88,6 +88,6 @@ impl Owner {
     /// Whether the shard deletes expired keys and evicts.
     #[inline]
     pub(in crate::owner) fn removes_keys(&self) -> bool {
-        !self.role.replica && !self.role.fence.is_closed
+        !self.role.replica && !self.role.fence.is_closed && self.role.import_lock == 0
     }
 }

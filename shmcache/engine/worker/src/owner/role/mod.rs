@@ -2,6 +2,7 @@
 
 mod displacing;
 mod fencing;
+mod import_lock;
 mod replica;
 pub(super) mod stale;
 
@@ -14,6 +15,8 @@ pub(super) struct Role {
     /// See `replica.rs`.
     replica: bool,
     fence: fencing::Fence,
+    /// See `import_lock.rs`.
+    import_lock: u64,
     /// Address of the primary, for refusals.
     primary: String,
     epoch: u32,
@@ -31,6 +34,7 @@ impl Role {
     pub fn load(map: &OwnerMap) -> Role {
         Role {
             replica: map.load(header::REPLICA) != 0,
+            import_lock: map.load(header::IMPORT_LOCK),
             epoch: map.load(header::EPOCH) as u32,
             node: map.load(header::NODE).min(MAX_NODE as u64) as u16,
             ..Role::default()
