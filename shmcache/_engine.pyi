@@ -857,6 +857,11 @@ class Owner:
         """The epoch in which the shard may write now; 0 if it is fenced, 1 if it is in no cluster."""
     @property
     def is_replica(self) -> bool: ...
+    @property
+    def import_lock(self) -> int:
+        """The token of the import that has locked the shard; 0: none."""
+    def set_import_lock(self, token: int) -> None:
+        """While the token is not 0, the shard neither expires nor evicts. It is kept in the region."""
     def raise_stamp(self, stamp: int) -> None:
         """Give only larger stamps from now on."""
     def set_primary(self, address: str) -> None:
@@ -1073,6 +1078,46 @@ class Decisions:
         last transaction of each shard."""
     def final_outcome(self, token: int, shard: int, log_fd: int) -> bool:
         """Asked of a decider without an owner: the outcome that its successor will find. The caller holds the region's lock."""
+
+@final
+class Batches:
+    """Commands that wait to be sent to the workers of one or more replica sets."""
+
+    def __new__(cls, set_of: bytes, sets: list[tuple[bytes, int]], frame_bytes: int) -> Batches:
+        """`set_of`: a slot table of indexes into `sets`, which has each set's slot table and shard count."""
+    @property
+    def is_full(self) -> bool: ...
+    def add(self, commands: list[list[bytes]]) -> bool:
+        """Add an atomic unit with its keys as they are stored. False if it spans sets. Raises CommandError."""
+    def take_wave(self) -> list[tuple[int, int, int, int, bytes]]:
+        """Set, shard, slot, flags and payload of frames that may be in flight together; empty at the end."""
+
+@final
+class CommandStream:
+    """The replication stream of a Redis primary."""
+
+    def __new__(
+        cls, offset: int, database: int, ignored: list[bytes], rewritten: dict[bytes, list[bytes]]
+    ) -> CommandStream:
+        """`rewritten`: commands that `read` returns if they have one of these arguments."""
+    @property
+    def offset(self) -> int:
+        """The replication offset after the last unit that was read."""
+    @property
+    def database(self) -> int: ...
+    @property
+    def pending(self) -> int:
+        """Bytes that were pushed and not read yet."""
+    def push(self, data: bytes) -> None: ...
+    def read(self, batches: Batches | None, until: int) -> list[tuple[int, list[bytes]]] | None:
+        """Add commands and transactions to `batches` up to the offset `until`. Raises EngineError.
+
+        Returns None at that offset or at the end of the data, an empty list if `batches` is full, or else a unit
+        that the caller has to apply: commands with their databases. Without `batches` it returns all units.
+        """
+
+def has_error(reply: bytes) -> bool:
+    """Whether any result in the reply to a batch is an error."""
 
 @final
 class DumpFile:

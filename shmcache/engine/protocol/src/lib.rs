@@ -8,6 +8,7 @@ pub mod calls;
 pub mod decode;
 pub mod dispatch;
 mod fail;
+pub mod following;
 pub mod hub_wire;
 pub mod info;
 pub mod keys;

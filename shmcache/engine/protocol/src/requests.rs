@@ -78,6 +78,13 @@ impl Parser {
         self.spans.iter().map(|&(begin, end)| &data[begin..end]).collect()
     }
 
+    /// Its first argument; empty if it has none.
+    #[inline]
+    pub fn name<'a>(&'a self, data: &'a [u8]) -> &'a [u8] {
+        let data = self.inline.as_deref().unwrap_or(data);
+        self.spans.first().map_or(b"", |&(begin, end)| &data[begin..end])
+    }
+
     /// Go on to the next request.
     #[inline]
     pub fn reset(&mut self) {

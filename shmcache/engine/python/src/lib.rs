@@ -9,6 +9,7 @@ mod dispatcher;
 mod dumps;
 mod embedded;
 mod errors;
+mod following;
 #[cfg(target_os = "linux")]
 mod hub;
 mod interrupts;
@@ -140,6 +141,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     blocks::register(module)?;
     values::envelopes::register(module)?;
     errors::register(module)?;
+    following::register(module)?;
     reading::stream::register(module)?;
     reading::survey::register(module)?;
     reading::fetcher::register(module)?;
