@@ -54,6 +54,7 @@ nav:
       - operations/sizing-and-eviction.md
       - operations/persistence.md
       - operations/import-export.md
+      - operations/following.md
       - operations/replication.md
       - operations/cluster.md
       - operations/kubernetes.md
@@ -94,6 +95,7 @@ nav:
       - internals/cluster.md
       - internals/kubernetes.md
       - internals/slot-moves.md
+      - internals/following.md
       - internals/platforms.md
       - internals/platforms.md
       - internals/testing.md

@@ -11,6 +11,8 @@
     sources.py     which of these formats a file has
     arrival.py     the check that written keys are still there
     loading.py     records into an instance, in batches
+    redis_node.py  the address of a Redis, and a connection to it
+    redis_sentinel.py  the address of a Sentinel's primary
     redis_copy.py  a running Redis into an instance, page by page
     redis_cluster.py  the primaries of a Redis Cluster as one such source
     command.py     `shmcache snapshot export`, `import`

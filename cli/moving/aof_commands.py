@@ -1,4 +1,4 @@
-"""Rewrites the commands of a Redis or Valkey AOF for the replay. No I/O.
+"""Rewrites the commands of a Redis or Valkey AOF, or of a replication stream, for the engine. No I/O.
 
 Redis expires nothing while it loads an AOF: a later PERSIST saves a key whose first TTL has long
 passed, and a later INCR does not revive it. The replay gets the same result by adding `POSTPONE_MS`
@@ -29,6 +29,15 @@ _OPTION_WORDS: Final = {
     **dict.fromkeys((*_TTL_OPTIONS, b"IFEQ", b"IFNE", b"MAXLEN", b"MINID"), 2),
 }
 """The options of SET, XADD and XTRIM that the engine knows, with their number of words."""
+DROPPED_OPTIONS: Final = {
+    b"SET": {b"IFDEQ": 2, b"IFDNE": 2},
+    # KEEPREF is the default, IDMP only affects later requests, and the logged trim is exact.
+    **{name: {b"KEEPREF": 1, b"IDMPAUTO": 2, b"IDMP": 3, b"LIMIT": 2} for name in (b"XADD", b"XTRIM")},
+}
+WITHOUT_EFFECT: Final = tuple(b"PING REPLCONF PUBLISH SPUBLISH SCRIPT PFCOUNT XCFGSET XIDMPRECORD".split())
+"""They change no data that shmcache has."""
+KEYLESS: Final = frozenset(("TRIMSLOTS", "CLUSTER", "SFLUSH"))
+"""Commands that the engine lacks and whose first argument is not a key."""
 
 
 def postponed(time: int, unit_ms: int = 1, latest_ms: int = _KEY_EXPIRY_MS_MAX) -> int:
@@ -103,7 +112,7 @@ def supported_form(command: Command) -> list[Command]:
     """
     match command[0]:
         case b"SET" if len(command) > 3:
-            return [_without(command, 3, {b"IFDEQ": 2, b"IFDNE": 2})]
+            return [_without(command, 3, DROPPED_OPTIONS[b"SET"])]
         case b"MSETEX":
             end = 2 + 2 * int(command[1])
             options = [word for word in command[end:] if word.upper() not in (b"NX", b"XX")]
@@ -113,8 +122,5 @@ def supported_form(command: Command) -> list[Command]:
         case b"RESTORE-ASKING":
             return [[b"RESTORE", *command[1:]]]
         case b"XADD" | b"XTRIM":
-            # KEEPREF is the default, IDMP only affects later requests, and the logged trim is exact.
-            return [_without(command, 2, {b"KEEPREF": 1, b"IDMPAUTO": 2, b"IDMP": 3, b"LIMIT": 2})]
-        case b"PING" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" | b"XCFGSET" | b"XIDMPRECORD":
-            return []
-    return [command]
+            return [_without(command, 2, DROPPED_OPTIONS[command[0]])]
+    return [] if command[0] in WITHOUT_EFFECT else [command]

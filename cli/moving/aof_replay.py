@@ -11,7 +11,7 @@ import itertools
 import secrets
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
 from shmcache._engine import (
     KEY_WRITE,
@@ -29,6 +29,7 @@ from shmcache.protocol.commands import TABLE, has_arity
 from shmcache.protocol.scripts import RUN_SCRIPTS
 
 from .aof_commands import (
+    KEYLESS,
     postpone_ttls,
     postponed,
     postponed_payload,
@@ -40,9 +41,6 @@ from .aof_files import Command
 from .loading import ImportFailed
 from .rdb import RdbKey
 from .records import LIBRARY, Record, moved
-
-_KEYLESS: Final = frozenset(("TRIMSLOTS", "CLUSTER", "SFLUSH"))
-"""Commands that the engine lacks and whose first argument is not a key."""
 
 
 class Replay:
@@ -137,7 +135,7 @@ class Replay:
                 self._execute(name, [b"COPY", prefix + command[1], target, b"REPLACE"])
             case "FUNCTION":
                 self._function(command)
-            case _ if name in _KEYLESS:
+            case _ if name in KEYLESS:
                 raise ValueError(name)
             case _ if name not in TABLE:
                 # The commands of arrays and modules take their key first.

@@ -40,6 +40,12 @@ def import_(
     ] = None,
     as_json: Json = False,
     timeout: Annotated[float, typer.Option("--timeout", help="Timeout for each batch, in seconds.", min=0.001, callback=finite)] = 30.0,
+    sentinel: Annotated[str, typer.Option("--sentinel", metavar="NAME", help="SOURCE is a Sentinel: import its primary of this name.", show_default=False)] = "",
+    follow: Annotated[bool, typer.Option("--follow", help="Attach as a replica and keep applying the source's writes. Locks the target, which must be empty.")] = False,
+    cutover: Annotated[
+        bool, typer.Option("--cutover", help="Follow, compare all keys, pause the source's writes and open the target. After your confirmation the source refuses writes.")
+    ] = False,
+    abort: Annotated[bool, typer.Option("--abort", help="Give up a --follow or --cutover: unlock the target and end the source's pause.")] = False,
 ) -> None:
     """Copy the data of a running Redis server or Redis Cluster, with TTLs. Exits with 1 and counts the missing keys if the import is incomplete."""
     from ..common.progress import progress_bar
@@ -49,8 +55,25 @@ def import_(
     from .loading import Loader
     from .redis_cluster import RedisCluster
     from .redis_copy import RedisSource, State, copy
+    from .redis_node import Address
+    from .redis_sentinel import Sentinels
 
-    origin = RedisSource(source)
+    address = Address(source)
+    if follow or cutover or abort:
+        from ..following import session
+        from ..following.console import Console
+
+        given = {"--match": match, "--rate": rate, "--keep": keep, "--one-node": one_node, "--resume": resume, "--state": state}
+        given |= {"--follow": follow, "--cutover": cutover} if abort else {}
+        if others := [name for name, value in given.items() if value]:
+            raise ConfigError(f"{others[0]} cannot be combined with {'--abort' if abort else '--cutover' if cutover else '--follow'}")
+        if abort:
+            return session.abort(address, sentinel, url, timeout, Console(as_json))
+        return session.follow(address, sentinel, url, timeout, Console(as_json), cuts_over=cutover)
+    if sentinel:
+        with closing(Sentinels(address, sentinel)) as sentinels:
+            address = sentinels.locate()
+    origin = RedisSource(address)
     path = state or Path(f"shmcache-import-{re.sub(r'[^A-Za-z0-9._-]+', '-', origin.shown.partition('://')[2])}.json")
     progress = State(origin.shown, client_url(url) or "shm://default", match)
     if resume:
@@ -79,4 +102,4 @@ def import_(
                 if path.exists():
                     say(f"{progress.seen:,} keys copied; repeat the command with --resume to continue (state file: {path})")
                 raise
-    report(loader, as_json, seconds=round(time.monotonic() - began, 3), source=origin.shown)
+    return report(loader, as_json, seconds=round(time.monotonic() - began, 3), source=origin.shown)

@@ -4,7 +4,6 @@ A page is what one SCAN gives. When all of a page is written, its successor's cu
 to one process of Redis only: after a restart of Redis a copy begins anew.
 """
 
-import contextlib
 import json
 import os
 import re
@@ -14,28 +13,21 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import urlsplit
 
 from shmcache._engine import CommandError
-from shmcache.errors import ConfigError, NotAuthorized, Unavailable
-from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_MAX, REDIS_TIMEOUT_S
+from shmcache.errors import ConfigError
+from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_MAX
 
 from ..common.files import naming
 from .arrival import TargetState
-from .loading import Counts, ImportFailed, Loader
+from .loading import Counts, Loader
 from .records import COLLECTIONS, LIBRARY, Record, moved
-
-try:
-    import redis
-    from redis.backoff import ExponentialBackoff
-    from redis.retry import Retry
-except ImportError:
-    raise ConfigError("importing from Redis requires redis-py: pip install 'shmcache[redis]'") from None
+from .redis_node import Address, redis
+from .redis_sentinel import refuse_sentinel
 
 if TYPE_CHECKING:
     from .redis_cluster import RedisCluster
 
-_PASSWORD: Final = "REDISCLI_AUTH"
 _VERSION: Final = 1
 _STATE_BYTES_MAX: Final = 1 << 16
 _RETRIES: Final = 3
@@ -111,35 +103,12 @@ def _is_denied(answer: Any) -> bool:
 
 
 class RedisSource:
-    """A Redis: the database that its URL names, else all. Raises ConfigError (the URL), NotAuthorized, Unavailable, ImportFailed."""
+    """A Redis: the database that its URL names, else all. Raises ConfigError, NotAuthorized, Unavailable, ImportFailed."""
 
-    def __init__(self, url: str) -> None:
-        self._url = url
-        password = os.environ.get(_PASSWORD)
-        options: dict[str, Any] = {
-            # redis-py 8 would send HELLO, which Redis has only since 6.0.
-            "protocol": 2,
-            "socket_timeout": REDIS_TIMEOUT_S,
-            "socket_connect_timeout": REDIS_TIMEOUT_S,
-            "retry": Retry(ExponentialBackoff(cap=1, base=0.1), _RETRIES),
-        }
-        self._options = options
-        if password and "@" not in url:
-            options["password"] = password
-        try:
-            database = urlsplit(url).path.strip("/")
-            if not url.startswith("unix:") and database and not database.isdecimal():
-                # redis-py would take it for database 0.
-                raise ValueError(f"{database!r} is not a database number")
-            # Its methods are declared for its asyncio client, too: that they may have to be awaited.
-            self._redis: Any = redis.Redis.from_url(url, **options)
-        except (ValueError, redis.RedisError) as error:
-            raise ConfigError(f"expected redis://[USER:PASSWORD@]HOST:PORT/DATABASE: {error}") from None
-        where = self._redis.connection_pool.connection_kwargs
-        # Without user and password: this is shown, and noted in files.
-        host = where["path"] if "path" in where else f"{where.get('host', 'localhost')}:{where.get('port', 6379)}"
-        self._chosen: int | None = int(where["db"]) if "db" in where else None
-        self.shown = f"{url.partition('://')[0]}://{host}" + ("" if self._chosen is None else f"/{self._chosen}")
+    def __init__(self, address: Address) -> None:
+        self._address, self._asking = address, address.asking
+        self._redis = self._client()
+        self._chosen, self.shown = address.database, address.shown
         self.run_id, self.keys = "", 0
         self.databases = [0]
         """Those to copy."""
@@ -150,16 +119,11 @@ class RedisSource:
         self.warnings: list[str] = []
         self.is_cluster = False
 
-    @contextlib.contextmanager
-    def _asking(self) -> Iterator[None]:
-        try:
-            yield
-        except (redis.AuthenticationError, redis.exceptions.NoPermissionError) as error:
-            raise NotAuthorized(f"{self.shown} denied access: {error}") from None
-        except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
-            raise Unavailable(f"{self.shown}: {error}") from None
-        except redis.RedisError as error:
-            raise ImportFailed(f"{self.shown}: {error}") from None
+    def _client(self, **options: Any) -> Any:
+        pool = self._address.pool(retry=redis.retry.Retry(redis.backoff.ExponentialBackoff(cap=1, base=0.1), _RETRIES), **options)
+        client = redis.Redis(connection_pool=pool)
+        client.auto_close_connection_pool = True
+        return client
 
     def open(self) -> None:
         """Connect, and learn what there is."""
@@ -169,6 +133,7 @@ class RedisSource:
             except redis.ResponseError:
                 # INFO is @dangerous. Without its run_id a cursor cannot be resumed.
                 info = {}
+            refuse_sentinel(self._address, info)
             self.run_id = str(info.get("run_id", ""))
             if info.get("master_link_status") == "down":
                 self.warnings.append(f"{self.shown} is a replica without a link to its primary: its data may be outdated")
@@ -190,19 +155,14 @@ class RedisSource:
 
     def sibling(self, host: str, port: int) -> "RedisSource":
         """Another node of its cluster, with the same credentials and options. An empty `host` is this one's."""
-        url = urlsplit(self._url)
-        host = host or url.hostname or "localhost"
-        user, at, _ = url.netloc.rpartition("@")
-        scheme, path = ("redis", "") if url.scheme == "unix" else (url.scheme, url.path)
-        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        return RedisSource(f"{scheme}://{user}{at}{address}{path}?{url.query}")
+        return RedisSource(self._address.sibling(host, port))
 
     def finish(self) -> None:
         """Called after the last page."""
 
     def _probe(self) -> Iterator[tuple[int, Any, Any]]:
         """Database numbers with the replies to SELECT and DBSIZE, up to the first number that does not exist."""
-        with redis.Redis.from_url(self._url, **self._options) as probe:
+        with self._client() as probe:
             yield 0, True, _answers(probe, [("DBSIZE",)])[0]
             for first in range(1, REDIS_DATABASES_MAX, _PROBED_TOGETHER):
                 numbers = range(first, first + _PROBED_TOGETHER)
@@ -236,7 +196,7 @@ class RedisSource:
         """Read a database from now on: its keys go into that of the same number. (What the URL names goes into database 0.)"""
         if database != self._database:
             self._redis.close()
-            self._redis = redis.Redis.from_url(self._url, db=database, **self._options)
+            self._redis = self._client(db=database)
             self._database = database
 
     def libraries(self) -> Iterator[Record]:

@@ -1,0 +1,41 @@
+"""Jobs that append their number to the file DONE, and their worker: `python -m ... KIND PORT`."""
+
+import os
+import sys
+
+import redis
+
+
+def job(number):
+    with open(os.environ["DONE"], "a") as file:
+        file.write(f"{number}\n")
+
+
+def celery_app(port):
+    from celery import Celery
+
+    app = Celery("jobs", broker=f"redis://127.0.0.1:{port}/1", set_as_current=False)
+    app.conf.update(broker_connection_retry_on_startup=True, task_acks_late=True, task_publish_retry=False)
+    app.task(name="job", shared=False)(job)
+    return app
+
+
+def rq_queue(port):
+    from rq import Queue
+
+    return Queue("jobs", connection=redis.Redis(port=port, retry=None))
+
+
+def work(kind, port):
+    if kind == "celery":
+        words = "worker --pool=solo --without-mingle --without-gossip --loglevel=error"
+        celery_app(port).worker_main(words.split())
+    else:
+        from rq import SimpleWorker
+
+        queue = rq_queue(port)
+        SimpleWorker([queue], connection=queue.connection).work(logging_level="ERROR")
+
+
+if __name__ == "__main__":
+    work(sys.argv[1], int(sys.argv[2]))
