@@ -5,6 +5,7 @@ import typer
 
 def register(app: typer.Typer) -> None:
     from .bulk.command import bulk
+    from .bulk.following import following
     from .cache.command import cache
     from .calls.against import against
     from .calls.slowest import slowest
@@ -30,6 +31,7 @@ def register(app: typer.Typer) -> None:
     group.command("eviction")(eviction)
     group.command("failover")(failover)
     group.command("host")(host)
+    group.command("import")(following)
     group.command("moves")(moves)
     group.command("observing")(observing)
     group.command("replay")(replay)

@@ -127,6 +127,13 @@ SECTIONS: Final = {
         "--gb 0.002 --kinds 64-json",
         command="moves",
     ),
+    "import": Section(
+        "Following a Redis",
+        "A Redis takes half of its peak write rate, while `shmcache import --follow` or a Redis replica "
+        "copies it. The instance has `--memory 1GB`.",
+        trial="--keys 500 --seconds 0.1 --rows set",
+        command="import",
+    ),
 }
 
 GROUPS: Final = {
@@ -165,7 +172,7 @@ def report(
             "--only",
             help="Run only these benchmarks (comma-separated) and keep the directory's other results. "
             "An empty list only redraws. The long ones run only this way: bulk, bulk-64-json, "
-            "bulk-64-random, bulk-1k-json, bulk-1k-random, moves and moves-large.",
+            "bulk-64-random, bulk-1k-json, bulk-1k-random, moves, moves-large and import.",
         ),
     ] = None,
     trial: Annotated[
