@@ -173,6 +173,7 @@ def _measure(name: str, keys: int, seconds: float) -> list[Row]:
             if not any(json.loads(line)["phase"] == "following" for line in follower.stdout):
                 raise Unavailable(f"the import has ended with exit code {follower.wait()}")
             lags, reached = measured(target)
+            print(f"{name}: the longest lag was {lags[-1]:,.0f} ms; cutting over", file=sys.stderr)
             with load.running(rate), _importing(source.port, ours, "--cutover") as last:
                 pause_ms = _pause_ms(source.client, target, last)
                 last.communicate(b"yes\n", WAIT_S_MAX)
