@@ -1159,7 +1159,7 @@ KUBERNETES_VALUES_MAX: Final = 10_000
 KUBERNETES_VALUES_DEPTH_MAX: Final = 16
 """Of a values file, after its aliases are expanded."""
 KUBERNETES_CALL_S: Final = 3.0
-"""Of each request that a pod's helper sends to etcd, DNS, the API server or its node."""
+"""Of each request that a pod's helper sends to etcd, the API server or its node."""
 KUBERNETES_RETRY_S: Final = 0.5
 KUBERNETES_ROLE_POLL_S: Final = 0.25
 KUBERNETES_RELABEL_S: Final = 10.0

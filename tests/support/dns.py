@@ -5,7 +5,7 @@ import struct
 import threading
 
 _HEADER = struct.Struct("!6H")
-_ANSWER_FLAGS, _NO_SUCH_NAME, _TYPE_A = 0x8580, 3, 1
+_ANSWER_FLAGS, _SERVER_FAILURE, _NO_SUCH_NAME, _TYPE_A = 0x8580, 2, 3, 1
 _POINTER_TO_QUESTION = 0xC00C
 _HELD_MAX = 1000
 
@@ -15,6 +15,8 @@ class NameServer:
 
     def __init__(self, own_address: str, addresses: dict[str, str]) -> None:
         self._addresses, self._ignored = addresses, set[str]()
+        self.failing = set[str]()
+        """These names get SERVFAIL."""
         self._held: list[tuple[bytes, tuple[str, int]]] = []
         self._lock = threading.Lock()
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -43,9 +45,10 @@ class NameServer:
         while length := query[at]:
             labels.append(query[at + 1 : at + 1 + length].decode())
             at += 1 + length
-        address, record = self._addresses.get(".".join(labels)), b""
+        name, record = ".".join(labels), b""
+        address = None if name in self.failing else self._addresses.get(name)
         if address and int.from_bytes(query[at + 1 : at + 3]) == _TYPE_A:
             record = struct.pack("!HHHIH", _POINTER_TO_QUESTION, _TYPE_A, 1, 0, 4) + socket.inet_aton(address)
-        flags = _ANSWER_FLAGS | (0 if address else _NO_SUCH_NAME)
+        flags = _ANSWER_FLAGS | (0 if address else _SERVER_FAILURE if name in self.failing else _NO_SUCH_NAME)
         header = _HEADER.pack(int.from_bytes(query[:2]), flags, 1, bool(record), 0, 0)
         return header + query[_HEADER.size : at + 5] + record

@@ -1,11 +1,10 @@
 """For commands that run in a pod of the manifests. `hosts` are the DNS names of its StatefulSet, in order."""
 
 import os
+import socket
 from collections.abc import Sequence
 
 from shmcache.errors import ConfigError
-from shmcache.limits import KUBERNETES_CALL_S
-from shmcache.protocol.connections.host_addresses import Unresolved, addresses_of
 from shmcache.protocol.shown import shown
 
 
@@ -21,18 +20,25 @@ def own_index(hosts: Sequence[str]) -> int:
 
 
 def missing_successor(hosts: Sequence[str]) -> str:
-    """A later pod that has no address. Empty if there is none, or if DNS fails for this pod's name too."""
+    """A later pod of which DNS says that it does not exist, or empty. The kubelet limits the probe's time.
+
+    A failed lookup proves nothing: that pod may be ready, and have the only copy.
+    """
     own, *later = hosts[own_index(hosts) :]
-    missing = next((host for host in later if not _resolves(host)), "")
-    return pod_of(missing) if missing and _resolves(own) else ""
-
-
-def _resolves(host: str) -> bool:
-    """A timeout counts as no: the resolver asks outside the cluster for a name that the cluster lacks."""
     try:
-        return bool(addresses_of(host, KUBERNETES_CALL_S))
-    except Unresolved:
-        return False
+        domain = socket.getaddrinfo(own, None, flags=socket.AI_CANONNAME)[0][3].partition(".")[2]
+    except OSError:
+        return ""
+    # With the final dot, the resolver does not go on to servers outside the cluster, which may fail.
+    return next((pod for pod in map(pod_of, later) if _is_unknown(f"{pod}.{domain}.")), "")
+
+
+def _is_unknown(name: str) -> bool:
+    try:
+        socket.getaddrinfo(name, None)
+    except OSError as error:
+        return error.errno == socket.EAI_NONAME
+    return False
 
 
 class Notes:

@@ -43,7 +43,8 @@ class Kubelets:
     def _publish(self):
         """In place, because the pods have mounted the file."""
         with open(self._directory / "hosts", "r+" if self.pods else "w") as file:
-            file.write("".join(f"{address} {name}\n" for name, address in self._names.items()).ljust(1000))
+            lines = (f"{address} {name} {name}.\n" for name, address in self._names.items())
+            file.write("".join(lines).ljust(1000))
 
     def create(self, part, number):
         self._names[f"shop-{part}-{number}.shop-{part}.web.svc"] = self.machines[number].address
