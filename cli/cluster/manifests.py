@@ -1,6 +1,7 @@
 """`shmcache cluster manifests`: checks the options, creates the keys once, and prints the YAML."""
 
 import re
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -101,6 +102,8 @@ def manifests(
     # Everything is checked before keys are created.
     node_resources(deployment, node)
     members = etcd_objects(deployment) if etcd_image else []
+    for warning in node.warnings:
+        print(f"shmcache: warning: {warning}", file=sys.stderr)
     print(documents([*members, *node_objects(deployment, node, own_files(keys))]))
 
 

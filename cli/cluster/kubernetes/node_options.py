@@ -1,8 +1,11 @@
-"""The options of `serve` in a pod. Each `--option` gets its port, file or credentials, or is refused."""
+"""The options of `serve` in a pod. Each `--option` gets its port, file or credentials.
+
+One that can never work is refused. One that depends on the Kubernetes cluster or on a patch gets a warning.
+"""
 
 import posixpath
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -11,6 +14,7 @@ from shmcache.config import OPTIONS, Config, load
 from shmcache.errors import ConfigError
 from shmcache.persistence.blocks import open_cipher
 from shmcache.persistence.credentials import check_credentials
+from shmcache.protocol.connections.curve import is_loopback
 from shmcache.server.common.settings import TlsSettings
 from shmcache.server.gateway.tls import make_context
 from shmcache.server.supervisor.joining import check_options, etcd_settings
@@ -51,9 +55,8 @@ _REFUSED: Final = {
     "workers": f"{_OWN}: use --workers",
     **dict.fromkeys(("resp_password", "resp_password_file"), f"{_OWN}: edit the file `password` of --keys"),
     "resp_sentinel_password": "it would be visible in the pods' arguments: use resp-sentinel-password-file",
-    "group": "a pod has one user, and no named groups",
 }
-_USER_PORTS: Final = range(1024, 65536)
+_FIRST_USER_PORT: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +66,7 @@ class NodeOptions:
     config: Config
     ports: dict[str, int]
     files: dict[str, bytes]
+    warnings: list[str]
 
 
 def node_options(deployment: Deployment, flags: Mapping[str, str], given: Sequence[str]) -> NodeOptions:
@@ -75,11 +79,13 @@ def node_options(deployment: Deployment, flags: Mapping[str, str], given: Sequen
     config = load(options, environ={})
     check_options(config)
     check_sentinel(config)
-    _check_etcd(deployment, config)
+    etcd_settings(config.cluster)
     _check_storage(deployment, config)
-    if config.cluster.read_replica:
-        raise ConfigError("--option read-replica: it would apply to every pod, so none could be the primary")
+    # With --etcd, the primary may run elsewhere.
+    if config.cluster.read_replica and deployment.etcd_image:
+        raise _refusal("read_replica", "it would apply to every pod, so none could be the primary")
     ports = _ports(options, config)
+    warnings = [_about(name, text) for name, text in _doubts(deployment, options, config)]
     files = {name: read(Path(options[name])) for name, read in FILE_READERS.items() if options.get(name)}
     _check_files(options, files, config)
     options |= {name: f"{PRIVATE}/{name}" for name in files}
@@ -88,7 +94,7 @@ def node_options(deployment: Deployment, flags: Mapping[str, str], given: Sequen
         files[f"operator-{number}.pub"] = b'public-key = "%s"\n' % key
     for option in (option for option in OPTIONS if option.kind is bool and option.name in options):
         options[option.name] = str(getattr(getattr(config, option.group), option.name)).lower()
-    return NodeOptions(options, config, ports, files)
+    return NodeOptions(options, config, ports, files, warnings)
 
 
 def _fixed(deployment: Deployment, wildcard: str) -> dict[str, str]:
@@ -131,35 +137,65 @@ def _parsed(given: Sequence[str], fixed: Mapping[str, str]) -> dict[str, str]:
     return options
 
 
+def _about(name: str, text: str) -> str:
+    return f"--option {name.replace('_', '-')}: {text}"
+
+
 def _refusal(name: str, reason: str) -> ConfigError:
-    return ConfigError(f"--option {name.replace('_', '-')}: {reason}")
+    return ConfigError(_about(name, reason))
 
 
 def _public(name: str, address: str, wildcard: str) -> str:
     """For `serve`, a bare port is one of 127.0.0.1, which no Service reaches."""
     host, _, port = address.removeprefix("tcp://").rpartition(":")
-    if host not in ("", "*", "0.0.0.0", "[::]") or not port.isdecimal():
-        raise _refusal(name, f"a pod listens on all its addresses, so give only a port; got {address!r}")
-    return f"{wildcard}:{port}"
+    is_everywhere = host in ("", "*", "0.0.0.0")
+    if not (is_everywhere or host == "[::]" or is_loopback(f"tcp://{host}:0")) or not port.isdecimal():
+        raise _refusal(name, f"each pod has its own address, so give only a port; got {address!r}")
+    return f"{wildcard if is_everywhere else host}:{port}"
+
+
+def _port_of(address: str) -> int:
+    return int(address.rpartition(":")[2] or 0)
+
+
+def _is_reachable(address: str) -> bool:
+    return bool(_port_of(address)) and not is_loopback(f"tcp://{address.removeprefix('tcp://')}")
 
 
 def _ports(options: Mapping[str, str], config: Config) -> dict[str, int]:
-    opened = {name: int(options[name].rpartition(":")[2]) for name in PORT_NAMES if options.get(name)}
+    """Those that a Service can reach."""
+    opened = {name: _port_of(options[name]) for name in PORT_NAMES if options.get(name)}
     # The relay and the hub also use the port after theirs.
     taken = {opened[name] + 1: PORT_NAMES[name] for name in ("relay_listen", "channels_listen")}
-    page = int(config.metrics.page.rpartition(":")[2] or 0)
-    for name, port in (opened | ({"page": page} if page else {})).items():
-        if port not in _USER_PORTS:
-            raise _refusal(name, f"a pod needs a fixed port of at least {_USER_PORTS.start}, got {port}")
-        if port in taken:
+    for name, port in (opened | {"page": _port_of(config.metrics.page)}).items():
+        if port and port in taken:
             raise _refusal(name, f"{port} is the pod's {taken[port]} port")
         taken[port] = PORT_NAMES.get(name, name)
-    return {PORT_NAMES[name]: port for name, port in opened.items()}
+    return {PORT_NAMES[name]: port for name, port in opened.items() if _is_reachable(options[name])}
 
 
-def _check_etcd(deployment: Deployment, config: Config) -> None:
-    if etcd_settings(config.cluster).user and deployment.etcd_image:
-        raise _refusal("etcd_user", "the etcd of --etcd-image has no users")
+def _doubts(deployment: Deployment, options: Mapping[str, str], config: Config) -> Iterator[tuple[str, str]]:
+    """Options, each with what it needs besides the manifests."""
+    for name in filter(options.get, (*PORT_NAMES, "page")):
+        if 0 < _port_of(options[name]) < _FIRST_USER_PORT:
+            yield (
+                name,
+                f"the container runtime must let users other than root listen below {_FIRST_USER_PORT}",
+            )
+        if name in PORT_NAMES and not _is_reachable(options[name]):
+            yield name, f"no Service leads to {options[name]}: give only a port, and not 0"
+    if config.cluster.etcd_user and deployment.etcd_image:
+        yield "etcd_user", "the etcd of --etcd-image has no users until you add them"
+    if options.get("group") not in (None, "", "shmcache"):
+        yield "group", "the image must have this group, with the id of the pods' user"
+    stores = {"archive": config.persistence.archive, "restore": config.persistence.restore}
+    directories = {
+        name: url.removeprefix("file://") for name, url in stores.items() if url.startswith("file://")
+    }
+    directories |= {name: options.get(name, "") for name in ("data_dir", "lost_writes_folder")}
+    for name, path in directories.items():
+        if not Path(posixpath.normpath(posixpath.join(STATE, path))).is_relative_to(STATE):
+            yield name, f"a pod's only volume for data is {STATE}: add one for {path}"
 
 
 def _check_storage(deployment: Deployment, config: Config) -> None:
@@ -170,15 +206,8 @@ def _check_storage(deployment: Deployment, config: Config) -> None:
         names = "aof", "archive", "restore", "snapshot_every", "snapshot_after_writes", "until"
         name = next(name for name in names if getattr(options, name) not in ("off", "", 0))
         raise _refusal(name, "it needs --storage") from None
-    directories = {"data_dir": options.data_dir, "lost_writes_folder": config.replication.lost_writes_folder}
     for name, url in (("archive", options.archive), ("restore", options.restore)):
-        if url.startswith("file://"):
-            directories[name] = url.removeprefix("file://")
-        elif url:
-            _check_credentials(deployment, name, url)
-    for name, path in directories.items():
-        if path and not Path(posixpath.normpath(posixpath.join(STATE, path))).is_relative_to(STATE):
-            raise _refusal(name, f"a pod has no volume at {path}; its only one for data is {STATE}")
+        _check_credentials(deployment, name, url)
 
 
 def _check_credentials(deployment: Deployment, name: str, url: str) -> None:

@@ -90,21 +90,14 @@ def test_each_set_has_its_own_pods_and_the_same_list_of_sets(generate):
         ([*OWN_ETCD, *options("snapshot-every=5m")], "snapshot-every: it needs --storage"),
         ([*OWN_ETCD, *STORAGE, *options("archive=s3://b/p")], "no credentials for s3://b/p"),
         ([*OWN_ETCD, *STORAGE, *options("restore=gs://b/p")], "no credentials for gs://b/p"),
-        ([*OWN_ETCD, *STORAGE, *options("archive=file:///backup")], "no volume at /backup"),
-        ([*OWN_ETCD, *options("lost-writes-folder=../lost")], "no volume at ../lost"),
-        ([*OWN_ETCD, *options("data-dir=/data")], "no volume at /data"),
         ([*OWN_ETCD, *options("resp-tls=6380")], "needs --option resp-tls-cert"),
-        ([*OWN_ETCD, *options("resp-tls=127.0.0.1:6380")], "give only a port"),
-        ([*OWN_ETCD, *options("resp-tls=0")], "a fixed port of at least 1024"),
-        ([*OWN_ETCD, *options("resp-tls=443")], "a fixed port of at least 1024"),
+        ([*OWN_ETCD, *options("resp-tls=10.0.0.1:6380")], "give only a port"),
         ([*OWN_ETCD, *options("resp-tls=6379")], "the pod's redis port"),
         ([*OWN_ETCD, *options("page=7402")], "the pod's relay port"),
         ([*OWN_ETCD, *options("resp-password=secret")], "edit the file `password`"),
         ([*OWN_ETCD, *options("resp-sentinel=26379", "resp-sentinel-password=a")], "would be visible"),
         ([*OWN_ETCD, *options("resp-sentinel=26379"), "--sets", "2"], "use no Sentinel"),
-        ([*OWN_ETCD, *options("group=web")], "no named groups"),
         ([*OWN_ETCD, *options("read-replica=yes")], "none could be the primary"),
-        ([*OWN_ETCD, *options("etcd-user=a", "etcd-password-file=/dev/null")], "has no users"),
         ([*OWN_ETCD, *STORAGE, *options("data-key-file=/dev/null")], "/dev/null must contain"),
         ([*OWN_ETCD, *options("resp-acl-file=/no/users.acl")], "/no/users.acl"),
     ],
@@ -112,6 +105,35 @@ def test_each_set_has_its_own_pods_and_the_same_list_of_sets(generate):
 def test_wrong_options_are_named_before_keys_are_made(generate, tmp_path, words, cause):
     refused(generate(*words), cause)
     assert not (tmp_path / "keys").exists()
+
+
+@pytest.mark.parametrize(
+    ("words", "warning"),
+    [
+        (["--etcd", "https://etcd:2379", *options("read-replica=yes")], ""),
+        ([*OWN_ETCD, *options("group=shmcache")], ""),
+        ([*OWN_ETCD, *options("group=web")], "the image must have this group"),
+        ([*OWN_ETCD, *STORAGE, *options("archive=file:///backup")], "add one for /backup"),
+        ([*OWN_ETCD, *options("lost-writes-folder=../lost")], "add one for ../lost"),
+        ([*OWN_ETCD, *options("data-dir=/data")], "add one for /data"),
+        ([*OWN_ETCD, *options("page=80")], "listen below 1024"),
+        ([*OWN_ETCD, *options("etcd-password-file=/dev/null", "etcd-user=a")], "has no users"),
+    ],
+)
+def test_options_that_can_work_are_accepted_as_in_earlier_releases(generate, words, warning):
+    done = generate(*words)
+    assert f"--{words[-1].removesuffix('=yes')}" in server_of(parsed(done))["args"]
+    assert warning.encode() in done.stderr and (b"warning" in done.stderr) == bool(warning)
+
+
+def test_a_port_keeps_the_address_that_it_had_in_earlier_releases(generate, tmp_path):
+    words = *OWN_ETCD, *certificate_options(tmp_path)
+    for address, port in {"[::]:6380": 6380, "0.0.0.0:443": 443, "127.0.0.1:6380": 0, "0.0.0.0:0": 0}.items():
+        done = generate(*words, *options(f"resp-tls={address}"))
+        found = parsed(done)
+        assert f"--resp-tls={address}" in server_of(found)["args"]
+        assert ports_of(found, "shop").get("redis-tls") == (port or None)
+        assert (b"warning" in done.stderr) == (port != 6380)
 
 
 def test_only_a_healthy_node_gets_time_for_a_full_sync_and_a_snapshot(generate):
