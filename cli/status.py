@@ -11,7 +11,7 @@ from shmcache.limits import HISTORY_STALL_S
 from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
 
-from .common.connection import call_supervisor
+from .common.connection import ControlChannel, call_supervisor
 from .common.instance import InstanceOrAll, named_by_variable
 from .common.options import Json
 from .common.progress import progress_line
@@ -69,6 +69,8 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
     }
     if found["running"] and (cluster := read_status(name)):
         found["cluster"] = cluster
+    if found["state"] == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:
+        found |= _import(first["endpoints"])
     return found | _disk(name) | (_use(name) if found["running"] else {})
 
 
@@ -78,6 +80,27 @@ def _stalled_s(region: str, now_s: float) -> int:
 
     seconds = now_s - header["heartbeat_ms"] / 1000 if (header := header_of(region)) else 0
     return int(seconds) if seconds > HISTORY_STALL_S else 0
+
+
+def _import(endpoints: list[str]) -> dict[str, Any]:
+    """An import from Redis that has locked the instance or paused its source. `endpoints`: the first worker's."""
+    try:
+        with ControlChannel(1.0) as channel:
+            lock = channel.call(endpoints[0], "import_lock")
+    except (ShmcacheError, IndexError):
+        return {}
+    state = json.loads(lock["state"] or b"{}")
+    is_locked, is_paused = bool(lock["token"]), state.get("settings") is not None
+    if not is_locked and not is_paused:
+        return {}
+    return {"import": {"source": state.get("source", ""), "is_locked": is_locked, "is_source_paused": is_paused}}
+
+
+def import_text(found: dict[str, Any]) -> str:
+    source = shown(found["source"]) or "Redis"
+    if found["is_source_paused"]:
+        return f"an unconfirmed cutover has paused the writes of {source}"
+    return f"locked by an import from {source}: other writes are refused"
 
 
 def _use(name: str) -> dict[str, Any]:
@@ -163,6 +186,8 @@ def as_text(found: dict[str, Any]) -> str:
     lines.append(f"  clients {found.get('client_processes', 0)} process(es)")
     if idle_s := found.get("idle_timeout_s"):
         lines[-1] += f"; stops {f'{idle_s:g} s' if idle_s % 60 else f'{idle_s / 60:g} min'} after the last one exits"
+    if "import" in found:
+        lines.append(f"  import  {import_text(found['import'])}")
     if "cluster" in found:
         lines += [f"  {'' if number else 'cluster':<8}{line}" for number, line in enumerate(report(found["cluster"], time.time()))]
     if replica := found["replication"]:

@@ -5,6 +5,7 @@ user who runs the tests. `test_documented_commands.py` checks the operations pag
 """
 
 import contextlib
+import functools
 import os
 import re
 import select
@@ -67,6 +68,12 @@ def instance():
         yield running
 
 
+@pytest.fixture
+def old_redis(redis_server_program):
+    with real_redis(redis_server_program) as server:
+        yield server
+
+
 def with_output_checks(program: str) -> str:
     """Turns the comments `# prints: TEXT` and `# ... prints nothing` into assertions."""
     shown = re.compile(r"^( *)(\S.*?) +# .*\bprints(?:: (.*)| nothing)$", re.MULTILINE)
@@ -76,12 +83,16 @@ def with_output_checks(program: str) -> str:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path):
+def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request):
     program = code_in(page, "python")
     assert program, "each guide has an example"
     program = re.sub(r"shm://\w+", instance.url, program)
     program = re.sub(r"tcp://[\d.]+:\d+", instance.tcp, program)
     program = program.replace("port=6379", f"port={instance.resp_port}")
+    if '"old-host", 6379' in program:
+        old = request.getfixturevalue("old_redis")
+        program = program.replace('"old-host", 6379', f'"127.0.0.1", {old.port}')
+        program = program.replace("port=6380", f"port={instance.resp_port}")
     (tmp_path / "example.py").write_text(with_output_checks(program))
     with shmcache.connect(instance.url) as client:
         client.flushall()
@@ -117,8 +128,10 @@ class Host:
         (self.root / path).write_text(f"#!/bin/sh\n{line}\n")
         (self.root / path).chmod(0o755)
 
-    def _old_redis(self, _: re.Match[str]) -> str:
-        source = self._cleanup.enter_context(real_redis(program_or_skip("redis-server")))
+    @functools.cached_property
+    def _old_redis(self) -> str:
+        words = ("--dir", str(self.root), "--repl-diskless-sync-delay", "0")
+        source = self._cleanup.enter_context(real_redis(program_or_skip("redis-server"), *words))
         source.client.set("from-redis", "copied", ex=3600)
         return f"redis://127.0.0.1:{source.port}"
 
@@ -128,7 +141,7 @@ class Host:
             # Without -e an error reply exits with 0.
             line = line.replace("redis-cli", f"redis-cli -e -p {self.port}", 1)
         line = re.sub(r"--resp (0\.0\.0\.0:)?\d+", f"--resp 127.0.0.1:{self.port}", line)
-        line = re.sub(r"redis://old-host:6379", self._old_redis, line)
+        line = re.sub(r"redis://old-host:6379", lambda _: self._old_redis, line)
         line = re.sub(r"--memory \w+", "--memory 64MB", line)
         line = re.sub(r"\bmain\b", self.name, line)
         line = re.sub(r"(?<=[ =])/(?=\w)", f"{self.root}/", line)
@@ -136,22 +149,24 @@ class Host:
         return line
 
     def run(self, line: str) -> None:
-        """A server keeps running, as in a second terminal. Other commands must exit with 0."""
+        """A server or `--follow` keeps running, as in a second terminal. Other commands must exit with 0."""
         options = {"cwd": self.root, "env": self._variables, "text": True}
         line = self._private(line)
-        if not re.search(r"(shmcache |scripts/)serve\b", line):
-            typed = "secret\n" if "--askpass" in line else ""
+        if not re.search(r"(shmcache |scripts/)serve\b|--follow", line):
+            typed = "secret\n" if "--askpass" in line else "yes\n" if "--cutover" in line else ""
             command = ["bash", "-eo", "pipefail", "-c", line]
             done = subprocess.run(command, input=typed, capture_output=True, check=False, **options)
             assert done.returncode == 0, (line, done.stdout, done.stderr)
             return
+        if "--follow" in line:
+            line += " 2>&1"
         server = subprocess.Popen(["bash", "-c", f"exec env {line}"], stdout=subprocess.PIPE, **options)
         self._cleanup.enter_context(server)
         self._cleanup.callback(server.kill)
         self._cleanup.callback(server.wait, STOP_S_MAX)
         self._cleanup.callback(server.terminate)
         assert select.select([server.stdout], [], [], START_S_MAX)[0], line
-        assert "is ready" in server.stdout.readline(), line
+        assert re.search("is ready|^(waiting|copying|following):", server.stdout.readline()), line
 
 
 @pytest.fixture

@@ -23,6 +23,7 @@ from shmcache.server.supervisor.regions import ShmObject
 from shmcache.server.supervisor.stop import holds_directory
 
 from ..common.connection import call_process
+from ..status import import_text
 from . import instance_checks as checks
 from .checks import Check, command_for, quoted
 from .instance_checks import Demand, Process
@@ -118,6 +119,7 @@ class Running:
         self.demand = Demand(self._vitals.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers), uses_reserve)
         self.allocated_bytes = sum(item.allocated_bytes for item in objects)
         self.client_processes: int = status.get("client_processes", 0)
+        self._import = status.get("import")
         self._unanswered: list[Check] = []
         kinds = {item.name.rpartition(".")[2] for item in objects}
         self._keeper = self._ask("keeper", "status") if "persistence" in kinds else None
@@ -137,6 +139,9 @@ class Running:
         yield checks.check_heartbeats(self.name, [vitals.time - shard["heartbeat_ms"] / 1000 for shard in vitals.shards])
         yield checks.check_free_memory(self.name, self._blockers)
         yield from self._unanswered
+        if self._import:
+            advice = "end the import with --cutover or --abort"
+            yield Check(f"import into {self.name}", "warn", import_text(self._import), advice, "shmcache import --help")
         yield from security_checks(self.name, read_findings(self.name, _ASK_S))
         if self._relay:
             yield checks.check_replication(self.name, with_node_names(self._relay, vitals.cluster))

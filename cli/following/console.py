@@ -27,7 +27,7 @@ class Interrupted(KeyboardInterrupt):
 
 class Console:
     def __init__(self, as_json: bool) -> None:
-        self._as_json, self._is_terminal = as_json, sys.stderr.isatty() and not as_json
+        self._as_json, self._is_terminal = as_json, _is_terminal(sys.stderr) and not as_json
         self._lock = threading.Lock()
         self._phase, self._shown_at = "", 0.0
         self._typed = b""
@@ -35,15 +35,11 @@ class Console:
 
     @contextlib.contextmanager
     def catching_signals(self) -> Iterator[None]:
-        """The first signal sets `is_interrupted`. A second one has its usual effect."""
-
-        def restore() -> None:
-            for number, handler in former.items():
-                signal.signal(number, handler)
+        """A signal sets `is_interrupted`. Only a second SIGINT acts at once: SIGHUP often comes twice."""
 
         def note(*_: object) -> None:
             self.is_interrupted = True
-            restore()
+            signal.signal(signal.SIGINT, former[signal.SIGINT])
 
         # nohup ignores SIGHUP.
         heeded = [one for one in _SIGNALS if one != signal.SIGHUP or signal.getsignal(one) != signal.SIG_IGN]
@@ -51,7 +47,8 @@ class Console:
         try:
             yield
         finally:
-            restore()
+            for number, handler in former.items():
+                signal.signal(number, handler)
             self._write(sys.stderr, "")
 
     def _write(self, file: Any, text: str) -> None:
@@ -59,16 +56,19 @@ class Console:
         with self._lock, contextlib.suppress(OSError):
             if self._is_terminal:
                 print("\r\x1b[K", end="", file=sys.stderr, flush=True)
-            print(text, end="", file=file, flush=True)
+            if file is not None:
+                print(text, end="", file=file, flush=True)
 
     def say(self, text: str) -> None:
         """From any thread."""
         self._write(sys.stderr, f"shmcache: {shown(text)}\n")
 
     def report(self, phase: str, lines: list[str], **fields: Any) -> None:
-        """A result, on stdout."""
-        lines = [json.dumps({"phase": phase, **fields})] if self._as_json else list(map(shown, lines))
-        self._write(sys.stdout, "".join(f"{line}\n" for line in lines))
+        """A result, on stdout. A terminal shows it also if stdout is redirected, because it may ask."""
+        text = "".join(f"{shown(line)}\n" for line in lines)
+        self._write(sys.stdout, json.dumps({"phase": phase, **fields}) + "\n" if self._as_json else text)
+        if _is_terminal(sys.stderr) and (self._as_json or not _is_terminal(sys.stdout)):
+            self._write(sys.stderr, text)
 
     def status(self, phase: str, text: str, **fields: Any) -> None:
         """Unless stderr is a terminal, it is shown only now and then, and when the phase changes."""
@@ -84,6 +84,9 @@ class Console:
 
     def answer(self, wait_s: float) -> bool | None:
         """A line of stdin; None if there is none yet. The end of stdin means no."""
+        if sys.stdin is None:
+            # Descriptor 0 was closed, so it is some connection by now.
+            return False
         try:
             if b"\n" not in self._typed and select.select([0], [], [], wait_s)[0]:
                 more = os.read(0, _ANSWER_BYTES_MAX)
@@ -98,6 +101,10 @@ class Console:
         if _word(line) not in _ANSWERS:
             self.say("type yes or no")
         return _ANSWERS.get(_word(line))
+
+
+def _is_terminal(file: Any) -> bool:
+    return file is not None and file.isatty()
 
 
 def _word(line: bytes) -> str:

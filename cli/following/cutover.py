@@ -10,12 +10,12 @@ from shmcache.limits import CUTOVER_HOLD_S, CUTOVER_PAUSE_S, FOLLOW_POLL_S, FOLL
 from ..moving.loading import ImportFailed
 from .comparison import Comparison, Unsettled
 from .console import Console, Interrupted
-from .fence import Fence
-from .follower import Follower, Stream, read
+from .fence import Fence, undo_commands
+from .follower import Follower, HandedOver, Stream, read
 from .link import Copy, Resumed
 from .rewriting import key_text
 from .source import Status
-from .target import Disturbed, Target
+from .target import Disturbed, LockLost, Target
 
 _ATTEMPTS_MAX: Final = 5
 _CAUGHT_UP_S: Final = 0.1
@@ -38,8 +38,8 @@ class Cutover:
             try:
                 self._catch_up()
                 copies, comparison = self._follower.copies, self._compare()
-                self._catch_up()
                 self._fence.prepare()
+                self._catch_up()
                 if self._follower.copies != copies:
                     raise Unsettled
                 return self._switch(comparison)
@@ -59,10 +59,10 @@ class Cutover:
         follower = self._follower
         while True:
             follower.step()
-            began = time.monotonic()
             with contextlib.suppress(Unavailable):
                 if follower.lag() is not None:
-                    pairs = zip(follower.streams, map(Status.of, self._fence.primaries()), strict=True)
+                    statuses = [Status.of(node) for node in self._fence.primaries()]
+                    began, pairs = time.monotonic(), zip(follower.streams, statuses, strict=True)
                     is_reached = all(follower.reach(stream, status) for stream, status in pairs)
                     if is_reached and time.monotonic() - began < _CAUGHT_UP_S * len(follower.streams):
                         return
@@ -95,14 +95,47 @@ class Cutover:
             if not is_same or time.monotonic() - began >= CUTOVER_PAUSE_S:
                 raise Unsettled
         except BaseException:
-            fence.unpause()
-            target.state.positions = target.state.settings = None
-            with contextlib.suppress(ShmcacheError):
-                target.publish()
+            self._give_up_pause()
             raise
-        target.unlock()
+        try:
+            target.unlock()
+        except LockLost:
+            self._yield_to_successor(has_paused=True)
+            raise
         pause_ms = round((time.monotonic() - began) * 1000, 1)
         self._figures = {"keys": keys, "compared": comparison.keys, "pause_ms": pause_ms}
+
+    def _give_up_pause(self) -> None:
+        target = self._target
+        if (successor := target.successor()) is None or not successor.needs_pause:
+            try:
+                self._fence.unpause()
+            except Unavailable:
+                # Only the short pause ends by itself.
+                if target.state.settings is not None:
+                    raise
+        target.state.positions = target.state.settings = None
+        with contextlib.suppress(ShmcacheError):
+            target.publish()
+
+    def _yield_to_successor(self, *, has_paused: bool = False) -> None:
+        """Raises if another `--cutover` or an `--abort` has taken over the source."""
+        target = self._target
+        if (successor := target.successor()) is None:
+            return
+        if has_paused and not successor.needs_pause:
+            self._fence.unpause()
+        target.token, target.state.settings = 0, None
+        raise (
+            ImportFailed("the cutover was aborted by another command") if successor.is_aborted else HandedOver
+        )
+
+    def _renew_pause(self) -> None:
+        self._yield_to_successor()
+        with contextlib.suppress(Unavailable):
+            self._fence.pause(CUTOVER_HOLD_S)
+            self._fence.release_sentinels()
+        self._yield_to_successor(has_paused=True)
 
     def conclude(self) -> None:
         """Keep the source paused until the operator answers. Raises ImportFailed for no."""
@@ -113,9 +146,12 @@ class Cutover:
         ]
         if figures:
             lines.insert(0, f"All {figures['keys']:,} keys are equal ({figures['pause_ms']:g} ms of pause).")
-        self._console.report("open", lines, **figures)
+        self._renew_pause()
         fence.guard_replicas()
-        if not self._await_answer():
+        self._console.report("open", lines, **figures)
+        is_confirmed = self._await_answer()
+        self._yield_to_successor()
+        if not is_confirmed:
             self._return_to_source()
         fence.close_for_writes()
         self._watch_to_end()
@@ -123,7 +159,7 @@ class Cutover:
         self._target.state.positions = self._target.state.settings = None
         with contextlib.suppress(ShmcacheError):
             self._target.publish()
-        undo = fence.undo_commands()
+        undo = undo_commands(fence.settings)
         lines = ["The source refuses writes now. To undo this:", *(f"  {line}" for line in undo)]
         self._console.report("done", lines, **figures, undo=undo)
         if self._stray:
@@ -136,28 +172,27 @@ class Cutover:
         while (answer := self._console.answer(FOLLOW_POLL_S)) is None and not self._console.is_interrupted:
             self._watch()
             if time.monotonic() - renewed_at >= _RENEWAL_S:
+                self._renew_pause()
                 renewed_at = time.monotonic()
-                with contextlib.suppress(Unavailable):
-                    self._fence.pause(CUTOVER_HOLD_S)
         return bool(answer)
 
     def _return_to_source(self) -> None:
         """Lock the target again and end the pause, unless that would lose writes at the target."""
         target = self._target
         is_unwritten = not target.state.is_written and all(target.read_lock().unwritten)
+        # A write may arrive before the lock, and this process may be killed after it.
+        target.state.is_written = True
         if is_unwritten and all(target.lock().unwritten):
+            target.state.is_written = False
+            target.publish()
             self._fence.restore()
             target.state.settings = None
             self._console.say("the source takes writes again, and the target is locked")
             raise (
                 Interrupted if self._console.is_interrupted else ImportFailed("the switch was not confirmed")
             )
-        target.state.is_written = True
         target.unlock()
-        raise ImportFailed(
-            "not confirmed, but the target may have taken writes, so the source's writes STAY PAUSED. "
-            "Repeat the command to finish, or use --abort to return to the source without those writes"
-        )
+        raise ImportFailed("not confirmed, but the target may have taken writes, which --abort would give up")
 
     def _watch(self) -> None:
         """Read the streams without applying them, to notice writes that the pause did not hold."""
@@ -186,6 +221,7 @@ class Cutover:
             stream.history = item.history
         elif isinstance(item, Copy):
             self._stray = f"{stream.locator.primary.shown} has restarted or lost its replication backlog"
+            self._console.say(f"the source may have taken writes in spite of its pause: {self._stray}")
         return item is not None
 
     def _watch_to_end(self) -> None:

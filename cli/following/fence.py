@@ -4,6 +4,7 @@ REPLICAOF would refuse writes too, but Redis Cluster forbids it, and Sentinel wo
 """
 
 import contextlib
+import re
 import shlex
 from collections.abc import Callable
 from typing import Final
@@ -11,12 +12,14 @@ from typing import Final
 from shmcache.errors import NotAuthorized, ShmcacheError, Unavailable
 
 from ..moving.loading import ImportFailed
-from ..moving.redis_node import Address, Node, as_dict
+from ..moving.redis_node import Address, Node, as_dict, redis
 from .source import Source, Status
 
 _REFUSING: Final = {"min-replicas-to-write": "1000", "min-replicas-max-lag": "10"}
 """No Redis has so many replicas. The first setting has no effect while the second one is 0."""
 _NO_CLIENT: Final = (1 << 63) - 1
+_NEEDED_LATER: Final = ("CLIENT UNPAUSE", "SCAN 0", "DUMP key", "PEXPIRETIME key", "MEMORY USAGE key", "TIME")
+_HELD_SENTINEL: Final = re.compile(rb"^id=(\d+) .* name=sentinel-\w+-cmd .* flags=\w*b", re.MULTILINE)
 Settings = dict[str, dict[str, str]]
 """By node: its settings before the cutover."""
 
@@ -27,6 +30,7 @@ class Fence:
     def __init__(self, source: Source, say: Callable[[str], None]) -> None:
         self._source, self._say = source, say
         self._nodes: dict[str, Node] = {}
+        self._left_out: set[str] = set()
         self.settings: Settings = {}
 
     def close(self) -> None:
@@ -60,11 +64,13 @@ class Fence:
                 self._set(primary, as_dict(primary.call("CONFIG", "GET", *_REFUSING)))
                 primary.call("CLIENT", "KILL", "ID", _NO_CLIENT)
                 primary.call("CLIENT", "PAUSE", 0, "WRITE")
+                _check_permissions(primary)
             except (NotAuthorized, ImportFailed) as error:
-                needs = "CONFIG GET, CONFIG SET, CLIENT PAUSE, CLIENT UNPAUSE and CLIENT KILL"
+                needs = "the commands that docs/operations/following.md lists"
                 raise ImportFailed(f"the cutover needs {needs} at the source: {error}") from None
             for host, port in status.replicas:
-                self._tolerating(self._read_settings, self._node(primary.address.sibling(host, port)))
+                if (replica := primary.address.sibling(host, port)).shown not in self._left_out:
+                    self._tolerating(self._read_settings, self._node(replica))
 
     def _read_settings(self, node: Node) -> None:
         if node.address.shown not in self.settings:
@@ -85,8 +91,14 @@ class Fence:
             if node in self.primaries():
                 raise
             self._say(f"this node is left as it is, and must not become a primary: {error}")
-            self._nodes.pop(node.address.shown).close()
-            self.settings.pop(node.address.shown, None)
+            self._leave_out(node)
+
+    def _leave_out(self, node: Node) -> None:
+        shown = node.address.shown
+        self._left_out.add(shown)
+        self._nodes.pop(shown).close()
+        if former := self.settings.pop(shown, None):
+            self._say(f"to restore its settings: {undo_commands({shown: former})[0]}")
 
     def _everywhere(self, work: Callable[[Node], object]) -> None:
         for node in self._all_nodes():
@@ -97,13 +109,24 @@ class Fence:
             node.call("CLIENT", "PAUSE", int(seconds * 1000), "WRITE")
 
     def unpause(self) -> None:
+        failure = None
         for node in self.primaries():
-            # A node that is down has no pause when it restarts.
-            with contextlib.suppress(Unavailable):
+            try:
                 node.call("CLIENT", "UNPAUSE")
+            except Unavailable as error:
+                failure = error
+        if failure is not None:
+            raise failure
+
+    def release_sentinels(self) -> None:
+        """The pause holds a Sentinel's PUBLISH and the PINGs after it. A new connection sends PING first."""
+        for node in self.primaries():
+            with contextlib.suppress(ShmcacheError):
+                for number in _HELD_SENTINEL.findall(node.call("CLIENT", "LIST", "TYPE", "normal")):
+                    node.call("CLIENT", "KILL", "ID", number)
 
     def guard_replicas(self) -> None:
-        """A pause also holds the Sentinels' PUBLISH, after which they may promote a replica."""
+        """A replica that is promoted has no pause."""
         for node in self._all_nodes():
             if node not in self.primaries():
                 self._tolerating(self._refuse, node)
@@ -118,16 +141,44 @@ class Fence:
         self._everywhere(lambda node: node.call("CLIENT", "UNPAUSE"))
 
     def restore(self) -> None:
-        self._everywhere(lambda node: self._set(node, self.settings[node.address.shown]))
+        self._everywhere(self._restore)
         self.end_pause()
 
-    def undo_commands(self) -> list[str]:
-        return [
-            _command_line(
-                Address(shown), "CONFIG", "SET", *(word for pair in former.items() for word in pair)
-            )
-            for shown, former in self.settings.items()
-        ]
+    def _restore(self, node: Node) -> None:
+        shown = node.address.shown
+        if node not in self.primaries() and Status.of(node).is_primary:
+            # It would acknowledge the held writes, and lose them when it becomes a replica.
+            self._refuse(node)
+            node.call("CLIENT", "KILL", "TYPE", "normal")
+            node.call("CLIENT", "UNPAUSE")
+            self._say(f"{shown} was replaced in a failover and is no replica yet, so it refuses writes")
+            self._leave_out(node)
+        elif shown in self.settings:
+            self._set(node, self.settings[shown])
+
+
+def _check_permissions(node: Node) -> None:
+    """Redis checks a command when a transaction queues it. Executed, UNPAUSE could end another's pause."""
+    node.call("MULTI")
+    with contextlib.closing(node):
+        for reply in node.pipeline([line.split() for line in _NEEDED_LATER]):
+            # A node of a Redis Cluster may redirect the key.
+            if isinstance(reply, redis.exceptions.NoPermissionError) or "unknown" in str(reply):
+                node.checked(reply)
+
+
+def undo_commands(settings: Settings) -> list[str]:
+    return [
+        _command_line(Address(shown), "CONFIG", "SET", *(word for pair in former.items() for word in pair))
+        for shown, former in settings.items()
+    ]
+
+
+def return_commands(settings: Settings) -> list[str]:
+    """What `Fence.restore` does, for the operator."""
+    return undo_commands(settings) + [
+        _command_line(Address(shown), "CLIENT", "UNPAUSE") for shown in settings
+    ]
 
 
 def _command_line(address: Address, *words: str) -> str:

@@ -4,16 +4,16 @@ import contextlib
 import time
 from collections.abc import Iterator
 
-from shmcache.errors import ConfigError, ShmcacheError
+from shmcache.errors import ConfigError, NotAuthorized, ShmcacheError, Unavailable
 from shmcache.limits import FOLLOW_DEAD_S, FOLLOW_POLL_S
 
 from ..moving.loading import ImportFailed
 from ..moving.redis_node import Address, Node
 from .console import Console, Interrupted
 from .cutover import Cutover
-from .fence import Fence
+from .fence import Fence, Settings, return_commands
 from .follower import Follower, HandedOver
-from .source import Source, Status
+from .source import RESHARDING, Source, Status
 from .target import Lock, LockLost, State, Target
 
 
@@ -33,22 +33,43 @@ def _check_source(state: State, name: str) -> None:
         )
 
 
+def _say_commands(console: Console, text: str, settings: Settings) -> None:
+    for line in (text, *(f"  {command}" for command in return_commands(settings))):
+        console.say(line)
+
+
 def abort(address: Address, sentinel: str, url: str | None, timeout: float, console: Console) -> None:
     """Unlock the target, and end the pause of an unfinished cutover."""
     with contextlib.ExitStack() as stack:
         target = Target(url, timeout, stack)
-        lock = target.read_lock()
-        is_paused, lines = lock.state.settings is not None, []
-        if not is_paused and not any(lock.tokens):
-            raise ImportFailed("the target is not locked: there is no import to abort")
-        if lock.state.settings is not None:
+        lock, lines = target.read_lock(), []
+        if (settings := lock.state.settings) is not None:
             _check_source(lock.state, _identity(address, sentinel))
-            source = stack.enter_context(contextlib.closing(Source(address, sentinel)))
-            fence = stack.enter_context(contextlib.closing(Fence(source, console.say)))
-            fence.settings = lock.state.settings
-            fence.restore()
-            lines.append("The source takes writes again. It lacks the writes that the target has taken.")
+        elif not any(lock.tokens):
+            raise ImportFailed(
+                "the target is not locked: there is no import to abort. "
+                "If it has restarted during a cutover, CLIENT UNPAUSE ends the source's pause"
+            )
+        # This comes first, so that a waiting cutover stops renewing its pause.
+        target.state = State(lock.state.source, settings=settings, is_aborted=True)
         target.unlock(lock.tokens)
+        if settings is not None:
+            target.state.settings = None
+            try:
+                source = stack.enter_context(contextlib.closing(Source(address, sentinel)))
+                fence = stack.enter_context(contextlib.closing(Fence(source, console.say)))
+                fence.settings = settings
+                fence.restore()
+            except ShmcacheError as error:
+                _say_commands(
+                    console, "the target is unlocked. If the source still runs, resume it:", settings
+                )
+                # The source may be gone for good, whereas a login can be corrected.
+                if isinstance(error, Unavailable) and not isinstance(error, NotAuthorized):
+                    target.publish()
+                raise
+            target.publish()
+            lines.append("The source takes writes again. It lacks the writes that the target has taken.")
         keys = target.key_counts().total()
     lines.append(f"The target is unlocked. Its {keys:,} keys are no longer a copy of the source.")
     console.report("aborted", lines, keys=keys)
@@ -65,10 +86,23 @@ class Session:
         self._cutover = Cutover(self._follower, target, self._fence, console)
 
     def run(self, *, cuts_over: bool) -> None:
+        try:
+            self._run(cuts_over)
+        finally:
+            if (settings := self._target.state.settings) is not None:
+                text = (
+                    "the source's writes STAY PAUSED. Finish with --cutover, or return to the source "
+                    "with --abort. If the target is gone, return to the source with:"
+                )
+                _say_commands(self._console, text, settings)
+
+    def _run(self, cuts_over: bool) -> None:
         lock = self._target.read_lock()
         if any(lock.tokens) or lock.state.settings is not None:
             _check_source(lock.state, self._name)
-        if lock.state.settings is not None and not all(lock.tokens):
+        if lock.state.settings is not None and (lock.state.is_written or not all(lock.tokens)):
+            if lock.state.is_aborted:
+                raise ImportFailed("an --abort has not finished: repeat it")
             if not cuts_over:
                 raise ImportFailed("a cutover has opened the target: finish it with --cutover, or --abort")
             self._continue_cutover(lock)
@@ -119,12 +153,14 @@ class Session:
                 follower.attach(stream, status[:2])
             lock = self._await_stop(lock, {name: status[:2] for name, status in attached.items()})
         positions = lock.state.positions or {}
+        self._target.state = State(self._name, settings=lock.state.settings)
+        self._target.lock(lock.tokens)
         if lock.state.settings is not None:
             # A cutover was killed just before it opened the target.
             self._fence.settings = lock.state.settings
             self._fence.restore()
-        self._target.state = State(self._name)
-        self._target.lock(lock.tokens)
+            self._target.state.settings = None
+            self._target.publish()
         if positions.keys() != {stream.name for stream in follower.streams}:
             self._console.say(
                 "the earlier import has left no offset to continue from: copying all keys again"
@@ -145,8 +181,8 @@ class Session:
             self._target.request_stop(lock.tokens[0], request)
             time.sleep(FOLLOW_POLL_S / 4)
             lock = self._target.read_lock()
-            if not all(lock.tokens):
-                raise ImportFailed("the running import has opened the target meanwhile")
+            if not all(lock.tokens) or lock.state.is_written:
+                raise ImportFailed("another command has unlocked the target meanwhile")
             if lock.state.beat != beat:
                 beat, changed_at = lock.state.beat, time.monotonic()
         return lock
@@ -155,9 +191,12 @@ class Session:
         target = self._target
         target.state, self._fence.settings = lock.state, lock.state.settings or {}
         target.state.is_written |= not all(lock.unwritten)
+        positions = lock.state.positions or {}
+        if positions.keys() != {stream.name for stream in self._follower.streams}:
+            raise ImportFailed(RESHARDING)
         target.unlock(lock.tokens)
         for stream in self._follower.streams:
-            self._follower.resume(stream, (lock.state.positions or {})[stream.name])
+            self._follower.resume(stream, positions[stream.name])
         with self._leaving_state():
             self._cutover.conclude()
 
@@ -168,9 +207,9 @@ class Session:
         try:
             yield
         except (Interrupted, HandedOver) as ended:
-            if target.state.positions is None:
-                target.state.positions = self._follower.positions()
-            self._end()
+            if target.token:
+                target.state.positions = target.state.positions or self._follower.positions()
+                self._end()
             if isinstance(ended, Interrupted):
                 self._console.say(
                     "stopped. The target stays locked: repeat the command to continue, or --abort"

@@ -27,7 +27,7 @@ from shmcache.errors import (
     Wider,
     WrongSet,
 )
-from shmcache.limits import FOLLOW_FRAME_BYTES
+from shmcache.limits import FOLLOW_FRAME_BYTES, FOLLOW_PROBE_TIMEOUT_S
 from shmcache.protocol.wire import frames
 from shmcache.protocol.wire.codec import decode_results, encode_commands, encode_control, encode_options
 
@@ -68,6 +68,8 @@ class State:
     """What an import tells its successor. The first worker of the target keeps it in memory."""
 
     source: str = ""
+    writer: str = ""
+    """The process that has stored it. Empty if the worker has restarted since."""
     beat: int = 0
     """Grows while the import runs."""
     positions: dict[str, Position] | None = None
@@ -76,7 +78,12 @@ class State:
     settings: dict[str, dict[str, str]] | None = None
     """From the opening of the target to the end of the cutover: the former settings of the source's nodes."""
     is_written: bool = False
-    """Whether the opened target is known to have taken a write."""
+    """Whether the opened target may have taken a write."""
+    is_aborted: bool = False
+
+    @property
+    def needs_pause(self) -> bool:
+        return self.settings is not None and not self.is_aborted
 
     @classmethod
     def parse(cls, note: bytes) -> "State":
@@ -101,7 +108,7 @@ class Target:
 
     def __init__(self, url: str | None, timeout: float, stack: contextlib.ExitStack) -> None:
         self._timeout, self.token = timeout, 0
-        self.state = State()
+        self.state, self._writer = State(), secrets.token_hex(8)
         urls: list[str | None] = [url]
         self._set_of = bytes(2 * SLOT_COUNT)
         if sets := find_cluster(parse_target(url), timeout):
@@ -126,13 +133,13 @@ class Target:
             self._set_of, [(slots.table.packed, slots.shards) for slots in self._slots], frame_bytes
         )
 
-    def _exchange(self, requests: list[tuple[int, Request]]) -> None:
+    def _exchange(self, requests: list[tuple[int, Request]], timeout: float = 0) -> None:
         for at, client in enumerate(self._clients):
             if own := [request for number, request in requests if number == at]:
-                client._drive(exchange(client._route, own, client._deadline(self._timeout)))
+                client._drive(exchange(client._route, own, client._deadline(timeout or self._timeout)))
 
     # --- the lock ---
-    def _call(self, arguments: list[dict[str, Any]]) -> Lock:
+    def _call(self, arguments: list[dict[str, Any]], timeout: float = 0) -> Lock:
         """For as many workers as there are `arguments`. Returns what they had before."""
         requests = [
             (
@@ -143,7 +150,7 @@ class Target:
             )
             for (at, shard), own in zip(self._workers, arguments, strict=False)
         ]
-        self._exchange(requests)
+        self._exchange(requests, timeout)
         try:
             found = [sole(request) for _, request in requests]
         except ProtocolError as error:
@@ -157,10 +164,24 @@ class Target:
     def read_lock(self) -> Lock:
         return self._call([{}] * len(self._workers))
 
+    def _notes(self) -> dict[str, bytes]:
+        """A successor repeats its request, so that of a killed one lapses."""
+        self.state.writer = self._writer
+        return {"state": json.dumps(asdict(self.state)).encode(), "request": b""}
+
+    def successor(self) -> State | None:
+        """The state that another process has stored. It restores a state that the worker has lost."""
+        with contextlib.suppress(ShmcacheError):
+            found = self._call([{}], FOLLOW_PROBE_TIMEOUT_S).state
+            if not found.writer:
+                self._call([{"held": self.token} | self._notes()], FOLLOW_PROBE_TIMEOUT_S)
+            elif found.writer != self._writer:
+                return found
+        return None
+
     def _set_tokens(self, held: list[int], token: int) -> Lock:
         # The first worker decides between two imports.
-        note = {"state": json.dumps(asdict(self.state)).encode(), "request": b""}
-        first = self._call([{"held": held[0], "token": token} | note])
+        first = self._call([{"held": held[0], "token": token} | self._notes()])
         if first.tokens[0] not in (held[0], token or held[0]):
             raise LockLost
         rest = self._call([{}, *({"held": one, "token": token} for one in held[1:])])
@@ -182,7 +203,7 @@ class Target:
     def publish(self) -> Lock:
         """Store `state`, and check the lock."""
         self.state.beat += 1
-        note = {"held": self.token, "state": json.dumps(asdict(self.state)).encode()}
+        note = {"held": self.token} | self._notes()
         found = self._call([note, *[{}] * (len(self._workers) - 1)])
         if set(found.tokens) != {self.token}:
             raise LockLost

@@ -4,6 +4,8 @@ import contextlib
 import shlex
 import signal
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 import redis
@@ -12,20 +14,13 @@ from shmcache._engine import make_dump
 from shmcache.cli.following.comparison import Value, are_equivalent
 from shmcache.cli.following.comparison import contents as compared
 from shmcache.cli.following.target import Target
-from tests.support.following import WAIT_S, address, source_server, writing
+from tests.support.following import WAIT_S, address, is_paused, source_server, writing
 from tests.support.instance import wait_until
+from tests.support.markdown import code_blocks
 from tests.support.programs import program_or_skip
-from tests.support.redis_files import contents
+from tests.support.redis_files import LIBRARY, contents
+from tests.support.values import fill_values
 from tests.support.words import in_process, refused
-
-
-def is_paused(source):
-    with redis.Redis(port=source.port, socket_timeout=0.3, retry=None) as client:
-        try:
-            client.publish("probe", "")
-        except redis.TimeoutError:
-            return True
-    return False
 
 
 def test_no_acknowledged_write_is_lost(source, instance, target, start):
@@ -106,6 +101,32 @@ def test_the_source_stays_paused_once_the_target_may_have_writes(
         running.ends(0)
         assert source.client.set("old", 1)
     assert target.incr("new") == 2
+
+
+@pytest.mark.slow
+def test_the_way_back_of_the_guide(source, instance, target, start):
+    fill_values(source.client)
+    source.client.set("deleted", 1)
+    source.client.function_load(LIBRARY.format("deleted"))
+    running = start("--cutover")
+    running.phase("open")
+    target.delete("deleted")
+    target.function_delete("deleted")
+    target.function_load(LIBRARY.format("new"))
+    with redis.Redis(port=instance.resp_port, db=15) as last:
+        last.mset({b"\xff \n%d" % number: number for number in range(3000)})
+        last.set("mortal", 1, ex=1000)
+    (undo,) = running.confirm()["undo"]
+    subprocess.run([program_or_skip("redis-cli"), *shlex.split(undo)[1:]], check=True, capture_output=True)
+    program = code_blocks(Path(__file__).parents[2] / "docs/guides/migrating-from-redis.md")[-1].text
+    program = program.replace('"old-host", 6379', f'"127.0.0.1", {source.port}')
+    program = program.replace("port=6380", f"port={instance.resp_port}")
+    subprocess.run([sys.executable, "-c", program], check=True)
+    theirs, ours = contents(source.port), contents(instance.resp_port)
+    assert {key: row[0] for key, row in theirs.items()} == {key: row[0] for key, row in ours.items()}
+    assert [library[1] for library in source.client.function_list()] == [b"new"]
+    with redis.Redis(port=source.port, db=15) as last:
+        assert 0 < last.ttl("mortal") <= 1000
 
 
 def test_a_write_in_spite_of_the_pause_is_reported(source, start):

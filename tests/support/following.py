@@ -112,6 +112,15 @@ def source_server(program, *words, **options):
         yield server
 
 
+def is_paused(source):
+    with redis.Redis(port=source.port, socket_timeout=0.3, retry=None) as client:
+        try:
+            client.publish("probe", "")
+        except redis.TimeoutError:
+            return True
+    return False
+
+
 def await_replica(replica):
     wait_until(lambda: replica.client.info("replication").get("master_link_status") == "up", WAIT_S)
 
