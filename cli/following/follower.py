@@ -2,6 +2,7 @@
 
 import io
 import math
+import re
 import threading
 import time
 from collections.abc import Callable
@@ -11,7 +12,7 @@ from shmcache._engine import Batches, CommandStream, EngineError
 from shmcache.limits import FOLLOW_POLL_S, FOLLOW_SPOOL_MEMORY_BYTES_MAX, IMPORT_BATCH_COMMANDS
 from shmcache.option_values import format_size
 
-from ..moving.aof_commands import DROPPED_OPTIONS, WITHOUT_EFFECT
+from ..moving.aof_commands import REWRITTEN_WORDS, WITHOUT_EFFECT
 from ..moving.aof_files import Command
 from ..moving.loading import ImportFailed
 from ..moving.rdb import RdbReader
@@ -26,6 +27,9 @@ Unit = list[tuple[int, Command]]
 _NO_END: Final = (1 << 64) - 1
 _DISTURBANCES_MAX: Final = 3
 """New copies in a row that the target may cause."""
+_HEADER_BYTES: Final = 1024
+_STREAM_DATABASE: Final = re.compile(rb"\xfa\x0erepl-stream-db(?:\xc0(.)|\xc1(..))", re.DOTALL)
+"""A field in the header of an RDB file, with an integer of 8 or 16 bits."""
 
 
 class HandedOver(Exception):
@@ -47,9 +51,10 @@ class Stream:
         """None until the target has this primary's copy."""
 
     def begin(self, position: Position) -> None:
-        options = {name: list(words) for name, words in DROPPED_OPTIONS.items()}
         self.history = position.history
-        self.commands = CommandStream(position.offset, position.database, list(WITHOUT_EFFECT), options)
+        self.commands = CommandStream(
+            position.offset, position.database, list(WITHOUT_EFFECT), REWRITTEN_WORDS
+        )
 
     def take(self) -> bytes | Event | None:
         assert self.link is not None
@@ -80,6 +85,12 @@ class _CopyFile(io.RawIOBase):
     def __init__(self, stream: Stream, wait: Callable[[], None]) -> None:
         self._stream, self._wait = stream, wait
         self._data, self.has_ended, self.size = memoryview(b""), False, 0
+        self._header = b""
+
+    def stream_database(self) -> int:
+        """A replica forwards its primary's stream, which has no SELECT after the copy."""
+        found = _STREAM_DATABASE.search(self._header)
+        return int.from_bytes(found[1] or found[2], "little") if found else 0
 
     def readable(self) -> bool:
         return True
@@ -89,6 +100,7 @@ class _CopyFile(io.RawIOBase):
             match self._stream.take():
                 case bytes() as data:
                     self._data = memoryview(data)
+                    self._header += data[: _HEADER_BYTES - len(self._header)]
                 case CopyEnd():
                     self.has_ended = True
                 case Copy() as copy:
@@ -271,17 +283,19 @@ class Follower:
                 self._target.clear()
                 self._is_cleared, self.copies = True, self.copies + 1
             try:
-                self._load_file(stream, copy)
+                database = self._load_file(stream, copy)
             except _CopyReplaced as replaced:
                 self.start_over(stream)
                 (copy,) = replaced.args
                 continue
-            stream.begin(Position(copy.history, copy.offset, 0))
+            stream.begin(Position(copy.history, copy.offset, database))
             if all(other.commands for other in self.streams):
                 self._disturbances = 0
             return
 
-    def _load_file(self, stream: Stream, copy: Copy) -> None:
+    def _load_file(self, stream: Stream, copy: Copy) -> int:
+        """Returns the database in which the commands begin."""
+
         def wait() -> None:
             self._wait()
             self.tick()
@@ -301,6 +315,7 @@ class Follower:
                     self.tick()
             reader.read()
             self._target.flush()
+            return file.stream_database()
         finally:
             self.activity = outer
 
@@ -311,5 +326,6 @@ def read(commands: CommandStream, batches: Batches | None, until: int = _NO_END)
         return commands.read(batches, until)
     except EngineError as error:
         raise ImportFailed(
-            f"the replication stream is corrupt at offset {commands.offset}: {error}"
+            f"cannot read the source's command at offset {commands.offset} ({error}): it has over "
+            "1,048,576 arguments or one of over 512 MB, or the stream is corrupt"
         ) from None

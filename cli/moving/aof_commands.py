@@ -29,11 +29,16 @@ _OPTION_WORDS: Final = {
     **dict.fromkeys((*_TTL_OPTIONS, b"IFEQ", b"IFNE", b"MAXLEN", b"MINID"), 2),
 }
 """The options of SET, XADD and XTRIM that the engine knows, with their number of words."""
-DROPPED_OPTIONS: Final = {
+_DROPPED_OPTIONS: Final = {
     b"SET": {b"IFDEQ": 2, b"IFDNE": 2},
     # KEEPREF is the default, IDMP only affects later requests, and the logged trim is exact.
     **{name: {b"KEEPREF": 1, b"IDMPAUTO": 2, b"IDMP": 3, b"LIMIT": 2} for name in (b"XADD", b"XTRIM")},
 }
+REWRITTEN_WORDS: Final = {name: list(words) for name, words in _DROPPED_OPTIONS.items()} | {
+    b"HSETEX": [b"FIELDS"],
+    b"HPEXPIREAT": [b"NX", b"XX", b"GT", b"LT"],
+}
+"""Of the engine's commands, `supported_form` may change those that have one of these arguments."""
 WITHOUT_EFFECT: Final = tuple(b"PING REPLCONF PUBLISH SPUBLISH SCRIPT PFCOUNT XCFGSET XIDMPRECORD".split())
 """They change no data that shmcache has."""
 KEYLESS: Final = frozenset(("TRIMSLOTS", "CLUSTER", "SFLUSH"))
@@ -89,8 +94,11 @@ def postpone_ttls(command: Command) -> None:
             at += 2 if word in (b"IFEQ", b"IFNE") else 1
 
 
-def _without(command: Command, start: int, dropped: dict[bytes, int]) -> Command:
-    """Remove options, given with their number of words, from `start` up to the first other argument."""
+def _without(command: Command, start: int, dropped: dict[bytes, int]) -> tuple[Command, Command]:
+    """Remove options, given with their number of words, from `start` up to the first other argument.
+
+    Returns the words before that argument, and the rest.
+    """
     result, at = command[:start], start
     while at < len(command):
         word = command[at].upper()
@@ -102,7 +110,7 @@ def _without(command: Command, start: int, dropped: dict[bytes, int]) -> Command
         if word not in dropped:
             result += command[at : at + count]
         at += count
-    return result + command[at:]
+    return result, command[at:]
 
 
 def supported_form(command: Command) -> list[Command]:
@@ -112,15 +120,25 @@ def supported_form(command: Command) -> list[Command]:
     """
     match command[0]:
         case b"SET" if len(command) > 3:
-            return [_without(command, 3, DROPPED_OPTIONS[b"SET"])]
+            head, rest = _without(command, 3, _DROPPED_OPTIONS[b"SET"])
+            return [head + rest]
         case b"MSETEX":
             end = 2 + 2 * int(command[1])
             options = [word for word in command[end:] if word.upper() not in (b"NX", b"XX")]
             return [[b"SET", command[at], command[at + 1], *options] for at in range(2, end, 2)]
+        case b"HSETEX" | b"HPEXPIREAT":
+            # Redis 8.8 also accepts and propagates options after the fields.
+            start = next(at for at in range(2, len(command) + 1) if command[at].upper() == b"FIELDS")
+            end = start + 2 + int(command[start + 1]) * (2 if command[0] == b"HSETEX" else 1)
+            return [command[:start] + command[end:] + command[start:end]]
         case b"DELIFEQ" | b"DELEX":
             return [[b"DEL", command[1]]]
         case b"RESTORE-ASKING":
             return [[b"RESTORE", *command[1:]]]
         case b"XADD" | b"XTRIM":
-            return [_without(command, 2, DROPPED_OPTIONS[command[0]])]
+            head, rest = _without(command, 2, _DROPPED_OPTIONS[command[0]])
+            given = map(bytes.upper, command[2 : len(command) - len(rest)])
+            # Redis 8.8 may propagate a duplicate that it has dropped. An added entry has its ID instead of *.
+            is_duplicate = rest[:1] == [b"*"] and any(word in (b"IDMP", b"IDMPAUTO") for word in given)
+            return [] if is_duplicate else [head + rest]
     return [] if command[0] in WITHOUT_EFFECT else [command]

@@ -75,6 +75,9 @@ class State:
             raise ConfigError(f"nothing to resume: {path} does not exist") from None
         except (ValueError, KeyError, TypeError, AttributeError):
             raise ConfigError(f"{path} is not an import state file") from None
+        # Earlier releases wrote an IPv6 address without brackets.
+        if noted.source == self.source.replace("[", "").replace("]", ""):
+            noted.source = self.source
         for name in ("source", "target", "match"):
             if getattr(noted, name) != getattr(self, name):
                 raise ConfigError(f"{path} belongs to an import with {name} {getattr(noted, name)!r}, not {getattr(self, name)!r}")

@@ -20,6 +20,10 @@ _PASSWORD: Final = "REDISCLI_AUTH"
 Words = Sequence[bytes | str | int]
 
 
+def _joined(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 class Address:
     """A redis://, rediss:// or unix:// URL. Raises ConfigError."""
 
@@ -37,7 +41,7 @@ class Address:
         self.port: int = where.get("port", 6379)
         self.path: str = where.get("path", "")
         self.database: int | None = int(where["db"]) if "db" in where else None
-        self.shown = f"{url.partition('://')[0]}://{self.path or f'{self.host}:{self.port}'}"
+        self.shown = f"{url.partition('://')[0]}://{self.path or _joined(self.host, self.port)}"
         """Without the user and the password, so that it can be printed and stored."""
         self.shown += "" if self.database is None else f"/{self.database}"
 
@@ -55,8 +59,7 @@ class Address:
         host = host or self.host
         user, at, _ = url.netloc.rpartition("@")
         scheme, path = ("redis", "") if url.scheme == "unix" else (url.scheme, url.path)
-        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        return Address(f"{scheme}://{user}{at}{address}{path}?{url.query}")
+        return Address(f"{scheme}://{user}{at}{_joined(host, port)}{path}?{url.query}")
 
     def of_sentinel(self, password: str | None) -> "Address":
         """Without a database. None keeps the credentials, and an empty password sends no AUTH."""

@@ -10,6 +10,7 @@ import pytest
 import redis
 
 import shmcache
+from shmcache.cli.following.rewriting import rewritten
 from shmcache.cli.following.spool import Spool
 from shmcache.errors import ResponseError
 from tests.support import redis_files
@@ -213,6 +214,28 @@ def test_a_key_that_cannot_be_stored_is_named(
                 running.phase("following")
                 client.set(key, 1)
             running.ends(1, text)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"hsetex hash FXX fields 1 FIELDS 1 PXAT 4102444800000",
+        b"HPEXPIREAT hash 4102444800000 FIELDS 1 FIELDS nx",
+    ],
+)
+def test_options_after_the_fields_are_applied(target, line):
+    """Redis 8.8 propagates them in the client's order."""
+    target.hset("hash", "FIELDS", 0)
+    (command,) = rewritten(0, line.split())
+    target.execute_command(*command)
+    assert target.hpexpiretime("hash", "FIELDS") == [4102444800000]
+
+
+@pytest.mark.parametrize("option", [b"idmp producer 1", b"MAXLEN ~ 9 IDMPAUTO producer"])
+def test_a_duplicate_of_an_idempotent_producer_is_not_added(option):
+    assert not list(rewritten(0, (b"XADD jobs %b * a 1" % option).split()))
+    (added,) = rewritten(0, (b"XADD jobs %b 1-1 a *" % option).split())
+    assert added[-3:] == [b"1-1", b"a", b"*"]
 
 
 def test_an_unknown_command_is_named_with_its_key(source, start):

@@ -1,6 +1,7 @@
 """Imports that follow a Sentinel's primary, a Redis Cluster, and a server with TLS and ACL users."""
 
 import signal
+import socket
 
 import pytest
 import redis
@@ -11,6 +12,7 @@ from tests.support.following import (
     SLOTS,
     WAIT_S,
     address,
+    await_replica,
     cluster_call,
     importing,
     redis_cluster,
@@ -176,3 +178,33 @@ def test_tls_and_a_user_with_the_documented_permissions(redis_server_program, in
                 (undo,) = last.confirm()["undo"]
                 assert "--tls" in undo and "ss@" not in undo + last.messages
         assert contents(instance.resp_port) == contents(source.port)
+
+
+def test_a_replica_as_source_continues_in_its_primarys_database(redis_server_program, source, instance):
+    with (
+        source_server(redis_server_program, "--replicaof", "127.0.0.1", str(source.port)) as replica,
+        redis.Redis(port=source.port, db=3) as client,
+    ):
+        await_replica(replica)
+        client.set("count", 1)
+        wait_until(lambda: contents(replica.port), WAIT_S)
+        with importing(address(replica), instance.name, "--follow") as running:
+            running.phase("following")
+            copied = contents(instance.resp_port)
+            client.incr("count")
+            wait_until(lambda: contents(instance.resp_port) != copied, WAIT_S)
+    assert contents(instance.resp_port) == contents(source.port)
+
+
+def test_a_source_with_an_ipv6_address(redis_server_program, instance):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("no IPv6 on the loopback interface")
+    with (
+        source_server(redis_server_program, "--bind", "127.0.0.1", "::1") as source,
+        importing(f"redis://[::1]:{source.port}", instance.name, "--cutover") as running,
+    ):
+        running.phase("open")
+        (undo,) = running.confirm()["undo"]
+    assert f"-h ::1 -p {source.port} " in undo
