@@ -74,7 +74,10 @@ def test_the_port_has_its_own_password(nodes, connect):
         assert wire.ask("ROLE").startswith("-NOAUTH")
     with Raw(nodes.nodes["b"].resp_port) as wire:
         assert wire.ask("AUTH own").startswith("-WRONGPASS")
-    assert "--resp-sentinel-password" in connect(nodes.nodes["a"], "Sentinel").ask("SENTINEL FAILOVER s0")
+    wire = connect(nodes.nodes["a"], "Sentinel")
+    for login in ("PING", "AUTH default data", "RESET"):
+        wire.ask(login)
+        assert "--resp-sentinel-password" in wire.ask("sentinel FailOver s0")
 
 
 @pytest.mark.parametrize("name", "ab")
