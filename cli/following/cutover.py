@@ -187,7 +187,7 @@ class Cutover:
             target.publish()
             self._fence.restore()
             target.state.settings = None
-            self._console.say("the source takes writes again, and the target is locked")
+            self._console.say("the source takes writes again")
             raise (
                 Interrupted if self._console.is_interrupted else ImportFailed("the switch was not confirmed")
             )
