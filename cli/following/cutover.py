@@ -180,6 +180,8 @@ class Cutover:
         """Lock the target again and end the pause, unless that would lose writes at the target."""
         target = self._target
         is_unwritten = not target.state.is_written and all(target.read_lock().unwritten)
+        # The earlier check does not wait for a slow target.
+        self._yield_to_successor()
         # A write may arrive before the lock, and this process may be killed after it.
         target.state.is_written = True
         if is_unwritten and all(target.lock().unwritten):

@@ -65,7 +65,7 @@ def test_a_restarted_worker_gets_the_state_again(source, instance, start):
 def test_without_its_target_it_prints_how_to_end_the_pause(source):
     with (
         running_instance() as instance,
-        importing(address(source), instance.name, "--cutover", "--timeout", 1) as running,
+        importing(address(source), instance.name, "--cutover", "--timeout", 3) as running,
     ):
         running.phase("open")
         instance.stop()
