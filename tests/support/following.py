@@ -222,6 +222,9 @@ def mixed_commands(pick):
     commands += [line.split() for line in pick.sample(MORE_FORMS.strip().split("\n"), 5)]
     commands.append(["EVAL", SCRIPT, 2, "l1", "u1"])
     pick.shuffle(commands)
+    for at in [at for at, words in enumerate(commands) if words[0] == "XAUTOCLAIM"]:
+        # Redis 8.8 does not replicate a consumer that XAUTOCLAIM creates without claiming anything.
+        commands.insert(at, ["XGROUP", "CREATECONSUMER", *commands[at][1:4]])
     return [["SELECT", pick.randrange(3)], ["MULTI"], *commands[:6], ["EXEC"], *commands[6:]]
 
 
