@@ -18,7 +18,7 @@ from .source import Status
 from .target import Disturbed, LockLost, Target
 
 _ATTEMPTS_MAX: Final = 5
-_CAUGHT_UP_S: Final = 0.1
+_CAUGHT_UP_S: Final = 0.25
 """The source is paused when catching up with it has taken less than this."""
 _RENEWAL_S: Final = 1.0
 _EXPIRIES: Final = (b"DEL", b"UNLINK", b"HDEL")
@@ -64,7 +64,7 @@ class Cutover:
                     statuses = [Status.of(node) for node in self._fence.primaries()]
                     began, pairs = time.monotonic(), zip(follower.streams, statuses, strict=True)
                     is_reached = all(follower.reach(stream, status) for stream, status in pairs)
-                    if is_reached and time.monotonic() - began < _CAUGHT_UP_S * len(follower.streams):
+                    if is_reached and time.monotonic() - began < _CAUGHT_UP_S:
                         return
 
     def _compare(self) -> Comparison:
