@@ -41,7 +41,7 @@ def following(
     ] = 100_000,
     seconds: Annotated[
         float, typer.Option("--seconds", help="Of each measurement.", min=0.1, max=3600, callback=finite)
-    ] = 15,
+    ] = 10,
     as_json: Json = False,
 ) -> None:
     """Follow a Redis at half of its peak write rate, and cut over. The peer is a replica of that Redis."""
@@ -174,7 +174,8 @@ def _measure(name: str, keys: int, seconds: float) -> list[Row]:
                 raise Unavailable(f"the import has ended with exit code {follower.wait()}")
             lags, reached = measured(target)
             print(f"{name}: the longest lag was {lags[-1]:,.0f} ms; cutting over", file=sys.stderr)
-            with load.running(rate), _importing(source.port, ours, "--cutover") as last:
+            # The comparison needs CPU time that the full load may not leave.
+            with load.running(rate / 2), _importing(source.port, ours, "--cutover") as last:
                 pause_ms = _pause_ms(source.client, target, last)
                 last.communicate(b"yes\n", WAIT_S_MAX)
 
