@@ -13,7 +13,9 @@ from shmcache.protocol.durations import milliseconds_of
 
 from .declarations import all_commands
 
-SECONDS_OPTIONS: Final = frozenset({"--timeout", "--wait", "--seconds", "--watch", "--interval", "--ex"})
+SECONDS_OPTIONS: Final = frozenset(
+    {"--timeout", "--wait", "--sync-wait", "--seconds", "--watch", "--interval", "--ex"}
+)
 """In every command, these options take a number of seconds."""
 _TRUTHS: Final = dict.fromkeys(("yes", "true", "on", "1"), True) | dict.fromkeys(
     ("no", "false", "off", "0"), False

@@ -24,7 +24,9 @@ MS = 1000
 AHEAD_US = 1_000_000 * MS
 """How far the primary's clock is ahead."""
 A, B = (Primary(f"tcp://{name}:1", name.encode(), 1500 * MS) for name in "ab")
-SETTINGS = SimpleNamespace(outstanding_per_client=9, outstanding_per_shard=99, unavailable_wait_ms=5000)
+SETTINGS = SimpleNamespace(
+    outstanding_per_client=9, outstanding_per_shard=99, unavailable_wait_ms=5000, public=str
+)
 CLUSTER = SimpleNamespace(memory=Memory, refuse_partial=lambda *_: None)
 
 
