@@ -139,7 +139,8 @@ def test_the_old_primary_returns_under_a_new_address_and_saves_what_it_lost():
         primary = nodes.settle()[0]
         (saved,) = old.folder.glob("shmcache/*/lost-writes/*")
         assert {json.loads(line)["key"] for line in saved.read_text().splitlines()} == {"lost:1", "lost:2"}
-        assert status(old)["lost_writes"] == memory_of(old).lost_writes == 2
+        # The agent takes the count from the relay a moment later.
+        wait_until(lambda: status(old)["lost_writes"] == memory_of(old).lost_writes == 2, SETTLE_S)
         agent_call(primary, "hand_over", to=old.options["node_name"])
         assert nodes.primary(other_than=primary) is old
         assert_serves(nodes, old)
