@@ -21,6 +21,7 @@ from shmcache.limits import (
 from ..moving.loading import ImportFailed
 from ..moving.rdb import RdbKey
 from ..moving.reading import private_engine
+from ..moving.records import grouped
 from ..moving.redis_node import Node, Words
 from .follower import Follower, Stream
 from .rewriting import key_text, loading
@@ -140,20 +141,13 @@ class Comparison:
         cursor = b"0"
         while True:
             cursor, keys = _ask(node, database, [("SCAN", cursor, "COUNT", IMPORT_BATCH_COMMANDS)])[0]
-            page: list[bytes] = []
-            size = 0
-            for key, usage in zip(
-                keys, _ask(node, database, [("MEMORY", "USAGE", key) for key in keys]), strict=True
-            ):
+            usages, sizes = _ask(node, database, [("MEMORY", "USAGE", key) for key in keys]), []
+            for key, usage in zip(keys, usages, strict=True):
                 if (usage or 0) > CUTOVER_DUMP_BYTES_MAX:
                     self._compare_length(stream, node, database, key)
-                    continue
-                if page and size + (usage or 0) > IMPORT_BATCH_BYTES:
-                    yield page
-                    page, size = [], 0
-                page.append(key)
-                size += usage or 0
-            yield page
+                else:
+                    sizes.append((key, usage))
+            yield from grouped(sizes, IMPORT_BATCH_BYTES)
             if cursor == b"0":
                 return
 

@@ -16,7 +16,7 @@ from shmcache.limits import (
 from ..common.connection import open_client, router_shards
 from ..common.sets import Node, Primary, Sets, naming_set
 from .reading import LiveSource, SlotsMoved
-from .records import Record
+from .records import Record, grouped
 
 _STRING_DUMP = b"\0"
 """The first byte of a string's DUMP payload."""
@@ -75,16 +75,8 @@ def _ask(client: Any, commands: list[tuple[Any, ...]]) -> list[Any]:
 
 
 def _batches(client: Any, keys: list[bytes]) -> Iterator[list[bytes]]:
-    """The keys in groups whose values fit into one reply."""
-    batch: list[bytes] = []
-    total = 0
-    for key, size in zip(keys, _ask(client, [("MEMORY", "USAGE", key) for key in keys]), strict=True):
-        if batch and total + (size or 0) > EXPORT_BATCH_BYTES:
-            yield batch
-            batch, total = [], 0
-        batch.append(key)
-        total += size or 0
-    yield batch
+    sizes = _ask(client, [("MEMORY", "USAGE", key) for key in keys])
+    return grouped(zip(keys, sizes, strict=True), EXPORT_BATCH_BYTES)
 
 
 def _records(client: Any, keys: list[bytes]) -> Iterator[Record]:

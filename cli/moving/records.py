@@ -1,6 +1,6 @@
 """What is moved: keys with their values, those of collections as payloads of DUMP, so that all that belongs to a value comes with it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from shmcache._engine import DATABASE_PREFIXES, PART_PREFIX, split_dump
@@ -36,6 +36,19 @@ def stored_key(database: int, key: bytes) -> bytes | None:
 def has_field_ttls(payload: bytes) -> bool:
     """Whether a DUMP payload is a hash in an encoding with field TTLs."""
     return bool(payload) and payload[0] in _FIELD_TTL_TYPES
+
+
+def grouped(sizes: Iterable[tuple[bytes, int | None]], bytes_max: int) -> Iterator[list[bytes]]:
+    """Keys in groups whose values fit into one reply, given each key's MEMORY USAGE. A larger key is alone."""
+    group: list[bytes] = []
+    total = 0
+    for key, size in sizes:
+        if group and total + (size or 0) > bytes_max:
+            yield group
+            group, total = [], 0
+        group.append(key)
+        total += size or 0
+    yield group
 
 
 def pages(key: bytes, kind: str, payload: bytes, expires_ms: int) -> Iterator[Record]:
