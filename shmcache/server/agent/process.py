@@ -119,7 +119,7 @@ class Agent:
         self._node.change_record(
             agent=f"tcp://{advertised(endpoint)}",
             router=f"tcp://{advertised(routers[0])}" if routers else "",
-            **{field: advertised(str(port)) if port else "" for field, port in redis_ports.items()},
+            **{field: self._settings.advertised(port) if port else "" for field, port in redis_ports.items()},
             release=OWN_VERSION,
             formats=_engine.LOG_VERSION,
         )

@@ -1,5 +1,5 @@
 //! WAIT and WAITAOF. The thread notes where the write logs end, and compares that with the acknowledgements and the disk's
-//! positions in shared memory. No worker takes part: the relay rings the thread's doorbell (docs/internals/gateway.md, "WAIT").
+//! positions in shared memory. No worker takes part: the relay wakes the thread by a socket (docs/internals/gateway.md, "WAIT").
 
 use super::connection::{Closing, Connection, Flow, Verdict, Wait};
 use super::rows::Row;
