@@ -2,7 +2,7 @@
 //!
 //! Always compiled in (a relaxed load and a never-taken branch), so that what is tested is what is installed.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 macro_rules! fail_points {
     ($($name:ident),* $(,)?) => {
@@ -34,34 +34,66 @@ fail_points! {
 }
 
 const NONE: u32 = u32::MAX;
-static ARMED: AtomicU32 = AtomicU32::new(NONE);
-static PASSAGES: AtomicU32 = AtomicU32::new(0);
+
+struct Armed {
+    point: AtomicU32,
+    passages: AtomicU32,
+}
+
+impl Armed {
+    const fn new() -> Armed {
+        Armed {
+            point: AtomicU32::new(NONE),
+            passages: AtomicU32::new(0),
+        }
+    }
+}
+
+#[cfg(not(feature = "testing"))]
+#[inline(always)]
+fn with_armed(work: impl FnOnce(&Armed)) {
+    static ARMED: Armed = Armed::new();
+    work(&ARMED)
+}
+
+/// Rust's tests are threads of one process, and a test must not crash another test's owner.
+#[cfg(feature = "testing")]
+fn with_armed(work: impl FnOnce(&Armed)) {
+    thread_local!(static ARMED: Armed = const { Armed::new() });
+    ARMED.with(work)
+}
+
 /// With the feature `testing` a crash is a panic that the test catches, dropping the owner's private state.
 #[cfg(feature = "testing")]
 pub const SIMULATED_CRASH: &str = "simulated crash";
 
 /// End the process at the `after`+1-th passage of the point.
 pub fn arm(point: Option<FailPoint>, after: u32) {
-    PASSAGES.store(after, Ordering::Relaxed);
-    ARMED.store(point.map_or(NONE, |point| point as u32), Ordering::Relaxed);
+    with_armed(|armed| {
+        armed.passages.store(after, Relaxed);
+        armed.point.store(point.map_or(NONE, |point| point as u32), Relaxed);
+    });
 }
 
 #[inline(always)]
 pub fn pass(point: FailPoint) {
-    if ARMED.load(Ordering::Relaxed) == point as u32 {
-        fire();
-    }
+    with_armed(|armed| {
+        if armed.point.load(Relaxed) == point as u32 {
+            fire(armed);
+        }
+    });
 }
 
 #[cold]
-fn fire() {
-    if PASSAGES.load(Ordering::Relaxed) > 0 {
-        PASSAGES.fetch_sub(1, Ordering::Relaxed);
+fn fire(armed: &Armed) {
+    if armed.passages.load(Relaxed) > 0 {
+        armed.passages.fetch_sub(1, Relaxed);
         return;
     }
-    ARMED.store(NONE, Ordering::Relaxed);
+    armed.point.store(NONE, Relaxed);
+    // Unlike a panic, this prints no message.
     #[cfg(feature = "testing")]
-    std::panic::panic_any(SIMULATED_CRASH);
+    std::panic::resume_unwind(Box::new(SIMULATED_CRASH));
     #[cfg(not(feature = "testing"))]
     die();
 }
@@ -74,4 +106,16 @@ fn die() {
         libc::kill(libc::getpid(), libc::SIGKILL);
     }
     std::process::abort();
+}
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_crashes_only_the_thread_that_has_armed_it() {
+        arm(Some(FailPoint::Applied), 0);
+        assert!(std::thread::spawn(|| pass(FailPoint::Applied)).join().is_ok());
+        assert!(std::panic::catch_unwind(|| pass(FailPoint::Applied)).is_err());
+    }
 }

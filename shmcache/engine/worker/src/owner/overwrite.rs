@@ -153,7 +153,6 @@ pub(super) fn may_be_torn(map: &OwnerMap, index: &Index, bucket: u64, redo: &[u8
 mod tests {
     use super::super::testing::{run, set_record, Regions};
     use super::super::Owner;
-    use crate::owner::tests::crash::take_turn;
     use shm::failpoint::{arm, FailPoint};
     use shm::layout::policy::Policy;
     use shm::reader::{ShardReader, Unread};
@@ -169,7 +168,6 @@ mod tests {
 
     #[test]
     fn the_entry_stays_where_it_is_as_long_as_the_size_does() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
         let reader = regions.reader();
@@ -189,7 +187,6 @@ mod tests {
 
     #[test]
     fn what_comes_from_another_host_takes_the_old_ones_place_too() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
         let record = |stamp, value| set_record(b"key", value, stamp);
@@ -222,7 +219,6 @@ mod tests {
     }
 
     fn write_over_and_crash(in_units: bool) {
-        let _turn = take_turn();
         const PAIRS: usize = 40;
         let keys: Vec<_> = (0..PAIRS).map(|number| format!("key:{number}").into_bytes()).collect();
         let set = |owner: &mut Owner, value: &[u8]| {
@@ -281,7 +277,6 @@ mod tests {
 
     #[test]
     fn nobody_reads_a_value_before_it_is_whole() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
         let reader = regions.reader();

@@ -228,7 +228,6 @@ impl Owner {
 mod tests {
     use super::super::testing::{run, Regions};
     use super::super::Owner;
-    use crate::owner::tests::crash::take_turn;
     use shm::failpoint::{arm, FailPoint};
     use shm::layout::policy::Policy;
     use shm::log::tailer::read_groups;
@@ -242,7 +241,6 @@ mod tests {
 
     #[test]
     fn a_growing_value_costs_what_it_grows_by() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(64 << 20, 16 << 20, Policy::NoEviction);
         let mut moves = 0;
@@ -268,7 +266,6 @@ mod tests {
 
     #[test]
     fn a_group_changes_its_own_copy() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(64 << 20, 1 << 20, Policy::NoEviction);
         run(&mut owner, &[b"SET", b"k", &[1; 50_000]]);
@@ -292,7 +289,6 @@ mod tests {
 
     #[test]
     fn a_kill_leaves_the_old_value_or_the_new_one() {
-        let _turn = take_turn();
         let points = [
             (FailPoint::EntryWritten, false),
             (FailPoint::LogWritten, false),
@@ -350,7 +346,6 @@ mod tests {
 
     #[test]
     fn a_kill_in_a_full_region_is_mended_without_memory() {
-        let _turn = take_turn();
         for point in [FailPoint::LogPublished, FailPoint::ValueOverwritten, FailPoint::BucketEven] {
             let regions = Regions::new();
             let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);

@@ -62,7 +62,6 @@ mod tests {
     use super::super::testing::{run, Regions};
     use super::*;
     use crate::commands::latencies::Latencies;
-    use crate::owner::tests::crash::take_turn;
     use shm::layout::policy::Policy;
     use shm::reader::moment::Moment;
     use shm::reader::{ShardReader, Unread};
@@ -98,7 +97,6 @@ mod tests {
 
     #[test]
     fn nobody_finds_half_of_a_command_whose_owner_was_killed() {
-        let _turn = take_turn();
         let large = vec![b'x'; 40_000];
         let (old, new): (Option<&[u8]>, Option<&[u8]>) = (Some(b"old"), Some(b"new"));
         let commands: [(&[&[u8]], Values); 6] = [
@@ -164,7 +162,6 @@ mod tests {
 
     #[test]
     fn a_prepared_key_is_not_read_before_it_is_decided() {
-        let _turn = take_turn();
         for commits in [true, false] {
             for is_killed in [true, false] {
                 let regions = Regions::new();
@@ -200,7 +197,6 @@ mod tests {
 
     #[test]
     fn what_changed_since_is_looked_at_again() {
-        let _turn = take_turn();
         let regions = [Regions::new(), Regions::new()];
         let mut owners = regions
             .each_ref()

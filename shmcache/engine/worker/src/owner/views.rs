@@ -57,7 +57,7 @@ impl Owner {
 mod tests {
     use super::super::testing::{run, Regions};
     use super::*;
-    use crate::owner::tests::crash::{crash_once, take_turn};
+    use crate::owner::tests::crash::crash_once;
     use shm::failpoint::{FailPoint, FAIL_POINTS};
     use shm::layout::policy::Policy;
     use shm::pins::viewer::Viewer;
@@ -83,7 +83,6 @@ mod tests {
 
     #[test]
     fn a_view_outlives_every_change_and_a_crash_at_every_point() {
-        let _turn = take_turn();
         let changes: [&[&[u8]]; 7] = [
             &[b"SET", b"key", &[2; BYTES]],
             &[b"DEL", b"key"],
@@ -127,7 +126,6 @@ mod tests {
 
     #[test]
     fn room_is_made_around_viewed_pages() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, 64 << 10, Policy::NoEviction);
         owner.heap.page_limit = 512;
@@ -148,7 +146,6 @@ mod tests {
 
     #[test]
     fn nothing_is_pinned_under_an_owner_of_an_older_release() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(1 << 20, 64 << 10, Policy::NoEviction);
         run(&mut owner, &[b"SET", b"key", &[1; BYTES]]);

@@ -1,7 +1,7 @@
 //! Compaction and holes: a kill at any of their steps loses nothing, and views keep their bytes.
 
 use crate::owner::testing::{run, Regions};
-use crate::owner::tests::crash::{crash_once, take_turn};
+use crate::owner::tests::crash::crash_once;
 use crate::owner::Owner;
 use shm::failpoint::FailPoint;
 use shm::layout::policy::Policy;
@@ -72,7 +72,6 @@ fn a_kill_at_any_step_of_a_release_loses_no_entry_no_view_and_no_memory() {
     if shm::system::is_portable() {
         return;
     }
-    let _turn = take_turn();
     let points = [
         (FailPoint::EntryCopied, 40),
         (FailPoint::BucketOdd, 40),
@@ -125,7 +124,6 @@ fn idle_memory_goes_back_in_whole_extents_while_writes_go_on() {
     if shm::system::is_portable() {
         return;
     }
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = scattered(&regions);
     settle(&mut owner);
@@ -150,7 +148,6 @@ fn a_bucket_in_a_punched_page_gets_a_version_that_it_never_had() {
     if shm::system::is_portable() {
         return;
     }
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(16 * MB, 64 << 10, Policy::NoEviction);
     let version = |owner: &Owner| owner.map.load(owner.index.bucket_at(1000));
@@ -166,7 +163,6 @@ fn a_bucket_in_a_punched_page_gets_a_version_that_it_never_had() {
 
 #[test]
 fn compaction_inside_a_transaction_does_not_bring_deleted_elements_back() {
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(16 * MB, 1 << 20, Policy::NoEviction);
     let names: Vec<String> = (1000..3000).map(|number| number.to_string()).collect();
@@ -197,7 +193,6 @@ fn resident_bytes(region: &std::os::fd::OwnedFd, from: u64) -> u64 {
 
 #[test]
 fn large_pages_of_the_system_go_back_and_are_counted() {
-    let _turn = take_turn();
     for page in [16 << 10, 64 << 10] {
         simulate(Simulated::Pages(page));
         let regions = Regions::new();
@@ -249,7 +244,6 @@ fn large_pages_of_the_system_go_back_and_are_counted() {
 
 #[test]
 fn the_portable_backing_keeps_its_limit_and_its_views_without_holes() {
-    let _turn = take_turn();
     simulate(Simulated::Portable);
     let regions = Regions::new();
     let mut owner = regions.create(2 * MB, 64 << 10, Policy::AllKeysLru);

@@ -137,7 +137,6 @@ mod tests {
     use super::*;
     use crate::owner::collections::large::Opened;
     use crate::owner::testing::{run, Regions};
-    use crate::owner::tests::crash::take_turn;
     use shm::layout::policy::Policy;
     use shm::testing::Random;
 
@@ -162,7 +161,6 @@ mod tests {
 
     #[test]
     fn thousands_of_insertions_at_one_place() {
-        let _turn = take_turn();
         for (width, moves) in WIDTHS.into_iter().zip([1, 20]) {
             let regions = Regions::new();
             let mut owner = regions.create(64 << 20, 8 << 20, Policy::NoEviction);
@@ -185,7 +183,6 @@ mod tests {
 
     #[test]
     fn insertions_anywhere_are_in_order() {
-        let _turn = take_turn();
         for width in WIDTHS {
             let regions = Regions::new();
             let mut owner = regions.create(64 << 20, 8 << 20, Policy::NoEviction);
@@ -214,7 +211,6 @@ mod tests {
 
     #[test]
     fn the_ends_of_the_numbers_are_no_end_of_the_list() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(64 << 20, 8 << 20, Policy::NoEviction);
         for end in [End::Left, End::Right] {

@@ -202,7 +202,6 @@ impl Owner {
 mod tests {
     use super::*;
     use crate::owner::testing::{run, Regions};
-    use crate::owner::tests::crash::take_turn;
     use shm::layout::policy::Policy;
     use shm::testing::Random;
 
@@ -225,7 +224,6 @@ mod tests {
 
     #[test]
     fn orders_are_known_before_the_walk_is_through_and_stay_so() {
-        let _turn = take_turn();
         let regions = Regions::new();
         drop(filled(&regions));
         let mut random = Random(7);
@@ -263,7 +261,6 @@ mod tests {
 
     #[test]
     fn a_key_that_goes_before_the_walk_has_met_it_takes_its_parts_along() {
-        let _turn = take_turn();
         let regions = Regions::new();
         drop(filled(&regions));
         let mut owner = regions.attach().expect("a sound region");
@@ -277,7 +274,6 @@ mod tests {
 
     #[test]
     fn databases_are_counted_while_the_index_grows_during_the_walk() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let set = |owner: &mut Owner, number: u64| {
             let key = [shm::databases::prefix((number % 3) as u8), number.to_string().into_bytes()].concat();
@@ -297,7 +293,6 @@ mod tests {
 
     #[test]
     fn a_part_that_a_split_moves_ahead_of_the_walk_leaves_its_order_when_it_is_deleted() {
-        let _turn = take_turn();
         let regions = Regions::new();
         drop(filled(&regions));
         let mut owner = regions.attach().expect("a sound region");
@@ -323,7 +318,6 @@ mod tests {
 
     #[test]
     fn regions_of_before_are_walked() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = filled(&regions);
         owner.map.store(header::PARTS_MARKED, 0);

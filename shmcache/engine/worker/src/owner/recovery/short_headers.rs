@@ -23,7 +23,7 @@ impl Owner {
 mod tests {
     use super::*;
     use crate::owner::testing::{run, Regions};
-    use crate::owner::tests::crash::{crash_once, take_turn};
+    use crate::owner::tests::crash::crash_once;
     use shm::failpoint::FailPoint;
     use shm::layout::policy::Policy;
     use shm::log::{Effect, Record};
@@ -72,7 +72,6 @@ mod tests {
 
     #[test]
     fn only_stamps_in_the_range_get_short_headers() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
         let base = owner.map.load(header::STAMP_BASE);
@@ -94,7 +93,6 @@ mod tests {
 
     #[test]
     fn a_change_that_a_short_header_cannot_hold_is_whole_or_absent_after_a_crash() {
-        let _turn = take_turn();
         let points = [
             (FailPoint::EntryWritten, false),
             (FailPoint::LogPublished, true),
@@ -140,7 +138,6 @@ mod tests {
 
     #[test]
     fn local_writes_take_long_headers_when_the_stamps_leave_the_range() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(1 << 20, 64 << 10, Policy::NoEviction);
         run(&mut owner, &[b"MSET", b"set", b"old", b"mset", b"old", b"group", b"old"]);
@@ -160,7 +157,6 @@ mod tests {
 
     #[test]
     fn compaction_moves_all_forms_of_one_size() {
-        let _turn = take_turn();
         let regions = Regions::new();
         let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
         let key = |number: u16| number.to_le_bytes();

@@ -1,6 +1,6 @@
 //! One long chain with overflow buckets of both sizes, and a crash at every passage of every fail point in its changes.
 
-use super::crash::{crash_once, take_turn};
+use super::crash::crash_once;
 use crate::index::FIRST_LEVEL;
 use crate::owner::testing::{run, Regions};
 use crate::owner::Owner;
@@ -65,7 +65,6 @@ fn change_chain(owner: &mut Owner, keys: &[[u8; 4]], stored: &mut usize) {
 
 #[test]
 fn no_key_of_a_mixed_chain_is_lost_in_a_crash() {
-    let _turn = take_turn();
     let points = [
         FailPoint::EntryWritten,
         FailPoint::OverflowFilled,

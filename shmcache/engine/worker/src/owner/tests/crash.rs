@@ -3,30 +3,15 @@
 
 use crate::owner::testing::{run, Regions};
 use crate::owner::Owner;
-use shm::failpoint::{arm, FailPoint, FAIL_POINTS, SIMULATED_CRASH};
+use shm::failpoint::{arm, FailPoint, FAIL_POINTS};
 use shm::layout::policy::Policy;
 use shm::layout::{header, PAGE_BYTES, PLACES};
 use shm::log::tailer::read_groups;
 use shm::testing::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::{Mutex, MutexGuard};
 
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, bool)>;
-
-/// Fail points are one per process: tests that arm them take turns.
-static TURN: Mutex<()> = Mutex::new(());
-
-/// Wait for the fail points; simulated crashes are not worth a backtrace.
-pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
-    let turn = TURN.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    std::panic::set_hook(Box::new(|info| {
-        if info.payload().downcast_ref::<&str>() != Some(&SIMULATED_CRASH) {
-            eprintln!("{info}");
-        }
-    }));
-    turn
-}
 
 const FAR: &[u8] = b"4102444800"; // 2100-01-01
 
@@ -166,7 +151,6 @@ fn check_log(owner: &mut Owner, copy: &mut Owner, position: &mut u64) {
 }
 
 fn crash_rounds(rounds: u64, seed: u64) -> BTreeMap<&'static str, u64> {
-    let _turn = take_turn();
     let mut random = Random(seed);
     let mut fired: BTreeMap<&'static str, u64> = BTreeMap::new();
     let mut round = 0;
@@ -342,7 +326,6 @@ pub(in crate::owner) fn crash_once(
 
 #[test]
 fn seldom_points_are_reached_for_certain() {
-    let _turn = take_turn();
     let points = [
         FailPoint::HeapGrown,
         FailPoint::IndexGrown,
@@ -381,7 +364,6 @@ fn seldom_points_are_reached_for_certain() {
 
 #[test]
 fn large_values_survive_a_crash() {
-    let _turn = take_turn();
     for (_, point) in FAIL_POINTS {
         let regions = Regions::new();
         let mut owner = regions.create(64 << 20, 64 << 10, Policy::NoEviction);
@@ -399,7 +381,6 @@ fn large_values_survive_a_crash() {
 
 #[test]
 fn a_full_shard_survives_crashes_while_it_evicts_and_compacts() {
-    let _turn = take_turn();
     let mut random = Random(77);
     let mut reached = BTreeSet::new();
     for (name, point) in FAIL_POINTS.iter().cycle().take(FAIL_POINTS.len() * 8) {

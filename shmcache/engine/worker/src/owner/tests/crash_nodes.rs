@@ -1,7 +1,7 @@
 //! Crashes of one of two writers, while it writes and while it applies what the other wrote: who wrote what, the deletions that are
 //! remembered and the flush marks come through, and afterwards both agree.
 
-use super::crash::{random_operation, take_turn, Operation};
+use super::crash::{random_operation, Operation};
 use crate::owner::testing::Regions;
 use crate::owner::Owner;
 use shm::failpoint::{arm, FAIL_POINTS};
@@ -64,7 +64,6 @@ fn work(owner: &mut Owner, random: &mut Random, steps: u64) {
 
 #[test]
 fn two_writers_agree_whatever_one_of_them_dies_at() {
-    let _turn = take_turn();
     let mut random = Random(0x2545_f491_4f6c_dd1d);
     let mut fired: BTreeMap<&str, u64> = BTreeMap::new();
     for _ in 0..20 {
@@ -130,7 +129,6 @@ fn two_writers_agree_whatever_one_of_them_dies_at() {
 /// A deadline that changes in place takes the node with it, at whatever store the owner dies.
 #[test]
 fn a_deadline_keeps_its_node_through_a_crash() {
-    let _turn = take_turn();
     for (name, point) in FAIL_POINTS {
         let (own, others) = (Regions::new(), Regions::new());
         let (mut owner, mut other) = (writer(&own, 0), writer(&others, 0));

@@ -1,6 +1,5 @@
 //! Groups that are too large for the log's ring, and groups of several units.
 
-use super::crash::take_turn;
 use crate::owner::testing::{run, Regions};
 use crate::owner::Owner;
 use shm::failpoint::{arm, FailPoint};
@@ -43,7 +42,6 @@ fn assert_all(owner: &mut Owner, sizes: &[usize], byte: u8) {
 
 #[test]
 fn a_group_larger_than_the_ring_is_there_whole_or_not_at_all() {
-    let _turn = take_turn();
     let points = [
         (FailPoint::LogWritten, 0, false),
         (FailPoint::GroupLogged, 0, true),
@@ -73,7 +71,6 @@ fn a_group_larger_than_the_ring_is_there_whole_or_not_at_all() {
 
 #[test]
 fn tailers_get_the_records_of_a_large_group() {
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(16 << 20, RING_BYTES, Policy::NoEviction);
     run(&mut owner, &[b"SET", b"before", b"1"]);
@@ -103,7 +100,6 @@ fn tailers_get_the_records_of_a_large_group() {
 
 #[test]
 fn large_groups_take_memory_only_while_somebody_needs_them() {
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(16 << 20, RING_BYTES, Policy::NoEviction);
     let size = || {
@@ -165,7 +161,6 @@ fn run_units(owner: &mut Owner) {
 
 #[test]
 fn the_units_of_a_group_take_effect_together_and_leak_nothing() {
-    let _turn = take_turn();
     let kills = [0, 1, 3, 200, 400].map(|passages| Some(Some(passages)));
     for end in [None, Some(None)].into_iter().chain(kills) {
         let regions = Regions::new();

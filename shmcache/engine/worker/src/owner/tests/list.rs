@@ -1,6 +1,5 @@
 //! Lists through kills, replay and deletion in slices.
 
-use super::crash::take_turn;
 use super::stories::{is_what_was_written, survives_kills, Model, Story};
 use crate::commands::latencies::Latencies;
 use crate::owner::testing::{run, Regions};
@@ -200,7 +199,6 @@ fn events(owner: &Owner, position: &mut u64) -> Vec<(Vec<u8>, u8)> {
 
 #[test]
 fn pushes_that_run_together_tell_what_they_tell_apart() {
-    let _turn = take_turn();
     let mut random = Random(9);
     let regions = [Regions::new(), Regions::new()];
     let [mut together, mut apart] = regions

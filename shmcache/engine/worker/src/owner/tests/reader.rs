@@ -1,6 +1,5 @@
 //! Lookups of a reader while the owner or the agent changes what they read.
 
-use super::crash::take_turn;
 use crate::owner::testing::{run, Regions};
 use shm::layout::policy::Policy;
 use shm::reader::moment::Moment;
@@ -12,7 +11,6 @@ use std::os::unix::fs::FileExt;
 
 #[test]
 fn a_length_is_not_returned_once_its_entry_may_have_been_freed() {
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
     run(&mut owner, &[b"SET", b"key", b"value"]);
@@ -26,7 +24,6 @@ fn a_length_is_not_returned_once_its_entry_may_have_been_freed() {
 
 #[test]
 fn a_lookup_fails_if_its_slot_may_have_left_and_come_back() {
-    let _turn = take_turn();
     let (regions, unused) = (Regions::new(), Regions::new());
     let cluster = std::fs::File::from(unused.data.as_fd().try_clone_to_owned().unwrap());
     let set_serial = |serial: u64| cluster.write_all_at(&serial.to_le_bytes(), SERVED_SERIAL_AT).unwrap();

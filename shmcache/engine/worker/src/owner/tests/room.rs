@@ -1,6 +1,6 @@
 //! Room for large values, and the shrinking index: nothing goes in vain, and a kill at any fail point leaves whole values.
 
-use super::crash::{crash_once, take_turn};
+use super::crash::crash_once;
 use crate::owner::testing::{run, Regions};
 use crate::owner::Owner;
 use shm::failpoint::{FailPoint, FAIL_POINTS};
@@ -40,7 +40,6 @@ type Change<'a> = (&'a [&'a [u8]], &'a [u8], bool, bool);
 
 #[test]
 fn a_large_value_keeps_its_place_under_another_head_whenever_it_ends() {
-    let _turn = take_turn();
     let longer: &[u8] = &[b'l'; 300];
     let changes: [Change; 5] = [
         (&[b"EXPIREAT", b"key", FAR], b"key", false, true),
@@ -99,7 +98,6 @@ fn a_large_value_keeps_its_place_under_another_head_whenever_it_ends() {
 
 #[test]
 fn small_entries_behind_the_old_value_move_out_of_the_way() {
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(2 << 20, 64 << 10, Policy::AllKeysLru);
     owner.heap.page_limit = (2 << 20) / PAGE_BYTES;
@@ -117,7 +115,6 @@ fn small_entries_behind_the_old_value_move_out_of_the_way() {
 #[test]
 fn a_value_that_fits_only_in_place_of_the_old_one_costs_nobody_else() {
     const PAGES: u64 = (2 << 20) / PAGE_BYTES;
-    let _turn = take_turn();
     for &(name, point) in FAIL_POINTS {
         for after in 0..2 {
             let regions = Regions::new();
@@ -150,7 +147,6 @@ fn a_value_that_fits_only_in_place_of_the_old_one_costs_nobody_else() {
 fn what_lies_between_free_pages_is_moved_out_of_the_way() {
     const PAGES: u64 = (17 << 20) / PAGE_BYTES;
     const BLOCK_BYTES: usize = MB - 100;
-    let _turn = take_turn();
     let mut reached = BTreeSet::new();
     let points = [
         "None",
@@ -208,7 +204,6 @@ fn what_lies_between_free_pages_is_moved_out_of_the_way() {
 
 #[test]
 fn the_index_shrinks_and_no_key_is_missed_meanwhile() {
-    let _turn = take_turn();
     let mut random = Random(5);
     let points = [
         FailPoint::MergeMoved,

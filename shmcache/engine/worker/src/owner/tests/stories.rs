@@ -1,7 +1,6 @@
 //! Tests of large collections of any kind: random commands beside a model; and kills at fail points, each followed by recovery, comparison with the
 //! model, and a replay of the log. A kind tells its commands and what a key of it holds.
 
-use super::crash::take_turn;
 use crate::owner::testing::{run, Regions};
 use crate::owner::{Entry, Owner};
 use shm::failpoint::{arm, FailPoint, FAIL_POINTS, SIMULATED_CRASH};
@@ -43,7 +42,6 @@ pub trait Story: Sized {
 
 /// The owner has what the commands say, all along; and what is deleted in the end is freed in slices, all of it.
 pub fn is_what_was_written<S: Story>(memory_bytes: u64, log_bytes: u64, seed: u64, rounds: u64, look_every: u64) {
-    let _turn = take_turn();
     let regions = Regions::new();
     let mut owner = regions.create(memory_bytes, log_bytes, Policy::NoEviction);
     let (mut random, mut model) = (Random(seed), Model::<S>::new());
@@ -64,7 +62,6 @@ pub fn is_what_was_written<S: Story>(memory_bytes: u64, log_bytes: u64, seed: u6
 
 /// Kills leave whole commands, and a log that tells the same. At least so many kills must have come.
 pub fn survives_kills<S: Story>(seeds: u64, factor: u64, least_crashes: u64) {
-    let _turn = take_turn();
     let mut crashes = 0;
     for seed in 1..=seeds {
         let regions = Regions::new();
