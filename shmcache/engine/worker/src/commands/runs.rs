@@ -1,11 +1,12 @@
-//! Consecutive pushes, pops or `XADD key *` on one large collection run as one, so that a part and the root are written once.
+//! Consecutive pushes, pops or XADDs with `*` on one large collection run as one, so that a part and the root are written once.
 //!
 //! Replies, stamps, log records and events are the same as if the commands had run one by one. A run that fails writes nothing, and
 //! its commands run singly.
 
 use super::lists::changes::pop;
 use super::lists::moves::check_timeout;
-use super::streams::{add_all, write_id};
+use super::streams::args::Changes;
+use super::streams::{add_all, adds_before_trimming, write_id};
 use crate::owner::collections::large::{Large, Opened};
 use crate::owner::collections::list::End;
 use crate::owner::collections::stream::entry_value;
@@ -115,24 +116,31 @@ impl Owner {
         })
     }
 
+    /// An XADD that trims anything runs by itself, because its deletions and its event come between two entries.
     fn add_run<'a>(&mut self, spec: &Spec, args: &Args<'a>, next: impl Commands<'a>, out: &mut impl Sink) -> usize {
-        let mut bytes = 0;
+        let Ok(Changes { trim, rest: id_at, .. }) = Changes::parse(args, true) else {
+            return 0;
+        };
+        let (fields_at, mut bytes) = (id_at + 1, 0);
         let mut joins = |other: &Args| {
             bytes += other.iter().map(|arg| arg.len() + 2).sum::<usize>();
-            bytes <= BYTES && other.len() >= 5 && other.len() % 2 == 1 && other[..2] == args[..2] && other[2] == b"*"
+            let has_pairs = other.len() > fields_at && (other.len() - fields_at).is_multiple_of(2);
+            bytes <= BYTES && has_pairs && other[..id_at] == args[..id_at] && other[id_at] == b"*"
         };
         if !joins(args) {
             return 0;
         }
-        let mut values: Vec<Vec<u8>> = next
-            .take_while(|other| joins(other))
-            .map(|other| entry_value(&other[3..]))
-            .collect();
-        if values.is_empty() || self.parked.is_awaited(args[1]) {
+        let mut alike = next.take_while(|other| joins(other)).peekable();
+        if alike.peek().is_none() || self.parked.is_awaited(args[1]) {
             return 0;
         }
-        values.insert(0, entry_value(&args[3..]));
         self.run_on_large(spec, args, Kind::Stream, |owner, large| {
+            let most = trim.map_or(COMMANDS, |by| adds_before_trimming(owner, &large, by, COMMANDS));
+            if most < 2 {
+                return 0;
+            }
+            let later = alike.take(most - 1).map(|other| entry_value(&other[fields_at..]));
+            let values: Vec<_> = std::iter::once(entry_value(&args[fields_at..])).chain(later).collect();
             let ids = add_all(owner, args[1], &large, &values).unwrap_or_default();
             ids.iter().for_each(|&id| write_id(id, out));
             ids.len()

@@ -55,16 +55,36 @@ impl Groups {
     }
 }
 
+fn count_before(owner: &mut Owner, large: &Large, id: StreamId) -> usize {
+    id.previous()
+        .map_or(0, |last| owner.entry_ranks(large, StreamId::default(), last).end)
+}
+
+/// How many entries with generated ids can be added, up to `most`, while `trim` deletes nothing after any of them.
+pub fn adds_before_trimming(owner: &mut Owner, large: &Large, by: Trim, most: usize) -> usize {
+    let (count, state) = (owner.entry_count(large), owner.stream_state(large));
+    let (kept, older) = match by.keep {
+        Keep::Newest(kept) => (kept, 0),
+        // A new entry might be too old itself.
+        Keep::From(id) if id > state.last => return 0,
+        Keep::From(id) => (usize::MAX, count_before(owner, large, id)),
+    };
+    let (node, gone) = (
+        owner.compact_limits.stream_node(),
+        (state.added as usize).saturating_sub(count),
+    );
+    let deletes_nothing = |&count: &usize| by.among(count, count.saturating_sub(kept).max(older), node, gone) == 0;
+    (count + 1..=count + most).take_while(deletes_nothing).count()
+}
+
 /// Delete the oldest entries and return their number.
 pub fn trim(owner: &mut Owner, key: &[u8], large: &Large, by: Trim) -> Result<usize, Fail> {
     let count = owner.entry_count(large);
     let (candidates, excess) = match by.keep {
         Keep::Newest(most) => (count, count.saturating_sub(most)),
         Keep::From(id) => {
-            let older = id
-                .previous()
-                .map(|last| owner.entry_ranks(large, StreamId::default(), last).end);
-            (older.unwrap_or(0), older.unwrap_or(0))
+            let older = count_before(owner, large, id);
+            (older, older)
         }
     };
     if excess == 0 {
@@ -72,6 +92,9 @@ pub fn trim(owner: &mut Owner, key: &[u8], large: &Large, by: Trim) -> Result<us
     }
     let gone = (owner.stream_state(large).added as usize).saturating_sub(count);
     let most = by.among(count, excess, owner.compact_limits.stream_node(), gone);
+    if most == 0 {
+        return Ok(0);
+    }
     let groups = Groups::of(owner, large, by.references);
     let ids: Vec<StreamId> = (owner.known_order(large).range(0..candidates))
         .map(|item| owner.entry_id(item))

@@ -11,6 +11,7 @@ use crate::owner::collections::large::{Large, Opened};
 use crate::owner::collections::stream::{entry_value, StreamId};
 use crate::owner::Owner;
 use args::{count_arg, end_arg, id_arg, new_id_arg, start_arg, Changes};
+pub(super) use deletion::adds_before_trimming;
 use deletion::{delete, delete_by_policy, trim};
 use protocol::reply::Sink;
 use protocol::table::Command;
