@@ -128,25 +128,37 @@ impl Line {
     /// Send a frame, as much of it as there is room for; the rest goes out by `push`.
     #[inline]
     pub fn send(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
-        let mut prefix = [0; PREFIX_BYTES];
-        prefix[..8].copy_from_slice(&(payload.len() as u64).to_le_bytes());
+        self.send_parts(header, &[payload])
+    }
+
+    /// The same for a payload in parts, which are copied straight into the ring.
+    #[inline(always)]
+    pub fn send_parts(&mut self, header: &Header, parts: &[&[u8]]) -> Result<(), Gone> {
+        let (mut prefix, bytes) = ([0; PREFIX_BYTES], parts.iter().map(|part| part.len()).sum::<usize>());
+        prefix[..8].copy_from_slice(&(bytes as u64).to_le_bytes());
         prefix[8..].copy_from_slice(header);
-        let room = if self.outbox.is_empty() { self.writer.room(&self.map, PREFIX_BYTES + payload.len())? } else { 0 };
+        let room = if self.outbox.is_empty() { self.writer.room(&self.map, PREFIX_BYTES + bytes)? } else { 0 };
+        let mut put = 0;
         if let Some(room) = room.checked_sub(PREFIX_BYTES) {
             // The room is whole words, so only the end of the payload is padded.
-            let (first, rest) = payload.split_at(payload.len().min(room));
             self.writer.put(&self.map, &prefix);
-            self.writer.put(&self.map, first);
+            for part in parts {
+                let first = &part[..part.len().min(room - put)];
+                self.writer.put(&self.map, first);
+                put += first.len();
+            }
             self.publish();
-            if rest.is_empty() {
+            if put == bytes {
                 return Ok(());
             }
-            reserve(&mut self.outbox, rest.len().next_multiple_of(WORD as usize));
-            self.outbox.extend_from_slice(rest);
+            reserve(&mut self.outbox, (bytes - put).next_multiple_of(WORD as usize));
         } else {
-            reserve(&mut self.outbox, PREFIX_BYTES + payload.len().next_multiple_of(WORD as usize));
+            reserve(&mut self.outbox, PREFIX_BYTES + bytes.next_multiple_of(WORD as usize));
             self.outbox.extend_from_slice(&prefix);
-            self.outbox.extend_from_slice(payload);
+        }
+        for part in parts {
+            self.outbox.extend_from_slice(&part[put.min(part.len())..]);
+            put = put.saturating_sub(part.len());
         }
         self.outbox.resize(self.outbox.len().next_multiple_of(WORD as usize), 0);
         self.push()
@@ -173,7 +185,7 @@ impl Line {
     }
 
     #[inline]
-    fn publish(&self) {
+    fn publish(&mut self) {
         if self.writer.publish(&self.map) {
             self.bell.ring();
         }

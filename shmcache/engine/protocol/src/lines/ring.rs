@@ -74,7 +74,7 @@ impl Writer {
         Ok((self.place.bytes - (self.head - self.tail)) as usize)
     }
 
-    /// Write behind the head; the last word is filled with zeros. The caller has seen the room.
+    /// Write behind the head. The caller has seen the room.
     #[inline]
     pub fn put(&mut self, map: &SharedMap, data: &[u8]) {
         let place = self.place.at(self.head);
@@ -83,12 +83,13 @@ impl Writer {
         if !rest.is_empty() {
             map.write_exclusive(self.place.data, rest);
         }
-        self.head += padded(data.len() as u64);
+        self.head += data.len() as u64;
     }
 
-    /// Let the reader see what was put. True: it sleeps, and is to be woken.
+    /// Let the reader see what was put, padded to a word. True: it sleeps, and is to be woken.
     #[inline]
-    pub fn publish(&self, map: &SharedMap) -> bool {
+    pub fn publish(&mut self, map: &SharedMap) -> bool {
+        self.head = padded(self.head);
         publish(map.word(self.place.control + HEAD), self.head); // [P]
         waiting::take(map.word(self.place.control + DATA_WAITED)) != 0
     }

@@ -23,7 +23,8 @@ fn frames_of_all_sizes_arrive_whole_and_in_order() {
             if let Some(place) = owner.next_frame().unwrap() {
                 let (header, payload) = owner.frame(place);
                 let (header, payload) = (*header, payload.to_vec());
-                owner.send(&header, &payload).unwrap();
+                let parts: Vec<_> = payload.chunks(1 + payload.len() / (1 + echoed as usize % 5)).collect();
+                owner.send_parts(&header, &parts).unwrap();
                 echoed += 1;
             } else if owner.may_sleep() {
                 std::thread::sleep(Duration::from_micros(20));
