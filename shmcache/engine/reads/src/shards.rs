@@ -16,6 +16,15 @@ pub struct Shards {
 }
 
 impl Shards {
+    /// Readers for another thread, whose lookups then write to no shared counter. Without /proc, these same readers.
+    pub fn for_thread(&self) -> Shards {
+        let shards = self.shards.iter().map(ShardReader::for_thread).collect::<Option<_>>();
+        Shards {
+            shards: shards.unwrap_or_else(|| self.shards.clone()),
+            slots: self.slots.clone(),
+        }
+    }
+
     pub fn has_databases(&self) -> bool {
         self.shards.iter().any(|shard| shard.header(header::DATABASES) & 1 != 0)
     }

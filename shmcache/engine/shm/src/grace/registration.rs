@@ -174,7 +174,8 @@ impl Registration {
         Some(())
     }
 
-    fn open_again(&self) -> Option<File> {
+    /// The hints, as another open file.
+    pub fn open_again(&self) -> Option<File> {
         let (path, device, inode) = self.origin.as_ref()?;
         let object = OpenOptions::new()
             .read(true)

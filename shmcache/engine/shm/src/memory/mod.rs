@@ -19,7 +19,7 @@ mod private;
 mod reader;
 mod shared;
 
-pub use object::{commit, format_object, object_bytes, release};
+pub use object::{commit, format_object, object_bytes, object_inode, release};
 pub use owner::OwnerMap;
 pub use pages::Pages;
 pub use private::PrivateVec;

@@ -9,13 +9,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Size of the object behind a descriptor, bytes.
 pub fn object_bytes(fd: BorrowedFd) -> io::Result<u64> {
+    Ok(status(fd)?.st_size as u64)
+}
+
+/// It tells an object from a later one of the same name.
+pub fn object_inode(fd: BorrowedFd) -> io::Result<u64> {
+    Ok(status(fd)?.st_ino)
+}
+
+fn status(fd: BorrowedFd) -> io::Result<libc::stat> {
     // SAFETY: `stat` is plain data that fstat fills.
     let mut stat: libc::stat = unsafe { std::mem::zeroed() };
     // SAFETY: a valid descriptor (borrowed) and a valid place for the answer.
     if unsafe { libc::fstat(fd.as_raw_fd(), &mut stat) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    Ok(stat.st_size as u64)
+    Ok(stat)
 }
 
 /// Take memory for a part of an object.

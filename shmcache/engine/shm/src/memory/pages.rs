@@ -1,6 +1,6 @@
 //! The small regions whose layout Python defines: directory, cluster, replication, persistence.
 
-use super::{object_bytes, Mapping};
+use super::{object_bytes, object_inode, Mapping};
 use crate::layout::{padded, WORD};
 use crate::sync::{fence, Ordering};
 use std::io;
@@ -13,6 +13,7 @@ use std::os::fd::BorrowedFd;
 pub struct Pages {
     mapping: Mapping,
     bytes: u64,
+    inode: u64,
     is_writable: bool,
 }
 
@@ -28,12 +29,17 @@ impl Pages {
         Ok(Pages {
             mapping,
             bytes,
+            inode: object_inode(fd)?,
             is_writable,
         })
     }
 
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub fn inode(&self) -> u64 {
+        self.inode
     }
 
     pub fn is_writable(&self) -> bool {

@@ -3,18 +3,36 @@
 use super::Mapping;
 use crate::sync::Ordering;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 
-/// The data region in the hands of anyone else: read-only to the MMU.
+/// The data region in the hands of anyone else: read-only to the MMU. A clone shares the mapping, and so its page tables.
 pub struct ReaderMap {
-    mapping: Mapping,
+    /// Address and size of `owner`, so that no access has to load that pointer first.
+    mapping: ManuallyDrop<Mapping>,
+    owner: Arc<Mapping>,
+}
+
+impl Clone for ReaderMap {
+    fn clone(&self) -> ReaderMap {
+        ReaderMap::of(self.owner.clone())
+    }
 }
 
 impl ReaderMap {
+    fn of(owner: Arc<Mapping>) -> ReaderMap {
+        let (base, bytes) = (owner.base, owner.bytes);
+        ReaderMap {
+            mapping: ManuallyDrop::new(Mapping { base, bytes }),
+            owner,
+        }
+    }
+
     /// Of the bytes from `at` on, a multiple of the system's page size.
     pub fn part(fd: BorrowedFd, at: u64, bytes: u64) -> io::Result<ReaderMap> {
-        Mapping::part(fd, at, bytes, false).map(|mapping| ReaderMap { mapping })
+        Mapping::part(fd, at, bytes, false).map(|mapping| ReaderMap::of(Arc::new(mapping)))
     }
 
     /// Where these bytes are in this process. They stand still only while they are pinned.
@@ -24,9 +42,7 @@ impl ReaderMap {
     }
 
     pub fn new(fd: BorrowedFd, bytes: u64) -> io::Result<ReaderMap> {
-        Ok(ReaderMap {
-            mapping: Mapping::new(fd, bytes, false)?,
-        })
+        ReaderMap::part(fd, 0, bytes)
     }
 
     #[inline(always)]

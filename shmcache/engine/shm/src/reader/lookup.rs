@@ -29,6 +29,10 @@ impl Region {
         }
     }
 
+    pub fn share(&self) -> ReaderMap {
+        self.map.clone()
+    }
+
     /// A word of the header.
     #[inline(always)]
     pub fn word(&self, field: u64) -> &AtomicU64 {

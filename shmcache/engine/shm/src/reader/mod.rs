@@ -18,7 +18,7 @@ use crate::grace::registration::Registration;
 use crate::hints::{Hints, SLOW_TO_READ_BYTES};
 use crate::layout::check::OwnError;
 use crate::layout::*;
-use crate::memory::{object_bytes, ReaderMap};
+use crate::memory::{object_bytes, object_inode, ReaderMap};
 use crate::samples::{rings_at, Countdown, Samples};
 use crate::served::ServedSlots;
 use crate::sync::Ordering;
@@ -97,6 +97,8 @@ pub struct ShardReader {
     served: Option<ServedSlots>,
     /// STATE_SERVING_MASK if there is `served`, else all bits.
     state_mask: u64,
+    /// Of the data and the hints.
+    pub inodes: [u64; 2],
 }
 
 impl ShardReader {
@@ -116,6 +118,19 @@ impl ShardReader {
         }
         let map = ReaderMap::new(data, bytes)?;
         crate::layout::check::check_header(|at| map.load(at), bytes)?;
+        ShardReader::with_map(map, object_inode(data)?, hints, is_client)
+    }
+
+    /// A reader for another thread: it has its own place and counters in the hints, and shares the data's mapping.
+    pub fn for_thread(&self) -> Option<ShardReader> {
+        let hints = self.registration.open_again()?;
+        let mut reader = ShardReader::with_map(self.map.share(), self.inodes[0], hints.as_fd(), true).ok()?;
+        self.served.iter().for_each(|served| reader.set_served(served.clone()));
+        Some(reader)
+    }
+
+    fn with_map(map: ReaderMap, inode: u64, hints: BorrowedFd, is_client: bool) -> Result<ShardReader, OwnError> {
+        let (bytes, inodes) = (map.bytes(), [inode, object_inode(hints)?]);
         let samples = Samples::map(hints, rings_at(|field| map.load(field)))?;
         let own = presence::reopen(hints).ok();
         let own = own.as_ref().map(AsFd::as_fd);
@@ -131,12 +146,17 @@ impl ShardReader {
             countdown: Countdown::new(crate::entropy::random_u64()),
             served: None,
             state_mask: u64::MAX,
+            inodes,
         })
     }
 
     /// Answer only for these slots.
     pub fn set_served(&mut self, served: ServedSlots) {
         (self.served, self.state_mask) = (Some(served), STATE_SERVING_MASK);
+    }
+
+    pub fn cluster_region(&self) -> Option<&crate::memory::Pages> {
+        self.served.as_ref().map(ServedSlots::region)
     }
 
     /// Promise that the lookups of commands never overlap, which makes them cheaper, or take that back.
