@@ -218,11 +218,37 @@ class TlsContext:
     def __init__(self, libraries: list[str], cert: bytes, key: bytes, ca: bytes, needs_cert: bool) -> None: ...
 
 @final
+class Accepted:
+    """A client that the port has accepted while users or role were changing."""
+
+def revoke_permits(fd: int) -> None:
+    """End the local reads under the permits of a gateway's region."""
+
+LOCAL_READS: frozenset[str]
+"""The commands that a `Permit` may answer."""
+READER_VERSION: int
+"""The argument of CLIENT SHM."""
+
+@final
+class Permit:
+    """The local reads of one redis-py connection (docs/internals/library.md)."""
+
+    def __init__(self, line: bytes, encoder: Any) -> None:
+        """`line`: the reply to CLIENT SHM, whatever it is. `encoder`: redis-py's, or None for strict UTF-8."""
+    def read(self, args: tuple[Any, ...], decodes: bool, /) -> Any:
+        """The reply as redis-py's parser returns it, or NotImplemented. The connection must have no request in flight."""
+    def stats(self) -> tuple[int, int, str]:
+        """Local reads, reads that were sent, and why the last one was."""
+
+@final
 class Port:
     """The I/O threads of the Redis port (docs/internals/gateway.md). Methods ignore connections that are gone."""
 
-    def __init__(self, doorbells: list[tuple[str, int]], hub: str) -> None:
-        """One thread for each doorbell: the name of its log tailers, and the descriptor that workers ring."""
+    def __init__(self, gateway: int, doorbells: list[tuple[str, int]], hub: str, permits: tuple[str, int] | None) -> None:
+        """One thread for each doorbell: the name of its log tailers, and the descriptor that workers ring.
+
+        `permits`: name and descriptor of an empty region.
+        """
     def fileno(self) -> int:
         """Readable while there are events."""
     def take_events(self) -> list[tuple[Any, ...]]:
@@ -231,6 +257,7 @@ class Port:
         self, checks_all: bool, has_monitors: bool, is_in_cluster: bool, output: list[tuple[int, int, int]], input_bytes_max: int,
         idle_timeout_s: int, slow_us: int, tracked_keys_max: int,
         redirects: tuple[tuple[int, ...], bytes, list[tuple[str, str] | None], bool] | None,
+        welcome: tuple[list[tuple[bool, bytes | None]], bool, int, TlsContext | None, list[list[bytes]]],
     ) -> None:
         """It applies before the next command. `output`: the limits of ordinary clients and of subscribers.
 
@@ -239,9 +266,12 @@ class Port:
         """
     def set_topology(
         self, reader: Reader, slots: bytes, guards: list[tuple[Pages, int, int]], lease: Pages | None,
-        is_direct: bool, is_read_only: bool, message_bytes: int,
+        is_direct: bool, is_read_only: bool, message_bytes: int, names: list[str],
     ) -> None:
-        """Once a guard changes or the lease ends, Python checks each command. The first guard is that of the users."""
+        """Once a guard changes or the lease ends, Python checks each command. The first guard is that of the users.
+
+        `names`: of the objects that reader, guards and lease may have mapped.
+        """
     def set_logs(self, logs: list[int], disk_path: str) -> None:
         """Descriptors of the write logs, which are copied, and the path of the persistence region, which may appear later."""
     def set_acks(self, acks: Acks, first_waiter: int) -> None:
@@ -252,11 +282,12 @@ class Port:
         """It takes over both descriptors."""
     def invalidate_all(self) -> None:
         """Invalidate all tracked and watched keys."""
-    def add(
-        self, id: int, fd: int, tls: TlsContext | None, is_sentinel: bool, needs_login: bool,
-        rights: bytes | None, refusal: bytes,
-    ) -> None:
-        """It takes over the descriptor. With a `refusal`, it sends that and closes the connection."""
+    def listen(self, fd: int, has_tls: bool, is_sentinel: bool) -> None:
+        """Accept the clients of a non-blocking socket. The descriptor is copied."""
+    def admit(self, accepted: Accepted) -> None:
+        """Admit or refuse the client of an `accepted` event, on the terms of the last `configure`."""
+    def take_arrivals(self) -> list[tuple[Any, ...]]:
+        """The connections that Python does not know yet: see `gateway.clients.Arrival`."""
     def set_session(self, id: int, resp3: bool, is_monitor: bool, needs_login: bool, rights: bytes | None) -> None: ...
     def set_reads_stale(self, id: int, reads_stale: bool) -> None: ...
     def reset(self, id: int) -> None: ...
@@ -278,7 +309,7 @@ class Port:
         """Tracked keys, their readers, tracked prefixes, parked commands."""
     def subscribers(self, channels: list[bytes]) -> list[int]:
         """The ids of the connections that are subscribed to one of these, by name or by a pattern."""
-    def take_counts(self) -> list[tuple[tuple[int, int, int, int, int], float, dict[str, int], dict[str, Any]]]: ...
+    def take_counts(self) -> list[tuple[tuple[int, ...], float, dict[str, int], dict[str, Any]]]: ...
     def stop(self) -> None: ...
 
 def arm_fail_point(name: str, after: int = 0) -> None:

@@ -713,9 +713,9 @@ RESP_PROCESSES_MAX: Final = 64
 RESP_CLIENTS_MAX: Final = 100_000
 RESP_DESCRIPTORS_KEPT: Final = 128
 """Of a gateway, for everything but its clients."""
-RESP_WORKERS_PER_THREAD: Final = 4
-RESP_THREADS_MAX: Final = 16
-"""I/O threads of a gateway process: one for so many workers, and at most so many."""
+RESP_WORKERS_PER_THREAD: Final = 2
+RESP_THREADS_MAX: Final = 24
+"""I/O threads of the gateways: one for so many workers, and at most so many, because a write log has 32 places for tailers."""
 RESP_INLINE_BYTES_MAX: Final = 64 * 1024
 """A line: an inline command, or the length of an array or argument."""
 RESP_KEEPALIVE_S: Final = 300

@@ -26,7 +26,7 @@ LAYERS = (
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
     {"cache"},
-    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask", "testing"},
+    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask", "redis", "library", "testing"},
     {"pytest_plugin"},
     {"cli"},
 )
@@ -43,9 +43,11 @@ CRATES = {
     "shm": set(),
     "protocol": {"shm"},
     "reads": {"shm", "protocol"},
-    "net": {"shm", "protocol", "reads"},
+    "permits": {"shm", "protocol", "reads"},
+    "library": {"permits"},
+    "net": {"shm", "protocol", "reads", "permits"},
     "worker": {"shm", "protocol", "reads", "luajit-src"},
-    "python": {"shm", "protocol", "reads", "net", "worker", "pyo3"},
+    "python": {"shm", "protocol", "reads", "permits", "net", "worker", "library", "pyo3"},
 }
 """What each crate of the engine may depend on, of the others, Lua and PyO3."""
 

@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 from pydantic import Field, field_validator
 
-from ..limits import RESP_CLIENTS_MAX, RESP_PROCESSES_MAX
+from ..limits import RESP_CLIENTS_MAX, RESP_PROCESSES_MAX, RESP_THREADS_MAX
 from ..option_values import is_tcp
 from .options import Group
 from .value_types import Seconds, Size
@@ -33,6 +33,13 @@ class RespConfig(Group):
     )
     resp_processes: int = Field(
         default=1, ge=1, le=RESP_PROCESSES_MAX, description="Processes that serve this port; the kernel divides the connections among them."
+    )
+    resp_threads: int = Field(
+        default=0,
+        ge=0,
+        le=RESP_THREADS_MAX,
+        description="I/O threads of each of these processes; 0: together one for every two workers, at most 24. "
+        "With more in total, client tracking may have to invalidate all keys.",
     )
     resp_clients: int = Field(
         default=10_000, ge=1, le=RESP_CLIENTS_MAX, description="Maximum number of connections for each of these processes.",

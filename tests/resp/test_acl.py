@@ -437,7 +437,8 @@ def test_other_hosts(tmp_path: Path):
 def test_a_change_costs_what_it_changes(tmp_path: Path):
     """The shared file gets a line for each change, and is written anew when most of it is outdated; who reads on, and who begins, see the same users."""
     begin(tmp_path, "many", "", "")
-    one, other = SharedUsers(tmp_path, "many"), SharedUsers(tmp_path, "many")
+    (turn := tmp_path / "turn").write_bytes(bytes(8))
+    one, other = (SharedUsers(tmp_path, "many", str(turn)) for _ in range(2))
     path = tmp_path / "many.users"
     sizes = []
     for number in range(2_000):
@@ -449,7 +450,7 @@ def test_a_change_costs_what_it_changes(tmp_path: Path):
     assert max(sizes) < 150_000
     one.change(lambda users: {name: user for name, user in users.items() if name != "user7"})
     other.follow()
-    late = SharedUsers(tmp_path, "many")
+    late = SharedUsers(tmp_path, "many", str(turn))
     shown = [sorted(user.line for user in shared.users.values()) for shared in (one, other, late)]
     assert len(shown[0]) == 100
     assert shown[0] == shown[1] == shown[2]

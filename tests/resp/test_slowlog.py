@@ -104,11 +104,8 @@ def test_threshold_length_and_reset(one: RunningInstance) -> None:
 def test_messages_of_other_processes_are_told_apart() -> None:
     """By their time: each process numbers its messages from 1."""
 
-    class Sender:
-        peer, name = "127.0.0.1:5", b"me"
-
     log = SlowLog()
-    log.note_message(0.05, 7, [(2, None), (3, Sender())])
+    log.note_message(0.05, 7, [(2, "", b""), (3, "127.0.0.1:5", b"me")])
     (message,) = log._messages
     inside, outside = message.to_us - 1000, message.to_us + 1_000_000
 

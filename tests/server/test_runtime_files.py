@@ -24,7 +24,7 @@ def test_plain_files_are_gone() -> None:
             client.function_load(LIBRARY)
             client.acl_setuser("kim", enabled=True, passwords=["+secret"], commands=["+@all"], keys=["*"])
             gone = [path for path in instance.folder.iterdir() if path.name.startswith(f"{instance.name}.") and path.is_file()]
-            assert {path.suffix for path in gone} >= {".functions", ".users", ".users-turn"}
+            assert {path.suffix for path in gone} >= {".functions", ".users"}
             wait_until(lambda: "kim" in (instance.folder / f"{instance.name}.users").read_text(), what="written")
             # The supervisor has seen them: it looks with everything that it hears, and once a second.
             before = instance.pids_of("gateway")

@@ -10,6 +10,7 @@ REGION_KINDS: Final[tuple[RegionKind, ...]] = ("data", "hints", "log")
 NAME_PREFIX: Final = "/shmcache."
 _ADDRESS: Final = re.compile(r"tcp://(?:\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]|[^:/\s]+):(\d{1,5})", re.ASCII)
 _INSTANCE: Final = re.compile(r"[A-Za-z0-9_-]{1,40}", re.ASCII)
+_OF_PORT: Final = re.compile(r"users|permits[0-9]+")
 
 
 def check_instance_name(name: str) -> str:
@@ -62,6 +63,16 @@ def private_name(instance: str) -> str:
     return f"{NAME_PREFIX}{check_instance_name(instance)}.private"
 
 
+def users_name(instance: str) -> str:
+    """POSIX name of the number that changes with the users of the Redis port."""
+    return f"{NAME_PREFIX}{check_instance_name(instance)}.users"
+
+
+def permits_name(instance: str, gateway: int) -> str:
+    """POSIX name of a gateway's permits for local reads by Redis clients."""
+    return f"{NAME_PREFIX}{check_instance_name(instance)}.permits{gateway}"
+
+
 def start_name(instance: str) -> str:
     """POSIX name of the object that is locked while a client starts the server."""
     return f"{NAME_PREFIX}{check_instance_name(instance)}.start"
@@ -76,4 +87,5 @@ def instance_of(object_name: str) -> str | None:
         return None
     is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"])
     is_region = len(parts) == 4 and parts[2].isdecimal() and parts[3] in REGION_KINDS
-    return parts[1] if is_directory or is_region else None
+    is_of_port = len(parts) == 3 and _OF_PORT.fullmatch(parts[2])
+    return parts[1] if is_directory or is_region or is_of_port else None

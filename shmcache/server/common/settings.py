@@ -267,6 +267,8 @@ class GatewaySettings(Settings):
     number: int
     """Of this gateway among the instance's."""
     processes: int
+    threads: int = 0
+    """0: by the number of workers."""
     listen: str
     """As it is configured; empty: only with TLS."""
     host: str
@@ -279,7 +281,7 @@ class GatewaySettings(Settings):
     protected: bool
     acl_file: str
     users_turn: str = ""
-    """File that the gateways lock before one changes the users."""
+    """Object that the gateways lock before one changes the users."""
     clients_max: int
     timeout_s: int
     output_bytes: int

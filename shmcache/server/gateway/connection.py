@@ -35,6 +35,8 @@ class State(NamedTuple):
     """The keys of its parked command."""
     tracking: tuple[bool, bool | None] | None
     """Whether its redirection is broken, and CLIENT CACHING."""
+    library: list[bytes]
+    """By CLIENT SETINFO: its name, its version, and its first name, which a wrapper may have replaced."""
 
     @property
     def subscriptions(self) -> list[tuple[bytes, bytes]]:
@@ -56,11 +58,10 @@ class Connection:
         self.peer, self.local, self.descriptor = peer, local, descriptor
         self.has_tls = self.is_sentinel = False
         """The kind of port that it came by."""
-        self.detects_mode = False
-        """See `libraries.py`. It stays set, because a wrapper may rename the library later."""
+        self.has_detecting_name = False
+        """See `libraries.py`. It stays set, because a wrapper may rename the client later."""
         self.created = gateway.loop.time()
         self.name: bytes = b""
-        self.library: dict[bytes, bytes] = {b"LIB-NAME": b"", b"LIB-VER": b""}
         self.resp = 2
         self.sync_wants: Literal["data", "functions", "stream"] = "data"
         """What REPLCONF has announced for SYNC."""
@@ -87,14 +88,12 @@ class Connection:
     @property
     def state(self) -> State:
         found = self.gateway.states([self.id])
-        return found.get(self.id) or State(self.id, 0, 0, "NULL", 0, 0, 0, -1, 0, [], [[], [], []], None, None)
+        return found.get(self.id) or State(self.id, 0, 0, "NULL", 0, 0, 0, -1, 0, [], [[], [], []], None, None, [b""] * 3)
 
     @property
     def mode(self) -> str:
         """As HELLO and INFO name it."""
-        if self.is_sentinel:
-            return "sentinel"
-        return "cluster" if self.gateway.settings.resp_cluster else "standalone"
+        return "sentinel" if self.is_sentinel else self.gateway.mode
 
     def encode(self, value: Any) -> bytes:
         return encode(value, self.resp)

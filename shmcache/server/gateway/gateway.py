@@ -1,13 +1,13 @@
 """One gateway process: the port's I/O threads, and the clients, options and figures that Python keeps for them."""
 
 import asyncio
-import socket
+import contextlib
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..._engine import EngineError, Port, Retired, TlsContext
+from ..._engine import EngineError, Port, Retired
 from ...client.pubsub.hub import hub_steps
 from ...client.requests.local import read
 from ...client.requests.shards import command_steps
@@ -19,31 +19,30 @@ from ...errors import CommandFailed, InstanceNotFound, ReadOnly, ShmcacheError, 
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,
     RESP_KEEPALIVE_S,
-    RESP_THREADS_MAX,
     RESP_TIMEOUT_S,
     RESP_TRACKED_KEYS_MAX,
     RESP_UNREAD_BYTES_MAX,
-    RESP_WORKERS_PER_THREAD,
 )
 from ...protocol.commands import SlotMap
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.subcommands import full_name
 from ...protocol.wire.streams import stream_path
-from ..common.ack_waiters import doorbell_name, first_waiter
+from ..common.ack_waiters import doorbell_name, first_waiter, port_threads
 from ..common.logs import say_unaccepted
 from ..common.paths import bell_path, ipc_endpoint
 from ..common.role import raise_descriptor_limit
 from ..common.settings import GatewaySettings
 from . import calls, leasing, monitoring, units, unsent
-from .acl.guard import PROTECTED, Guard
-from .arguments import address
+from .acl.guard import Guard
 from .asking import GatewayAdministration, call_workers
 from .busy import Busy
+from .clients import Clients, Welcome, hello_parts
 from .connection import Connection, State
 from .diagnostics.call_stats import CallStats
 from .diagnostics.slowlog import SlowLog
 from .figures import Figures
 from .pausing import Pause
+from .permits import new_permits, remove_permits
 from .replies import ERRORS, NotPrimary
 from .rows import Row
 from .tls import Certificates
@@ -56,19 +55,12 @@ _HOUSEKEEPING_S: Final = 1.0
 _QUESTIONS: Final = {"call": calls.call, "check": calls.check, "hub": calls.reach_hub, "slot": calls.await_slot}
 
 
-def _keep_alive(own: socket.socket, seconds: int) -> None:
-    """As in Redis, TCP probes a client that is silent for so long, and gives up after three probes."""
-    own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    options = {socket.TCP_KEEPIDLE: seconds, socket.TCP_KEEPINTVL: max(1, seconds // 3), socket.TCP_KEEPCNT: 3}
-    for option, value in options.items():
-        # The kernel takes no more than this.
-        own.setsockopt(socket.IPPROTO_TCP, option, min(value, 32_767))
-
-
 class Gateway:
     def __init__(self, settings: GatewaySettings, loop: asyncio.AbstractEventLoop, log: Any) -> None:
         self.settings, self.loop, self.log = settings, loop, log
         self.instance: str = settings.instance
+        self.mode = "cluster" if settings.resp_cluster else "standalone"
+        remove_permits(settings)
         self.node: Node | None = None
         """None outside a cluster."""
         if settings.in_cluster:
@@ -79,8 +71,8 @@ class Gateway:
         self.hub = HubRoute(self.route)
         self._channels = LoopChannels(speaks_for_many=True)
         self._tasks: set[asyncio.Task[None]] = set()
-        self.clients: dict[int, Connection] = {}
-        self.guard = Guard(settings, self.clients, log)
+        self.roster = Clients(self)
+        self.guard = Guard(settings, self.roster.all, log)
         self.certificates = Certificates(settings.tls, log) if settings.tls else None
         self.monitors: set[Connection] = set()
         self.blocked: dict[int, Callable[[bool], object]] = {}
@@ -111,24 +103,27 @@ class Gateway:
         self.base: dict[str, int] = {}
         """Counters of the workers at the last CONFIG RESETSTAT."""
         self.calls, self.figures, self.slowlog = CallStats(), Figures(self), SlowLog()
-        self._next_id = (settings.number << 48) + 1
         self._configured: Any = None
         self._doorbells: list[Doorbell] = []
+        self._permits = contextlib.ExitStack()
         self.topology = Topology(self)
 
     def start_port(self, shards: int) -> None:
         settings = self.settings
-        threads = max(1, min(RESP_THREADS_MAX, shards // RESP_WORKERS_PER_THREAD // settings.processes))
+        threads = port_threads(settings.threads, shards, settings.processes)
+        self.first_waiter = first_waiter(settings.number, threads)
         # Each thread has a channel to each worker. Python has another, and each write log.
         self.clients_possible = max(1, self.clients_possible - (threads + 2) * shards - 5 * threads)
         if self.clients_possible < self.clients_max:
             text = "the file descriptor limit (ulimit -n) allows fewer clients than --resp-clients"
             self.log.warning(text, clients=self.clients_possible, wanted=self.clients_max)
             self.clients_max = self.clients_possible
-        names = [doorbell_name(first_waiter(settings.number) + thread) for thread in range(threads)]
+        names = [doorbell_name(self.first_waiter + thread) for thread in range(threads)]
         self._doorbells = [Doorbell(bell_path(settings.folder, self.instance, name), settings.gid) for name in names]
         hub = stream_path(ipc_endpoint(Path(settings.folder), self.instance, "channels"))
-        self.port = Port([(name, bell.fileno()) for name, bell in zip(names, self._doorbells, strict=True)], hub)
+        doorbells = [(name, bell.fileno()) for name, bell in zip(names, self._doorbells, strict=True)]
+        permits = self._permits.enter_context(new_permits(settings, self.log))
+        self.port = Port(settings.number, doorbells, hub, permits)
         self.loop.add_reader(self.port.fileno(), self.hear)
         self.figures.look()
         self.refresh()
@@ -161,7 +156,13 @@ class Gateway:
         output = [(min(hard or most, most), soft, seconds) for hard, soft, seconds in limits]
         sizes = self.unread_bytes_max, self.timeout_s, self.slowlog.threshold_us, self.tracked_keys_max
         redirects = self.node.redirector.redirects if self.node and self.node.redirector else None
-        options = checks_all, bool(self.monitors), self.node is not None, output, *sizes, redirects
+        tls = self.certificates.context if self.certificates else None
+        # The role must be as new as the guards that `publish` gives the port.
+        self.attachment()
+        hellos = hello_parts(self.mode, is_replica=self.route.replica_age() is not None)
+        welcome = Welcome(self.guard.first_logins(), self.guard.is_protected, self.clients_max, tls, hellos)
+        self.roster.keep_alive(self.keepalive_s)
+        options = checks_all, bool(self.monitors), self.node is not None, output, *sizes, redirects, welcome
         if options != self._configured:
             self._configured = options
             self.port.configure(*options)
@@ -213,34 +214,10 @@ class Gateway:
         return {name: sum(shard.get(name, 0) for shard in shards) for name in ("hits", "misses", "expired", "evicted")}
 
     # --- clients ------------------------------------------------------------------------------------
-    def admit(self, own: socket.socket, tls: TlsContext | None, *, is_sentinel: bool) -> None:
-        """Give a new client to the port, or close it. Raises OSError, EngineError."""
-        local = address(own.getsockname())
-        # A client of a Unix socket has no name.
-        peer = local if own.family == socket.AF_UNIX else address(own.getpeername())
-        if own.family != socket.AF_UNIX:
-            own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if self.keepalive_s:
-                _keep_alive(own, self.keepalive_s)
-        if self.node is not None:
-            self.node.look()
-        if len(self.clients) >= self.clients_max:
-            self.hear()
-        client, refusal = Connection(self, self._next_id, peer, local, own.fileno()), b""
-        client.has_tls, client.is_sentinel = tls is not None, is_sentinel
-        self._next_id += 1
-        if len(self.clients) >= self.clients_max:
-            self.rejected += 1
-            refusal = b"-ERR max number of clients reached\r\n"
-            options = "--resp-clients, CONFIG SET maxclients"
-            say_unaccepted(f"{self.clients_max} clients are connected to this gateway ({options})")
-        elif not self.guard.welcome(client):
-            refusal = PROTECTED
-        session = self.guard.needs_login(client), self.guard.rights(client)
-        self.port.add(client.id, own.detach(), tls, is_sentinel, *session, refusal)
-        if not refusal:
-            self.connections += 1
-            self.clients[client.id] = client
+    @property
+    def clients(self) -> dict[int, Connection]:
+        """All of them, by id."""
+        return self.roster.all()
 
     def states(self, ids: Iterable[int] | None = None) -> dict[int, State]:
         """Of these clients, or of all, as far as the port still has them."""
@@ -249,7 +226,10 @@ class Gateway:
 
     def count(self) -> None:
         """Add what the port has done to the counters."""
-        for (commands, received, sent, frames, frame_commands), waited_s, errors, called in self.port.take_counts():
+        for totals, waited_s, errors, called in self.port.take_counts():
+            commands, received, sent, frames, frame_commands, connections, rejected = totals
+            self.connections += connections
+            self.rejected += rejected
             self.commands += commands
             self.bytes_in += received
             self.bytes_out += sent
@@ -306,23 +286,28 @@ class Gateway:
         if name == "stale":
             self.keep_up()
             self.topology.connect()
+        elif name == "accepted":
+            self.keep_up()
+            self.port.admit(fields[0])
+        elif name == "unaccepted":
+            say_unaccepted(fields[0])
+        elif name == "closed":
+            self._take_end(*fields)
         elif name == "late":
             self.busy.look()
         elif name == "called":
             monitoring.show(self, fields[0], "lua", fields[1])
         elif name == "slow":
             took_s, ago_s, number, senders = fields
-            whose = [(count, self.clients.get(id_)) for count, id_ in senders]
+            whose = [(count, *self.roster.sender(id_, peer)) for count, id_, peer in senders]
             self.slowlog.note_message(took_s, number, whose, ago_s)
-        elif (client := self.clients.get(fields[0])) is None:
+        elif (client := self.roster.get(fields[0])) is None:
             return
-        elif name == "closed":
-            self._forget(client, fields[1])
         elif name == "hung_up":
             client.has_hung_up = True
             # It must not be served an element, and may send a held write again on another connection.
             if client.id in self.blocked or (self.node is not None and self.node.is_holding(client)):
-                self._forget(client, "")
+                self._forget(client)
                 client.abort()
         else:
             client.task = self.start(self._answer(client, name, fields[1:]))
@@ -340,12 +325,16 @@ class Gateway:
                 return self.port.finish(client.id, [(False, reply)] * len(fields[0]))
             self.port.answer(client.id, reply)
 
-    def _forget(self, client: Connection, complaint: str) -> None:
-        del self.clients[client.id]
-        client.is_closing = client.is_closed = True
+    def _take_end(self, id_: int, complaint: str, peer: tuple[str, int] | None) -> None:
         if complaint:
             self.unread += complaint.startswith("it does not read")
-            self.log.warning(f"client closed: {complaint}", client=client.peer)
+            self.log.warning(f"client closed: {complaint}", client=self.roster.sender(id_, peer)[0])
+        if (client := self.roster.known.get(id_)) is not None:
+            self._forget(client)
+
+    def _forget(self, client: Connection) -> None:
+        del self.roster.known[client.id]
+        client.is_closing = client.is_closed = True
         if client.task is not None:
             client.task.cancel()
         leasing.leave_all(client)
@@ -365,12 +354,20 @@ class Gateway:
             self.topology.connect()
             if self.node is not None and self.node.redirector is None:
                 self.node.sentinel.watch_replicas(self.node.standing)
-            if self.certificates is not None:
-                self.certificates.review()
+            self.review_certificates()
+
+    def review_certificates(self, *, always: bool = False) -> None:
+        if self.certificates is not None:
+            self.certificates.review(always=always)
+            # A signal may come before the port has started.
+            if self._configured is not None:
+                self.refresh()
 
     def close(self) -> None:
         self.loop.remove_reader(self.port.fileno())
         self.port.stop()
+        self.roster.close()
+        self._permits.close()
         for task in self._tasks:
             task.cancel()
         if self.node is not None:

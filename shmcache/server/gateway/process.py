@@ -1,24 +1,20 @@
 """The gateway process."""
 
 import asyncio
-import contextlib
 import signal
 import socket
 from typing import Any
 
 import uvloop
 
-from ..._engine import EngineError
 from ...errors import ShmcacheError
-from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_BIND_S_MAX
+from ...limits import RESP_BIND_S_MAX
 from ..common import exit_codes
-from ..common.logs import say_unaccepted
 from ..common.network.tcp import bound_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import GatewaySettings, PortSettings
 from . import catalogue  # noqa: F401 (registers the commands)
 from .gateway import Gateway
-from .tls import Certificates
 
 _RETRY_S = 0.02
 _CHANNELS_S_MAX = 0.5
@@ -49,29 +45,9 @@ async def _bind(gateway: Gateway, settings: GatewaySettings | PortSettings) -> s
             await asyncio.sleep(0.1)
 
 
-async def _accept(
-    gateway: Gateway, listener: socket.socket, certificates: Certificates | None, is_sentinel: bool
-) -> None:
-    with listener:
-        while True:
-            try:
-                own, _ = await gateway.loop.sock_accept(listener)
-            except OSError as error:
-                say_unaccepted(str(error))
-                await asyncio.sleep(_RETRY_S)
-                continue
-            # A client may be gone already.
-            with own, contextlib.suppress(OSError, EngineError):
-                gateway.admit(own, certificates.context if certificates else None, is_sentinel=is_sentinel)
-
-
 def _say(found: dict[str, Any], log: Any) -> None:
-    """What the event loop could not hand to anybody: connections that cannot be accepted, and our bugs."""
-    error = found.get("exception")
-    if isinstance(error, OSError):
-        say_unaccepted(str(error))
-    else:
-        log.error("unhandled error in the event loop", reason=found.get("message"), exc_info=error)
+    """What the event loop could not hand to anybody."""
+    log.error("unhandled error in the event loop", reason=found.get("message"), exc_info=found.get("exception"))
 
 
 async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
@@ -89,29 +65,26 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
         stop.set()
     loop.set_exception_handler(lambda _, found: _say(found, log))
     gateway = Gateway(settings, loop, log)
-    certificates = gateway.certificates
-    if certificates is not None:
-        loop.add_signal_handler(signal.SIGHUP, lambda: certificates.review(always=True))
+    if gateway.certificates is not None:
+        loop.add_signal_handler(signal.SIGHUP, lambda: gateway.review_certificates(always=True))
     if not await _start_port(gateway, stop):
         return exit_codes.STOPPED
-    listeners: list[tuple[socket.socket, Certificates | None, bool]] = []
-    for at, tls, is_sentinel in (
-        (settings, None, False),
-        (settings.tls, certificates, False),
-        (settings.sentinel, None, True),
-        (settings.sentinel_tls, certificates, True),
+    listeners: list[tuple[socket.socket, bool, bool]] = []
+    for at, has_tls, is_sentinel in (
+        (settings, False, False),
+        (settings.tls, True, False),
+        (settings.sentinel, False, True),
+        (settings.sentinel_tls, True, True),
     ):
         if not at or not at.listen:
             continue
         try:
-            listeners.append((await _bind(gateway, at), tls, is_sentinel))
+            listeners.append((await _bind(gateway, at), has_tls, is_sentinel))
         except OSError as error:
             return start_failed(settings, f"resp: cannot listen at {at.listen}: {error.strerror or error}")
-    listeners += [(socket.socket(fileno=fd), None, False) for fd in settings.kept_fds]
-    for listener, tls, is_sentinel in listeners:
-        listener.setblocking(False)
-        listener.listen(LISTEN_BACKLOG_CONNECTIONS)
-        gateway.start(_accept(gateway, listener, tls, is_sentinel))
+    listeners += [(socket.socket(fileno=fd), False, False) for fd in settings.kept_fds]
+    for listener, has_tls, is_sentinel in listeners:
+        gateway.roster.listen(listener, has_tls=has_tls, is_sentinel=is_sentinel)
     await gateway.figures.listen()
     gateway.start(gateway.housekeeping())
     report(settings, ready=True, port=settings.port)

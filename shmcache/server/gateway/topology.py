@@ -11,7 +11,7 @@ from ...protocol.shm.names import persistence_name
 from ...protocol.shm.regions import opened
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.lines import SCHEME, Opening
-from ..common.ack_waiters import first_waiter
+from .permits import object_names
 
 if TYPE_CHECKING:
     from .gateway import Gateway
@@ -60,7 +60,14 @@ class Topology:
         told = attachment.reader, [guard[2] for guard in guards], lease, is_direct, is_read_only
         if told != self._told:
             self._told = told
-            terms = guards, lease, is_direct, is_read_only, gateway.route.message_bytes
+            terms = (
+                guards,
+                lease,
+                is_direct,
+                is_read_only,
+                gateway.route.message_bytes,
+                object_names(attachment.snapshot),
+            )
             gateway.port.set_topology(attachment.reader, bytes(attachment.snapshot.slots), *terms)
             self._give_logs(attachment)
             self.connect()
@@ -85,7 +92,7 @@ class Topology:
             if needs_acks:
                 region = ReplicationRegion.open(gateway.instance, writable=True)
                 acks = region.acks(is_in_cluster=gateway.node is not None)
-                gateway.port.set_acks(acks, first_waiter(gateway.settings.number))
+                gateway.port.set_acks(acks, gateway.first_waiter)
                 self._logs_of_acks = logs
 
     def connect(self) -> None:

@@ -120,7 +120,7 @@ FAMILIES: Final = tuple(
             ("index_bytes", "index_bytes", "Size of the hash index"),
             ("hints_bytes", "hints_bytes", "Size of the access marks that eviction uses"),
             ("log_ring_bytes", "log_bytes", "Size of the write log's ring buffer"),
-            ("local_clients", "clients", "Processes that have mapped the shard"),
+            ("local_clients", "clients", "Processes and gateway threads that have mapped the shard"),
             ("shard_generation", "generation", "Number of workers that the shard's region has had; it grows with every worker restart"),
         ),
         Family("shard", "requests", "counter", "", "Requests that the worker received"),

@@ -305,6 +305,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         protected=options.resp_protected,
         acl_file=_absolute(options.resp_acl_file),
         processes=options.resp_processes,
+        threads=options.resp_threads,
         clients_max=options.resp_clients,
         timeout_s=options.resp_timeout,
         output_bytes=options.resp_output,

@@ -21,6 +21,7 @@ from ...protocol.shm.names import (
     instance_of,
     region_name,
     replication_name,
+    users_name,
 )
 from ...protocol.shm.regions import is_locked, opened, remove_region, unlink_region
 from ...protocol.shm.slot_table import SlotTable
@@ -54,7 +55,7 @@ def list_objects(instance: str | None = None) -> list[ShmObject]:
             continue
         with contextlib.suppress(FileNotFoundError, InstanceNotFound), opened("/" + path.name) as fd:
             status = os.fstat(fd)
-            in_use = not path.name.endswith((".hints", ".log", ".replication", ".persistence")) and is_locked(fd)
+            in_use = not path.name.endswith((".hints", ".log", ".replication", ".persistence", ".users")) and is_locked(fd)
             found.append(ShmObject("/" + path.name, owner, status.st_size, status.st_blocks * 512, in_use))
     return found
 
@@ -69,11 +70,11 @@ def supervisor_alive(instance: str) -> bool:
 
 
 def remove_regions(instance: str, *, keep_history: bool = False, progress: Callable[[int, int], object] = lambda *_: None) -> int:
-    """Remove the regions (not the directory) of an instance; returns the bytes of memory given back.
+    """Remove the regions of an instance, except those that its supervisor holds; returns the bytes of memory given back.
 
     `progress` gets the freed and the total bytes before and after each shard's data are removed.
     """
-    kept = {directory_name(instance), *([history_name(instance)] if keep_history else [])}
+    kept = {directory_name(instance), users_name(instance), *([history_name(instance)] if keep_history else [])}
     items = [item for item in list_objects(instance) if item.name not in kept]
     freed, total = 0, sum(item.allocated_bytes for item in items)
     for item in items:
@@ -87,6 +88,12 @@ def remove_regions(instance: str, *, keep_history: bool = False, progress: Calla
     return freed
 
 
+def remove_users_counter(instance: str) -> None:
+    """A killed supervisor with a Redis port leaves it."""
+    with contextlib.suppress(FileNotFoundError, PermissionError):
+        unlink_region(users_name(instance))
+
+
 def purge(instance: str) -> int:
     """Remove everything of a stopped instance; returns the bytes given back. Raises InstanceExists if it
     runs.
@@ -94,6 +101,7 @@ def purge(instance: str) -> int:
     if supervisor_alive(instance):
         raise InstanceExists(f"instance {instance!r} is running: stop it first")
     freed = remove_regions(instance)
+    remove_users_counter(instance)
     with contextlib.suppress(FileNotFoundError):
         with opened(directory_name(instance), writable=True) as fd:
             freed += os.fstat(fd).st_blocks * 512

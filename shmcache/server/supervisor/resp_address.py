@@ -29,16 +29,15 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
     with uninterrupted():
         from ..gateway import catalogue  # noqa: F401 (registers the commands)
         from ..gateway.acl import sentinel_user
-        from ..gateway.acl.shared import begin, end, turn_file
+        from ..gateway.acl.shared import begin, new_turn, users_path
         from ..gateway.tls import make_context
 
     options = config.resp
     first = ported[0]
     default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config, "resp_password"), log)
-    held.callback(end, plan.folder, plan.instance)
-    # Held open here, all gateways have the same one, also after somebody has removed the file.
-    turn = os.open(turn_file(plan.folder, plan.instance), os.O_RDWR | os.O_CLOEXEC)
-    held.callback(os.close, turn)
+    held.callback(users_path(plan.folder, plan.instance).unlink, missing_ok=True)
+    # Held open here, all gateways have the same one, also after somebody has removed its name.
+    turn = held.enter_context(new_turn(plan.instance, plan.gid))
     for listen, encrypted in ((first.listen, False), (first.tls and first.tls.listen, True)):
         if not listen or is_loopback(f"tcp://{listen}"):
             continue

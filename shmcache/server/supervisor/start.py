@@ -47,6 +47,7 @@ from .regions import (
     list_objects,
     needed_bytes,
     remove_regions,
+    remove_users_counter,
 )
 from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
@@ -130,6 +131,8 @@ def _run(config: Config, launch: Launch | None) -> int:
         if settings[GATEWAY]:
             settings[GATEWAY] = begin_port(config, plan, settings[GATEWAY], held, log)
             settings[AGENT] = [with_redis_ports(agent, settings[GATEWAY][0]) for agent in settings[AGENT]]
+        else:
+            remove_users_counter(plan.instance)
         absent = [missing["text"] for missing in missing_files(config)]
         for text in absent:
             log.warning("a security file is missing", detail=text)

@@ -171,6 +171,17 @@ impl Rights {
         })
     }
 
+    /// Whether one selector allows these commands on every key. `commands`: by `Row::number`.
+    pub fn reads_all(&self, commands: impl Iterator<Item = usize> + Clone) -> bool {
+        let is_any_key = |(pattern, has): &(Vec<u8>, u8)| pattern == b"*" && has & READ != 0;
+        self.0.iter().any(|selector| {
+            selector.keys.as_ref().is_none_or(|patterns| patterns.iter().any(is_any_key))
+                && commands
+                    .clone()
+                    .all(|number| selector.commands[number / 64] >> (number % 64) & 1 == 1)
+        })
+    }
+
     /// A subscription to a pattern needs a rule with exactly that pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.0.iter().any(|selector| selector.allows_channel(name, is_pattern))

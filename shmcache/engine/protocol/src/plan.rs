@@ -41,6 +41,7 @@ impl Reach {
 }
 
 /// Which shard owns which slot.
+#[derive(Clone)]
 pub struct SlotMap {
     shard_of: Vec<u16>,
     /// By shard: one of its slots, for the header of a frame.

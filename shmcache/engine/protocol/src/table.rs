@@ -396,6 +396,7 @@ others! {
     "CLIENT REPLY" 3 () "loading noscript stale" "" "" "(ON|OFF|SKIP)" "Choose whether this connection gets replies.";
     "CLIENT SETINFO" 4 () "loading noscript stale" "" "" "(LIB-NAME|LIB-VER) <value>" "Record the name or version of this connection's client library.";
     "CLIENT SETNAME" 3 () "loading noscript stale" "" "" "<name>" "Set this connection's name.";
+    "CLIENT SHM" 3 () "loading noscript stale no_auth" "" "" "<reader-version>" "Ask for a permit to read this host's shared memory. libshmcache sends it.";
     "CLIENT TRACKING" -3 () "loading noscript stale" "" "" "(ON|OFF) [REDIRECT <id>] [PREFIX <prefix>] ... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]" "Turn invalidation messages for client-side caching on or off.";
     "CLIENT TRACKINGINFO" 2 () "loading noscript stale" "" "" "" "Return this connection's tracking settings.";
     "CLIENT UNBLOCK" -3 () "admin loading noscript stale" "" "" "<id> [TIMEOUT|ERROR]" "Interrupt another connection's blocking command.";

@@ -78,6 +78,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
         ("ROWS_AT", acks::ROWS_AT),
         ("FSYNCS_AT", acks::FSYNCS_AT),
         ("FIRST_PORT_WAITER", acks::FIRST_PORT_WAITER),
+        ("WAITERS", acks::WAITERS),
     ]);
     module.add("ACKS_LAYOUT", layout)?;
     let layout = [

@@ -19,6 +19,7 @@ mod lines;
 mod log;
 mod owning;
 mod pages;
+mod permits;
 #[cfg(target_os = "linux")]
 mod port;
 mod reading;
@@ -158,6 +159,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     #[cfg(target_os = "linux")]
     port::register(module)?;
     pages::register(module)?;
+    permits::register(module)?;
     owning::parked::register(module)?;
     owning::suspended::register(module)?;
     reading::reader::register(module)?;

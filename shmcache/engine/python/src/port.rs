@@ -6,12 +6,13 @@ use crate::convert::{borrow_fd, owned_fd, slot_table};
 use crate::errors::EngineError;
 use crate::pages::PyPages;
 use crate::reading::reader::PyReader;
+use ::permits::issuer::{revoke, Issuer};
+use ::permits::view::Memory;
 use net::port::rows::ROWS;
 use net::port::{
-    tls, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Question, Redirects, Request,
-    Shared, Thread, Topology, Tracking, Verdict,
+    tls, Accepted, Arrival, Closing, Connection, Context, Event, Failure, Handed, Io, Options, Outcome, OutputLimit, Permits,
+    PortKind, Question, Redirects, Request, Shared, Thread, Topology, Tracking, Verdict, Welcome,
 };
-use protocol::acl::Rights;
 use protocol::lines::Line;
 use protocol::plan::SlotMap;
 use pyo3::prelude::*;
@@ -20,6 +21,7 @@ use pyo3::IntoPyObjectExt;
 use reads::instance::Instance;
 use shm::acks::{FIRST_PORT_WAITER, WAITERS};
 use shm::memory::Pages;
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,17 +36,20 @@ fn copy_of(fd: i32) -> PyResult<OwnedFd> {
 }
 
 #[pyclass(name = "TlsContext", module = "shmcache._engine", frozen)]
-struct PyTlsContext(tls::Context);
+struct PyTlsContext(Arc<tls::Context>);
 
 #[pymethods]
 impl PyTlsContext {
     #[new]
     fn new(libraries: Vec<String>, cert: &[u8], key: &[u8], ca: &[u8], needs_cert: bool) -> PyResult<PyTlsContext> {
         tls::Context::new(&libraries, cert, key, ca, needs_cert)
-            .map(PyTlsContext)
+            .map(|context| PyTlsContext(Arc::new(context)))
             .map_err(failed)
     }
 }
+
+#[pyclass(name = "Accepted", module = "shmcache._engine")]
+struct PyAccepted(Option<Accepted>);
 
 #[pyclass(name = "Port", module = "shmcache._engine", frozen)]
 struct PyPort {
@@ -65,6 +70,8 @@ impl PyPort {
 
 fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
     match event {
+        Event::Accepted(accepted) => ("accepted", PyAccepted(Some(accepted))).into_py_any(py),
+        Event::Unaccepted(reason) => ("unaccepted", reason).into_py_any(py),
         Event::Asked {
             id,
             question,
@@ -103,10 +110,14 @@ fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
         }
         Event::Called(database, args) => ("called", database, args).into_py_any(py),
         Event::HungUp(id) => ("hung_up", id).into_py_any(py),
-        Event::Closed(id, complaint) => ("closed", id, complaint).into_py_any(py),
+        Event::Closed(id, complaint, peer) => ("closed", id, complaint, peer.map(address)).into_py_any(py),
         Event::Stale => ("stale",).into_py_any(py),
         Event::Late => ("late",).into_py_any(py),
         Event::Slow(took, ended, number, senders) => {
+            let senders: Vec<_> = senders
+                .into_iter()
+                .map(|(count, id, peer)| (count, id, peer.map(address)))
+                .collect();
             ("slow", took.as_secs_f64(), ended.elapsed().as_secs_f64(), number, senders).into_py_any(py)
         }
     }
@@ -115,11 +126,34 @@ fn event_row(py: Python, event: Event) -> PyResult<Py<PyAny>> {
 /// The fields of `gateway.connection.State`, in its order.
 type StateRow = (
     (u64, u8, f64, &'static str, usize, usize, usize),
-    (i64, usize, Request, [Request; 3], Option<Request>, Option<TrackingRow>),
+    (
+        i64,
+        usize,
+        Request,
+        [Request; 3],
+        Option<Request>,
+        Option<TrackingRow>,
+        [Vec<u8>; 3],
+    ),
 );
 /// The fields of `gateway.failover.redis_cluster.Redirects`.
 type RedirectsRow = (Vec<u16>, Vec<u8>, Vec<Option<[String; 2]>>, bool);
 type TrackingRow = (bool, Option<bool>);
+/// The fields of `gateway.clients.Arrival`.
+type ArrivalRow = (u64, Option<Address>, Option<Address>, i32, bool, bool, bool, bool, f64);
+/// The fields of `gateway.clients.Welcome`.
+type WelcomeRow<'py> = (
+    [(bool, Option<Vec<u8>>); 2],
+    bool,
+    usize,
+    Option<Bound<'py, PyTlsContext>>,
+    [[Vec<u8>; 2]; 2],
+);
+type Address = (String, u16);
+
+fn address(found: SocketAddr) -> Address {
+    (found.ip().to_string(), found.port())
+}
 
 fn state_row(own: &Connection) -> StateRow {
     let (count, bytes) = own
@@ -146,6 +180,7 @@ fn state_row(own: &Connection) -> StateRow {
             topics,
             own.is_blocked().then(|| own.awaited()),
             tracking,
+            own.library.clone(),
         ),
     )
 }
@@ -153,8 +188,9 @@ fn state_row(own: &Connection) -> StateRow {
 #[pymethods]
 impl PyPort {
     #[new]
-    fn new(doorbells: Vec<(String, i32)>, hub: PathBuf) -> PyResult<PyPort> {
-        let shared = Arc::new(Shared::new(doorbells.len()).map_err(failed)?);
+    fn new(gateway: u64, doorbells: Vec<(String, i32)>, hub: PathBuf, permits: Option<(String, i32)>) -> PyResult<PyPort> {
+        let issuer = permits.and_then(|(name, fd)| Issuer::create(copy_of(fd).ok()?, name).ok());
+        let shared = Arc::new(Shared::new(gateway, doorbells.len(), issuer.map(Permits::new)).map_err(failed)?);
         let start = |(number, (name, fd))| Thread::start(shared.clone(), number, name, copy_of(fd)?, hub.clone()).map_err(failed);
         let threads = doorbells.into_iter().enumerate().map(start).collect::<PyResult<_>>()?;
         Ok(PyPort { shared, threads })
@@ -185,7 +221,9 @@ impl PyPort {
         slow_us: i64,
         tracked_keys_max: usize,
         redirects: Option<RedirectsRow>,
+        welcome: WelcomeRow,
     ) -> PyResult<()> {
+        let (logins, is_protected, clients_max, tls, hellos) = welcome;
         let redirects = redirects.map(|(sets, held, primaries, is_primary)| {
             Redirects::new(sets, held, primaries, is_primary).ok_or_else(|| failed("a slot has no replica set"))
         });
@@ -203,7 +241,15 @@ impl PyPort {
             idle_timeout,
             slow,
             tracked_keys_max,
+            welcome: Welcome {
+                logins,
+                is_protected,
+                clients_max,
+                hellos,
+                tls: tls.map(|context| context.get().0.clone()),
+            },
         };
+        self.shared.permits.iter().for_each(|permits| permits.set_options(&options));
         self.each(py, true, |io| {
             if let Some(former) = std::mem::replace(&mut io.cx.options, options.clone()).redirects {
                 io.follow_slots(&former);
@@ -224,6 +270,7 @@ impl PyPort {
         is_direct: bool,
         is_read_only: bool,
         message_bytes: usize,
+        names: Vec<String>,
     ) -> PyResult<()> {
         reader.get().shards.iter().for_each(|shard| shard.set_serial(false));
         let shards = reader.get().shards.len();
@@ -236,13 +283,17 @@ impl PyPort {
                 .collect(),
             lease: lease.map(|pages| pages.get().0.clone()),
         };
-        let topology = Arc::new(Topology {
+        self.shared
+            .permits
+            .iter()
+            .for_each(|permits| permits.set_memory(Memory::of(&memory, &names)));
+        let topology = Topology {
             memory,
             slots,
             is_direct,
             is_read_only,
             message_bytes,
-        });
+        };
         self.each(py, false, |io| io.set_topology(topology.clone()));
         Ok(())
     }
@@ -293,35 +344,48 @@ impl PyPort {
         self.each(py, true, |io| io.cx.changes.invalidate_all(true));
     }
 
-    #[allow(clippy::too_many_arguments)]
-    fn add(
-        &self,
-        py: Python,
-        id: u64,
-        fd: i32,
-        tls: Option<&PyTlsContext>,
-        is_sentinel: bool,
-        needs_login: bool,
-        rights: Option<&[u8]>,
-        refusal: &[u8],
-    ) -> PyResult<()> {
-        let socket = owned_fd(fd);
-        let tls = tls.map(|context| context.0.accept(fd)).transpose().map_err(failed)?;
-        let mut connection = Connection::new(id, socket, tls);
-        connection.is_sentinel = is_sentinel;
-        log_in(&mut connection, needs_login, rights);
-        if !refusal.is_empty() {
-            connection.push(refusal);
-            connection.closing = Closing::AfterReply;
-        }
-        py.detach(|| self.threads[self.shared.thread_of(id)].with(true, |io| io.add(connection)))
+    fn listen(&self, py: Python, fd: i32, has_tls: bool, is_sentinel: bool) -> PyResult<()> {
+        let (socket, kind) = (copy_of(fd)?, PortKind { has_tls, is_sentinel });
+        py.detach(|| self.threads[0].with(true, |io| io.listen(socket, kind)))
             .map_err(failed)
+    }
+
+    fn admit(&self, py: Python, accepted: &mut PyAccepted) {
+        if let Some(accepted) = accepted.0.take() {
+            py.detach(|| self.threads[self.shared.thread_of(accepted.id)].with(true, |io| io.admit(accepted)));
+        }
+    }
+
+    fn take_arrivals(&self, py: Python) -> Vec<ArrivalRow> {
+        let row = |own: Arrival| {
+            let (peer, local, age_s) = (
+                own.peer.map(address),
+                own.local.map(address),
+                own.since.elapsed().as_secs_f64(),
+            );
+            (
+                own.id,
+                peer,
+                local,
+                own.descriptor,
+                own.kind.has_tls,
+                own.kind.is_sentinel,
+                own.is_authenticated,
+                own.resp3,
+                age_s,
+            )
+        };
+        self.each(py, false, Io::take_arrivals)
+            .into_iter()
+            .flatten()
+            .map(row)
+            .collect()
     }
 
     fn set_session(&self, py: Python, id: u64, resp3: bool, is_monitor: bool, needs_login: bool, rights: Option<&[u8]>) {
         self.change(py, id, |connection, _| {
             (connection.resp3, connection.is_monitor) = (resp3, is_monitor);
-            log_in(connection, needs_login, rights);
+            connection.log_in(needs_login, rights);
         });
     }
 
@@ -433,6 +497,8 @@ impl PyPort {
                 counts.bytes_out,
                 counts.frames,
                 counts.frame_commands,
+                counts.connections,
+                counts.rejected,
             );
             (totals, counts.waited.as_secs_f64(), counts.errors.0, calls).into_py_any(py)
         };
@@ -443,6 +509,7 @@ impl PyPort {
     }
 
     fn stop(&self, py: Python) {
+        self.shared.permits.iter().for_each(|permits| permits.set_memory(None));
         self.each(py, true, |io| {
             io.is_stopping = true;
             io.cx.changes = Default::default();
@@ -450,14 +517,14 @@ impl PyPort {
     }
 }
 
-/// Rights that cannot be read allow nothing but a new login.
-fn log_in(connection: &mut Connection, needs_login: bool, rights: Option<&[u8]>) {
-    connection.rights = rights.and_then(Rights::unpack);
-    connection.packed_rights = rights.unwrap_or_default().to_vec();
-    connection.needs_login = needs_login || rights.is_some() && connection.rights.is_none();
+#[pyfunction]
+fn revoke_permits(fd: i32) -> PyResult<()> {
+    revoke(borrow_fd(fd)?).map_err(failed)
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(revoke_permits, module)?)?;
+    module.add_class::<PyAccepted>()?;
     module.add_class::<PyTlsContext>()?;
     module.add_class::<PyPort>()
 }

@@ -2,14 +2,23 @@
 
 use crate::local::Local;
 use crate::shards::Shards;
+use protocol::prefixes::in_database;
+use protocol::reply::Sink;
 use protocol::resp::RespSink;
-use protocol::table::Spec;
-use protocol::{Args, Fail, ASK_OWNER};
+use protocol::table::{self, Spec};
+use protocol::{resolve, Args, Fail, ASK_OWNER};
 use shm::clock::boot_us;
 use shm::memory::Pages;
 use shm::served::LEASE_UNTIL_AT;
 use std::sync::Arc;
 
+/// Whether `Instance::answer` takes this command.
+#[inline]
+pub fn is_local(spec: &Spec) -> bool {
+    spec.flags & (table::LOCAL | table::ALL_SHARDS | table::BLOCKING) == table::LOCAL
+}
+
+#[derive(Clone)]
 pub struct Instance {
     pub reader: Shards,
     /// Words of shared memory, with the values that they have while nothing has changed.
@@ -19,9 +28,34 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Answer a command flagged LOCAL. None: the shard's worker must.
+    /// Append the reply to a client's command, for the port and for libshmcache. None: the shard's worker must answer.
+    ///
+    /// Nothing is appended for an error.
     #[inline]
-    pub fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
+    pub fn answer(
+        &self,
+        database: u8,
+        spec: &Spec,
+        args: &Args,
+        scratch: &mut Vec<u8>,
+        out: &mut RespSink,
+    ) -> Option<Result<(), Fail>> {
+        let start = out.mark();
+        out.expect(spec.reply_to(args));
+        let result = in_database(database, spec, args, |args| {
+            match args.iter().any(|arg| shm::parts::is_reserved(arg)).then(|| resolve(args)) {
+                Some(Err(fail)) => Some(Err(fail)),
+                _ => self.read(spec, args, scratch, out),
+            }
+        });
+        if result != Some(Ok(())) {
+            out.rewind(start);
+        }
+        result
+    }
+
+    #[inline]
+    fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
         let mut local = Local::new(&self.reader, std::mem::take(scratch));
         let result = local.read(spec, args, out);
         *scratch = local.scratch;

@@ -2,11 +2,11 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ConfigError, ResponseError, ShmcacheError
-from ....protocol.connections.curve import is_loopback
 from ....protocol.wire.channels import PATTERN
 from ...common.settings import GatewaySettings
 from ..rows import Row, unknown
@@ -35,12 +35,11 @@ _DENIED: Final = {
     "key": "this user has no permissions to access one of the keys used as arguments",
     "channel": "this user has no permissions to access one of the channels used as arguments",
 }
-PROTECTED: Final = (
-    b"-DENIED This port is in protected mode: the default user has no password, so only clients on this "
-    b"host may connect. Set a password (--resp-password, or ACL SETUSER default from this host), or start "
-    b"with --resp-protected no.\r\n"
-)
 _NOBODY: Final = User("")
+
+
+def _rights(user: User) -> bytes | None:
+    return None if user.may_everything else user.for_scripts
 
 
 def _end(client: "Connection") -> None:
@@ -54,14 +53,14 @@ def _end(client: "Connection") -> None:
 class Guard:
     """The users of a gateway. `Connection` keeps `user` and `is_authenticated` for it."""
 
-    def __init__(self, settings: GatewaySettings, clients: dict[int, "Connection"], log: Any) -> None:
+    def __init__(self, settings: GatewaySettings, clients: Callable[[], dict[int, "Connection"]], log: Any) -> None:
         """Raises ConfigError."""
         self._shared = SharedUsers(Path(settings.folder), settings.instance, settings.users_turn)
         self._sentinel_users: dict[str, User] = {}
         if settings.sentinel or settings.sentinel_tls:
             self._sentinel_users = sentinel_user.load(Path(settings.folder), settings.instance)
         self._clients, self._log = clients, log
-        self._is_protected: bool = settings.protected
+        self._protects: bool = settings.protected
         self.acl_file: str = settings.acl_file
         self.journal = Journal()
         self.turn = self._shared.turn
@@ -106,7 +105,7 @@ class Guard:
 
     def _changed(self, before: dict[str, User]) -> None:
         self.seen = self._shared.seen
-        for client in list(self._clients.values()):
+        for client in list(self._clients().values()):
             user = self.users.get(client.user)
             if client.is_sentinel or (user is before.get(client.user) and client.user != DEFAULT):
                 continue
@@ -120,18 +119,23 @@ class Guard:
 
     def rights(self, client: "Connection") -> bytes | None:
         """What the port checks a client's commands against; None if it may do everything."""
-        user = self._user(client, client.user)
-        return None if user.may_everything else user.for_scripts
+        return _rights(self._user(client, client.user))
 
     # --- clients ------------------------------------------------------------------------------------
-    def welcome(self, client: "Connection") -> bool:
-        """A new one, or one that wants to be as new (RESET); False: it may not even try."""
-        # Who comes after a password was set, at another gateway, is no client from before.
+    def first_logins(self) -> list[tuple[bool, bytes | None]]:
+        """For a new client of a data port, and of a Sentinel port: whether it must log in, and its `rights`."""
+        users = (self.default, self._sentinel_users.get(DEFAULT, _NOBODY))
+        return [(not user.is_open, _rights(user)) for user in users]
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether the data ports refuse clients of other hosts."""
+        return self._protects and self.default.is_open
+
+    def log_out(self, client: "Connection") -> None:
+        """RESET."""
         self.keep_up()
         client.user, client.is_authenticated = DEFAULT, self._user(client, DEFAULT).is_open
-        if client.is_sentinel:
-            return True
-        return not (self._is_protected and self.default.is_open and client.peer and not client.peer.startswith("/") and not is_loopback(f"tcp://{client.peer}"))
 
     def needs_login(self, client: "Connection") -> bool:
         return not client.is_authenticated and not self._user(client, DEFAULT).is_open

@@ -1,7 +1,7 @@
-"""The users in force, for all gateways of an instance: a file in its runtime folder, and a number that changes with it.
+"""The users in force, for all gateways of an instance: a file in its runtime folder, and a number in shared memory that changes with it.
 
 The file holds a `user` line for each, and behind them a line for each change: the user as it is now, or `-NAME`. Whoever changes one holds a lock on the
-number's file, appends, then counts the number up, which the other gateways see in their memory at their next command, and read on. A file of which most is
+number's object, appends, then counts the number up, which the other gateways see in their memory at their next command, and read on. A file of which most is
 outdated is written anew, beside and renamed. A gateway that starts again finds the users as they were. The start of the instance writes both anew.
 """
 
@@ -15,6 +15,8 @@ from typing import Any
 from ...._engine import EngineError, Pages
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
+from ....protocol.shm.names import users_name
+from ....protocol.shm.regions import create_region, is_current, unlink_region
 from ....text_files import decoded
 from ...common.paths import replace_file
 from .users import DEFAULT, BadRule, User, default_user, parse
@@ -28,10 +30,6 @@ _OUTDATED_BYTES = 65_536
 
 def users_path(folder: Path, instance: str) -> Path:
     return folder / f"{instance}.users"
-
-
-def turn_file(folder: Path, instance: str) -> Path:
-    return folder / f"{instance}.users-turn"
 
 
 def read_text(path: Path) -> str:
@@ -78,26 +76,43 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
     path = users_path(folder, instance)
     try:
         write_users(path, users)
-        replace_file(turn_file(folder, instance), bytes(_TURN_BYTES), syncs=True)
     except OSError as error:
         raise ConfigError(f"resp: {path}: {error.strerror}") from None
     return users[DEFAULT]
 
 
-def end(folder: Path, instance: str) -> None:
-    """Remove them."""
-    for path in (users_path(folder, instance), turn_file(folder, instance)):
-        path.unlink(missing_ok=True)
+def _unlink_own(name: str, fd: int) -> None:
+    """If the name was removed, it may be a later instance's by now."""
+    with contextlib.suppress(FileNotFoundError):
+        if is_current(name, fd):
+            unlink_region(name)
+
+
+@contextlib.contextmanager
+def new_turn(instance: str, gid: int) -> Iterator[int]:
+    """A descriptor of the number's object, which libshmcache reads too. Raises ConfigError."""
+    name = users_name(instance)
+    with contextlib.ExitStack() as held:
+        try:
+            with contextlib.suppress(FileNotFoundError):
+                unlink_region(name)
+            fd = create_region(name, gid=gid, is_new=True)
+            held.callback(os.close, fd)
+            held.callback(_unlink_own, name, fd)
+            os.posix_fallocate(fd, 0, _TURN_BYTES)
+        except OSError as error:
+            raise ConfigError(f"resp: /dev/shm{name}: {error.strerror}") from None
+        yield fd
 
 
 class SharedUsers:
     """One gateway's view. `users` are those of the last `follow`."""
 
     def __init__(self, folder: Path, instance: str, turn_path: str = "") -> None:
-        """`turn_path`: another way to the number's file. Raises ConfigError if the instance has not begun."""
+        """`turn_path`: the supervisor's way to the number, if it has said one. Raises ConfigError if the instance has not begun."""
         self._path = users_path(folder, instance)
         try:
-            self._handle = os.open(turn_path or turn_file(folder, instance), os.O_RDWR | os.O_CLOEXEC)
+            self._handle = os.open(turn_path or folder / f"{instance}.users-turn", os.O_RDWR | os.O_CLOEXEC)
             self.turn = Pages(self._handle, writable=True)
             """Its only word gets a new value at each change, by any gateway."""
         except (OSError, EngineError) as error:

@@ -10,7 +10,7 @@ from ..diagnostics.memory_figures import held_bytes
 from ..replies import NO_REPLY, Verbatim
 from ..rows import answers
 from .client_filters import chosen
-from .libraries import detects_mode, has_detecting_name
+from .libraries import has_detecting_name
 from .session_commands import check_name
 
 
@@ -63,8 +63,8 @@ def fields_of(client: Connection, state: State) -> dict[str, Any]:
         "user": client.user,
         "redir": tracking.redirect if tracking is not None else -1,
         "resp": client.resp,
-        "lib-name": client.library[b"LIB-NAME"].decode("latin-1"),
-        "lib-ver": client.library[b"LIB-VER"].decode("latin-1"),
+        "lib-name": state.library[0].decode("latin-1"),
+        "lib-ver": state.library[1].decode("latin-1"),
     }
 
 
@@ -81,18 +81,7 @@ def _getname(client: Connection, args: list[bytes]) -> Any:
 @answers("CLIENT SETNAME")
 def _setname(client: Connection, args: list[bytes]) -> Any:
     client.name = check_name(args[2], "Client names cannot contain spaces, newlines or special characters.")
-    client.detects_mode |= has_detecting_name(client.name)
-    return "OK"
-
-
-@answers("CLIENT SETINFO")
-def _setinfo(client: Connection, args: list[bytes]) -> Any:
-    option = args[2].upper()
-    if option not in client.library:
-        raise CommandFailed("ERR", f"Unrecognized option '{args[2].decode('utf-8', 'replace')}'")
-    shown = option.decode().lower()
-    client.library[option] = check_name(args[3], f"{shown} cannot contain spaces, newlines or special characters.")
-    client.detects_mode |= detects_mode(client.library[b"LIB-NAME"])
+    client.has_detecting_name |= has_detecting_name(client.name)
     return "OK"
 
 

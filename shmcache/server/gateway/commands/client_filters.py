@@ -10,14 +10,14 @@ from ..connection import Connection, State
 Listed = list[tuple[Connection, State]]
 Test = Callable[[Connection, State], bool]
 _TYPES: Final = ("NORMAL", "MASTER", "PRIMARY", "REPLICA", "SLAVE", "PUBSUB")
-_TEXTS: Final[dict[str, Callable[[Connection], str | bytes]]] = {
-    "ADDR": lambda client: client.peer,
-    "LADDR": lambda client: client.local,
-    "IP": lambda client: client.peer.rpartition(":")[0].strip("[]"),
-    "USER": lambda client: client.user,
-    "NAME": lambda client: client.name,
-    "LIB-NAME": lambda client: client.library[b"LIB-NAME"],
-    "LIB-VER": lambda client: client.library[b"LIB-VER"],
+_TEXTS: Final[dict[str, Callable[[Connection, State], str | bytes]]] = {
+    "ADDR": lambda client, _: client.peer,
+    "LADDR": lambda client, _: client.local,
+    "IP": lambda client, _: client.peer.rpartition(":")[0].strip("[]"),
+    "USER": lambda client, _: client.user,
+    "NAME": lambda client, _: client.name,
+    "LIB-NAME": lambda _, state: state.library[0],
+    "LIB-VER": lambda _, state: state.library[1],
 }
 
 
@@ -45,7 +45,9 @@ def _test(client: Connection, name: str, values: list[bytes], kills: bool) -> Te
     if name == "USER" and text not in client.gateway.guard.users:
         raise CommandFailed("ERR", f"No such user '{text}'")
     if name in _TEXTS:
-        return lambda other, _: _TEXTS[name](other) == (value if name.startswith(("NAME", "LIB")) else text)
+        return lambda other, state: (
+            _TEXTS[name](other, state) == (value if name.startswith(("NAME", "LIB")) else text)
+        )
     if name == "ID":
         complaint = "client-id should be greater than 0" if kills else "Invalid client ID"
         ids = {integer(one, complaint) for one in values}

@@ -12,6 +12,7 @@ from ..arguments import integer, word
 from ..connection import Connection
 from ..replies import Redirect
 from ..rows import answers
+from .libraries import detects_mode
 
 _DISABLED = "This instance has cluster support disabled"
 _SCAN_KEYS = 1_000
@@ -41,7 +42,7 @@ def _address(client: Connection) -> tuple[bytes, int]:
 async def cluster(client: Connection, args: list[bytes]) -> Any:
     name = word(args[1])
     gateway = client.gateway
-    emulates = gateway.settings.emulates_cluster and not client.detects_mode
+    emulates = gateway.settings.emulates_cluster and not detects_mode(client)
     if not (gateway.settings.resp_cluster or emulates):
         raise CommandFailed("ERR", _DISABLED)
     if name == "KEYSLOT":

@@ -7,6 +7,7 @@ from ....protocol.subcommands import SUBCOMMANDS
 from ..arguments import word
 from ..connection import Connection
 from ..rows import answers, unknown
+from .libraries import detects_mode
 
 
 @answers(*(f"SENTINEL {name}" for name in SUBCOMMANDS["SENTINEL"] if name != "HELP"))
@@ -14,7 +15,7 @@ async def sentinel(client: Connection, args: list[bytes]) -> Any:
     node = client.gateway.node
     if node is None or node.redirector is not None:
         raise unknown(args)
-    if client.detects_mode and not client.is_sentinel and word(args[1]) == "MASTERS":
+    if word(args[1]) == "MASTERS" and not client.is_sentinel and detects_mode(client):
         # StackExchange.Redis probes every server with it. A demotion must still close that connection.
         raise unknown(args)
     return await node.sentinel.answer(client, node.look(), args)

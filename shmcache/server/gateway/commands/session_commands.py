@@ -4,9 +4,9 @@ import time
 from typing import Any
 
 from ....errors import CommandFailed, ResponseError
-from ....protocol.commands import REDIS_VERSION
 from ..acl.guard import HELLO_FIRST
 from ..arguments import integer
+from ..clients import hello_reply
 from ..rows import answers
 from .libraries import has_detecting_name
 
@@ -48,19 +48,10 @@ def hello(client: Any, args: list[bytes]) -> Any:
         raise HELLO_FIRST
     if name is not None:
         client.name = name
-        client.detects_mode |= has_detecting_name(name)
+        client.has_detecting_name |= has_detecting_name(name)
     client.resp = resp
     client.refresh()
-    role = b"slave" if client.gateway.route.replica_age() is not None else b"master"
-    return {
-        b"server": b"redis",
-        b"version": REDIS_VERSION.encode(),
-        b"proto": resp,
-        b"id": client.id,
-        b"mode": client.mode.encode(),
-        **({} if client.is_sentinel else {b"role": role}),
-        b"modules": [],
-    }
+    return hello_reply(resp, client.id, client.mode, is_replica=client.gateway.route.replica_age() is not None)
 
 
 def check_name(name: bytes, complaint: str) -> bytes:
@@ -84,6 +75,6 @@ def reset(client: Any, args: list[bytes]) -> Any:
     gateway.refresh()
     client.is_monitor = client.no_evict = client.no_touch = client.reads_stale = False
     client.name, client.resp, client.tracking = b"", 2, None
-    gateway.guard.welcome(client)
+    gateway.guard.log_out(client)
     client.refresh()
     return "RESET"

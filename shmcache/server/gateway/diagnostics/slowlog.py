@@ -52,13 +52,13 @@ class SlowLog:
             self._last_us = max(self._last_us + 1, time.time_ns() // 1000)
             self._own.append([self._last_us, self._last_us // 1_000_000, took_us, slow_words(args), peer.encode(), name])
 
-    def note_message(self, seconds: float, request: int, items: list[tuple[int, Any]], ago: float = 0.0) -> None:
-        """A message to a worker, answered so long `ago`, took long: numbers of commands in it, and the connections that they are of."""
+    def note_message(self, seconds: float, request: int, items: list[tuple[int, str, bytes]], ago: float = 0.0) -> None:
+        """A message to a worker, answered so long `ago`, took long: numbers of commands in it, and address and name of their clients."""
         now_us, end = time.time_ns() // 1000 - int(ago * 1e6), 0
         senders = []
-        for count, client in items:
+        for count, peer, name in items:
             end += count
-            senders.append((end, client.peer, client.name) if client is not None else (end, "", b""))
+            senders.append((end, peer, name))
         self._messages.append(_Message(request, now_us - int(seconds * 1e6) - _CLOCK_US, now_us + _CLOCK_US, senders))
 
     def newest(self, told: list[list[Any]], most: int = -1) -> list[list[Any]]:

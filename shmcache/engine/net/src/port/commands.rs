@@ -1,15 +1,15 @@
 //! The path of every command: its checks, and who answers it.
 
 use super::connection::{Connection, Flow};
-use super::rows::{shown, Action, Row};
+use super::rows::{is_one_of, shown, Action, Row};
 use super::units::Kind;
 use super::{rows, Context, Question};
 use protocol::number::int_arg;
 use protocol::plan::needs_connection;
-use protocol::prefixes::in_database;
 use protocol::reply::Sink;
 use protocol::table::Spec;
-use protocol::{resolve, table, unknown_command, Args, Fail};
+use protocol::{table, unknown_command, Args, Fail};
+use reads::instance::is_local;
 use shm::databases;
 use std::time::Instant;
 
@@ -124,6 +124,10 @@ impl Connection {
             }
             Err(_) => row.name,
         };
+        if matches!(row.action_for(args), Action::Greet) && !self.is_special() && !self.is_sentinel {
+            // No login, permission or pause concerns it.
+            return self.run(cx, row, args, timer);
+        }
         if self.needs_login && !checks && !self.is_checked && !row.has("no_auth") {
             return self.reject(cx, Some(row), Fail::new("NOAUTH", "Authentication required."));
         }
@@ -154,13 +158,23 @@ impl Connection {
             self.fail(cx, &fail);
             return Flow::Next;
         }
+        self.run(cx, row, args, timer)
+    }
+
+    #[inline]
+    fn run(&mut self, cx: &mut Context, row: &'static Row, args: &Args, timer: &mut Timer) -> Flow {
         let result = match row.action_for(args) {
             Action::Data(spec) if !needs_python(spec, args) => return self.data(cx, row, spec, args, timer),
+            Action::Call if row.name == "HELLO" && self.is_plain_hello(args) => {
+                timer.start(cx, row);
+                self.say_hello(cx, args[1]);
+                Ok(Flow::Next)
+            }
             Action::Data(_) | Action::Call => return self.ask(cx, Question::Call, row, args),
             Action::Script => return self.add_command(cx, row, None, args, Kind::Command),
             Action::Publish { is_shard } => return self.publish(cx, row, args, is_shard),
             action => {
-                timer.start(cx, row);
+                timer.start(cx, row.own_part(args).unwrap_or(row));
                 self.session_command(cx, row, action, args)
             }
         };
@@ -177,6 +191,8 @@ impl Connection {
         match action {
             Action::Subscribe { kind, is_on } => return self.subscribe(cx, row, args, kind, is_on),
             Action::Exec => return self.exec(cx),
+            Action::Greet => return self.greet(cx, args),
+            Action::SetInfo => self.set_info(args[2], args[3])?,
             Action::Wait => return self.wait_for_replicas(cx, row, args),
             Action::Watch => return self.watch(cx, &args[1..]),
             Action::Ping if args.len() > 2 => return Err(Fail::arity("ping")),
@@ -203,6 +219,23 @@ impl Connection {
         Ok(Flow::Next)
     }
 
+    fn set_info(&mut self, option: &[u8], value: &[u8]) -> Result<(), Fail> {
+        let options = ["lib-name", "lib-ver"];
+        let at = options.iter().position(|name| is_one_of(option, &[name]));
+        let at = at.ok_or_else(|| Fail::err(format!("Unrecognized option '{}'", shown(option).replace(['\r', '\n'], " "))))?;
+        if !value.iter().all(u8::is_ascii_graphic) {
+            return Err(Fail::err(format!(
+                "{} cannot contain spaces, newlines or special characters.",
+                options[at]
+            )));
+        }
+        self.library[at] = value.to_vec();
+        if self.library[2].is_empty() {
+            self.library[2] = self.library[0].clone();
+        }
+        Ok(())
+    }
+
     #[inline]
     fn data(&mut self, cx: &mut Context, row: &'static Row, spec: &'static Spec, args: &Args, timer: &mut Timer) -> Flow {
         if spec.flags & table::BLOCKING != 0 && super::units::may_block(spec, args) {
@@ -211,24 +244,19 @@ impl Connection {
             return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
         }
         // A log record may be visible before its value, so a tracked read asks the worker, which sees both.
-        if spec.flags & table::LOCAL == 0 || !self.queue.units.is_empty() || self.tracks_reads() {
+        if !is_local(spec) || !self.queue.units.is_empty() || self.tracks_reads() {
             timer.stop(cx);
             return self.add_command(cx, row, Some(spec), args, Kind::Command);
         }
         timer.start(cx, row);
         let database = self.database;
         let answered = self.reply(|out| {
-            let (start, memory) = (out.mark(), &cx.topology.as_ref()?.memory);
-            out.expect(spec.reply_to(args));
-            let mut read = |args: &Args| match args.iter().any(|arg| shm::parts::is_reserved(arg)).then(|| resolve(args)) {
-                Some(Err(fail)) => Some(Err(fail)),
-                _ => memory.read(spec, args, &mut cx.scratch, out),
-            };
-            let result = in_database(database, spec, args, &mut read);
-            if result != Some(Ok(())) {
-                out.rewind(start);
-            }
-            Some(result?.map_err(|fail| cx.counts.errors.fail(&fail, &mut out.out)))
+            let result = cx
+                .topology
+                .as_ref()?
+                .memory
+                .answer(database, spec, args, &mut cx.scratch, out)?;
+            Some(result.map_err(|fail| cx.counts.errors.fail(&fail, &mut out.out)))
         });
         match answered {
             Some(result) => {

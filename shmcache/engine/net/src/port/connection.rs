@@ -1,5 +1,6 @@
 //! One client: its state, and the loop that takes requests in and puts replies out in their order.
 
+use super::permits::Permitted;
 use super::redirects::Slots;
 use super::rows::Row;
 use super::stream::{empty, Buffer, Stream};
@@ -8,10 +9,13 @@ use super::transactions::{Step, Transaction};
 use super::units::{Kind, Queue};
 use super::{tls, Context, Event, Question, Request};
 use hashlink::LinkedHashSet;
+use permits::layout::Traffic;
 use protocol::acl::Rights;
 use protocol::requests::Parser;
 use protocol::resp::RespSink;
+use protocol::table::COMMANDS;
 use protocol::{sockets, Args, Fail};
+use reads::instance::is_local;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -70,7 +74,11 @@ pub enum Verdict {
 
 pub struct Connection {
     pub id: u64,
+    /// After CLIENT SHM. It precedes `stream`, so the permit ends before the socket is closed.
+    pub(super) permitted: Option<Box<Permitted>>,
     pub(super) stream: Stream,
+    /// Bytes that were read from the socket and written to it.
+    pub(super) traffic: Traffic,
     pub input: Buffer,
     pub output: Buffer,
     parser: Parser,
@@ -94,6 +102,10 @@ pub struct Connection {
     is_behind: bool,
     /// Why the port gave up on it.
     pub(super) complaint: &'static str,
+    /// It was not admitted, and counts as no client.
+    pub(super) is_refused: bool,
+    /// Python has taken its `Arrival`.
+    pub(super) is_known: bool,
 
     pub resp3: bool,
     pub database: u8,
@@ -102,6 +114,10 @@ pub struct Connection {
     pub rights: Option<Rights>,
     /// The same as scripts take them along.
     pub packed_rights: Vec<u8>,
+    /// The user may run every local read on every key.
+    pub(super) reads_all: bool,
+    /// CLIENT SETINFO: the library's name, its version, and the first name that it had.
+    pub library: [Vec<u8>; 3],
     pub is_monitor: bool,
     /// It came by a Sentinel port, which may have no password. The hub never learns of its subscriptions.
     pub is_sentinel: bool,
@@ -157,6 +173,8 @@ impl Connection {
     pub fn new(id: u64, socket: OwnedFd, tls: Option<tls::Session>) -> Connection {
         Connection {
             id,
+            permitted: None,
+            traffic: Traffic::default(),
             stream: Stream {
                 tls,
                 socket,
@@ -177,11 +195,15 @@ impl Connection {
             is_deferred: false,
             is_behind: false,
             complaint: "",
+            is_refused: false,
+            is_known: false,
             resp3: false,
             database: 0,
             needs_login: true,
             rights: None,
             packed_rights: Vec::new(),
+            reads_all: false,
+            library: Default::default(),
             is_monitor: false,
             is_sentinel: false,
             reads_stale: false,
@@ -210,6 +232,24 @@ impl Connection {
             last_command: "NULL",
             over_soft_limit_since: None,
         }
+    }
+
+    /// Rights that cannot be read allow nothing but a new login.
+    pub fn log_in(&mut self, needs_login: bool, rights: Option<&[u8]>) {
+        self.rights = rights.and_then(Rights::unpack);
+        self.packed_rights = rights.unwrap_or_default().to_vec();
+        self.needs_login = needs_login || rights.is_some() && self.rights.is_none();
+        let local = COMMANDS
+            .iter()
+            .filter(|spec| is_local(spec))
+            .map(|spec| spec.command as usize);
+        self.reads_all = self.rights.as_ref().is_none_or(|rights| rights.reads_all(local));
+    }
+
+    /// Whether all commands that were begun are answered.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec
     }
 
     #[inline]
@@ -296,6 +336,7 @@ impl Connection {
             Some(0) => self.has_ended = true,
             Some(bytes) => {
                 cx.counts.bytes_in += bytes as u64;
+                self.traffic.requests += bytes as u64;
                 (self.heard, self.is_bulk) = (cx.now, bytes >= BULK_BYTES);
             }
         }
@@ -342,7 +383,7 @@ impl Connection {
         let mut timer = super::commands::Timer::default();
         self.is_behind = true;
         if self.is_bulk {
-            self.queue.bodies.reserve(input.rest().len().min(2 * STEP_BYTES));
+            self.queue.bodies.reserve(input.rest().len().min(4 * STEP_BYTES));
         }
         for _ in 0..STEP_COMMANDS {
             let data = &input.rest()[at..];
@@ -520,8 +561,8 @@ impl Connection {
 
     /// `is_done`: no further command can begin with the input so far.
     pub(super) fn flush(&mut self, cx: &mut Context, is_done: bool) {
-        let is_idle = self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec;
-        let ends = is_idle
+        self.renew_permit(cx);
+        let ends = self.is_idle()
             && match self.closing {
                 Closing::AfterReply | Closing::Now => true,
                 Closing::WhenIdle if self.input.rest().is_empty() && self.transaction.is_none() => true,
@@ -536,6 +577,7 @@ impl Connection {
             Ok(0) => {}
             Ok(bytes) => {
                 cx.counts.bytes_out += bytes as u64;
+                self.traffic.replies += bytes as u64;
                 self.written = cx.now;
             }
             Err(_) => self.closing = Closing::Now,

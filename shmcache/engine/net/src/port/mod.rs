@@ -3,9 +3,11 @@
 //! Each command is parsed, checked, given its database prefix, and answered from shared memory or sent to a shard.
 //! The threads never take the GIL. What needs Python becomes an `Event`, and only that connection waits for the answer.
 
+mod accepting;
 mod commands;
 mod connection;
 mod lost_slots;
+mod permits;
 mod pubsub;
 mod redirects;
 mod replicas;
@@ -20,6 +22,8 @@ mod transactions;
 mod units;
 mod waves;
 
+pub use self::permits::Permits;
+pub use accepting::{Accepted, Arrival, PortKind, Welcome};
 pub use connection::{Closing, Connection, Verdict};
 pub use redirects::Redirects;
 pub use thread::{Io, Thread};
@@ -34,14 +38,19 @@ use reads::instance::Instance;
 use shm::name_sets::IdHasher;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 type Map<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
-type Mailbox = Mutex<Vec<(u64, tracking::Notice)>>;
 pub type Request = Vec<Vec<u8>>;
 
+/// A connection's id has the gateway's number above this bit.
+const ID_BITS: u32 = 48;
+
 /// The instance as Python last saw it.
+#[derive(Clone)]
 pub struct Topology {
     pub memory: Instance,
     pub slots: SlotMap,
@@ -72,6 +81,7 @@ pub struct Options {
     /// Python hears of frames that take this long.
     pub slow: Option<Duration>,
     pub tracked_keys_max: usize,
+    pub welcome: Welcome,
 }
 
 /// What Python is to do for a connection, which waits meanwhile.
@@ -88,6 +98,10 @@ pub enum Question {
 }
 
 pub enum Event {
+    /// Python is to catch up with users and role, and then `admit` it.
+    Accepted(Accepted),
+    /// Why a client could not be accepted or admitted.
+    Unaccepted(String),
     Asked {
         id: u64,
         question: Question,
@@ -106,19 +120,23 @@ pub enum Event {
     Called(u8, Request),
     /// The client sends nothing more, but is still owed replies.
     HungUp(u64),
-    /// With a reason, if the port gave up on the client.
-    Closed(u64, &'static str),
+    /// With a reason, if the port gave up on the client, and then its address if Python does not know it.
+    Closed(u64, &'static str, Option<SocketAddr>),
     /// The topology has changed, or a worker is gone.
     Stale,
     /// A frame has been waiting for a while, perhaps for a script.
     Late,
-    /// Duration, end and number of a slow frame, and how many of its commands came from which connection.
-    Slow(Duration, Instant, u64, Vec<(u32, u64)>),
+    /// Duration, end and number of a slow frame, and how many of its commands came from which connection. One that Python
+    /// does not know may end before it looks, so it has its address.
+    Slow(Duration, Instant, u64, Vec<(u32, u64, Option<SocketAddr>)>),
 }
 
 /// What a thread has done since Python last took the counts.
 #[derive(Default)]
 pub struct Counts {
+    pub connections: u64,
+    /// Connections that were refused at the limit.
+    pub rejected: u64,
     pub commands: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -130,13 +148,26 @@ pub struct Counts {
     pub calls: Map<(Calls, u64)>,
 }
 
+/// What other threads have for one thread.
+struct Mailbox {
+    alarm: Alarm,
+    notices: Mutex<Vec<(u64, tracking::Notice)>>,
+    accepted: Mutex<Vec<Accepted>>,
+}
+
 /// What the threads of a process share.
 pub struct Shared {
     events: Mutex<Vec<Event>>,
     /// Readable while there are events.
     pub told: Alarm,
-    /// By thread: its alarm, and notices for its connections from other threads.
-    mailboxes: Vec<(Alarm, Mailbox)>,
+    /// By thread.
+    mailboxes: Vec<Mailbox>,
+    /// The gateway's number, as it is in the ids of its connections.
+    id_base: u64,
+    next_id: AtomicU64,
+    clients: AtomicUsize,
+    /// None if their region could not be made.
+    pub permits: Option<Permits>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -144,9 +175,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    pub fn new(threads: usize) -> std::io::Result<Shared> {
-        let mailboxes = (0..threads).map(|_| Ok((Alarm::new()?, Mutex::default())));
+    pub fn new(gateway: u64, threads: usize, permits: Option<Permits>) -> std::io::Result<Shared> {
+        let mailboxes = (0..threads).map(|_| {
+            Ok(Mailbox {
+                alarm: Alarm::new()?,
+                notices: Mutex::default(),
+                accepted: Mutex::default(),
+            })
+        });
         Ok(Shared {
+            id_base: gateway << ID_BITS,
+            next_id: AtomicU64::new((gateway << ID_BITS) + 1),
+            clients: AtomicUsize::new(0),
+            permits,
             events: Mutex::default(),
             told: Alarm::new()?,
             mailboxes: mailboxes.collect::<std::io::Result<_>>()?,
@@ -177,7 +218,7 @@ pub struct Context {
     shared: Arc<Shared>,
     topology: Option<Arc<Topology>>,
     pub options: Options,
-    shards: Vec<Option<shards::Shard>>,
+    shards: shards::Shards,
     pub changes: tracking::Changes,
     pub waits: replicas::Waits,
     feed: Feed,

@@ -9,7 +9,7 @@ use protocol::table::Command;
 use protocol::{rows, Args, Fail};
 use shm::databases;
 use shm::layout::SLOT_COUNT;
-use shm::slots::slot_of;
+use shm::slots::{slot_of, SlotSet};
 
 /// Where the slots are served, as Python last saw it.
 pub struct Redirects {
@@ -20,7 +20,7 @@ pub struct Redirects {
     /// By set: `HOST:PORT` of its primary for clients without and with TLS, if they can be sent there.
     primaries: Vec<Option<[String; 2]>>,
     /// This node executes the commands of its set, or Python holds or refuses them.
-    is_primary: bool,
+    pub(super) is_primary: bool,
 }
 
 impl Redirects {
@@ -47,6 +47,11 @@ impl Redirects {
 
     pub(super) fn is_served(&self, slot: u16) -> bool {
         self.is_own(slot) && !self.is_held(slot)
+    }
+
+    pub(super) fn served(&self) -> SlotSet {
+        let bit = |slot: usize| u64::from(self.is_served(slot as u16)) << (slot % 64);
+        SlotSet::of_words(|word| (64 * word..64 * word + 64).map(bit).sum())
     }
 
     /// The error for a shard channel that the hub has refused, although the port had admitted it.

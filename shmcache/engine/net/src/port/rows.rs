@@ -20,6 +20,10 @@ pub enum Action {
     Watch,
     Unwatch,
     Wait,
+    /// CLIENT SETINFO.
+    SetInfo,
+    /// CLIENT SHM.
+    Greet,
     Publish {
         is_shard: bool,
     },
@@ -55,6 +59,8 @@ fn action(name: &str) -> Action {
     };
     match name {
         "EVAL" | "EVALSHA" | "EVAL_RO" | "EVALSHA_RO" | "FCALL" | "FCALL_RO" => Action::Script,
+        "CLIENT|SETINFO" => Action::SetInfo,
+        "CLIENT|SHM" => Action::Greet,
         "PING" => Action::Ping,
         "ECHO" => Action::Echo,
         "SELECT" => Action::Select,
@@ -75,6 +81,8 @@ fn action(name: &str) -> Action {
     }
 }
 
+const OWN_PARTS: [(&str, i32); 2] = [("CLIENT|SETINFO", 4), ("CLIENT|SHM", 3)];
+
 pub static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
     let others = OTHERS.iter().filter(|other| !other.name.contains(' '));
     let specs = COMMANDS
@@ -90,6 +98,8 @@ pub static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
             other.flags,
         )
     }));
+    // Subcommands that the port answers have rows for their statistics. They come last.
+    let rows = rows.chain(OWN_PARTS.map(|(name, arity)| (name, arity, action(name), false, "")));
     let row = |(number, (name, arity, action, writes, flags))| Row {
         name,
         number,
@@ -109,7 +119,7 @@ pub static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
 /// Open addressing by `table::place_of`.
 static BY_NAME: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
     let mut places = vec![None; table::PLACES];
-    for row in ROWS.iter() {
+    for row in &ROWS[..ROWS.len() - OWN_PARTS.len()] {
         let mut probes = (table::place_of(row.name.as_bytes())..).map(|at| at % table::PLACES);
         let free = probes.find(|&at| places[at].is_none()).expect("the probes do not end");
         places[free] = Some(row);
@@ -163,6 +173,16 @@ impl Row {
         }
     }
 
+    /// The row of a subcommand that the port answers, if the number of arguments is right.
+    #[inline]
+    pub fn own_part(&self, args: &Args) -> Option<&'static Row> {
+        if !matches!(self.action, Action::Call) || self.name != "CLIENT" {
+            return None;
+        }
+        let mut parts = ROWS[ROWS.len() - OWN_PARTS.len()..].iter();
+        parts.find(|part| part.takes(args) && is_one_of(args[1], &[&part.name["CLIENT|".len()..]]))
+    }
+
     /// MEMORY USAGE is the one subcommand with a key of a command that Python answers.
     #[inline]
     pub fn action_for(&self, args: &Args) -> Action {
@@ -170,6 +190,7 @@ impl Row {
             Action::Call if self.name == "MEMORY" && args.len() > 2 && is_one_of(args[1], &["USAGE"]) => {
                 Action::Data(&COMMANDS[Command::Memory as usize])
             }
+            Action::Call => self.own_part(args).map_or(Action::Call, |part| part.action),
             action => action,
         }
     }

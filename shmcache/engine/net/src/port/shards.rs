@@ -2,6 +2,7 @@
 
 use protocol::lines::{buffers, header as fields, Header, Line};
 use shm::layout::line::LARGE_RING_BYTES;
+use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
 /// Room for the batch's msgpack array header, whose length is known last.
@@ -62,7 +63,69 @@ impl Frame {
     }
 }
 
+/// A thread's channels. A turn visits only the active ones, so its cost does not grow with the number of workers.
+#[derive(Default)]
+pub struct Shards {
+    places: Vec<Option<Shard>>,
+    /// Those that have unsent or unanswered frames, or have ended; perhaps some more.
+    active: Vec<usize>,
+}
+
+impl Shards {
+    pub fn count(&self) -> usize {
+        self.places.len()
+    }
+
+    pub fn resize(&mut self, count: usize) {
+        self.places.resize_with(count, || None);
+    }
+
+    /// Whatever the caller does with it, the next turn visits it.
+    #[inline]
+    pub fn place(&mut self, number: usize) -> Option<&mut Option<Shard>> {
+        let place = self.places.get_mut(number)?;
+        if place
+            .as_mut()
+            .is_some_and(|shard| !std::mem::replace(&mut shard.is_active, true))
+        {
+            self.active.push(number);
+        }
+        Some(place)
+    }
+
+    #[inline]
+    pub fn get(&mut self, number: usize) -> Option<&mut Shard> {
+        self.place(number)?.as_mut()
+    }
+
+    pub fn remove(&mut self, number: usize) -> Option<Shard> {
+        self.active.retain(|&other| other != number);
+        self.places.get_mut(number)?.take()
+    }
+
+    pub fn active_numbers(&self) -> SmallVec<[usize; 32]> {
+        self.active.as_slice().into()
+    }
+
+    pub fn active(&self) -> impl Iterator<Item = &Shard> {
+        self.active.iter().filter_map(|&number| self.places[number].as_ref())
+    }
+
+    /// Visit the active shards, and forget those that have nothing left to do.
+    pub fn visit(&mut self, mut work: impl FnMut(&mut Shard)) {
+        self.active.retain(|&number| {
+            self.places[number].as_mut().is_some_and(|shard| {
+                work(shard);
+                shard.is_active = shard.has_ended || shard.has_unsent() || !shard.is_idle();
+                shard.is_active
+            })
+        });
+    }
+}
+
 pub struct Shard {
+    /// It is in `Shards::active`.
+    is_active: bool,
     pub line: Line,
     /// Its worker is gone.
     pub has_ended: bool,
@@ -88,6 +151,7 @@ impl Shard {
         header[2..4].copy_from_slice(&slot.to_le_bytes());
         header[4..8].copy_from_slice(&epoch.to_le_bytes());
         Shard {
+            is_active: false,
             is_retired: !line.takes_units(),
             line,
             has_ended: false,
@@ -163,6 +227,11 @@ impl Shard {
 
     /// Send the lane's frame if it has commands, and return its number.
     pub fn send(&mut self, lane: Lane) -> u64 {
+        self.send_with(lane, &[])
+    }
+
+    /// `bodies`: of the last items, which were added without them.
+    pub fn send_with(&mut self, lane: Lane, bodies: &[&[u8]]) -> u64 {
         let (frame, payload) = &mut self.next[lane as usize];
         if frame.commands == 0 {
             return 0;
@@ -173,7 +242,9 @@ impl Shard {
         payload[1..HEAD_BYTES].copy_from_slice(&(frame.commands as u32).to_be_bytes());
         self.header[1] = if frame.writes { 0 } else { fields::READ_ONLY } | frame.scripts;
         self.header[8..16].copy_from_slice(&self.number.to_le_bytes());
-        self.has_ended |= self.line.send(&self.header, payload).is_err();
+        let parts: SmallVec<[&[u8]; 16]> = std::iter::once(&payload[..]).chain(bodies.iter().copied()).collect();
+        self.has_ended |= self.line.send_parts(&self.header, &parts).is_err();
+        drop(parts);
         payload.truncate(HEAD_BYTES);
         payload.shrink_to(self.kept_bytes);
         (frame.number, frame.since, frame.end) = (self.number, Instant::now(), self.line.sent());

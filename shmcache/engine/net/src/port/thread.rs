@@ -2,9 +2,10 @@
 //!
 //! Its state is behind one lock, which the thread holds except while it sleeps. Python changes it between two turns.
 
+use super::accepting::{Arrival, Listeners, PortKind};
 use super::connection::{Closing, Connection};
 use super::pubsub::hear_hub;
-use super::shards::{Frame, Lane, Shard, BACKLOG_TIME, GATHER_TIME};
+use super::shards::{Frame, Lane, Shard, Shards, BACKLOG_TIME, GATHER_TIME};
 use super::tracking::Notice;
 use super::waves::{Failure, Known};
 use super::{lock, Context, Event, Map, Shared, Topology};
@@ -31,21 +32,21 @@ const TICK: Duration = Duration::from_millis(50);
 const SWEEP: Duration = Duration::from_secs(1);
 /// Two frames fit into the channel, so the worker executes one while the next is written.
 const FRAME_BYTES: usize = LARGE_RING_BYTES as usize / 2;
-/// A connection's id has the gateway's number above this bit.
-const ID_BITS: u32 = 48;
 
 // The thread's own tokens in its epoll. Connections have their ids there, which are smaller.
 const ALARM: u64 = u64::MAX;
 const DOORBELL: u64 = u64::MAX - 1;
 const HUB: u64 = u64::MAX - 2;
+const LISTENERS_FROM: u64 = u64::MAX - 64;
 const SHARDS_FROM: u64 = u64::MAX - (1 << 17);
 
 pub struct Io {
     pub cx: Context,
     pub connections: Map<Box<Connection>>,
     pub number: usize,
-    id_base: u64,
-    epoll: Arc<Epoll>,
+    pub(super) listeners: Listeners,
+    pub(super) arrivals: Map<Arrival>,
+    pub(super) epoll: Arc<Epoll>,
     /// Workers ring it when their logs grow, and the relay when replicas acknowledge.
     doorbell: OwnedFd,
     /// Turns that the frames have waited, and their commands then.
@@ -68,13 +69,13 @@ impl Thread {
     /// `name`: of its log tailers, whose `doorbell` the workers ring.
     pub fn start(shared: Arc<Shared>, number: usize, name: String, doorbell: OwnedFd, hub: PathBuf) -> io::Result<Arc<Thread>> {
         let (epoll, now) = (Arc::new(Epoll::new()?), Instant::now());
-        epoll.add(&shared.mailboxes[number].0, ALARM)?;
+        epoll.add(&shared.mailboxes[number].alarm, ALARM)?;
         epoll.add(&doorbell, DOORBELL)?;
         let mut cx = Context {
             shared,
             topology: None,
             options: Default::default(),
-            shards: Vec::new(),
+            shards: Default::default(),
             changes: Default::default(),
             waits: Default::default(),
             feed: Feed::new(hub),
@@ -94,7 +95,8 @@ impl Thread {
             cx,
             connections: Map::default(),
             number,
-            id_base: 0,
+            listeners: Listeners::default(),
+            arrivals: Map::default(),
             epoll: epoll.clone(),
             doorbell,
             gathered: (0, 0),
@@ -127,6 +129,7 @@ impl Thread {
             }
             let mut io = lock(&self.io);
             if io.is_stopping {
+                io.listeners.sockets.clear();
                 return io.connections.clear();
             }
             let wait = io.turn(&events);
@@ -144,18 +147,18 @@ impl Thread {
         let (shared, number) = (io.cx.shared.clone(), io.number);
         drop(io);
         if wakes {
-            shared.mailboxes[number].0.ring();
+            shared.mailboxes[number].alarm.ring();
         }
         result
     }
 }
 
 impl Io {
-    pub fn add(&mut self, connection: Connection) -> io::Result<()> {
-        self.epoll.add(&connection.stream.socket, connection.id)?;
-        self.id_base = connection.id >> ID_BITS << ID_BITS;
-        self.cx.due.push(connection.id);
-        self.connections.insert(connection.id, Box::new(connection));
+    /// Accept the clients of a non-blocking socket.
+    pub fn listen(&mut self, socket: OwnedFd, kind: PortKind) -> io::Result<()> {
+        self.epoll
+            .add(&socket, LISTENERS_FROM + self.listeners.sockets.len() as u64)?;
+        self.listeners.sockets.push((socket, kind, true));
         Ok(())
     }
 
@@ -163,20 +166,31 @@ impl Io {
     pub fn change<T>(&mut self, id: u64, work: impl FnOnce(&mut Connection, &mut Context) -> T) -> Option<T> {
         let connection = self.connections.get_mut(&id)?;
         self.cx.due.push(id);
-        Some(work(connection, &mut self.cx))
+        let result = work(connection, &mut self.cx);
+        connection.renew_permit(&self.cx);
+        Some(result)
     }
 
-    pub fn set_topology(&mut self, topology: Arc<Topology>) {
+    pub fn set_topology(&mut self, mut topology: Topology) {
         let shards = topology.slots.shards();
-        (shards..self.cx.shards.len()).for_each(|shard| self.drop_shard(shard));
-        self.cx.shards.resize_with(shards, || None);
-        self.cx.topology = Some(topology);
+        (shards..self.cx.shards.count()).for_each(|shard| self.drop_shard(shard));
+        self.cx.shards.resize(shards);
+        // The first thread shares Python's readers, which are seldom used.
+        if self.number > 0 {
+            let reader = &mut topology.memory.reader;
+            let former = self.cx.topology.as_ref().map(|former| &former.memory.reader);
+            *reader = match former.filter(|former| Arc::ptr_eq(&former.slots, &reader.slots)) {
+                Some(former) => former.clone(),
+                None => reader.for_thread(),
+            };
+        }
+        self.cx.topology = Some(Arc::new(topology));
     }
 
     /// The shards that need a channel. One whose worker is not `serving` gets no further frames.
     pub fn missing_lines(&mut self, serving: &[bool]) -> Vec<usize> {
-        let shards = self.cx.shards.iter_mut().zip(serving).enumerate();
-        let missing = shards.filter_map(|(number, (shard, &is_serving))| {
+        let missing = serving.iter().enumerate().filter_map(|(number, &is_serving)| {
+            let shard = self.cx.shards.place(number)?;
             shard
                 .iter_mut()
                 .for_each(|shard| shard.is_retired = !is_serving || !shard.line.takes_units());
@@ -186,8 +200,8 @@ impl Io {
     }
 
     pub fn add_line(&mut self, shard: usize, line: Line, epoch: u32) -> io::Result<()> {
-        let shards = self.cx.shards.len();
-        let (Some(topology), Some(place @ None)) = (&self.cx.topology, self.cx.shards.get_mut(shard)) else {
+        let shards = self.cx.shards.count();
+        let (Some(topology), Some(place @ None)) = (&self.cx.topology, self.cx.shards.place(shard)) else {
             return Ok(());
         };
         self.epoll.add(line.bell(), SHARDS_FROM + shard as u64)?;
@@ -211,13 +225,15 @@ impl Io {
     fn turn(&mut self, events: &Events) -> Option<Duration> {
         self.cx.now = Instant::now();
         self.hears_hub |= self.cx.feed.has_events();
+        let id_base = self.cx.shared.id_base;
         for (token, heard) in events.iter() {
             match token {
                 ALARM => self.take_mail(),
                 DOORBELL => while let Ok(Some(1..)) = sockets::receive(&self.doorbell, &mut [0]) {},
                 HUB => self.hears_hub = true,
+                LISTENERS_FROM.. => self.listeners.sockets[(token - LISTENERS_FROM) as usize].2 = true,
                 SHARDS_FROM.. => {
-                    if let Some(Some(shard)) = self.cx.shards.get_mut((token - SHARDS_FROM) as usize) {
+                    if let Some(shard) = self.cx.shards.get((token - SHARDS_FROM) as usize) {
                         shard.has_ended |= shard.line.rang() || heard & ENDED != 0;
                     }
                 }
@@ -232,7 +248,11 @@ impl Io {
                 }
             }
         }
-        (0..self.cx.shards.len()).for_each(|shard| self.take_replies(shard));
+        self.cx
+            .shards
+            .active_numbers()
+            .into_iter()
+            .for_each(|shard| self.take_replies(shard));
         if self.cx.now - self.ticked >= TICK {
             self.tick();
         }
@@ -251,7 +271,7 @@ impl Io {
             // Python closes the subscribers that have lost a channel before they get another message.
             self.cx.shared.tell(Event::Stale);
         } else if std::mem::take(&mut self.hears_hub) {
-            hear_hub(&mut self.cx, &mut self.connections, self.id_base, false);
+            hear_hub(&mut self.cx, &mut self.connections, id_base, false);
         }
         while !self.cx.deferred.is_empty() && !self.cx.has_backlog() {
             let id = self.cx.deferred.pop_front().expect("there is one");
@@ -268,6 +288,8 @@ impl Io {
             self.cx.due = due;
             self.cx.due.clear();
         }
+        // After the connections, so that those that have just ended no longer count.
+        self.accept();
         self.deliver_notices();
         // For the waits that have just begun.
         self.cx.review_waits(&mut self.connections);
@@ -286,19 +308,24 @@ impl Io {
             }
         }
         cx.feed.flush();
-        let waiting = cx.shards.iter().flatten().map(Shard::gathered).sum();
+        let waiting = cx.shards.active().map(Shard::gathered).sum();
         // A single client gains nothing by waiting.
         if waiting > self.gathered.1 && self.gathered.0 < GATHER_TURNS && self.connections.len() > 1 {
             self.gathered = (self.gathered.0 + 1, waiting);
             return Some(Duration::ZERO);
         }
         self.gathered = (0, 0);
-        cx.shards.iter_mut().flatten().for_each(Shard::send_gathered);
-        let is_busy = |shard: &mut Shard| shard.has_ended || !shard.is_idle() && !shard.line.may_sleep();
+        cx.shards.visit(Shard::send_gathered);
+        let is_busy = |shards: &mut Shards| {
+            let mut is_busy = false;
+            shards.visit(|shard| is_busy = is_busy || shard.has_ended || !shard.is_idle() && !shard.line.may_sleep());
+            is_busy
+        };
         if !cx.due.is_empty()
+            || self.listeners.has_waiting() && !self.listeners.has_failed
             || !cx.deferred.is_empty() && !cx.has_backlog()
             || cx.feed.has_events() && !self.hears_hub
-            || cx.shards.iter_mut().flatten().any(is_busy)
+            || is_busy(&mut cx.shards)
             || !cx.changes.may_sleep()
         {
             return Some(Duration::ZERO);
@@ -306,9 +333,10 @@ impl Io {
         let awaits_hub = cx.feed.is_waiting() || cx.hub_fd.is_none() && cx.feed.has_subscriptions();
         match () {
             _ if cx.feed.wants_write() || self.hears_hub => Some(Duration::from_millis(1)),
-            _ if cx.shards.iter().flatten().any(Shard::has_unsent) => Some(GATHER_TIME),
+            _ if cx.shards.active().any(Shard::has_unsent) => Some(GATHER_TIME),
             _ if !cx.deferred.is_empty() => Some(BACKLOG_TIME),
-            _ if awaits_hub || cx.changes.is_open() || !cx.shards.iter().flatten().all(Shard::is_idle) => Some(TICK),
+            _ if self.listeners.has_failed => Some(TICK),
+            _ if awaits_hub || cx.changes.is_open() || !cx.shards.active().all(Shard::is_idle) => Some(TICK),
             _ => (!self.connections.is_empty()).then_some(SWEEP),
         }
     }
@@ -333,17 +361,18 @@ impl Io {
             connection.unpark(&mut self.cx, super::Verdict::Nil);
             connection.reset(&mut self.cx);
             self.epoll.remove(&connection.stream.socket);
-            self.cx.shared.tell(Event::Closed(id, connection.complaint));
-            self.connections.remove(&id);
+            let connection = self.connections.remove(&id).expect("it was found");
+            self.see_off(&connection);
         } else if connection.stream.is_full && !std::mem::replace(&mut connection.awaits_room, true) {
             self.epoll.add_writes(&connection.stream.socket, id);
         }
     }
 
     fn take_mail(&mut self) {
-        let (alarm, mail) = &self.cx.shared.mailboxes[self.number];
-        alarm.silence();
-        self.cx.changes.notices.append(&mut lock(mail));
+        let mailbox = &self.cx.shared.mailboxes[self.number];
+        mailbox.alarm.silence();
+        self.cx.changes.notices.append(&mut lock(&mailbox.notices));
+        self.listeners.handed_over.append(&mut lock(&mailbox.accepted));
     }
 
     fn deliver_notices(&mut self) {
@@ -357,9 +386,9 @@ impl Io {
                         told.push(id);
                     }
                     (None, notice) if thread != self.number => {
-                        let (alarm, mail) = &self.cx.shared.mailboxes[thread];
-                        lock(mail).push((id, notice));
-                        alarm.ring();
+                        let mailbox = &self.cx.shared.mailboxes[thread];
+                        lock(&mailbox.notices).push((id, notice));
+                        mailbox.alarm.ring();
                     }
                     (None, Notice::Redirected(from, _)) => self.cx.changes.notices.push((from, Notice::Broken)),
                     _ => {}
@@ -376,18 +405,17 @@ impl Io {
     }
 
     fn tick(&mut self) {
-        let cx = &mut self.cx;
+        let (id_base, cx) = (self.cx.shared.id_base, &mut self.cx);
         self.ticked = cx.now;
         let sweeps = cx.now - self.swept >= SWEEP;
         if cx
             .shards
-            .iter()
-            .flatten()
+            .active()
             .any(|shard| shard.sent.first().is_some_and(|frame| cx.now - frame.since >= TICK))
         {
             cx.shared.tell(Event::Late);
         }
-        let has_parked = cx.shards.iter().flatten().any(|shard| !shard.parked.is_empty());
+        let has_parked = cx.shards.active().any(|shard| !shard.parked.is_empty());
         if (has_parked || !cx.waits.is_empty() || cx.changes.is_open()) && !cx.is_current() {
             cx.shared.tell(Event::Stale);
         }
@@ -398,7 +426,7 @@ impl Io {
             cx.feed.connect();
         }
         if cx.feed.is_waiting() {
-            hear_hub(cx, &mut self.connections, self.id_base, true);
+            hear_hub(cx, &mut self.connections, id_base, true);
         }
         if sweeps || cx.changes.clients > 0 {
             for connection in self.connections.values_mut() {
@@ -417,8 +445,8 @@ impl Io {
 
     /// Hand on what a shard has answered.
     fn take_replies(&mut self, number: usize) {
-        let place = &mut self.cx.shards[number];
-        let Some(mut shard) = place.take_if(|shard| shard.has_ended || !shard.is_idle()) else {
+        let place = self.cx.shards.place(number);
+        let Some(mut shard) = place.and_then(|place| place.take_if(|shard| shard.has_ended || !shard.is_idle())) else {
             return;
         };
         // What a worker said before its end still counts.
@@ -445,7 +473,7 @@ impl Io {
             }
         }
         let has_ended = shard.has_ended;
-        self.cx.shards[number] = Some(shard);
+        *self.cx.shards.place(number).expect("it was taken from there") = Some(shard);
         if has_ended {
             self.drop_shard(number);
             self.cx.shared.tell(Event::Stale);
@@ -462,7 +490,10 @@ impl Io {
             cx.counts.frame_commands += frame.commands as u64;
             cx.counts.waited += took;
             if cx.options.slow.is_some_and(|slow| took >= slow) {
-                let senders = frame.items.iter().map(|item| (item.commands, item.connection));
+                let senders = frame.items.chunk_by(|one, other| one.connection == other.connection);
+                let senders = senders.map(|items| (items.iter().map(|item| item.commands).sum(), items[0].connection));
+                let peer = |id| self.arrivals.get(&id).and_then(|arrival| arrival.peer);
+                let senders = senders.map(|(commands, id)| (commands, id, peer(id)));
                 cx.shared.tell(Event::Slow(took, cx.now, frame.number, senders.collect()));
             }
         }
@@ -488,7 +519,7 @@ impl Io {
     }
 
     fn drop_shard(&mut self, number: usize) {
-        let Some(shard) = self.cx.shards[number].take() else { return };
+        let Some(shard) = self.cx.shards.remove(number) else { return };
         self.epoll.remove(shard.line.bell());
         for (frame, may_have_run) in shard.into_frames() {
             self.lose(&frame, if may_have_run { Failure::Lost } else { Failure::NotExecuted });

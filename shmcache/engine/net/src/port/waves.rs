@@ -23,6 +23,8 @@ use std::time::Duration;
 const TRIES_MAX: u8 = 3;
 /// A larger transaction does not fit in a batch, so Python sends it in a frame of its own.
 const UNIT_COMMANDS_MAX: u32 = 8192;
+/// A wave with so many bytes for each shard, and for each unit, is not gathered with others: that would be one more copy.
+const LARGE_BYTES: (usize, usize) = (32 << 10, 2 << 10);
 const SCRIPTS_MAX: usize = 4096;
 /// A parked command that is answered this quickly has hardly waited.
 const PARKED_BRIEFLY: Duration = Duration::from_micros(300);
@@ -74,7 +76,7 @@ pub enum Outcome {
 
 impl Context {
     pub(super) fn has_backlog(&self) -> bool {
-        self.shards.iter().flatten().any(|shard| shard.has_backlog(self.now))
+        self.shards.active().any(|shard| shard.has_backlog(self.now))
     }
 
     /// Remember something about a unit's last script, if it has one.
@@ -89,7 +91,7 @@ impl Context {
     }
 
     fn usable(&mut self, shard: u16) -> Option<&mut Shard> {
-        let shard = self.shards.get_mut(shard as usize)?.as_mut()?;
+        let shard = self.shards.get(shard as usize)?;
         (!shard.is_retired).then_some(shard)
     }
 }
@@ -170,6 +172,12 @@ impl Connection {
         let lane = if plan.joined.is_some() { Lane::Joined } else { Lane::Single };
         let bytes = self.queue.units[wave[count - 1]].body.end - self.queue.units[wave[0]].body.start;
         let mut begun: SmallVec<[u16; 8]> = SmallVec::new();
+        let shards = if plan.joined.is_some() {
+            1
+        } else {
+            count.min(cx.shards.count())
+        };
+        let is_large = bytes >= LARGE_BYTES.0 * shards && bytes >= LARGE_BYTES.1 * count;
         for &at in &wave {
             let unit = &mut self.queue.units[at];
             let number = shard_of(unit);
@@ -183,8 +191,21 @@ impl Connection {
                 unit: at as u32,
                 commands: unit.commands,
             };
-            shard.add(lane, item, &self.queue.bodies[unit.body.clone()], unit.writes, unit.scripts);
+            let body = if is_large {
+                &[]
+            } else {
+                &self.queue.bodies[unit.body.clone()]
+            };
+            shard.add(lane, item, body, unit.writes, unit.scripts);
             (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
+        }
+        for number in begun.into_iter().filter(|_| is_large) {
+            let units = wave
+                .iter()
+                .map(|&at| &self.queue.units[at])
+                .filter(|unit| shard_of(unit) == number);
+            let bodies: SmallVec<[&[u8]; 16]> = units.map(|unit| &self.queue.bodies[unit.body.clone()]).collect();
+            cx.usable(number).expect("it was checked").send_with(lane, &bodies);
         }
         self.wait = Wait::Units(count);
     }
@@ -229,7 +250,7 @@ impl Connection {
             return false;
         };
         self.verdict = Some(verdict);
-        if let Some(Some(shard)) = cx.shards.get_mut(shard as usize) {
+        if let Some(shard) = cx.shards.get(shard as usize) {
             let mut body = Vec::new();
             write_command("UNPARK", &[itoa::Buffer::new().format(number).as_bytes()], 0, &mut body);
             shard.add(

@@ -1,6 +1,7 @@
-//! What only servers use: epoll, eventfd and TCP_CORK.
+//! What only servers use: epoll, accept, eventfd and TCP_CORK.
 
 use std::io;
+use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
@@ -96,6 +97,41 @@ fn owned(fd: RawFd) -> io::Result<OwnedFd> {
     }
     // SAFETY: it was made by the caller just now.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// The next client of a non-blocking listener, non-blocking itself, with its address unless it is a Unix socket. None if none waits.
+pub fn accept(listener: &OwnedFd) -> io::Result<Option<(OwnedFd, Option<SocketAddr>)>> {
+    let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+    loop {
+        // SAFETY: `with_address` lends room for the address and its size.
+        let (fd, peer) = with_address(|address, size| unsafe { libc::accept4(listener.as_raw_fd(), address, size, flags) });
+        match owned(fd) {
+            Ok(socket) => return Ok(Some((socket, peer))),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+            Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted) => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// None for a Unix socket.
+pub fn local_address(socket: &OwnedFd) -> Option<SocketAddr> {
+    // SAFETY: as in `accept`.
+    with_address(|address, size| unsafe { libc::getsockname(socket.as_raw_fd(), address, size) }).1
+}
+
+fn with_address(call: impl FnOnce(*mut libc::sockaddr, &mut libc::socklen_t) -> RawFd) -> (RawFd, Option<SocketAddr>) {
+    // SAFETY: the structure is plain data.
+    let mut six: libc::sockaddr_in6 = unsafe { std::mem::zeroed() };
+    let result = call(std::ptr::from_mut(&mut six).cast(), &mut (size_of_val(&six) as libc::socklen_t));
+    let port = u16::from_be(six.sin6_port);
+    let address = match i32::from(six.sin6_family) {
+        // `sockaddr_in` has family and port in the same places, and its address in the next four bytes.
+        libc::AF_INET => Some(SocketAddr::from((six.sin6_flowinfo.to_ne_bytes(), port))),
+        libc::AF_INET6 => Some(SocketAddrV6::new(Ipv6Addr::from(six.sin6_addr.s6_addr), port, 0, 0).into()),
+        _ => None,
+    };
+    (result, address)
 }
 
 /// Wakes another thread: its descriptor is readable from `ring` until `silence`.
