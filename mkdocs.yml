@@ -45,6 +45,7 @@ nav:
   - Redis:
       - guides/migrating-from-redis.md
       - guides/redis-clients.md
+      - guides/local-reads.md
       - guides/pubsub.md
       - guides/scripting.md
   - Operations:
@@ -87,6 +88,7 @@ nav:
       - internals/client.md
       - internals/fingerprints.md
       - internals/gateway.md
+      - internals/library.md
       - internals/starts.md
       - internals/log-and-files.md
       - internals/export-format.md

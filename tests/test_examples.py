@@ -31,6 +31,8 @@ from tests.support.words import environment
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", ROOT / "docs/tutorial.md", *sorted((ROOT / "docs/guides").glob("*.md"))]
 PAGES.remove(ROOT / "docs/guides/fastapi.md")  # test_fastapi_guide.py runs it
+WITH_ADAPTERS = ROOT / "docs/guides/local-reads.md"
+"""tests/library/test_adapters.py runs its shell lines and its other languages."""
 
 EXEMPT = {
     "pip install .": "tests/packaging/test_distributions.py::test_wheel_works_without_rust",
@@ -51,7 +53,8 @@ def _prints(expected):
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_each_code_block_has_a_language_that_is_run(page):
-    assert not [block for block in code_blocks(page) if block.language not in ("python", "sh")]
+    languages = ("python", "sh", *(("c", "php", "go") if page == WITH_ADAPTERS else ()))
+    assert not [block for block in code_blocks(page) if block.language not in languages]
 
 
 def test_exemptions_are_in_use_and_name_what_covers_them():
@@ -203,7 +206,9 @@ OUTCOMES = {
 """What each page with shell examples promises."""
 
 
-@pytest.mark.parametrize("page", list(filter(shell_lines, PAGES)), ids=lambda page: page.stem)
+@pytest.mark.parametrize(
+    "page", [one for one in PAGES if shell_lines(one) and one != WITH_ADAPTERS], ids=lambda page: page.stem
+)
 def test_shell_examples_of_a_page_run_in_order(page, host):
     for line in shell_lines(page):
         if line not in EXEMPT:

@@ -42,6 +42,14 @@ jobs:
           name: wheel-${{ matrix.runner }}
           path: dist/*.whl
           if-no-files-found: error
+      - if: runner.os == 'Linux'
+        run: packaging/archive dist/*.whl
+      - if: runner.os == 'Linux'
+        uses: actions/upload-artifact@v4
+        with:
+          name: libshmcache-${{ matrix.runner }}
+          path: dist/libshmcache-*.tar.gz
+          if-no-files-found: error
 
   sdist:
     runs-on: ubuntu-24.04
@@ -50,7 +58,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: pipx run --spec 'maturin>=1.9,<2' maturin sdist --out dist
+      - run: pipx run --spec 'maturin>=1.17,<2' maturin sdist --out dist
       - name: Check that the tag names this version
         if: github.ref_type == 'tag'
         run: test -f "dist/shmcache-${GITHUB_REF_NAME#v}.tar.gz"
@@ -73,5 +81,6 @@ jobs:
       - uses: actions/download-artifact@v5
         with:
           path: dist
+          pattern: "{wheel-*,sdist}"
           merge-multiple: true
       - uses: pypa/gh-action-pypi-publish@release/v1

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from shmcache import _engine
+from tests.support.programs import program_or_skip
 from tests.support.wheels import BUILD_S_MAX, ROOT, build, run, run_readme_example
 
 
@@ -27,6 +28,10 @@ def tracked(*folders: str) -> set[str]:
 
 EXPECTED = tracked("shmcache", "cli", "replication") | {"shmcache/py.typed", "shmcache/LICENSE.luajit"}
 EXPECTED |= {f"shmcache/server/metrics/page/static/{name}" for name in ("index.html", "page.css", "page.js")}
+LIBRARY = {"include/shmcache.h", "include/shmcache_hiredis.h", "lib/pkgconfig/shmcache.pc", "php/shmcache.c", "go/go.mod", "go/shmcache.go"}
+EXPECTED |= {f"shmcache/library/{name}" for name in LIBRARY}
+EXPECTED |= {f"shmcache/cli/bench/languages/programs/client.{kind}" for kind in ("c", "php", "go")}
+BINARIES = {"shmcache/_engine.abi3.so", "shmcache/library/lib/libshmcache.so"}
 
 
 def contents(wheel: Path) -> set[str]:
@@ -39,9 +44,23 @@ def test_wheel_holds_exactly_the_package(wheel: Path):
     """All Python sources, the stub and the engine, nothing else: no Rust, no tests, no generic top-level name."""
     names = {name for name in contents(wheel) if ".dist-info/" not in name and not name.endswith(".so")}
     assert names == EXPECTED
-    engines = [name for name in contents(wheel) if name.endswith(".so")]
-    assert len(engines) == 1
-    assert engines[0].startswith("shmcache/_engine.")
+    assert {name for name in contents(wheel) if name.endswith(".so")} == BINARIES
+
+
+@pytest.mark.timeout(BUILD_S_MAX)
+def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
+    (tmp_path / wheel.name).symlink_to(wheel)
+    path = run(sys.executable, ROOT / "packaging/archive", wheel.name, cwd=tmp_path).strip()
+    with tarfile.open(tmp_path / path) as archive:
+        assert {name.partition("/")[2] for name in archive.getnames()} == LIBRARY | {"lib/libshmcache.so"}
+        archive.extractall(tmp_path, filter="data")
+    found = {"cwd": tmp_path, "PKG_CONFIG_PATH": str(tmp_path / path.removesuffix(".tar.gz") / "lib/pkgconfig")}
+    assert run(program_or_skip("pkg-config"), "--modversion", "shmcache", **found).strip() == wheel.name.split("-")[1]
+    source = "#include <shmcache.h>\n#include <stdio.h>\nint main(void) { size_t n; return !fwrite(shmcache_greeting(&n), 16, 1, stdout); }"
+    (tmp_path / "main.c").write_text(source)
+    flags = run("pkg-config", "--cflags", "--libs", "shmcache", **found).split()
+    run("cc", "-std=c99", "-Wall", "-Werror", "-pedantic", "main.c", *flags, cwd=tmp_path)
+    assert run("./a.out", cwd=tmp_path).split() == ["*3", "$6", "CLIENT"]
 
 
 @pytest.mark.timeout(BUILD_S_MAX)
@@ -71,7 +90,7 @@ def test_sdist_builds_the_same_wheel(tmp_path: Path):
     assert "shmcache/engine/worker/build.rs" in names
     assert not [name for name in names if "__pycache__" in name or "/target/" in name or name.endswith(".so")]
     rebuilt = contents(build(source, tmp_path / "wheel"))
-    assert {name for name in rebuilt if ".dist-info/" not in name and not name.endswith(".so")} == EXPECTED
+    assert {name for name in rebuilt if ".dist-info/" not in name} == EXPECTED | BINARIES
 
 
 def test_the_engine_is_small_and_keeps_its_function_names():

@@ -1,0 +1,3 @@
+module shmcache
+
+go 1.19
