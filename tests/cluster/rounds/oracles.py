@@ -288,9 +288,14 @@ def check_keys(client, damage, keys, deleted, sets_of):
 
 
 def check_traffic(client, damage, traffic):
-    """One lease at a time. Increments are kept, atomic and executed once. Fencing tokens grow."""
+    """One lease at a time. Local reads equal the port's. Increments are kept, atomic and executed once.
+
+    Fencing tokens grow.
+    """
     if traffic.double_leases:
         raise Finding("safety", f"{traffic.double_leases[0]} had a lease at once")
+    for difference in (text for reader in traffic.readers for text in reader.differences):
+        raise Finding("safety", difference)
     for writer in traffic.writers:
         results = list(writer.results)
         if writer.counters:

@@ -20,6 +20,7 @@ from tests.cluster.rounds.site import FAILOVER_S, Site
 from tests.cluster.rounds.traffic import CALL_TIMEOUT_S, LocalWriter, LockHolder, Traffic, Writer
 
 _BATCHES_KEPT = 2
+_READS_JUDGED = 30
 _MOVE_S_MAX = 4 * SETTLE_S
 _EFFECT_S = 1.2 * FAILOVER_S
 """Until then, a write may succeed only because a fault has not had its effect yet."""
@@ -66,7 +67,11 @@ class Rounds:
             oracles.check_traffic(client, faults.damage, traffic)
         self._batches = [[key for key in batch if key not in missing] for batch in self._batches]
         acknowledged = sum(len(one.results) for one in writers)
-        return f"{safe} of {len(keys)} keys safe, {len(missing)} gone, {acknowledged} writes"
+        local, served = (sum(getattr(one, name) for one in traffic.readers) for name in ("local", "served"))
+        if served >= _READS_JUDGED and local < served / 5:
+            raise Finding("liveness", f"only {local} of {served} reads through libshmcache were local")
+        reads = f"{local} of {served} reads local"
+        return f"{safe} of {len(keys)} keys safe, {len(missing)} gone, {acknowledged} writes, {reads}"
 
     def _owners(self):
         owners, (first, *others) = self._site.survey().owners, self._site.layout.sets

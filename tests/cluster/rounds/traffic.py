@@ -1,4 +1,4 @@
-"""Clients that write while the faults strike, and a thread that watches the leases."""
+"""Clients that write and read while the faults strike, and a thread that watches the leases."""
 
 import contextlib
 import itertools
@@ -8,6 +8,8 @@ import time
 import shmcache
 from shmcache.errors import ShmcacheError
 from tests.cluster.rounds.data import names
+from tests.cluster.rounds.machine import REDIS_PORT
+from tests.support.library import LocalWire
 
 CALL_TIMEOUT_S = 1.5
 PADDING = bytes(5000)
@@ -83,11 +85,51 @@ class LockHolder(Writer):
             return [lock.token]
 
 
+class LocalReader:
+    """Reads at one node through libshmcache, between two reads of the same key at its Redis port."""
+
+    def __init__(self, machine, keys):
+        self._machine, self._keys = machine, itertools.cycle(keys)
+        self._opened, self._wires = contextlib.ExitStack(), None
+        self.served = self.local = 0
+        """Reads that the port has answered twice with the same value, and how many of them were local."""
+        self.differences = []
+
+    def step(self):
+        command = [b"GET", next(self._keys).encode()]
+        try:
+            with self._machine.inside():
+                self._wires = self._wires or [self._connect(greets) for greets in (False, True)]
+                port, library = self._wires
+                before, (reply, is_local), after = (
+                    port.ask(command),
+                    library.traced(command),
+                    port.ask(command),
+                )
+        except OSError:
+            return self.close()
+        if before == after:
+            self.served += not str(before).startswith("-")
+            self.local += is_local
+            if is_local and reply != before:
+                self.differences.append(f"{self._machine} reads {reply} locally, and {before} at its port")
+
+    def _connect(self, greets):
+        wire = LocalWire(REDIS_PORT, host=self._machine.host.address, timeout_s=CALL_TIMEOUT_S, greets=greets)
+        return self._opened.enter_context(wire)
+
+    def close(self):
+        self._opened.close()
+        self._wires = None
+
+
 class Traffic:
     def __init__(self, site, writers):
         self.writers, self.double_leases, self.crashes = writers, [], []
+        counters = [one.counters[0] for one in writers if one.counters]
+        self.readers = [LocalReader(machine, counters) for machine in site.machines.values()]
         self._site, self._done = site, threading.Event()
-        steps = [self._watch_leases, *(one.step for one in writers)]
+        steps = [self._watch_leases, *(one.step for one in (*writers, *self.readers))]
         self._threads = [threading.Thread(target=self._repeat, args=[step], daemon=True) for step in steps]
         for thread in self._threads:
             thread.start()
@@ -98,6 +140,8 @@ class Traffic:
             self._threads.pop().join()
         for writer in self.writers:
             writer.client.close()
+        for reader in self.readers:
+            reader.close()
 
     def _repeat(self, step):
         try:
