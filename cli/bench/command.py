@@ -17,6 +17,7 @@ def register(app: typer.Typer) -> None:
     from .commands.scaling import scaling
     from .host.host_command import host
     from .host.observing import observing
+    from .languages.command import languages
     from .report import report
     from .suite import add_suite
     from .traces.eviction_command import eviction
@@ -32,6 +33,7 @@ def register(app: typer.Typer) -> None:
     group.command("failover")(failover)
     group.command("host")(host)
     group.command("import")(following)
+    group.command("languages")(languages)
     group.command("moves")(moves)
     group.command("observing")(observing)
     group.command("replay")(replay)

@@ -55,8 +55,14 @@ SECTIONS: Final = {
     "commands": Section(
         "Single commands",
         "One Python client waits for each reply; redis-py uses a Unix socket.",
-        "--rows set,idle,crowded,remote,port,sparse,contended,queues,client",
+        "--rows set,idle,crowded,remote,port,connections,sparse,contended,queues,client",
         "--seconds 0.005 --rounds 1",
+    ),
+    "languages": Section(
+        "Shared-memory reads for Redis clients",
+        "One client waits for each reply, over a Unix socket. At shmcache it has its "
+        "[adapter](../../guides/local-reads.md). Values have 64 bytes. The mix is per command.",
+        trial="--calls 10 --rounds 1",
     ),
     "network": Section(
         "Pipelined writes", "One local client sends pipelines of 100 commands.", only="batches"
@@ -142,6 +148,7 @@ GROUPS: Final = {
         "50 connections over loopback; `-P 16` means pipelines of 16. CPU is the time of all the server's "
         "processes per request. For `p99 at half`, all servers get a fixed rate: half of shmcache's peak.",
     ),
+    "connections": ("New connections", "One client connects over loopback, reads a key and closes."),
     "sparse": ("Sparse writes", "One connection to the Redis port."),
     "contended": (
         "Latency beside cross-shard writes",
@@ -180,7 +187,7 @@ def report(
     ] = False,
     libraries: Libraries = None,
 ) -> None:
-    """Run the headline benchmarks (about 20 minutes) and write their tables, plots and hardware."""
+    """Run the headline benchmarks (20 to 30 minutes) and write their tables, plots and hardware."""
     require_matplotlib()
     headlines = [name for name, section in SECTIONS.items() if not section.command]
     names = headlines if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []
@@ -188,9 +195,14 @@ def report(
     setup = _setup()
     results: dict[str, Any] = {"setup": setup, "benchmarks": {}}
     try:
-        if only is not None and file.exists():
+        if file.exists():
             earlier = json.loads(file.read_text())
             results = {"setup": earlier["setup"], "benchmarks": earlier["benchmarks"]}
+        if only is None:
+            # The long benchmarks stay, with the set-up that they were measured on.
+            kept = (item for item in results["benchmarks"].items() if item[0] not in headlines)
+            benchmarks = {name: {"setup": results["setup"]} | found for name, found in kept}
+            results = {"setup": setup, "benchmarks": benchmarks}
         directory.mkdir(parents=True, exist_ok=True)
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise typer.BadParameter(f"cannot use {file}: {error}") from error

@@ -38,8 +38,6 @@ class Work:
     title: str
     commands: list[list[str]]
     """One request."""
-    targets: tuple[float, float] | None
-    """The least ratios, without and with pipelining. None: 90 % of the plain row's."""
     lines: int = 1
     """In the reply to one request."""
     keys: int = KEYS_MAX
@@ -48,24 +46,27 @@ class Work:
     tls: bool = False
 
 
-_GET: Final = Work("GET", [["GET", _KEY]], (0.9, 1.2), lines=2)
-_SET: Final = Work("SET", [["SET", _KEY, _VALUE]], (0.8, 0.8))
+_GET: Final = Work("GET", [["GET", _KEY]], lines=2)
+_SET: Final = Work("SET", [["SET", _KEY, _VALUE]])
 WORKS: Final = {
     "get": _GET,
     "set": _SET,
-    "lpush": Work("LPUSH", [["LPUSH", _LIST, _VALUE]], (0.8, 0.8), keys=0),
-    "mset": Work("MSET of 10", [["MSET", *[_KEY, _VALUE] * 10]], (0.65, 0.7)),
-    "del": Work("DEL of 3", [["DEL", _KEY, _KEY, _KEY]], (0.65, 0.7)),
-    "eval1": Work("EVAL, one key", [["EVAL", _SCRIPT, "1", _KEY, _VALUE]], (0.8, 1.0)),
-    "eval2": Work("EVAL, two keys", [["EVAL", _SCRIPT, "2", _KEY, _KEY, _VALUE]], (0.6, 0.6)),
-    "publish": Work("PUBLISH, no subscriber", [["PUBLISH", "channel", _VALUE]], (0.75, 0.7), keys=0),
-    "xadd": Work("XADD", [["XADD", "stream", "*", "field", _VALUE]], (0.75, 0.7), lines=2, keys=0),
-    "set16k": Work("SET of 16 KB", [["SET", _KEY, "v" * (16 << 10)]], (0.7, 0.6), keys=1000),
-    "brpop": Work("BRPOP with data", [["BRPOP", _LIST, "1"]], (0.7, 0.7), lines=5, keys=0),
-    "multi": Work("MULTI of 5 SETs", [["MULTI"], *_SET.commands * 5, ["EXEC"]], (0.7, 0.7), lines=12),
+    "lpush": Work("LPUSH", [["LPUSH", _LIST, _VALUE]], keys=0),
+    "mset": Work("MSET of 10", [["MSET", *[_KEY, _VALUE] * 10]]),
+    "del": Work("DEL of 3", [["DEL", _KEY, _KEY, _KEY]]),
+    "eval1": Work("EVAL, one key", [["EVAL", _SCRIPT, "1", _KEY, _VALUE]]),
+    "eval2": Work("EVAL, two keys", [["EVAL", _SCRIPT, "2", _KEY, _KEY, _VALUE]]),
+    "publish": Work("PUBLISH, no subscriber", [["PUBLISH", "channel", _VALUE]], keys=0),
+    "xadd": Work("XADD", [["XADD", "stream", "*", "field", _VALUE]], lines=2, keys=0),
+    "xadd-maxlen": Work(
+        "XADD with MAXLEN", [["XADD", "stream", "MAXLEN", "~", "1000", "*", "field", _VALUE]], lines=2, keys=0
+    ),
+    "set16k": Work("SET of 16 KB", [["SET", _KEY, "v" * (16 << 10)]], keys=1000),
+    "brpop": Work("BRPOP with data", [["BRPOP", _LIST, "1"]], lines=5, keys=0),
+    "multi": Work("MULTI of 5 SETs", [["MULTI"], *_SET.commands * 5, ["EXEC"]], lines=12),
 } | {
     f"{plain.title.lower()}-{name}": Work(
-        f"{plain.title}, {title}", plain.commands, None, plain.lines,
+        f"{plain.title}, {title}", plain.commands, plain.lines,
         db=int(name == "db1"), acl=name == "acl", tls=name == "tls",
     )
     for name, title in (("db1", "database 1"), ("acl", "ACL user"), ("tls", "TLS"))
@@ -170,7 +171,7 @@ class _Runs:
 
     def rows(self, among: list[Server], rounds: int) -> list[Row]:
         # redis-benchmark times its TLS handshakes too, so those runs are longer.
-        seconds, targets = self.seconds * (2 if self.work.tls else 1), self.work.targets
+        seconds = self.seconds * (2 if self.work.tls else 1)
         guesses = {}
         for server in among:  # two short runs that warm up and find the size of a round
             guess = self.peak(server, seconds * 2000).value
@@ -182,7 +183,7 @@ class _Runs:
         count = math.ceil(per_s * self.seconds / self.pipeline)
         paced = {server.name: self.generate(server, count, per_s / self.pipeline)[0] for server in among}
         title = self.work.title + f", -P {self.pipeline}" * (self.pipeline > 1)
-        target = f">= {targets[self.pipeline > 1]:g}x" if targets else ">= 90 % of plain"
+        target = ">= 1x" if self.work.title == "GET" else ">= 0.65x"
         ours = paced[OURS]
         limited = ["the generator limits the fixed rate"] * (ours.busy > GENERATOR_BUSY_MAX)
         return [

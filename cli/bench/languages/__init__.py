@@ -1,0 +1,1 @@
+"""`shmcache bench languages`: Redis clients with libshmcache."""
