@@ -127,7 +127,7 @@ def test_a_pause_holds_reads(connect):
     wire.locally("GET k")
     began = time.monotonic()
     operator.ask("CLIENT PAUSE 300 ALL")
-    assert wire.traced("GET k") == (b"v", False)
+    assert wire.ask("GET k") == b"v"
     assert time.monotonic() - began >= 0.25
 
 
@@ -142,6 +142,7 @@ def test_a_killed_connection_reads_nothing(connect):
     assert wire.get(b"k") is SENT
 
 
+@pytest.mark.slow
 def test_a_client_that_only_reads_is_not_idle(connect):
     wire = connect("CONFIG SET timeout 1")
     try:

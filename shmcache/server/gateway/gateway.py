@@ -157,9 +157,8 @@ class Gateway:
         sizes = self.unread_bytes_max, self.timeout_s, self.slowlog.threshold_us, self.tracked_keys_max
         redirects = self.node.redirector.redirects if self.node and self.node.redirector else None
         tls = self.certificates.context if self.certificates else None
-        # The role must be as new as the guards that `publish` gives the port.
-        self.attachment()
-        hellos = hello_parts(self.mode, is_replica=self.route.replica_age() is not None)
+        is_replica = self.route.replica_age() is not None
+        hellos = hello_parts(self.mode, is_replica=is_replica)
         welcome = Welcome(self.guard.first_logins(), self.guard.is_protected, self.clients_max, tls, hellos)
         self.roster.keep_alive(self.keepalive_s)
         options = checks_all, bool(self.monitors), self.node is not None, output, *sizes, redirects, welcome
@@ -167,6 +166,9 @@ class Gateway:
             self._configured = options
             self.port.configure(*options)
         self.topology.publish()
+        # The port's HELLO must have the role of the guards that were just published.
+        if is_replica != (self.route.replica_age() is not None):
+            self.refresh()
 
     async def run(self, steps: Any) -> Any:
         """Drive an exchange of the client package."""
