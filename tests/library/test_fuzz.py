@@ -20,7 +20,7 @@ from tests.support.tiers import scaled
 def test_the_library_survives(mode):
     seed, rounds = os.environ.get("FUZZ_SEED", "1"), scaled(400, 10_000)
     with (
-        running_instance(workers=2, resp="127.0.0.1:0", memory="64MB") as own,
+        running_instance(workers=2, resp="127.0.0.1:0", memory="64MB", worker_timeout=0) as own,
         LocalWire(own.resp_port, *SET_UP),
     ):
         command = [
