@@ -245,7 +245,7 @@ class Port:
     """The I/O threads of the Redis port (docs/internals/gateway.md). Methods ignore connections that are gone."""
 
     def __init__(self, gateway: int, doorbells: list[tuple[str, int]], hub: str, permits: tuple[str, int] | None) -> None:
-        """One thread for each doorbell: the name of its log tailers, and the descriptor that workers ring.
+        """One I/O thread for each item of `doorbells`: the name of its log tailers, and the descriptor by which workers wake it.
 
         `permits`: name and descriptor of an empty region.
         """

@@ -16,6 +16,7 @@ from tests.cluster.redis_port import stopped
 from tests.resp.replies import read_reply
 from tests.support.instance import running_instance, wait_until
 from tests.support.library import LIBRARY, SENT, SIGNATURES, LocalWire, packed
+from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 
@@ -229,11 +230,11 @@ with LocalWire(int(sys.argv[1])) as wire:
 """
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 @pytest.mark.parametrize(
     ("how", "reason"), [("nobody", "no permission"), ("later", "another time namespace")]
 )
 def test_a_process_that_cannot_read_as_the_gateway_does_sends(instance, connect, how, reason):
+    root_or_skip("other users and time namespaces")
     prefix = [program_or_skip("unshare"), "--time", "--fork", "--boottime=5"] if how == "later" else []
     if prefix and subprocess.run([*prefix, "true"], capture_output=True).returncode:
         pytest.skip("the kernel has no time namespaces")

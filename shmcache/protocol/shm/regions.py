@@ -127,6 +127,13 @@ def is_current(name: str, fd: int) -> bool:
         return False
 
 
+def unlink_own(name: str, fd: int) -> None:
+    """Unlink the object that is open as `fd`. If its name was removed, a later instance may have it by now and keeps it."""
+    with contextlib.suppress(FileNotFoundError):
+        if is_current(name, fd):
+            unlink_region(name)
+
+
 def owner_of(name: str) -> int | None:
     """The uid of an object; None if there is no such object."""
     try:

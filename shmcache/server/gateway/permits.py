@@ -9,7 +9,7 @@ from ..._engine import EngineError, revoke_permits
 from ...errors import ShmcacheError
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.names import cluster_name, directory_name, permits_name, replication_name, users_name
-from ...protocol.shm.regions import create_region, is_current, opened, unlink_region
+from ...protocol.shm.regions import create_region, opened, unlink_own, unlink_region
 from ..common.settings import GatewaySettings
 
 
@@ -36,9 +36,7 @@ def new_permits(settings: GatewaySettings, log: Any) -> Iterator[tuple[str, int]
     finally:
         with contextlib.suppress(OSError, ShmcacheError, EngineError):
             revoke_permits(fd)
-            # If the name was removed, it may be a later instance's by now.
-            if is_current(name, fd):
-                unlink_region(name)
+            unlink_own(name, fd)
         os.close(fd)
 
 

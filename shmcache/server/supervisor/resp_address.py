@@ -36,7 +36,7 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
     first = ported[0]
     default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config, "resp_password"), log)
     held.callback(users_path(plan.folder, plan.instance).unlink, missing_ok=True)
-    # Held open here, all gateways have the same one, also after somebody has removed its name.
+    # The supervisor keeps the object open, so all gateways share it even after its name is unlinked.
     turn = held.enter_context(new_turn(plan.instance, plan.gid))
     for listen, encrypted in ((first.listen, False), (first.tls and first.tls.listen, True)):
         if not listen or is_loopback(f"tcp://{listen}"):

@@ -16,7 +16,7 @@ from ...._engine import EngineError, Pages
 from ....errors import CommandFailed, ConfigError
 from ....limits import ACL_FILE_BYTES_MAX
 from ....protocol.shm.names import users_name
-from ....protocol.shm.regions import create_region, is_current, unlink_region
+from ....protocol.shm.regions import create_region, unlink_own, unlink_region
 from ....text_files import decoded
 from ...common.paths import replace_file
 from .users import DEFAULT, BadRule, User, default_user, parse
@@ -81,13 +81,6 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
     return users[DEFAULT]
 
 
-def _unlink_own(name: str, fd: int) -> None:
-    """If the name was removed, it may be a later instance's by now."""
-    with contextlib.suppress(FileNotFoundError):
-        if is_current(name, fd):
-            unlink_region(name)
-
-
 @contextlib.contextmanager
 def new_turn(instance: str, gid: int) -> Iterator[int]:
     """A descriptor of the number's object, which libshmcache reads too. Raises ConfigError."""
@@ -98,7 +91,7 @@ def new_turn(instance: str, gid: int) -> Iterator[int]:
                 unlink_region(name)
             fd = create_region(name, gid=gid, is_new=True)
             held.callback(os.close, fd)
-            held.callback(_unlink_own, name, fd)
+            held.callback(unlink_own, name, fd)
             os.posix_fallocate(fd, 0, _TURN_BYTES)
         except OSError as error:
             raise ConfigError(f"resp: /dev/shm{name}: {error.strerror}") from None
