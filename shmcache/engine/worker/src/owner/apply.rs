@@ -179,6 +179,10 @@ impl Owner {
                 self.clear_stale(found);
                 return Ok(false);
             }
+            if !self.knows_parts() && self.origin_of(found) == origin && self.is_large_root(found) {
+                // For `follows_hiding`. `tick` reports a corrupt region.
+                let _ = self.find_parts();
+            }
             if !self.gives_way(found, record) {
                 return Ok(false);
             }

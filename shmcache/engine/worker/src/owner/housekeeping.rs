@@ -37,7 +37,7 @@ impl Owner {
         repeat(self, Owner::approach_goal);
         repeat(self, Owner::evict_excess);
         repeat(self, Owner::drop_stale_for_others);
-        repeat(self, |owner| owner.review_collection() || owner.free_dying() || owner.drop_some());
+        repeat(self, |owner| owner.review_collection() || owner.collect_garbage() || owner.drop_some());
         repeat(self, |owner| owner.shrink_index(64) || (0..EXCESS_VICTIMS).all(|_| owner.evict_ahead()));
         self.review_release();
         repeat(self, Owner::tidy_heap);

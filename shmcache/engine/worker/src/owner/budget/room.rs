@@ -174,6 +174,10 @@ impl Owner {
             .index
             .find(&self.map, self.index.hash(key), key)
             .filter(|_| !self.in_group());
+        if old.is_some_and(|old| self.is_large_root(&old)) {
+            // All of its parts count as room.
+            self.learn_collections();
+        }
         let old_bytes = old.map_or(0, |old| self.bytes_of(&old));
         if !self.may_allocate(bytes, Shape::Entries, self.memory_limit().saturating_add(old_bytes)) {
             if self.open_reserve() {

@@ -173,6 +173,10 @@ impl Owner {
 
     /// Whether a write may now evict until `bytes` more fit into `limit`. If not, it must fail.
     pub(super) fn may_allocate(&mut self, bytes: u64, shape: Shape, limit: u64) -> bool {
+        if (!self.evicts() || self.evictor.policy.volatile_only()) && self.used_bytes().saturating_add(bytes) > limit {
+            // Parts whose root is not known would count as evictable, and keys would be evicted for a write that then fails.
+            self.learn_collections();
+        }
         let (used_bytes, at_once_bytes) = (self.used_bytes(), self.at_once_bytes());
         let missing = used_bytes.saturating_add(bytes).saturating_sub(limit);
         // Moving the entries out of a run takes as long as evicting them.

@@ -138,8 +138,8 @@ impl Owner {
                 let is_root = record.kind.is_collection() && root_id(record.value).is_some();
                 is_root && found.meta.is_tombstone() && found.meta.value_bytes() == 0
             }
-            Effect::Delete | Effect::Expired if !self.is_active_active() && self.walk.is_none() => {
-                rooted_at(&self.map, found.offset.0).is_some_and(|collection| self.collections.emptied(collection).is_some())
+            Effect::Delete | Effect::Expired if !self.is_active_active() && self.knows_parts() => {
+                rooted_at(&self.map, found.offset.0).is_some_and(|collection| self.collections.order(collection).is_empty())
             }
             _ => false,
         }

@@ -271,6 +271,7 @@ impl Owner {
 
     /// As `order`, between changes of one command: `order` was called before.
     pub fn known_order(&self, large: &Large) -> Order<'_> {
+        debug_assert!(self.knows_parts());
         self.collections.order(large.collection())
     }
 

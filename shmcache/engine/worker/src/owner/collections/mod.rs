@@ -2,15 +2,12 @@
 //!
 //! None of it lies in shared memory. Every change of the index goes through `link`, `unlink` and `compact`, and these tell it here, whether a command
 //! made the change, a replay, or recovery; the walk after an attach tells the rest. All of it may be told twice.
-//!
-//! A collection whose last root is gone is dying: its parts are freed in slices, without records, for every host that sees the root go does the same.
-//! Active-active peers free only what a collection tombstone covers (`collection_tombstones.rs`).
-//! Parts without a root that nobody saw go may belong to one that is yet to come (a copy walks the index in no order), and are left alone for an hour.
 
 mod chunk;
 mod collection_table;
 pub(super) mod collection_tombstones;
 pub(super) mod dropped;
+mod garbage;
 pub mod hidden_roots;
 pub mod large;
 pub mod list;
@@ -30,16 +27,12 @@ use shm::memory::{OwnerMap, PrivateVec};
 use shm::parts::{id_in, is_part_key, name_in, CollectionId};
 use shm::slots::slot_of;
 use smallvec::SmallVec;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::LazyLock;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How long parts may be without a root before they are garbage.
-const ROOTLESS_MS: u64 = 3_600_000;
 /// So many parts before its turn one is fetched into the processor's cache.
 const PARTS_AHEAD: usize = 8;
-/// Parts freed between two looks at the clock, or when memory is wanted.
-const FREE_SLICE: usize = 64;
 
 #[derive(Default)]
 pub struct Collection {
@@ -62,8 +55,6 @@ pub struct Collection {
 
 #[cfg(test)]
 const _: () = assert!(COLLECTION_BYTES == CollectionTable::<Collection>::RECORD_BYTES + 2 * size_of::<Item>() as u64);
-/// The queue of dying collections keeps room for so many once it is empty.
-const DYING_KEPT: usize = 1024;
 
 const ALL_PARTS: u64 = u64::MAX;
 
@@ -80,8 +71,10 @@ pub struct Collections {
     dying: VecDeque<CollectionId>,
     /// When rootless collections were looked for last, unix ms.
     searched_ms: u64,
-    /// The walk after an attach has ended inside a group, which put that search off.
+    /// An open group or the walk after an attach has put such a search off.
     is_search_due: bool,
+    /// Collections that seemed to have lost their last part during that walk.
+    maybe_emptied: BTreeSet<CollectionId>,
     /// Slots in a full sync. A collection that loses its root there may get one under another key, so it keeps its parts until the sweep.
     syncing: HashSet<u16>,
     /// Dying collections of slots that the node does not serve. An import may yet bring their roots.
@@ -428,6 +421,7 @@ impl Owner {
         if let Some((old, _)) = from.filter(|_| is_peer) {
             self.note_removed_root(old, Some(to));
         }
+        from.into_iter().for_each(|(offset, old)| self.note_stale_root(offset, old));
         if self.is_before_walk(bucket) {
             return from.into_iter().for_each(|(offset, old)| self.forget_seen(offset, old));
         }
@@ -467,6 +461,7 @@ impl Owner {
         if is_peer {
             self.note_removed_root(offset, None);
         }
+        self.note_stale_root(offset, meta);
         if self.is_before_walk(bucket) {
             return self.forget_seen(offset, meta);
         }
@@ -500,12 +495,18 @@ impl Owner {
             }
         } else if meta.is_collection() {
             self.collections.root_linked(&self.map, offset.0);
-            if let Some(id) = rooted_at(&self.map, offset.0).filter(|_| meta.is_stale()) {
-                // The previous worker was in a full sync, which this one continues.
-                self.collections.syncing.insert(id.slot);
-            }
+            self.note_stale_root(offset, meta);
         } else if meta.is_tombstone() {
             self.tombstone_seen(offset);
+        }
+    }
+
+    /// A stale root during the walk shows that the previous worker was in a full sync, which this one continues.
+    /// The root may leave the index before the walk reaches it.
+    #[inline]
+    fn note_stale_root(&mut self, offset: Offset, meta: Meta) {
+        if meta.is_stale() && self.walk.is_some() {
+            self.collections.syncing.extend(rooted_at(&self.map, offset.0).map(|id| id.slot));
         }
     }
 
@@ -523,99 +524,6 @@ impl Owner {
         self.walk
             .as_ref()
             .is_some_and(|walk| bucket >= walk.next_bucket && !walk.knows_parts)
-    }
-
-    /// Free some parts of collections that are gone. True if any were.
-    pub(super) fn free_dying(&mut self) -> bool {
-        let (mut freed, mut passed) = (0, 0);
-        while let (true, Some(&id)) = (freed < FREE_SLICE && passed < self.collections.dying.len(), self.collections.dying.front()) {
-            if self.is_pinned(id) {
-                // The command under way still reads it, and may need the memory of those behind it.
-                self.collections.dying.rotate_left(1);
-                passed += 1;
-                continue;
-            }
-            if !self.serves_slot(id.slot) {
-                self.collections.foreign.extend(self.collections.dying.pop_front());
-                continue;
-            }
-            if self.is_replica() && self.collections.syncing.contains(&id.slot) {
-                break;
-            }
-            // It may have been given a root again.
-            let dying = self.collections.by_id.get(&id).filter(|known| known.roots.is_empty());
-            let next = dying.and_then(|Collection { order, free_to, skipped, .. }| {
-                let order = Order::new(order, &self.collections.blocks);
-                let end = order.at_rank(order.len().saturating_sub(*skipped));
-                Some((order.backward(end).next()?, *free_to))
-            });
-            let Some((item, free_to)) = next else {
-                self.collections.dying.pop_front();
-                continue;
-            };
-            // A part of an open group has no place in the index: it is the group's to free.
-            match self.found_at(Offset(item.at())).filter(|found| self.origin_of(found).stamp <= free_to) {
-                Some(found) => {
-                    self.unlink(&found);
-                    freed += 1;
-                }
-                None => self.collections.by_id.get_or_default(id).skipped += item.elements().max(1),
-            }
-        }
-        freed > 0
-    }
-
-    /// Parts without a root are garbage: nothing is on its way that would bring one.
-    pub(super) fn condemn_rootless(&mut self) {
-        self.collections.condemn_where(|_| true);
-    }
-
-    /// The same, but at the next tick if a group is open: its new collections have no roots in the index yet.
-    pub(super) fn condemn_rootless_soon(&mut self) {
-        self.collections.is_search_due = self.in_group();
-        if !self.in_group() {
-            self.condemn_rootless();
-        }
-    }
-
-    /// A promotion: the former primary sends no further root.
-    pub(super) fn condemn_rootless_at_tick(&mut self) {
-        self.collections.is_search_due = true;
-    }
-
-    /// The same for imported parts alone. A replica may be between the parts and the root of a later write.
-    pub(super) fn condemn_imported_rootless(&mut self) {
-        self.collections.condemn_where(|collection| collection.is_imported);
-    }
-
-    /// Now and then: collections that have been without a root for too long.
-    pub(super) fn find_rootless(&mut self) {
-        if std::mem::take(&mut self.collections.is_search_due) && !self.is_replica() && !self.is_active_active() {
-            self.condemn_rootless_soon();
-        }
-        if self.collections.dying.is_empty() {
-            self.collections.dying.shrink_to(DYING_KEPT);
-        }
-        let now_ms = self.now_ms;
-        if self.walk.is_some() || now_ms < self.collections.searched_ms + 60_000 {
-            return;
-        }
-        self.collections.searched_ms = now_ms;
-        self.prune_hidden_roots();
-        self.collections
-            .condemn_where(|collection| collection.fed_ms + ROOTLESS_MS < now_ms);
-    }
-
-    /// After parts expired: the key of a collection that has none left goes too.
-    pub(super) fn drop_if_emptied(&mut self, id: CollectionId) {
-        // During a full sync a root can arrive before its parts. A replica waits for its primary's record.
-        let Some(root) = self.collections.emptied(id).filter(|_| self.removes_keys()) else { return };
-        if self.is_active_active() {
-            self.hide_root(Offset(root), shm::log::Effect::Expired);
-        } else if let Some(found) = self.found_at(Offset(root)) {
-            let event = if found.meta.kind() == Kind::Hash { shm::events::HEXPIRED } else { 0 };
-            self.with_event(event, |owner| owner.erase(&found, shm::log::Effect::Expired));
-        }
     }
 
     /// Whether the command or the records under way work on this collection.

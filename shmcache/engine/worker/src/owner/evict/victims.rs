@@ -267,8 +267,8 @@ impl Owner {
         let offset = word.offset();
         let is_excluded = word.is_tombstone()
             || self.evictor.policy.volatile_only() && !word.has_deadline()
-            // A collection is evicted whole, by its root.
-            || self.tally.parts > 0 && (word.is_part() || self.meta_of(offset).is_part())
+            // A collection is evicted whole, by its root. The count is an estimate during the walk after an attach.
+            || (self.tally.parts > 0 || self.walk.is_some()) && (word.is_part() || self.meta_of(offset).is_part())
             || self.may_have_foreign() && self.is_foreign(offset)
             || self.heap.has_had_viewers() && self.heap.is_viewed(offset, self.meta_of(offset).entry_bytes());
         !is_excluded

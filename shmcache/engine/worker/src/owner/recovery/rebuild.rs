@@ -83,6 +83,12 @@ impl Owner {
         Ok(())
     }
 
+    /// Finish the walk for a decision that needs all roots and parts. False if the region is corrupt, which `tick` reports.
+    pub(in crate::owner) fn learn_collections(&mut self) -> bool {
+        // The walk would put the parts in order one by one, which takes several times as long.
+        self.find_parts().and_then(|()| self.finish_walk()).is_ok()
+    }
+
     pub(in crate::owner) fn knows_parts(&self) -> bool {
         self.walk.as_ref().is_none_or(|walk| walk.knows_parts)
     }

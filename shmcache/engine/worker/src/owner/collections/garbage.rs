@@ -1,0 +1,156 @@
+//! Freeing the parts of collections that have no root, and deleting the roots that have no parts.
+//!
+//! A collection whose last root is gone is dying: its parts are freed in slices, without records, because every host that
+//! sees the root go does the same. Active-active peers free only what a collection tombstone covers
+//! (`collection_tombstones.rs`). Other parts without a root stay for an hour, because a full sync brings entries in no order.
+//!
+//! Invariant: nothing is deleted for lack of a root or of parts until the index walk after an attach has ended. Before that,
+//! an entry that the owner does not know may still be in the index.
+
+use super::order::Order;
+use super::Collection;
+use crate::owner::Owner;
+use shm::layout::{Kind, Offset};
+use shm::parts::CollectionId;
+
+/// How long parts may be without a root before they are garbage.
+const ROOTLESS_MS: u64 = 3_600_000;
+/// Parts freed between two looks at the clock, or when memory is wanted.
+const FREE_SLICE: usize = 64;
+/// The queue of dying collections keeps room for so many once it is empty.
+const DYING_KEPT: usize = 1024;
+
+impl Owner {
+    /// One slice of housekeeping. False if there is nothing to do now.
+    pub(in crate::owner) fn collect_garbage(&mut self) -> bool {
+        if self.walk.is_some() {
+            return false;
+        }
+        let Some(id) = self.collections.maybe_emptied.pop_first() else {
+            return self.free_dying();
+        };
+        // A slot move may have begun since, which brings roots before their parts.
+        if self.serves_slot(id.slot) {
+            self.drop_if_emptied(id);
+        }
+        true
+    }
+
+    /// Free some parts of collections that are gone. True if any were. It finishes the walk, if there are such collections.
+    pub(in crate::owner) fn free_dying(&mut self) -> bool {
+        if !self.collections.is_any_dying() || !self.learn_collections() {
+            return false;
+        }
+        let (mut freed, mut passed) = (0, 0);
+        while let (true, Some(&id)) = (
+            freed < FREE_SLICE && passed < self.collections.dying.len(),
+            self.collections.dying.front(),
+        ) {
+            if self.is_pinned(id) {
+                // The command under way still reads it, and may need the memory of those behind it.
+                self.collections.dying.rotate_left(1);
+                passed += 1;
+                continue;
+            }
+            if !self.serves_slot(id.slot) {
+                self.collections.foreign.extend(self.collections.dying.pop_front());
+                continue;
+            }
+            if self.is_replica() && self.collections.syncing.contains(&id.slot) {
+                break;
+            }
+            // It may have been given a root again.
+            let dying = self.collections.by_id.get(&id).filter(|known| known.roots.is_empty());
+            let next = dying.and_then(
+                |Collection {
+                     order, free_to, skipped, ..
+                 }| {
+                    let order = Order::new(order, &self.collections.blocks);
+                    let end = order.at_rank(order.len().saturating_sub(*skipped));
+                    Some((order.backward(end).next()?, *free_to))
+                },
+            );
+            let Some((item, free_to)) = next else {
+                self.collections.dying.pop_front();
+                continue;
+            };
+            // A part of an open group has no place in the index: it is the group's to free.
+            match self
+                .found_at(Offset(item.at()))
+                .filter(|found| self.origin_of(found).stamp <= free_to)
+            {
+                Some(found) => {
+                    self.unlink(&found);
+                    freed += 1;
+                }
+                None => self.collections.by_id.get_or_default(id).skipped += item.elements().max(1),
+            }
+        }
+        freed > 0
+    }
+
+    /// Parts without a root are garbage: nothing is on its way that would bring one.
+    pub(in crate::owner) fn condemn_rootless(&mut self) {
+        self.collections.condemn_where(|_| true);
+    }
+
+    /// The same, but at a later tick if a group is open or the walk is under way: not all roots are known then.
+    pub(in crate::owner) fn condemn_rootless_soon(&mut self) {
+        self.collections.is_search_due = self.in_group() || self.walk.is_some();
+        if !self.collections.is_search_due {
+            self.condemn_rootless();
+        }
+    }
+
+    /// A promotion: the former primary sends no further root.
+    pub(in crate::owner) fn condemn_rootless_at_tick(&mut self) {
+        self.collections.is_search_due = true;
+    }
+
+    /// The same for imported parts alone. A replica may be between the parts and the root of a later write.
+    pub(in crate::owner) fn condemn_imported_rootless(&mut self) {
+        self.collections.condemn_where(|collection| collection.is_imported);
+    }
+
+    /// Now and then: collections that have been without a root for too long.
+    pub(in crate::owner) fn find_rootless(&mut self) {
+        if std::mem::take(&mut self.collections.is_search_due) && !self.is_replica() && !self.is_active_active() {
+            self.condemn_rootless_soon();
+        }
+        if self.collections.dying.is_empty() {
+            self.collections.dying.shrink_to(DYING_KEPT);
+        }
+        let now_ms = self.now_ms;
+        if self.walk.is_some() || now_ms < self.collections.searched_ms + 60_000 {
+            return;
+        }
+        self.collections.searched_ms = now_ms;
+        self.prune_hidden_roots();
+        self.collections
+            .condemn_where(|collection| collection.fed_ms + ROOTLESS_MS < now_ms);
+    }
+
+    /// After parts expired: the key of a collection that has none left goes too.
+    pub(in crate::owner) fn drop_if_emptied(&mut self, id: CollectionId) {
+        if self.walk.is_some() {
+            if self.removes_keys() && self.collections.order(id).is_empty() {
+                self.collections.maybe_emptied.insert(id);
+            }
+            return;
+        }
+        // During a full sync a root can arrive before its parts. A replica waits for its primary's record.
+        let Some(root) = self.collections.emptied(id).filter(|_| self.removes_keys()) else {
+            return;
+        };
+        if self.is_active_active() {
+            self.hide_root(Offset(root), shm::log::Effect::Expired);
+        } else if let Some(found) = self.found_at(Offset(root)) {
+            let event = if found.meta.kind() == Kind::Hash {
+                shm::events::HEXPIRED
+            } else {
+                0
+            };
+            self.with_event(event, |owner| owner.erase(&found, shm::log::Effect::Expired));
+        }
+    }
+}
