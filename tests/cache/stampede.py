@@ -13,6 +13,7 @@ import traceback
 
 import shmcache
 from shmcache.protocol.shm.directory import Directory
+from tests.support.seeds import run_seed
 
 KEYS = ("b", "a")
 """Of shard 0 and 1."""
@@ -31,16 +32,17 @@ class Stampede:
         self.source, self.deleted, self.loader = shared(2), shared(2), shared(2)
         self.counts = {what: shared(processes) for what in COUNTS}
         self.pause_s = processes / 400
+        self.chance = random.Random(run_seed())
         self.pids = [self.fork(place) for place in range(processes)]
 
     def fork(self, place):
-        parent = os.getpid()
+        parent, chance = os.getpid(), random.Random(self.chance.random())
         if pid := os.fork():
             return pid
         try:
             while os.getppid() == parent:
-                time.sleep(random.random() * self.pause_s)
-                self.read(place, random.randrange(2))
+                time.sleep(chance.random() * self.pause_s)
+                self.read(place, chance.randrange(2))
         except Exception:
             self.counts["errors"][place] += 1
             traceback.print_exc()
@@ -76,7 +78,7 @@ class Stampede:
                 if record.state == "serving" and record.owner_pid:
                     os.kill(record.owner_pid, signal.SIGKILL)
         else:
-            place = self.loader[number] if what == "killed loaders" else random.randrange(len(self.pids))
+            place = self.loader[number] if what == "killed loaders" else self.chance.randrange(len(self.pids))
             self.end(place)
             self.pids[place] = self.fork(place)
 

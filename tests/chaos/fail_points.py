@@ -14,6 +14,7 @@ from pathlib import Path
 import shmcache
 from shmcache.errors import ShmcacheError
 from tests.support.instance import RunningInstance
+from tests.support.seeds import run_seed
 
 LIFE_S_MAX = 1.0
 """A worker that has not come to its point by then is killed anyway."""
@@ -37,11 +38,13 @@ _SITECUSTOMIZE = """
             return
         from shmcache import _engine
 
+        # Each armed worker leaves a file, so the next one draws differently.
+        chance = random.Random(f"RUN_SEED {sum(name.isdecimal() for name in os.listdir(folder))}")
         with open(os.path.join(folder, "armed")) as file:
-            point = random.choice(file.read().split())
+            point = chance.choice(file.read().split())
         with open(os.path.join(folder, str(os.getpid())), "w") as file:
             file.write(point)
-        _engine.arm_fail_point(point, random.choice((0, 1, 5, 50)))
+        _engine.arm_fail_point(point, chance.choice((0, 1, 5, 50)))
 
     # While it is armed nobody but workers is started: those that the tests end.
     if "shmcache.server" in sys.orig_argv:
@@ -54,7 +57,7 @@ class FailPoints:
 
     def __init__(self, folder: Path, points: Sequence[str]) -> None:
         self.folder, self._points = folder, points
-        (folder / "sitecustomize.py").write_text(textwrap.dedent(_SITECUSTOMIZE))
+        (folder / "sitecustomize.py").write_text(textwrap.dedent(_SITECUSTOMIZE).replace("RUN_SEED", str(run_seed())))
         self._seen: dict[int, float] = {}
         self._killed: set[int] = set()
 

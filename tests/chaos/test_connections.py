@@ -1,7 +1,7 @@
 """Connections that do nothing, and clients that stop in the middle of a message."""
 
 import contextlib
-import os
+import random
 import resource
 import signal
 import socket
@@ -18,6 +18,7 @@ import shmcache
 from shmcache._engine import key_slot
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.seeds import run_seed
 from tests.support.wire import wire
 
 IDLE_CONNECTIONS = 10_000
@@ -186,13 +187,14 @@ def test_client_killed_while_it_sends(instance: RunningInstance) -> None:
         "        cache.set('large', b'1' * 4_000_000); cache.set('large', b'2' * 4_000_000)\n"
     )
     root = Path(__file__).resolve().parents[2]
+    chance = random.Random(run_seed())
     for url in (instance.url, instance.tcp) * 3:
         with subprocess.Popen(
             [sys.executable, "-c", program, url], cwd=root, stdout=subprocess.PIPE
         ) as client:
             assert client.stdout is not None
             client.stdout.readline()
-            time.sleep(0.1 + int.from_bytes(os.urandom(1), "big") / 5000)
+            time.sleep(chance.uniform(0.1, 0.15))
             client.send_signal(signal.SIGKILL)
         with shmcache.connect(instance.url) as cache:
             assert cache.get("large") in (None, b"1" * 4_000_000, b"2" * 4_000_000)

@@ -2,7 +2,6 @@
 
 import json
 import os
-import random
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,6 +11,7 @@ from tests.chaos.accounts import check_accounts, check_contents
 from tests.chaos.crowd import Crowd
 from tests.chaos.killer import Killer
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 SHARDS = 2
@@ -27,7 +27,7 @@ def instance() -> Iterator[RunningInstance]:
 
 def attack(instance: RunningInstance, seconds: float) -> dict[str, Any]:
     """Writers and readers at work, a killer among them; then the reckoning. Returns what was counted."""
-    seed = random.randrange(1 << 32)
+    seed = run_seed()
     print(f"seed {seed}")
     with Crowd(instance) as crowd:
         crowd.wait_busy()

@@ -15,6 +15,7 @@ from tests.chaos.fail_points import OF_TRANSACTIONS, FailPoints
 from tests.chaos.moves import fill, look, look_by_resp, move_elements, move_here
 from tests.chaos.transfers import DONE, FAILED, UNKNOWN, WRONG, Bank
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 SHARDS = 3
@@ -35,7 +36,7 @@ def bank(points: FailPoints) -> Iterator[Bank]:
     environment = {"PYTHONPATH": os.pathsep.join(filter(None, (str(points.folder), os.environ.get("PYTHONPATH"))))}
     with running_instance(**OPTIONS, environment=environment) as instance, redis.Redis(port=instance.resp_port) as client:
         fill(client)
-        seed = random.randrange(1 << 32)
+        seed = run_seed()
         print(f"seed {seed}")
         with transfers.bank(instance, seed) as found:
             for work in (move_elements, move_elements, look_by_resp):
@@ -45,11 +46,12 @@ def bank(points: FailPoints) -> Iterator[Bank]:
             yield found
 
 
-def attack(bank: Bank, seconds: float, strike: Callable[[RunningInstance], object]) -> None:
+def attack(bank: Bank, seconds: float, strike: Callable[[RunningInstance], object], is_enough: Callable[[], bool] = lambda: True) -> None:
     """Strike again and again; then the reckoning."""
     wait_until(lambda: all(bank.counted(work)[DONE] > 20 for work in (*MOVERS, *READERS)), 60, "everybody works")
     until = time.monotonic() + seconds
-    while time.monotonic() < until:
+    while time.monotonic() < until or not is_enough():
+        assert time.monotonic() < until + 60
         strike(bank.instance)
     before = bank.counted(*MOVERS)[DONE]
     wait_until(lambda: bank.counted(*MOVERS)[DONE] > before + 20, 30, "moves go on")
@@ -70,9 +72,9 @@ def test_moves(bank: Bank) -> None:
 
 
 def end_in_the_middle(bank: Bank, points: FailPoints, seconds: float) -> None:
-    attack(bank, seconds, lambda instance: points.strike(instance, random.randrange(SHARDS), 2))
+    chance = random.Random(run_seed())
+    attack(bank, seconds, lambda instance: points.strike(instance, chance.randrange(SHARDS), 2), lambda: points.died_at().total() > 0)
     print(dict(points.died_at()))
-    assert points.died_at().total() > 0
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ import pytest
 from tests.chaos import transfers
 from tests.chaos.transfers import DONE, FAILED, UNKNOWN, WRONG
 from tests.support.instance import running_instance, wait_until
+from tests.support.seeds import run_seed
 from tests.support.stories import Client, story
 from tests.support.tiers import scaled
 
@@ -44,20 +45,19 @@ def tell(port: int, counts: Any, seed: int) -> None:
 
 
 def kill_workers(seconds: float) -> None:
-    with running_instance(workers=SHARDS, resp="127.0.0.1:0", memory="96MB") as instance, transfers.bank(instance, random.randrange(1 << 32)) as bank:
+    with running_instance(workers=SHARDS, resp="127.0.0.1:0", memory="96MB") as instance, transfers.bank(instance, run_seed()) as bank:
         for _ in range(CLIENTS):
             bank.employ(tell, instance.resp_port)
         wait_until(lambda: bank.counted(tell)[DONE] > 100, 60, "everybody works")
-        until = time.monotonic() + seconds
-        while time.monotonic() < until:
-            shard = random.randrange(SHARDS)
+        until, chance = time.monotonic() + seconds, random.Random(run_seed())
+        while time.monotonic() < until or bank.kills < 3:
+            shard = chance.randrange(SHARDS)
             instance.wait_healed(shard, instance.kill_worker(shard), 20)
             before = bank.counted(tell)[DONE]
             wait_until(lambda before=before: bank.counted(tell)[DONE] > before + 100, 20, "it goes on")
             bank.kills += 1
         counted = bank.counted(tell)
         print(f"{bank.kills} kills, {counted}")
-        assert bank.kills > 2
         assert counted[WRONG] == counted[FAILED] == 0
 
 

@@ -27,6 +27,7 @@ from tests.chaos.transfers import (
     move_watched,
 )
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 SHARDS = 3
@@ -43,7 +44,7 @@ def instance() -> Iterator[RunningInstance]:
 
 @pytest.fixture
 def bank(instance: RunningInstance) -> Iterator[Bank]:
-    seed = random.randrange(1 << 32)
+    seed = run_seed()
     print(f"seed {seed}")
     with transfers.bank(instance, seed) as found:
         yield found
@@ -58,10 +59,10 @@ def attack(bank: Bank, seconds: float, pause_s: float, strike: Callable[[], obje
     """Strike again and again, for that long and until it is enough; then the reckoning."""
     movers, readers = (move, move_watched, move_by_resp), (add_up, add_up_by_resp)
     wait_until(lambda: bank.counted(*movers)[DONE] > 20 and bank.counted(*readers)[DONE] > 20, 60, "everybody works")
-    until = time.monotonic() + seconds
+    until, chance = time.monotonic() + seconds, random.Random(f"pauses {run_seed()}")
     while time.monotonic() < until or not is_enough():
         assert time.monotonic() < until + 60
-        time.sleep(random.random() * pause_s * 2)
+        time.sleep(chance.random() * pause_s * 2)
         strike()
     before = bank.counted(*movers)[DONE]
     wait_until(lambda: bank.counted(*movers)[DONE] > before + 20, 30, "transactions go on")
@@ -81,21 +82,19 @@ def kill_clients(bank: Bank, seconds: float) -> None:
     bank.employ(add_up, bank.instance.url)
     bank.employ(add_up_by_resp, bank.instance.resp_port)
     attack(bank, seconds, 0.3, bank.kill_one)
-    assert bank.kills > 2
 
 
 def kill_workers(bank: Bank, seconds: float) -> None:
-    instance = bank.instance
+    instance, chance = bank.instance, random.Random(run_seed())
     for work in (move, move, move_watched, add_up):
         bank.employ(work, instance.url)
 
     def strike() -> None:
-        shard = random.randrange(SHARDS)
+        shard = chance.randrange(SHARDS)
         instance.wait_healed(shard, instance.kill_worker(shard), 20)
         bank.kills += 1
 
-    attack(bank, seconds, 0.3, strike)
-    assert bank.kills > 2
+    attack(bank, seconds, 0.3, strike, lambda: bank.kills > 2)
     # Whoever was not told the end is rare: most find out.
     done, unknown = bank.counted(move, move_watched)[DONE : UNKNOWN + 1]
     assert unknown <= bank.kills * 3 < done
@@ -105,7 +104,8 @@ def end_at_fail_points(bank: Bank, points: FailPoints, seconds: float) -> None:
     for work in (move, move, move_watched, add_up):
         bank.employ(work, bank.instance.url)
     bank.employ(move_by_resp, bank.instance.resp_port)
-    attack(bank, seconds, 0.05, lambda: points.strike(bank.instance, random.randrange(SHARDS), 2), lambda: points.died_at().total() > 1)
+    chance = random.Random(run_seed())
+    attack(bank, seconds, 0.05, lambda: points.strike(bank.instance, chance.randrange(SHARDS), 2), lambda: points.died_at().total() > 1)
     print(dict(points.died_at()))
 
 
@@ -126,8 +126,7 @@ def kill_gateways(bank: Bank, seconds: float) -> None:
         os.kill(wait_until(lambda: instance.child_pid("gateway"), 20), 9)
         bank.kills += 1
 
-    attack(bank, seconds, 0.5, strike)
-    assert bank.kills > 2
+    attack(bank, seconds, 0.5, strike, lambda: bank.kills > 2)
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from tests.support.history_checks import assert_correct
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, memory_of
+from tests.support.seeds import run_seed
 from tests.support.sharded import sharded_cluster
 
 FAILOVER_S = 2
@@ -252,7 +253,7 @@ class Rounds:
 @contextlib.contextmanager
 def rounds_of(kind, etcd, folder, workers=((2, 1), (1, 3)), **options):
     """An instance of `kind` with a running cluster. CLUSTER_SEED repeats a run."""
-    seed = int(os.environ.get("CLUSTER_SEED", random.randrange(1 << 32)))
+    seed = int(os.environ.get("CLUSTER_SEED", run_seed()))
     common = {"failover_after": f"{FAILOVER_S}s", "ack": 1, "ack_timeout": 3000, "resp_cluster": True}
     with (
         sharded_cluster(etcd, workers, starts=False, **common | options) as cluster,

@@ -13,6 +13,7 @@ import struct
 import time
 import traceback
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
@@ -20,6 +21,7 @@ from shmcache import _engine
 from tests.engine.damage import in_child
 from tests.engine.regions import execute, settle
 from tests.engine.releasing import LARGE, MIB, WAIT_S_MAX, Shard, releasing_shard
+from tests.support.seeds import run_seed
 
 COMMON_PLACE, CLIENTS_AT, MARKS_AT = 192, 4096, 4096 + 1024 * 64
 HEADERS_BYTES = MARKS_AT + 4 * 4096
@@ -185,9 +187,9 @@ def test_readers_are_right_while_memory_comes_and_goes(shard: Shard):
     shard.write(staying)
     reader = shard.regions.reader()
 
-    def look() -> None:
-        keys, before = [*random.sample(passing, 20), *random.sample(list(staying), 5)], flushes[0]
-        values = reader.mget(keys) if random.random() < 0.5 else [reader.get(key) for key in keys]
+    def look(chance: random.Random) -> None:
+        keys, before = [*chance.sample(passing, 20), *chance.sample(list(staying), 5)], flushes[0]
+        values = reader.mget(keys) if chance.random() < 0.5 else [reader.get(key) for key in keys]
         for key, value in zip(keys, values, strict=True):
             assert value is None or value == value_of(key, len(value) - 1)
         assert None not in values[20:] or before % 2 or flushes[0] != before
@@ -197,7 +199,11 @@ def test_readers_are_right_while_memory_comes_and_goes(shard: Shard):
         reader.scan(0, 0, None, 1000, None)
 
     rng = random.Random(1)
-    with child(lambda: look) as first, child(lambda: look) as second, child(lambda: walk) as third:
+    with (
+        child(lambda: partial(look, random.Random(run_seed()))) as first,
+        child(lambda: partial(look, random.Random(run_seed() + 1))) as second,
+        child(lambda: walk) as third,
+    ):
         for turn in range(8):
             shard.disk.free()
             sizes = rng.choices((20, 300, 3000, 100_000), (500, 500, 30, 1), k=len(passing))

@@ -15,11 +15,12 @@ from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder
 from tests.support.ports import free_port
 from tests.support.real_redis import real_redis
+from tests.support.seeds import run_seed
 from tests.support.sharded import sharded_cluster
 from tests.support.stories import Client
 from tests.support.tiers import scaled
 
-SEED = int(os.environ.get("LIFECYCLE_SEED", scaled(0, random.randrange(1 << 32))))
+SEED = int(os.environ.get("LIFECYCLE_SEED", scaled(0, run_seed())))
 RANDOM_EVENTS = scaled(5, 15)
 CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "2s", "resp_cluster": True, "policy": "noeviction"}
 

@@ -33,6 +33,7 @@ from tests.support import preloaded
 from tests.support.browser import chromium, set_size
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.ports import free_port
+from tests.support.seeds import run_seed
 from tests.support.traffic import HOSTILE_SHOWN, hostile_traffic
 
 
@@ -245,10 +246,11 @@ def test_replicas_disk_and_restarts(tab: Chrome, tmp_path: Path):
 @pytest.mark.slow
 def test_more_memory_is_measured_while_the_page_is_open(tab: Chrome):
     """All keys are used alike, so a fifth more memory gives a fifth more hits."""
+    chance = random.Random(run_seed())
     with running_instance(memory="16MB", policy="allkeys-lru", page="0") as instance, shmcache.connect(instance.url) as client:
 
         def forecast() -> re.Match[str] | None:
-            for key in map(str, random.choices(range(4000), k=1000)):
+            for key in map(str, chance.choices(range(4000), k=1000)):
                 client.get(key) or client.set(key, bytes(8000))
             # At a higher rate the curve samples a quarter of these few keys, and its error may then exceed its own limit.
             time.sleep(0.25)

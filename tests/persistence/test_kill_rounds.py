@@ -7,7 +7,6 @@ Each instance lives for ROUNDS rounds and has its own seed, printed first. The k
 """
 
 import os
-import random
 from pathlib import Path
 
 import pytest
@@ -15,12 +14,13 @@ import pytest
 from tests.persistence.kill_traffic import Traffic
 from tests.persistence.killing import Rounds
 from tests.support.instance import running_instance
+from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 ROUNDS = 20
 """Of one instance."""
 ALL_ROUNDS = int(os.environ.get("KILL_ROUNDS", scaled(7, 300)))
-FIRST_SEED = int(os.environ.get("KILL_SEED", random.randrange(1 << 24)))
+FIRST_SEED = int(os.environ.get("KILL_SEED", run_seed()))
 ROUND_S_MAX = 120.0
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
+from tests.support.seeds import run_seed
 from tests.support.stories import SCRIPT, Step, Teller, difference, shortened, story
 from tests.support.tiers import scaled
 
@@ -90,6 +91,6 @@ def compare(tellers: dict[str, Teller], seed: int) -> int:
 @pytest.mark.timeout(scaled(180, 3600))
 def test_random_stories(tellers: dict[str, Teller]) -> None:
     """Commands, transactions, scripts, clients that wait, in three databases: the same replies, and the same data at the end."""
-    first = scaled(0, random.randrange(1 << 32))
+    first = scaled(0, run_seed())
     print(f"seeds from {first} on")
     assert sum(compare(tellers, first + number) for number in range(STORIES)) > 1_000

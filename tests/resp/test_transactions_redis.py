@@ -9,6 +9,7 @@ import redis
 
 from tests.support.differential import RedisSocket, differential
 from tests.support.instance import running_instance
+from tests.support.seeds import run_seed
 
 KEYS = [f"k{number}" for number in range(12)]
 ROUNDS = 150
@@ -81,7 +82,7 @@ class _Plain:
 
 def test_random_transactions(both: tuple[RedisSocket, redis.Redis]) -> None:
     """EXEC's replies are the same, command by command, and so is what is left."""
-    seed = random.randrange(1 << 32)
+    seed = run_seed()
     print(f"seed {seed}")
     chance = random.Random(seed)
     theirs, client = both

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import random
 import subprocess
 import sys
 import uuid
@@ -17,6 +18,7 @@ from shmcache.errors import ConfigError, InstanceExists, InstanceNotFound, Layou
 from shmcache.protocol.shm import directory
 from shmcache.protocol.shm.directory import Directory, DirectoryWriter, ShardRecord, new_snapshot
 from shmcache.protocol.shm.names import directory_name, instance_of, region_name
+from tests.support.seeds import run_seed
 
 
 @pytest.fixture
@@ -115,7 +117,7 @@ def test_half_written_change_leaves_the_body_in_force(name: str) -> None:
     reader = Directory.open(name)
     before = reader.snapshot()
     start = 64 + writer._body_bytes
-    writer._map.write(start, os.urandom(5000))
+    writer._map.write(start, random.Random(run_seed()).randbytes(5000))
     assert reader.snapshot() == before
     writer.update(state="serving")
     assert reader.snapshot() == replace(before, state="serving")

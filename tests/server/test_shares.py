@@ -26,6 +26,7 @@ from tests.replication.test_two_way import mesh
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.room import stats, stopped
+from tests.support.seeds import run_seed
 from tests.support.sharded import sharded_cluster
 
 MB = 1 << 20
@@ -134,6 +135,7 @@ def test_idle_keys_give_way_to_another_shard_s_pressure_but_a_large_key_does_not
         running_instance(workers=3, memory="48MB", policy=policy) as instance,
         shmcache.connect(instance.url, timeout=WAIT_S) as client,
     ):
+        chance = random.Random(run_seed())
         busy, idle, large = (tag_of(shard, 3) for shard in range(3))
         client.set(large, bytes(14 * MB), ex=1000)
         for number in range(750):
@@ -141,7 +143,7 @@ def test_idle_keys_give_way_to_another_shard_s_pressure_but_a_large_key_does_not
 
         def has_given() -> bool:
             for _ in range(20):
-                client.set(f"{busy}{random.randrange(5000)}", VALUE, ex=1000)
+                client.set(f"{busy}{chance.randrange(5000)}", VALUE, ex=1000)
             return figures(instance, "limit_bytes")[1] < 8 * MB
 
         wait_until(has_given, WAIT_S, "the idle shard shrinks")
@@ -164,7 +166,8 @@ def test_a_replica_and_its_promotion_keep_a_shard_above_its_share():
 
 LOAD = """
 import random, sys, time, shmcache
-url, *tags = sys.argv[1:]
+url, seed, *tags = sys.argv[1:]
+random.seed(seed)
 while True:
     try:
         with shmcache.connect(url, timeout=2) as client:
@@ -207,7 +210,7 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
         running_instance(workers=4, memory="64MB", ephemeral=False, log_level="info") as instance,
         sampled_limits(instance) as seen,
     ):
-        words = [sys.executable, "-c", LOAD, instance.url, *tags]
+        words = [sys.executable, "-c", LOAD, instance.url, str(run_seed()), *tags]
         load = subprocess.Popen(words)
         try:
             for victim in ["worker", "worker", "supervisor", "worker", "reader"] * 4:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import redis
 
 import shmcache
+from tests.support.seeds import run_seed
 
 PHASES = {
     "fill": (500, 8000),
@@ -74,7 +75,9 @@ class Client:
     """It writes groups of keys with one hash tag, and reads keys of all clients that use its encoding."""
 
     def __init__(self, plan: Plan, slot: int) -> None:
-        self._plan, self._slot, self._rows, self._pick = plan, slot, plan.rows(), random.Random()
+        self._plan, self._slot, self._rows = plan, slot, plan.rows()
+        # The replacement of a killed client must not repeat its predecessor's choices.
+        self._pick = random.Random(f"{run_seed()} {slot} {self._rows[slot, GROUPS]}")
         self._kind = kind_of(slot)
         self._is_cache = self._kind == "cache"
         self._peers = [

@@ -25,6 +25,7 @@ from shmcache.option_values import parse_size
 from shmcache.server.supervisor.regions import list_objects
 from tests.soak.client import HITS, IS_FULL, PHASES, READS, Plan, habit_of
 from tests.support.instance import running_instance
+from tests.support.seeds import run_seed
 
 SECONDS = float(os.environ.get("SOAK_S", 54))
 MEMORY_BYTES = parse_size(os.environ.get("SOAK_MEMORY", "256MB"))
@@ -82,6 +83,7 @@ class Soak:
 
     def run(self) -> None:
         victims = [slot for slot in range(CLIENTS) if habit_of(slot) == "is killed"]
+        chance = random.Random(run_seed())
         kill_at, before = time.time() + PHASE_S, (0, "fill")
         print(
             "\ncycle phase",
@@ -94,7 +96,7 @@ class Soak:
             self._sample(before)
             time.sleep(SAMPLE_S)
             if victims and time.time() > kill_at:
-                kill_at, slot = time.time() + max(2, PHASE_S / 10), random.choice(victims)
+                kill_at, slot = time.time() + max(2, PHASE_S / 10), chance.choice(victims)
                 self._end(slot)
                 self._clients[slot] = self._start(slot)
             ended = {slot: one.returncode for slot, one in enumerate(self._clients) if one.poll() is not None}
