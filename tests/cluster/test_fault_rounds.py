@@ -1,13 +1,13 @@
 """Seeded rounds of faults with real processes (docs/internals/fault-rounds.md)."""
 
 import os
-import random
 
 import pytest
 
 from tests.cluster.rounds import plans, runs
 from tests.cluster.rounds.plans import Fault, Layout, NodePlan, Restart, Round
 from tests.cluster.rounds.promises import Damage
+from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 FIXED = {
@@ -29,14 +29,16 @@ def test_fixed_rounds(name, tmp_path):
     assert finding is None, finding
 
 
+RANDOM_ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", scaled(1, 100)))
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(360_000)
+@pytest.mark.timeout(300 + RANDOM_ROUNDS * 120)
 def test_random_rounds(tmp_path):
     """CLUSTER_SEED is the first seed, CLUSTER_ROUNDS the number of rounds. CLUSTER_FAULT selects by words."""
-    seed = int(os.environ.get("CLUSTER_SEED", scaled(1, random.randrange(1 << 32))))
-    count = int(os.environ.get("CLUSTER_ROUNDS", scaled(1, 100)))
-    findings = runs.run(seed, count, tmp_path, os.environ.get("CLUSTER_FAULT", "").split(","))
-    assert not findings, "\n\n".join([f"{len(findings)} of {count} rounds have a finding", *findings])
+    seed = int(os.environ.get("CLUSTER_SEED", scaled(1, run_seed())))
+    findings = runs.run(seed, RANDOM_ROUNDS, tmp_path, os.environ.get("CLUSTER_FAULT", "").split(","))
+    assert not findings, "\n\n".join([f"{len(findings)} of {RANDOM_ROUNDS} rounds have a finding", *findings])
 
 
 def test_a_seed_repeats_its_rounds():

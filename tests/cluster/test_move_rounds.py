@@ -28,6 +28,7 @@ MOVING = "moving"
 """The applications choose their keys as if the moving slots were a set of this name."""
 NO_FAULT = "", ""
 DECK = [*itertools.product(STEPS, (*KILLS, *ETCD_FAULTS)), *[NO_FAULT] * 4]
+MOVES = int(os.environ.get("CLUSTER_MOVES", scaled(4, 20)))
 TYPED_KEYS = 48
 
 
@@ -187,7 +188,7 @@ def test_a_move_succeeds_when_the_source_agent_dies_after_the_commit(etcd, tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(36_000)
+@pytest.mark.timeout(240 + MOVES * 90)
 def test_a_fault_at_each_step(tmp_path):
     """CLUSTER_MOVES sets the length: 100 have each fault at each step. CLUSTER_FAULT selects by name."""
     wanted = os.environ.get("CLUSTER_FAULT", "").split(",")
@@ -195,7 +196,7 @@ def test_a_fault_at_each_step(tmp_path):
     with etcd_cluster() as etcd:
         etcd.wait_ready()
         with move_rounds(etcd, tmp_path) as rounds:
-            for number in range(int(os.environ.get("CLUSTER_MOVES", scaled(4, 20)))):
+            for number in range(MOVES):
                 rounds.run(number, *rounds.draw(deck))
 
 

@@ -15,6 +15,7 @@ from tests.cluster.simulation import Violation
 from tests.cluster.test_roles import rewrite
 from tests.support.tiers import scaled
 
+HISTORIES = int(os.environ.get("HISTORIES", scaled(10, 500)))
 MOVE = Move(id="m", source="s0", target="s1", slots="0")
 
 
@@ -40,10 +41,10 @@ def test_no_slot_goes_back_when_etcd_is_restored():
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(36_000)
+@pytest.mark.timeout(180 + HISTORIES * 10)
 def test_invariants_hold_in_many_histories():
     first, findings = int(os.environ.get("HISTORY_SEED", 100)), []
-    for seed in range(first, first + int(os.environ.get("HISTORIES", scaled(10, 500)))):
+    for seed in range(first, first + HISTORIES):
         try:
             history(seed, faults=("restore", "slots")) if seed % 5 == 0 else history(seed)
         except Violation as error:

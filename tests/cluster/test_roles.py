@@ -24,12 +24,15 @@ def test_invariants_hold_under_random_faults(nodes):
         history(nodes, seed, faults=SHORT_FAULTS)
 
 
+HISTORIES = int(os.environ.get("HISTORIES", scaled(10, 2_000)))
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(36_000)
+@pytest.mark.timeout(180 + HISTORIES * 5)
 def test_invariants_hold_in_many_histories():
     """Each ends with a fault that lasts. HISTORY_SEED is the first seed, and HISTORIES their number."""
     first, findings = int(os.environ.get("HISTORY_SEED", 100)), []
-    for seed in range(first, first + int(os.environ.get("HISTORIES", scaled(10, 2_000)))):
+    for seed in range(first, first + HISTORIES):
         nodes = 1 + seed % 5
         try:
             world = history(nodes, seed, read_replicas=seed % 3)

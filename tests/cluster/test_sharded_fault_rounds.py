@@ -56,6 +56,7 @@ def planned_failover(nodes, pick):
     fail_over(nodes)
 
 
+ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", 4))
 FAULTS = (host_dies, host_pauses, worker_dies, gateway_dies, planned_failover)
 
 
@@ -98,10 +99,10 @@ class FaultRounds(Rounds):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(36_000)
+@pytest.mark.timeout(240 + ROUNDS * 90)
 def test_random_rounds(etcd, tmp_path):
     """CLUSTER_ROUNDS sets the length. Four rounds have every kind of fault."""
     with rounds_of(FaultRounds, etcd, tmp_path) as rounds:
-        for number in range(int(os.environ.get("CLUSTER_ROUNDS", 4))):
+        for number in range(ROUNDS):
             rounds.run(number)
     assert rounds.counts["failovers"]

@@ -20,6 +20,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.peer_commands import SHORTEST_TTL_S, read_all, write
 from tests.support.peer_sites import COLLECTIONS, Site, connect, heal
 from tests.support.ports import free_port
+from tests.support.tiers import scaled
 
 EVENTS = {"write": 60, "transaction": 8, "tick": 10, "transfer": 15, "overrun": 1, "restart": 2}
 PARTITIONS = 4
@@ -81,7 +82,7 @@ def expire(sites):
 
 
 @pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 5000), marks=pytest.mark.long)])
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(scaled(300, 3600))
 def test_engines_agree_after_random_partitions(seeds):
     for seed in seeds:
         run_engines(seed)
@@ -155,7 +156,7 @@ def assert_agreement(clients, seed):
         pytest.param((2, 3), range(200, 300), marks=pytest.mark.long),
     ],
 )
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(scaled(300, 3600))
 def test_instances_agree_after_random_partitions(workers, seeds):
     """With commands across shards. Every fourth partition overruns the logs and ends with a full sync."""
     with two_peers(workers, log_size="256KB") as instances, contextlib.ExitStack() as stack:
