@@ -32,10 +32,15 @@ def test_read(tmp_path: Path, fixture: Path, shards: int) -> None:
 
 
 def test_snapshots_verify() -> None:
+    assert _ALL
     for fixture in _ALL:
         data = fixture / "data"
-        for number in snapshot_numbers(data):
-            for shard in read_manifest(data, number).shards:
+        numbers = snapshot_numbers(data)
+        assert numbers, f"{fixture} has no snapshot"
+        for number in numbers:
+            shards = read_manifest(data, number).shards
+            assert shards, f"snapshot {number} of {fixture} has no shard"
+            for shard in shards:
                 verify_shard(snapshot_folder(data, number) / shard.file, shard)
 
 
