@@ -149,12 +149,12 @@ def test_delete_reaches_the_hashed_keys_of_other_closures(local):
         local.memoize(hash_key="yes")(len)
 
 
-TTLS = {"short": 10, "delta": timedelta(minutes=5), "forever": None, "never": 0, None: 20}
+TTLS = {"short": 1000, "delta": timedelta(minutes=5), "forever": None, "never": 0, None: 2000}
 
 
 def has_ttls(cache):
     found = [cache.ttl(f"k:{name}") for name in TTLS]
-    expected = [10, 300, math.inf, None, 20]
+    expected = [1000, 300, math.inf, None, 2000]
     return all(one == most or 0.7 * most < one <= most for one, most in zip(found, expected, strict=True))
 
 
@@ -166,8 +166,8 @@ def test_the_ttl_of_get_or_compute_may_depend_on_the_result(cache):
     cache.clear()
     cache.get_or_compute_many(TTLS, list, key="k:{}", ttl=TTLS.get)
     assert has_ttls(cache)
-    cache.get_or_compute("none", lambda: None, ttl=len, none_ttl=5)
-    assert 3 < cache.ttl("none") <= 5
+    cache.get_or_compute("none", lambda: None, ttl=len, none_ttl=500)
+    assert 400 < cache.ttl("none") <= 500
 
 
 def test_the_ttl_of_memoize_may_depend_on_the_result(local, monkeypatch):

@@ -16,6 +16,7 @@ import shmcache
 from shmcache.client.unsupported import INSTEAD
 from shmcache.errors import CommandFailed, Unsupported
 from tests.client.conftest import AwaitedClient
+from tests.persistence.calls import keeper_call
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.real_redis import real_redis
 
@@ -81,12 +82,16 @@ def test_calls_give_what_redis_gives(client: Any, real: redis.Redis):
         assert call(client) == call(real), f"call {number}"
 
 
-def test_a_snapshot_is_begun(client: Any):
-    before = client.lastsave()
+def test_a_snapshot_is_begun(client: Any, instance: RunningInstance):
+    def snapshots() -> int:
+        return keeper_call(instance, "status")["made"] if instance.child_pid("keeper") else 0
+
+    before, made = client.lastsave(), snapshots()
     assert client.bgsave()
-    wait_until(lambda: client.lastsave() >= before, 20)
-    time.sleep(1)
+    wait_until(lambda: snapshots() > made, 60, "the snapshot of BGSAVE")
+    assert client.lastsave() >= before
     assert client.bgrewriteaof()
+    wait_until(lambda: snapshots() > made + 1, 60, "the snapshot of BGREWRITEAOF")
 
 
 def test_the_append_only_file_is_switched(client: Any):

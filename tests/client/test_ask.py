@@ -119,6 +119,7 @@ def test_refused_for_good(peer: Peer) -> None:
         (0.01, "SET", CacheTimeout),
     ],
 )
+@pytest.mark.alone
 def test_silence(peer: Peer, timeout: float, name: str, error: type[Exception]) -> None:
     """Without a reply the call ends at its timeout, also at one below the polling interval."""
     began = time.monotonic()

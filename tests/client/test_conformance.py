@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import shmcache.errors
+from tests.support.timing import Countdown
 
 
 def refused(cache: Any, text: str, method: str, *args: Any, **kwargs: Any) -> None:
@@ -41,19 +42,20 @@ def test_set_and_get(cache: Any) -> None:
 
 def test_set_options(cache: Any) -> None:
     """NX, XX, GET, KEEPTTL and the four expiries."""
+    countdown = Countdown()
     assert cache.set("k", 1, xx=True) is None
     assert cache.set("k", 1, nx=True) is True
     assert cache.set("k", 2, nx=True) is None
     assert cache.set("k", 2, xx=True, get=True) == b"1"
     assert cache.set("new", 2, get=True) is None
     assert cache.set("k", 3, ex=100) is True
-    assert 99 <= cache.ttl("k") <= 100
+    assert cache.ttl("k") == countdown.seconds(100)
     cache.set("k", 4, keepttl=True)
-    assert 99 <= cache.ttl("k") <= 100
+    assert cache.ttl("k") == countdown.seconds(100)
     cache.set("k", 5)
     assert cache.ttl("k") == -1
     cache.set("k", 5, px=timedelta(seconds=50))
-    assert 49_000 < cache.pttl("k") <= 50_000
+    assert cache.pttl("k") == countdown.milliseconds(50_000)
     when = int(time.time()) + 1000
     cache.set("k", 5, exat=when)
     assert cache.expiretime("k") == when
@@ -64,15 +66,16 @@ def test_set_options(cache: Any) -> None:
 
 def test_set_variants(cache: Any) -> None:
     """SETNX, SETEX, PSETEX, GETSET, GETDEL, GETEX."""
+    countdown = Countdown()
     assert cache.setnx("k", 1) is True
     assert cache.setnx("k", 2) is False
     assert cache.setex("k", 10, "x") is True
-    assert cache.ttl("k") == 10
+    assert cache.ttl("k") == countdown.seconds(10)
     assert cache.psetex("k", 10_000, "y") is True
     assert cache.getset("k", "z") == b"y"
     assert cache.ttl("k") == -1
     assert cache.getex("k", ex=20) == b"z"
-    assert cache.ttl("k") == 20
+    assert cache.ttl("k") == countdown.seconds(20)
     assert cache.getex("k", persist=True) == b"z"
     assert cache.ttl("k") == -1
     assert cache.getdel("k") == b"z"
@@ -82,8 +85,9 @@ def test_set_variants(cache: Any) -> None:
 
 def test_expiry_happens(cache: Any) -> None:
     """A key is gone when its time has come."""
+    countdown = Countdown()
     cache.set("k", 1, px=60)
-    assert cache.get("k") == b"1"
+    assert cache.get("k") == b"1" or countdown.elapsed_s() >= 0.06
     time.sleep(0.08)
     assert cache.get("k") is None
     assert cache.exists("k") == 0
@@ -92,6 +96,7 @@ def test_expiry_happens(cache: Any) -> None:
 
 def test_expire_options(cache: Any) -> None:
     """EXPIRE and its family with NX, XX, GT, LT; PERSIST."""
+    countdown = Countdown()
     assert cache.expire("k", 10) is False
     assert cache.ttl("k") == cache.pttl("k") == cache.expiretime("k") == cache.pexpiretime("k") == -2
     cache.set("k", 1)
@@ -100,7 +105,7 @@ def test_expire_options(cache: Any) -> None:
     assert cache.expire("k", timedelta(minutes=1), nx=True) is True
     assert cache.expire("k", 50, gt=True) is False
     assert cache.pexpire("k", 50_000, lt=True) is True
-    assert 49 <= cache.ttl("k") <= 50
+    assert cache.ttl("k") == countdown.seconds(50)
     when = int(time.time()) + 500
     assert cache.expireat("k", when) is True
     assert cache.expiretime("k") == when
@@ -167,10 +172,11 @@ def test_parts_of_values(cache: Any) -> None:
 
 def test_rename_and_copy(cache: Any) -> None:
     """RENAME, RENAMENX and COPY take value and expiry along."""
+    countdown = Countdown()
     cache.set("{t}a", 1, ex=100)
     assert cache.rename("{t}a", "{t}b") is True
     assert cache.get("{t}a") is None
-    assert cache.ttl("{t}b") == 100
+    assert cache.ttl("{t}b") == countdown.seconds(100)
     refused(cache, "no such key", "rename", "{t}a", "{t}b")
     cache.set("{t}c", 3)
     assert cache.renamenx("{t}b", "{t}c") is False
@@ -178,7 +184,7 @@ def test_rename_and_copy(cache: Any) -> None:
     assert cache.copy("{t}d", "{t}c") is False
     assert cache.copy("{t}d", "{t}c", replace=True) is True
     assert cache.mget("{t}c", "{t}d") == [b"1", b"1"]
-    assert cache.ttl("{t}c") == 100
+    assert cache.ttl("{t}c") == countdown.seconds(100)
 
 
 def test_type_and_random_key(cache: Any) -> None:
@@ -370,13 +376,14 @@ def test_stamps(cache: Any, is_redis: bool) -> None:
     """Compare-and-set: a write with a stamp that is no longer the key's does nothing."""
     if is_redis:
         pytest.skip("Redis has no stamps")
+    countdown = Countdown()
     assert cache.get_stamped("k") is None
     assert cache.set_if_stamp("k", 1, 0) is True
     assert cache.set_if_stamp("k", 2, 0) is None
     value, stamp = cache.get_stamped("k")
     assert value == b"1"
     assert cache.set_if_stamp("k", 2, stamp, ex=10) is True
-    assert cache.ttl("k") == 10
+    assert cache.ttl("k") == countdown.seconds(10)
     assert cache.set_if_stamp("k", 3, stamp) is None
     value, newer = cache.get_stamped("k")
     assert value == b"2"

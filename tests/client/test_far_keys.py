@@ -33,6 +33,7 @@ def test_a_value_larger_than_what_clients_send_at_once():
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_a_worker_that_is_stopped_stops_no_other():
     """Whoever needs its shard waits, and is told; others go on."""
     with running_instance(workers=2) as instance, shmcache.connect(instance.url, timeout=1.5) as client, shmcache.connect(instance.url) as other:

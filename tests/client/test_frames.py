@@ -53,18 +53,18 @@ def test_refused(change: tuple[int, int]) -> None:
 
 def test_deadlines_of_two_hosts() -> None:
     """To the same host a moment of the monotonic clock goes out, to another the time that is left."""
-    at = time.monotonic() + 2
+    at = time.monotonic() + 2000
     flag, moment = frames.deadline_at(at, "ipc:///x")
     assert (flag, moment) == (frames.HOST_CLOCK, int(at * 1e6) + 1)
     flag, left = frames.deadline_at(at, "tcp://h:1")
     assert flag == 0
-    assert 1_000_000 < left <= 2_000_000
-    assert frames.deadline_at(at - 10, "tcp://h:1") == (0, 1), "0 would be none"
+    assert int((at - time.monotonic()) * 1e6) <= left <= 2_000_000_000
+    assert frames.deadline_at(at - 2010, "tcp://h:1") == (0, 1), "0 would be none"
     clock = RemoteClock()
     clock.learn(1_000_000)
     flag, there = frames.deadline_at(at, "tcp://h:1", clock)
     assert flag == frames.HOST_CLOCK
-    assert 2_900_000 < there <= 3_000_001, "two seconds after what the clock there showed"
+    assert (at - time.monotonic()) * 1e6 - 1 <= there - 1_000_000 <= 2_000_000_001, "counted from what the clock there showed"
 
 
 @given(st.integers(0, 2**64 - 1))

@@ -9,6 +9,7 @@ import pytest
 import shmcache
 from shmcache.errors import DataError, WrongType
 from tests.support.instance import running_instance
+from tests.support.timing import Countdown
 
 SIZES = [3, 300]
 """Elements: of a compact collection, and of a large one."""
@@ -126,12 +127,13 @@ def test_pipelines(connected: Any) -> None:
 def test_deadlines_of_fields(cache: Any, is_redis: bool) -> None:
     if is_redis:
         pytest.skip("Redis 7.0 has none")
+    countdown = Countdown()
     cache.hset("h", mapping={"a": 1, "b": 2})
     assert cache.hexpire("h", 100, "a", "none") == [1, -2]
     assert cache.hexpire("h", timedelta(seconds=50), "a", gt=True) == [0]
     assert cache.hpexpire("h", 60_000, "a", lt=True) == [1]
-    assert cache.httl("h", "a", "b", "none") == [60, -1, -2]
-    assert 59_000 < cache.hpttl("h", "a")[0] <= 60_000
+    assert cache.httl("h", "a", "b", "none") == [countdown.seconds(60), -1, -2]
+    assert cache.hpttl("h", "a") == [countdown.milliseconds(60_000)]
     when = int(time.time()) + 500
     assert cache.hexpireat("h", datetime.fromtimestamp(when), "a") == [1]
     assert cache.hpexpireat("h", when * 1000, "b", nx=True) == [1]
@@ -142,7 +144,7 @@ def test_deadlines_of_fields(cache: Any, is_redis: bool) -> None:
     assert cache.hsetex("h", "c", 3, px=50_000) == 1
     assert cache.hsetex("h", mapping={"c": 4}, data_persist_option="FNX") == 0
     assert cache.hsetex("h", items=["c", 4], data_persist_option="FXX", keepttl=True) == 1
-    assert cache.httl("h", "a", "c") == [100, 50]
+    assert cache.httl("h", "a", "c") == [countdown.seconds(100), countdown.seconds(50)]
     assert cache.hgetdel("h", "a", "b", "c") == [b"1", b"2", b"4"]
     assert cache.exists("h") == 0
 

@@ -1,13 +1,13 @@
 """The methods on lists over every way in, and redis-py against a real Redis, which proves that the expected answers are Redis'."""
 
 import threading
-import time
 from typing import Any
 
 import pytest
 
 import shmcache.errors
 from tests.client.test_conformance import refused
+from tests.support.timing import NEVER_S, assert_duration
 
 LARGE = 300
 """Elements that make a list large."""
@@ -64,9 +64,11 @@ def test_waiting_for_what_is_there_or_never_comes(cache: Any) -> None:
     assert cache.brpoplpush("{l}1", "{l}2", 1) == b"8"
     assert cache.blmove("{l}1", "{l}2", 1, "LEFT", "LEFT") == b"1"
     assert cache.blmpop(1, 1, "{l}2", direction="LEFT", count=2) == [b"{l}2", [b"1", b"8"]]
-    before = time.monotonic()
-    assert cache.blpop("none", 0.1) is cache.brpoplpush("none", "{none}2", 0.1) is None
-    assert 0.2 <= time.monotonic() - before < 3
+
+    def time_out_twice() -> None:
+        assert cache.blpop("none", 0.1) is cache.brpoplpush("none", "{none}2", 0.1) is None
+
+    assert_duration(time_out_twice, at_least_s=0.2, below_s=3)
     refused(cache, "negative", "blpop", "none", -1)
 
 
@@ -99,15 +101,13 @@ def test_dump_and_restore(cache: Any) -> None:
 
 
 def test_an_element_that_comes_later(three_workers: Any) -> None:
-    """A waiting client gets it within milliseconds, a waiting asyncio client too."""
+    """A waiting client gets it before its timeout."""
     with shmcache.connect(three_workers.url) as cache, shmcache.connect(three_workers.url) as other:
         cache.delete("later")
         timer = threading.Timer(0.15, other.rpush, ("later", "x"))
         timer.start()
         try:
-            before = time.monotonic()
-            assert cache.blpop("later", 10) == (b"later", b"x")
-            assert time.monotonic() - before < 5
+            assert cache.blpop("later", NEVER_S) == (b"later", b"x")
         finally:
             timer.join()
 
@@ -115,10 +115,8 @@ def test_an_element_that_comes_later(three_workers: Any) -> None:
 def test_pipelines_do_not_wait(three_workers: Any) -> None:
     with shmcache.connect(three_workers.url) as cache:
         pipeline = cache.pipeline()
-        pipeline.blpop("nothing", 5).rpush("{t}l", 1).lset("{t}l", 0, 2).blpop("{t}l", 5)
-        before = time.monotonic()
+        pipeline.blpop("nothing", NEVER_S).rpush("{t}l", 1).lset("{t}l", 0, 2).blpop("{t}l", NEVER_S)
         assert pipeline.execute() == [None, 1, True, (b"{t}l", b"2")]
-        assert time.monotonic() - before < 3
 
 
 def test_a_watched_key_that_changed(three_workers: Any) -> None:

@@ -1,6 +1,5 @@
 """Requests and replies that are larger than a message may be, by every way in."""
 
-import time
 
 import pytest
 import redis
@@ -8,6 +7,7 @@ import redis
 import shmcache
 from shmcache.errors import LimitExceeded
 from tests.support.instance import running_instance
+from tests.support.timing import assert_duration
 
 SIZE = 1 << 20
 
@@ -29,12 +29,14 @@ def client(request, instance):
 
 
 def test_a_request_that_is_too_large_is_refused_at_once_by_the_options_name(client, instance):
-    begun = time.monotonic()
-    with pytest.raises((LimitExceeded, redis.ResponseError), match="--message-size"):
-        client.set("k", bytes(SIZE))
-    with redis.Redis(port=instance.resp_port) as other:
-        assert all(other.set(f"other{number}", 1) for number in range(10))
-    assert client.set("k", 1) and time.monotonic() - begun < 3
+    def refuse_and_continue():
+        with pytest.raises((LimitExceeded, redis.ResponseError), match="--message-size"):
+            client.set("k", bytes(SIZE))
+        with redis.Redis(port=instance.resp_port) as other:
+            assert all(other.set(f"other{number}", 1) for number in range(10))
+        assert client.set("k", 1)
+
+    assert_duration(refuse_and_continue, below_s=3)
 
 
 def test_a_pipeline_of_smaller_ones_is_cut_to_fit(client):

@@ -15,6 +15,7 @@ import zmq
 import shmcache
 from shmcache.errors import CacheTimeout, InstanceNotFound, OutcomeUnknown, ShmcacheError, Unavailable
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.timing import assert_duration
 
 
 @pytest.fixture
@@ -182,6 +183,7 @@ def test_restart_of_the_server(instance: RunningInstance) -> None:
         assert local.get("never") is None
 
 
+@pytest.mark.alone
 def test_stopped_server_is_one_clear_error(instance: RunningInstance) -> None:
     """When the server does not come back a call ends at its timeout with one error that says so."""
     with (
@@ -205,10 +207,12 @@ def test_stopped_server_is_one_clear_error(instance: RunningInstance) -> None:
 
 def test_unknown_instance() -> None:
     """Connecting to what is not there fails at once, by name, or at the timeout by tcp."""
-    began = time.monotonic()
-    with pytest.raises(InstanceNotFound, match="no-such-instance"):
-        shmcache.connect("shm://no-such-instance")
-    assert time.monotonic() - began < 1
+
+    def connect_by_name() -> None:
+        with pytest.raises(InstanceNotFound, match="no-such-instance"):
+            shmcache.connect("shm://no-such-instance")
+
+    assert_duration(connect_by_name, below_s=1)
     with pytest.raises(Unavailable, match="no router answers"):
         shmcache.connect("tcp://127.0.0.1:1", timeout=0.2)
 
@@ -219,6 +223,7 @@ def test_unknown_instance() -> None:
         asyncio.run(connect())
 
 
+@pytest.mark.alone
 def test_timeout_of_a_stuck_worker(instance: RunningInstance) -> None:
     """A worker that does not answer: reads and repeatable writes time out, others have an unknown outcome;
     none is executed after its time.
@@ -250,11 +255,13 @@ def test_silent_router() -> None:
     context = zmq.Context()
     peer = context.socket(zmq.ROUTER)
     port = peer.bind_to_random_port("tcp://127.0.0.1")
-    try:
-        began = time.monotonic()
+
+    def connect() -> None:
         with pytest.raises(Unavailable):
             shmcache.connect(f"tcp://127.0.0.1:{port}", timeout=0.3)
-        assert time.monotonic() - began < 1
+
+    try:
+        assert_duration(connect, below_s=1)
     finally:
         peer.close(0)
         context.term()

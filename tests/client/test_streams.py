@@ -1,14 +1,15 @@
 """The methods on streams over every way in, and redis-py against a real Redis, which proves that the expected answers are Redis'."""
 
 import threading
-import time
 from typing import Any
 
 import pytest
 
 import shmcache
 import shmcache.errors
+from tests.client.test_blocked import await_waiters
 from tests.client.test_conformance import refused
+from tests.support.timing import NEVER_S
 
 
 def test_entries(cache: Any) -> None:
@@ -68,11 +69,15 @@ def test_an_entry_that_comes_later(three_workers: Any) -> None:
     with shmcache.connect(three_workers.url) as cache, shmcache.connect(three_workers.url) as other:
         cache.delete("later")
         cache.xadd("later", {"a": 1}, id=1)
-        timer = threading.Timer(0.15, other.xadd, ("later", {"b": 2}), {"id": 2})
-        timer.start()
+
+        def add_later() -> None:
+            await_waiters(three_workers, 1)
+            other.xadd("later", {"b": 2}, id=2)
+
+        await_waiters(three_workers, 0)
+        writer = threading.Thread(target=add_later)
+        writer.start()
         try:
-            before = time.monotonic()
-            assert cache.xread({"later": "$"}, block=10_000) == [[b"later", [(b"2-0", {b"b": b"2"})]]]
-            assert time.monotonic() - before < 5
+            assert cache.xread({"later": "$"}, block=NEVER_S * 1000) == [[b"later", [(b"2-0", {b"b": b"2"})]]]
         finally:
-            timer.join()
+            writer.join()

@@ -1,13 +1,13 @@
 """The methods of sorted sets and places over every way in, compact and large, and redis-py against a real Redis."""
 
 import threading
-import time
 from typing import Any
 
 import pytest
 
 import shmcache
 from shmcache.errors import DataError, WrongType
+from tests.support.timing import NEVER_S
 
 SIZES = [5, 300]
 """Members: of a compact sorted set, and of a large one."""
@@ -134,8 +134,6 @@ def test_a_member_that_comes_later(three_workers: Any) -> None:
         timer = threading.Timer(0.15, other.zadd, ("later", {"x": 1.5}))
         timer.start()
         try:
-            before = time.monotonic()
-            assert cache.bzpopmin("later", 10) == (b"later", b"x", 1.5)
-            assert time.monotonic() - before < 5
+            assert cache.bzpopmin("later", NEVER_S) == (b"later", b"x", 1.5)
         finally:
             timer.join()

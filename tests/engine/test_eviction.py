@@ -157,6 +157,7 @@ def test_ttl_takes_the_nearest_deadlines():
         assert wrongly < gone * 0.35, f"{wrongly} of the {gone} nearest deadlines are still there"
 
 
+@pytest.mark.alone
 def test_expired_memory_comes_back_unread():
     """Within a second of the deadline the memory is free, by ticks alone; other keys are untouched."""
     with shard("noeviction") as (_, owner):

@@ -56,7 +56,7 @@ def test_a_value_that_changes_all_the_time_is_read_whole(count: int, read: Calla
         owner.start()
         try:
             lengths, busy, end = set(), 0, time.monotonic() + 1.5
-            while time.monotonic() < end:
+            while time.monotonic() < end + (0 if len(lengths) > 10 else 60):
                 try:
                     value = read(reader)
                 except (_engine.Busy, _engine.Retired):

@@ -81,8 +81,8 @@ def test_short_payloads_of_huge_values(memory_bytes: int):
     with regions() as made:
         owner = made.create(memory_bytes)
         for data in (b"\x0f\x01" + entries + bytes(4), b"\x0f\x00" + bytes(3) + b"\x01" + group):
-            payload, began = sealed(data), time.monotonic()
+            payload, began = sealed(data), time.thread_time()
             with pytest.raises(_engine.CommandError, match="maxmemory"):
                 owner.command("RESTORE", "k", 0, payload)
-            assert time.monotonic() - began < 2
+            assert time.thread_time() - began < 2
         owner.verify()

@@ -10,6 +10,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.regions import execute
 from tests.support.differential import Differential, Refusal, code_only, pairs, unordered
+from tests.support.timing import Countdown
 
 LIMITS = {"large": (0, 64), "two": (2, 8), "usual": (128, 64)}
 LONG = "x" * 100
@@ -189,6 +190,7 @@ def test_encodings_and_limits(both: Differential):
 
 
 def test_field_deadlines(sized: Differential):
+    countdown = Countdown()
     run = sized.engine_answer
     now_ms = int(time.time() * 1000)
     assert run("HEXPIRE", "h", 10, "FIELDS", 2, "a", "b") == [-2, -2]
@@ -204,11 +206,10 @@ def test_field_deadlines(sized: Differential):
     assert run("HEXPIRE", "h", 300, "GT", "FIELDS", 1, "a") == [1]
     assert run("HEXPIRE", "h", 400, "LT", "FIELDS", 1, "a") == [0]
     assert run("HPEXPIRE", "h", 150_000, "LT", "FIELDS", 1, "a") == [1]
-    assert run("HTTL", "h", "FIELDS", 4, "a", "b", "c", "none") == [150, 100, 200, -2]
-    (left,) = run("HPTTL", "h", "FIELDS", 1, "a")
-    assert 149_000 < left <= 150_000
+    assert run("HTTL", "h", "FIELDS", 4, "a", "b", "c", "none") == [countdown.seconds(150), countdown.seconds(100), countdown.seconds(200), -2]
+    assert run("HPTTL", "h", "FIELDS", 1, "a") == [countdown.milliseconds(150_000)]
     (when,) = run("HPEXPIRETIME", "h", "FIELDS", 1, "a")
-    assert abs(when - now_ms - 150_000) < 2000
+    assert abs(when - now_ms - 150_000) <= countdown.elapsed_s() * 1000
     assert run("HEXPIRETIME", "h", "FIELDS", 1, "a") == [-(-when // 1000)]
     assert run("HEXPIREAT", "h", now_ms // 1000 + 500, "FIELDS", 1, "a") == [1]
     assert run("HPEXPIREAT", "h", now_ms + 700_000, "FIELDS", 1, "a") == [1]
@@ -229,6 +230,7 @@ def test_field_deadlines(sized: Differential):
 
 
 def test_deadlines_are_copied_and_renamed(sized: Differential):
+    countdown = Countdown()
     run = sized.engine_answer
     run("HSET", "h", "a", "1", "b", "2")
     run("HEXPIRE", "h", 100, "FIELDS", 1, "a")
@@ -236,8 +238,8 @@ def test_deadlines_are_copied_and_renamed(sized: Differential):
     run("COPY", "h", "copy")
     run("RENAME", "h", "other")
     for key in ("copy", "other"):
-        assert run("HTTL", key, "FIELDS", 2, "a", "b") == [100, -1]
-        assert run("TTL", key) == 500
+        assert run("HTTL", key, "FIELDS", 2, "a", "b") == [countdown.seconds(100), -1]
+        assert run("TTL", key) == countdown.seconds(500)
 
 
 def test_fields_expire(sized: Differential):
@@ -266,16 +268,17 @@ def test_fields_expire(sized: Differential):
 
 
 def test_get_and_set_with_deadlines(sized: Differential):
+    countdown = Countdown()
     run = sized.engine_answer
     assert run("HSETEX", "h", "EX", 100, "FIELDS", 2, "a", "1", "b", "2") == 1
-    assert run("HTTL", "h", "FIELDS", 2, "a", "b") == [100, 100]
+    assert run("HTTL", "h", "FIELDS", 2, "a", "b") == [countdown.seconds(100), countdown.seconds(100)]
     assert run("HSETEX", "h", "FNX", "FIELDS", 2, "a", "3", "c", "4") == 0
     assert run("HSETEX", "h", "FXX", "KEEPTTL", "FIELDS", 2, "a", "3", "b", "4") == 1
-    assert run("HTTL", "h", "FIELDS", 2, "a", "b") == [100, 100]
+    assert run("HTTL", "h", "FIELDS", 2, "a", "b") == [countdown.seconds(100), countdown.seconds(100)]
     assert run("HGETEX", "h", "PERSIST", "FIELDS", 2, "a", "none") == [b"3", None]
     assert run("HTTL", "h", "FIELDS", 1, "a") == [-1]
     assert run("HGETEX", "h", "PX", 50_000, "FIELDS", 1, "a") == [b"3"]
-    assert run("HTTL", "h", "FIELDS", 1, "a") == [50]
+    assert run("HTTL", "h", "FIELDS", 1, "a") == [countdown.seconds(50)]
     assert run("HGETEX", "h", "FIELDS", 1, "a") == [b"3"]
     assert run("HSETEX", "h", "FIELDS", 1, "b", "5") == 1
     assert run("HTTL", "h", "FIELDS", 1, "b") == [-1]
@@ -306,6 +309,7 @@ def test_wrong_arguments_change_nothing(both: Differential, line: str):
 
 
 def test_deadlines_in_a_transaction(sized: Differential):
+    countdown = Countdown()
     owner = sized.owner
     answers = execute(
         owner,
@@ -314,4 +318,4 @@ def test_deadlines_in_a_transaction(sized: Differential):
         flags=_engine.FLAG_TRANSACTION,
     )  # fmt: skip
     assert answers == [2, [1], [100, -1], 2, 0, 2, [2], [b"a", b"2"]]
-    assert owner.command("HTTL", "h", "FIELDS", 1, "a") == [100]
+    assert owner.command("HTTL", "h", "FIELDS", 1, "a") == [countdown.seconds(100)]

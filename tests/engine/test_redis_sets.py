@@ -8,6 +8,7 @@ import pytest
 
 from tests.engine.test_redis_hashes import scanned
 from tests.support.differential import Differential, Refusal, unordered
+from tests.support.timing import Countdown
 
 LIMITS = {"large": (0, 64), "two": (2, 8), "usual": (128, 64)}
 
@@ -108,6 +109,7 @@ def test_random_members(sized: Differential):
     for _ in range(600):
         seen.add(owner.command("SRANDMEMBER", "s"))
     assert seen == members
+    countdown = Countdown()
     owner.command("EXPIRE", "s", 100)
     left = set(members)
     for count in (1, 5, 20):
@@ -119,7 +121,7 @@ def test_random_members(sized: Differential):
         one = owner.command("SPOP", "s")
         left.remove(one)
     assert owner.command("SCARD", "s") == len(left) == 14
-    assert owner.command("TTL", "s") == 100
+    assert owner.command("TTL", "s") == countdown.seconds(100)
     assert set(owner.command("SPOP", "s", 14)) == left
     assert owner.command("EXISTS", "s") == 0
 

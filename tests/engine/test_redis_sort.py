@@ -7,6 +7,7 @@ import time
 import pytest
 
 from tests.support.differential import Differential, Refusal, code_only, near, unordered
+from tests.support.timing import Countdown
 
 CRC32C = 0x82F63B78
 STRING, HASH, LIST, SET, ZSET = (struct.pack("B", code) for code in (1, 2, 3, 4, 5))
@@ -114,11 +115,13 @@ def test_what_was_dumped_is_restored(both: Differential):
         dumped = owner.command("DUMP", key)
         kind = owner.command("TYPE", key)
         copy = b"copy:" + key
-        assert owner.command("RESTORE", copy, 5000, dumped) == "OK"
+        countdown = Countdown()
+        assert owner.command("RESTORE", copy, 50_000, dumped) == "OK"
         assert owner.command("DUMP", copy) == dumped or kind in ("hash", "set"), key
-        assert 4000 < owner.command("PTTL", copy) <= 5000
-        assert owner.command("RESTORE", copy, int(time.time() + 100) * 1000, dumped, "REPLACE", "ABSTTL") == "OK"
-        assert 98_000 < owner.command("PTTL", copy) <= 100_000
+        assert owner.command("PTTL", copy) == countdown.milliseconds(50_000)
+        expiry_ms = int(time.time() + 100) * 1000
+        assert owner.command("RESTORE", copy, expiry_ms, dumped, "REPLACE", "ABSTTL") == "OK"
+        assert owner.command("PEXPIRETIME", copy) == expiry_ms
         assert owner.command("TYPE", copy) == kind
         if kind == "hash":
             assert sorted(owner.command("HGETALL", copy)) == sorted(owner.command("HGETALL", key))

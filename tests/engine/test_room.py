@@ -7,6 +7,7 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.damage import Regions
+from tests.support.timing import Countdown
 
 
 @pytest.fixture
@@ -190,8 +191,9 @@ def test_a_name_and_a_deadline_need_no_second_copy(regions, policy):
     owner.command("SET", "large", value)
     reader = regions.reader()
     before = owner.stats()["log_head"]
+    countdown = Countdown()
     assert owner.command("EXPIRE", "large", 1000) == 1
-    assert 999 <= owner.command("TTL", "large") <= 1000
+    assert owner.command("TTL", "large") == countdown.seconds(1000)
     assert owner.command("PERSIST", "large") == 1
     assert owner.command("GETEX", "large", "EX", 2000) == value
     assert owner.command("RENAME", "large", "a much longer name than it had") == "OK"

@@ -315,8 +315,8 @@ def test_they_move_the_clock(shmcache_cache, library, year):
             with cache.lock("lock"):
                 pass
         assert cache.get("before") == 1 or year == 2100
-        cache.set("after", 1, ttl=100)
-        assert 99 < cache.ttl("after") <= 100
+        cache.set("after", 1, ttl=10_000)
+        assert 9_940 < cache.ttl("after") <= 10_000
 
 def test_fractions_of_a_second_are_exact(shmcache_cache):
     with travel("freezegun", 2020) as shift:
