@@ -71,6 +71,7 @@ def test_nobody_sees_what_was_pushed_for_another(client, waits):
         waiting[1].ask(b"", reply("{q}2", number))
 
 
+@pytest.mark.alone
 def test_a_shard_that_does_not_answer_stops_no_other(client, waits, wire, instance):
     """Nobody can be served there; who writes elsewhere is not kept waiting for that."""
     there, *_, elsewhere = sorted((f"k{number}" for number in range(9)), key=key_slot)

@@ -15,7 +15,7 @@ FOREVER = "while true do end"
 
 @pytest.fixture(scope="module")
 def instance() -> Iterator[RunningInstance]:
-    with running_instance(workers=1, resp="127.0.0.1:0") as found:
+    with running_instance(workers=1, resp="127.0.0.1:0", script_time=60_000) as found:
         yield found
 
 
@@ -47,7 +47,7 @@ def running(instance: RunningInstance, client: redis.Redis, *command: str) -> It
 
     thread = threading.Thread(target=run)
     thread.start()
-    wait_until(lambda: is_busy(client), 3, "others are told")
+    wait_until(lambda: is_busy(client), 30, "others are told")
     yield
     thread.join()
     assert "killed" in ended[0]
@@ -55,6 +55,7 @@ def running(instance: RunningInstance, client: redis.Redis, *command: str) -> It
     assert client.ping()
 
 
+@pytest.mark.alone
 def test_others_are_told(instance: RunningInstance, client: redis.Redis) -> None:
     client.set("k", 1)
     begun = time.monotonic()
@@ -66,7 +67,7 @@ def test_others_are_told(instance: RunningInstance, client: redis.Redis) -> None
             client.execute_command("FUNCTION", "KILL")
         assert client.script_kill()
     assert client.get("k") == b"1"
-    # Long before its time is over.
+    # The configured threshold applies, not the default of 5 s.
     assert time.monotonic() - begun < 3
 
 

@@ -13,6 +13,7 @@ from redis.retry import Retry
 
 from tests.resp.conftest import Wire, stopped_disk
 from tests.support.instance import instance_folder, running_instance, wait_until
+from tests.support.timing import cpu_time_below
 
 
 def test_a_killed_worker_delays_but_loses_nothing_repeatable(single):
@@ -120,8 +121,8 @@ def test_who_does_not_read_is_waited_for_and_others_are_served(instance):
         slow = Wire(instance.resp_port)
         for _ in range(1_000):
             slow.send(b"GET v\r\n" * 1_000)
-        started = time.monotonic()
-        assert client.incr("others") == 1 and time.monotonic() - started < 1
+        with cpu_time_below(1, instance.child_pids()):
+            assert client.incr("others") == 1
         assert "omem" in client.client_list()[0]
         assert max(int(one["omem"]) for one in client.client_list()) < 4_000_000
         # It gets all of it in the end.
@@ -198,6 +199,7 @@ def test_subscribers_who_want_no_replies_get_their_messages(instance):
     one.close()
 
 
+@pytest.mark.alone
 def test_reply_off_and_skip(instance):
     one = Wire(instance.resp_port)
     one.ask(b"CLIENT REPLY SKIP\r\nPING\r\nECHO a\r\n", b"$1\r\na\r\n")

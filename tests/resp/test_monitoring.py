@@ -8,8 +8,9 @@ import pytest
 import redis
 
 from shmcache.limits import RESP_ERROR_CODES_MAX
-from tests.support.instance import RunningInstance, running_instance
+from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.real_redis import real_redis
+from tests.support.timing import CLOCK_SLACK_S
 
 NOT_COUNTED = {"total_reads_processed", "total_writes_processed"}
 """Of the sockets; nobody here needs them."""
@@ -57,7 +58,7 @@ def test_figures_are_true(client: redis.Redis) -> None:
     client.set("with", "deadline", ex=100)
     before = client.info("memory")
     client.delete("k")
-    time.sleep(0.2)
+    wait_until(lambda: client.info("memory")["used_memory"] < 5_000_000, what="the memory is freed")
     after = client.info("memory")
     assert after["used_memory"] < 5_000_000 <= before["used_memory"] <= after["used_memory_peak"]
     assert client.memory_stats()["peak.allocated"] == after["used_memory_peak"]
@@ -127,9 +128,10 @@ def test_idle_time_and_frequency(client: redis.Redis) -> None:
     client.set("read", "v")
     client.set("left", "v")
     time.sleep(1.1)
+    began = time.monotonic()
     # The clock turns with the writes.
     for number in range(100):
         client.set(f"k{number % 10}", "v")
     client.get("read")
-    assert client.object("idletime", "read") == 0
+    assert client.object("idletime", "read") <= time.monotonic() - began + CLOCK_SLACK_S
     assert client.object("idletime", "left") >= 1

@@ -17,6 +17,7 @@ from redis.retry import Retry
 import shmcache
 from shmcache.server.gateway.figures import figures_path
 from tests.resp.conftest import Wire, stopped_disk
+from tests.resp.replies import read_reply
 from tests.resp.test_short_way import ENDS, LAST, random_command, request
 from tests.support.instance import running_instance, wait_until
 from tests.support.units import A, B
@@ -185,8 +186,8 @@ def test_who_looks_at_single_commands_sees_those_behind_his_reply(server, wire, 
 
 
 def test_a_pause_holds_writes(server, wire, client):
-    client.client_pause(300, all=False)
     begun = time.monotonic()
+    client.client_pause(300, all=False)
     wire.ask(SET, b"+OK\r\n")
     assert time.monotonic() - begun > 0.2
 
@@ -257,14 +258,8 @@ def test_who_waits_is_served_before_the_push_is_answered(server, wire):
 
 def test_a_cache_hears_of_a_change_before_its_author(server, wire):
     cache = Wire(server.resp_port)
-    cache.send(request("HELLO", 3) + request("CLIENT", "TRACKING", "ON")).socket.recv(65536)
-    time.sleep(0.05)
-    cache.socket.setblocking(False)
-    try:
-        while True:
-            cache.socket.recv(65536)
-    except BlockingIOError:
-        pass
+    read_reply(cache.send(request("HELLO", 3) + request("CLIENT", "TRACKING", "ON")))
+    assert read_reply(cache) == "+OK"
     for _ in range(50):
         cache.socket.settimeout(10)
         cache.ask(GET, b"$1\r\n1\r\n")

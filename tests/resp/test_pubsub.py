@@ -8,6 +8,7 @@ import time
 import pytest
 import redis
 
+from tests.resp.replies import read_reply
 from tests.support.instance import wait_until
 
 
@@ -66,9 +67,8 @@ def test_subscribe_mode_of_resp2(wire):
 
 def test_resp3_may_do_both(wire):
     one, other = wire(), wire()
-    one.send(b"HELLO 3\r\n")
-    time.sleep(0.1)
-    assert one.socket.recv(4096).startswith(b"%7\r\n")
+    hello = read_reply(one.send(b"HELLO 3\r\n"))
+    assert (hello.kind, len(hello)) == ("%", 2 * 7)
     one.ask(b"SUBSCRIBE c3\r\nSET c3 1\r\n", b">3\r\n$9\r\nsubscribe\r\n$2\r\nc3\r\n:1\r\n+OK\r\n")
     other.ask(b"PUBLISH c3 hi\r\n", b":1\r\n")
     message = b">3\r\n$7\r\nmessage\r\n$2\r\nc3\r\n$2\r\nhi\r\n"

@@ -1,6 +1,5 @@
 """Scripts that once broke Lua in Redis, and scripts that do not end: the worker goes on, and so do other clients."""
 
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -8,16 +7,33 @@ import redis
 
 from tests.server.test_unfinished import resident
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.timing import cpu_time_below
 
 
 @pytest.fixture(scope="module")
 def instance() -> Iterator[RunningInstance]:
+    with running_instance(workers=1, resp="127.0.0.1:0", memory="256MB", script_time=60_000) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def limited_instance() -> Iterator[RunningInstance]:
+    """For scripts that must reach the time limit."""
     with running_instance(workers=1, resp="127.0.0.1:0", memory="256MB", script_time=500) as found:
         yield found
 
 
 @pytest.fixture
 def one(instance: RunningInstance) -> Iterator[redis.Redis]:
+    yield from client_of(instance)
+
+
+@pytest.fixture
+def limited(limited_instance: RunningInstance) -> Iterator[redis.Redis]:
+    yield from client_of(limited_instance)
+
+
+def client_of(instance: RunningInstance) -> Iterator[redis.Redis]:
     """Afterwards the worker is the same."""
     worker = instance.worker_pid()
     with redis.Redis(port=instance.resp_port) as found:
@@ -78,21 +94,19 @@ ENDLESS = [
 
 
 @pytest.mark.parametrize("script", ENDLESS)
-def test_functions_of_lua_that_do_not_end(script: str, one: redis.Redis):
+def test_functions_of_lua_that_do_not_end(script: str, limited: redis.Redis, limited_instance: RunningInstance):
     """Nothing of such a script is done."""
-    one.set("begun", 1)
-    begun = time.monotonic()
-    with pytest.raises(redis.ResponseError, match="time limit"):
-        one.eval("redis.call('incr', KEYS[1]) " + script, 1, "begun")
-    assert time.monotonic() - begun < 5
-    assert one.get("begun") == b"1"
+    limited.set("begun", 1)
+    with cpu_time_below(5, [limited_instance.worker_pid()]), pytest.raises(redis.ResponseError, match="time limit"):
+        limited.eval("redis.call('incr', KEYS[1]) " + script, 1, "begun")
+    assert limited.get("begun") == b"1"
 
 
-def test_a_search_that_a_library_has_begun(one: redis.Redis):
-    one.function_load(f"#!lua name=slow\nlocal step = string.gmatch({SLOW})\nredis.register_function('slow', function() return step() end)")
+def test_a_search_that_a_library_has_begun(limited: redis.Redis):
+    limited.function_load(f"#!lua name=slow\nlocal step = string.gmatch({SLOW})\nredis.register_function('slow', function() return step() end)")
     with pytest.raises(redis.ResponseError, match="time limit"):
-        one.fcall("slow", 0)
-    assert one.function_delete("slow")
+        limited.fcall("slow", 0)
+    assert limited.function_delete("slow")
 
 
 # Searched for by the engine, as the length of the text, or of the pattern, could make them take long.

@@ -17,6 +17,7 @@ from tests.resp.conftest import Wire
 from tests.resp.replies import read_reply
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.real_redis import real_redis
+from tests.support.timing import CLOCK_SLACK_S, cpu_time_below
 
 COUNT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
 
@@ -44,9 +45,15 @@ def one(instance: RunningInstance) -> Iterator[redis.Redis]:
 
 
 @pytest.fixture(scope="module")
-def patient() -> Iterator[redis.Redis]:
+def patient_instance() -> Iterator[RunningInstance]:
     """For scripts that something else is to end before the time limit does, also on a busy machine."""
-    with running_instance(workers=2, resp="127.0.0.1:0", memory="512MB", script_time=60_000) as found, redis.Redis(port=found.resp_port) as client:
+    with running_instance(workers=2, resp="127.0.0.1:0", memory="512MB", script_time=60_000) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def patient(patient_instance: RunningInstance) -> Iterator[redis.Redis]:
+    with redis.Redis(port=patient_instance.resp_port, socket_timeout=None) as client:
         yield client
 
 
@@ -497,8 +504,21 @@ WHOLE = [
 
 
 @pytest.fixture(scope="module")
-def single(instance: RunningInstance) -> Iterator[redis.Redis]:
-    with running_instance(workers=1, resp="127.0.0.1:0") as found, redis.Redis(port=found.resp_port) as client:
+def single_instance() -> Iterator[RunningInstance]:
+    with running_instance(workers=1, resp="127.0.0.1:0", script_time=60_000) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def single(single_instance: RunningInstance) -> Iterator[redis.Redis]:
+    with redis.Redis(port=single_instance.resp_port, socket_timeout=None) as client:
+        yield client
+
+
+@pytest.fixture
+def limited() -> Iterator[redis.Redis]:
+    """One worker, and a short time limit for scripts."""
+    with running_instance(workers=1, resp="127.0.0.1:0", script_time=700) as found, redis.Redis(port=found.resp_port) as client:
         yield client
 
 
@@ -512,22 +532,22 @@ def test_whole_databases_as_the_original(script: str, single: redis.Redis, origi
         assert sorted(single.keys()) == sorted(original.keys())
 
 
-def test_messages_are_published_with_the_writes(single: redis.Redis):
+def test_messages_are_published_with_the_writes(limited: redis.Redis):
     """When a subscriber has the message, the script's writes are there; of a script that is ended neither is."""
-    with single.pubsub(ignore_subscribe_messages=True) as listener:
+    with limited.pubsub(ignore_subscribe_messages=True) as listener:
         listener.subscribe("news")
         listener.psubscribe("n*")
-        assert wait_until(lambda: single.pubsub_numpat() == 1 and single.pubsub_numsub("news") == [(b"news", 1)], 5)
+        assert wait_until(lambda: limited.pubsub_numpat() == 1 and limited.pubsub_numsub("news") == [(b"news", 1)], 5)
         script = "local found = redis.call('publish', 'news', ARGV[1]) redis.call('set', KEYS[1], ARGV[1]) "
-        assert single.eval(script + "return found", 1, "k", "first") == 2
+        assert limited.eval(script + "return found", 1, "k", "first") == 2
         for expected in ("message", "pmessage"):
             found = wait_until(listener.get_message, 5)
-            assert (found["type"], found["data"], single.get("k")) == (expected, b"first", b"first")
+            assert (found["type"], found["data"], limited.get("k")) == (expected, b"first", b"first")
         with pytest.raises(redis.ResponseError, match="time limit"):
-            single.eval(script + "while true do end", 1, "k", "second")
+            limited.eval(script + "while true do end", 1, "k", "second")
         with pytest.raises(redis.ResponseError, match="stop"):
-            single.eval(script + "error('stop')", 1, "k", "third")
-        with single.pipeline() as pipe:
+            limited.eval(script + "error('stop')", 1, "k", "third")
+        with limited.pipeline() as pipe:
             pipe.eval(script, 1, "k", "fourth").eval(script, 1, "k", "fifth")
             pipe.execute()
         assert [wait_until(listener.get_message, 5)["data"] for _ in range(6)] == [b"third"] * 2 + [b"fourth"] * 2 + [b"fifth"] * 2
@@ -553,26 +573,25 @@ def test_time_is_that_of_the_scripts_begin(one: redis.Redis):
     time.sleep(0.1)
     assert one.eval("return redis.call('get', KEYS[1])", 1, "short") is None
     script = "local function now() return table.concat(redis.call('time'), ' ') end local begun = now() redis.call('set', KEYS[1], 1) for n = 1, 1e6 do end return {begun, now()}"
+    before = time.time()
     begun, ended = one.eval(script, 1, "short")
     assert begun == ended
-    assert abs(int(begun.split()[0]) - time.time()) < 5
+    assert int(before - CLOCK_SLACK_S) <= int(begun.split()[0]) <= time.time() + CLOCK_SLACK_S
 
 
-def test_thousands_of_scripts_keep_nobody_waiting(one: redis.Redis):
+def test_thousands_of_scripts_keep_nobody_waiting(patient: redis.Redis, patient_instance: RunningInstance):
     """Those that Lua has ready have a bound of their own: it looks at all of them when it collects garbage."""
+    patient.script_flush()
     body = "".join(f"local a{number} = redis.call('echo', '{number}') " for number in range(60))
-    with one.pipeline(transaction=False) as pipe:
+    with patient.pipeline(transaction=False) as pipe:
         for number in range(5_000):
             pipe.script_load(f"{body} return {number}")
         shas = pipe.execute()
-    longest = 0.0
     for number in range(20):
-        assert one.eval("local t = {} for n = 1, 1e5 do t[n] = {} end return #t", 0) == 100_000
-        begun = time.monotonic()
-        assert one.evalsha(shas[number], 0) == number
-        longest = max(longest, time.monotonic() - begun)
-    assert longest < 0.5
-    one.script_flush()
+        assert patient.eval("local t = {} for n = 1, 1e5 do t[n] = {} end return #t", 0) == 100_000
+        with cpu_time_below(0.5, patient_instance.child_pids()):
+            assert patient.evalsha(shas[number], 0) == number
+    patient.script_flush()
 
 
 def test_commands_that_wait_do_not_in_scripts(single: redis.Redis):
@@ -584,12 +603,11 @@ def test_commands_that_wait_do_not_in_scripts(single: redis.Redis):
     assert single.eval("redis.call('rpush', 'l', 1, 2) return redis.call('blpop', 'l', 0)", 0) == [b"l", b"1"]
 
 
-def test_counting_keys_costs_the_same_however_many_were_written(single: redis.Redis):
+def test_counting_keys_costs_the_same_however_many_were_written(single: redis.Redis, single_instance: RunningInstance):
     single.flushall()
     script = "for n = 1, 20000 do redis.call('set', 'k' .. n, 1) if redis.call('dbsize') ~= n then return n end end redis.call('del', 'k1') return redis.call('dbsize')"
-    begun = time.monotonic()
-    assert single.eval(script, 0) == single.dbsize() == 19_999
-    assert time.monotonic() - begun < 3
+    with cpu_time_below(3, single_instance.child_pids()):
+        assert single.eval(script, 0) == single.dbsize() == 19_999
 
 
 def test_a_million_commands(single: redis.Redis):

@@ -3,13 +3,13 @@
 import os
 import signal
 import socket
-import time
 
 import pytest
 import redis
 from redis.cache import CacheConfig
 
 import shmcache
+from tests.resp.replies import read_reply
 from tests.support.instance import wait_until
 
 from .conftest import Wire
@@ -26,9 +26,7 @@ ALL = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 def tracked(wire, client):
     """A connection in RESP3 that sends lines and sees exact replies."""
     one = wire()
-    one.send(b"hello 3\r\n")
-    time.sleep(0.05)
-    one.socket.recv(10_000)
+    read_reply(one.send(b"hello 3\r\n"))
 
     def ask(line: str, *answers: bytes) -> Wire:
         one.ask(line.encode() + b"\r\n" if line else b"", b"".join(answers))
@@ -63,6 +61,7 @@ def test_own_changes_are_told_with_the_reply(tracked, client, wire):
         one.ask(b"", b"$1\r\nx\r\n" + invalid("{k}"))
 
 
+@pytest.mark.alone
 def test_default_mode(tracked, client):
     tracked("client tracking on", OK)
     client.set("k", 1)
@@ -207,7 +206,7 @@ def test_redirect(wire, client, instance):
     listener.ask(b"", b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n$-1\r\n")
     listener.close()
     reader.ask(b"get k\r\n", b"$-1\r\n")
-    time.sleep(0.1)
+    wait_until(lambda: int(number) not in [int(other["id"]) for other in client.client_list()], what="the listener is gone")
     client.set("k", 1)
     reader.ask(b"ping\r\n", b"+PONG\r\n")
     # Noted when the log tells the gateway of the write, a moment after its reply.
@@ -250,13 +249,11 @@ def test_redis_py(instance):
         assert cached.get("k") == b"1" and cached.get("k") == b"1"
         assert cached.get_cache().size == 1
         other.set("k", "2")
-        time.sleep(0.1)
-        assert cached.get("k") == b"2"
+        wait_until(lambda: cached.get("k") == b"2")
         other.hset("h", "a", "1")
         assert cached.hget("h", "a") == b"1"
         other.hset("h", "a", "2")
-        time.sleep(0.1)
-        assert cached.hget("h", "a") == b"2"
+        wait_until(lambda: cached.hget("h", "a") == b"2")
 
 
 def test_never_missed_while_written(instance):
@@ -265,8 +262,7 @@ def test_never_missed_while_written(instance):
         for number in range(300):
             other.set(f"n{number % 7}", number)
             cached.get(f"n{number % 7}")
-        time.sleep(0.2)
-        assert [cached.get(f"n{n}") for n in range(7)] == [other.get(f"n{n}") for n in range(7)]
+        wait_until(lambda: all(cached.get(f"n{n}") == other.get(f"n{n}") for n in range(7)), what="the last values")
 
 
 def test_keys_of_scripts(tracked, client):

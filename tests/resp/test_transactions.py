@@ -146,8 +146,19 @@ def test_watch_sees_what_stamps_do_not(client, instance):
         assert outcome(lambda: other.set("w3", 1), "w1", "w2", "w3") is None
         assert outcome(lambda: other.set("w4", 1), "w1", "w2", "w3") == [True]
         assert outcome(lambda: other.flushall(), "w1", "w2", "w3") is None
-        other.set("w1", 1, px=30)
-        assert outcome(lambda: wait_until(lambda: not other.exists("w1")), "w1") is None
+        existed_when_watched = []
+
+        def let_expire():
+            existed_when_watched.append(other.exists("w1"))
+            wait_until(lambda: not other.exists("w1"), 30)
+
+        # On a busy machine, a short TTL may pass before WATCH.
+        for ttl_ms in (30, 300, 3000, 10_000):
+            other.set("w1", 1, px=ttl_ms)
+            found = outcome(let_expire, "w1")
+            if existed_when_watched[-1]:
+                break
+        assert found is None
 
 
 def test_slow_log(client):
