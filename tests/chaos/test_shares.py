@@ -48,6 +48,7 @@ def p99_ms(port: int, key: str) -> float:
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_others_have_their_turn() -> None:
     """Two clients that hammer keys of all shards: a third one, in the last shard, waits at most a few times as long as beside two ordinary ones."""
     with running_instance(workers=SHARDS, resp="127.0.0.1:0") as instance:

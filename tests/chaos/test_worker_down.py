@@ -42,6 +42,7 @@ def longest_gap(cache: shmcache.Client, seconds: float) -> tuple[int, float]:
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_local_reads_go_on_while_workers_are_down() -> None:
     """With all workers dead for seconds, every key is read as before; a write fails within its timeout, and
     succeeds once the supervisor goes on.

@@ -10,6 +10,7 @@ import pytest
 import shmcache
 from tests.support.instance import running_instance
 from tests.support.shifted_clock import ShiftedClock
+from tests.support.timing import CLOCK_SLACK_S
 from tests.support.wire import Wire, wire
 
 PROGRAM = """
@@ -20,9 +21,10 @@ for line in sys.stdin:
 """
 
 
-def server_time(connection: Wire) -> float:
+def assert_shift(connection: Wire, shift_s: float) -> None:
+    before = time.time()
     seconds, microseconds = connection.ask(["TIME"])[0]
-    return int(seconds) + int(microseconds) / 1e6
+    assert before - CLOCK_SLACK_S < int(seconds) + int(microseconds) / 1e6 - shift_s < time.time() + CLOCK_SLACK_S
 
 
 def test_jump_reaches_running_processes():
@@ -41,11 +43,12 @@ def test_jump_reaches_running_processes():
             for jump, shift in ((0, 0), (3600.5, 3600.5), (-7200.5, -3600), (3600, 0)):
                 clock.jump(jump)
                 assert clock.shift_s == shift
+                wall_before, monotonic_before = time.time(), time.monotonic()
                 process.stdin.write("\n")
                 process.stdin.flush()
                 *wall, monotonic = map(float, process.stdout.readline().split())
-                assert all(abs(seconds - time.time() - shift) < 1 for seconds in wall)
-                assert abs(monotonic - time.monotonic()) < 1
+                assert all(wall_before - CLOCK_SLACK_S < seconds - shift < time.time() + CLOCK_SLACK_S for seconds in wall)
+                assert monotonic_before <= monotonic <= time.monotonic()
 
 
 def test_instance_follows_its_clock():
@@ -55,15 +58,15 @@ def test_instance_follows_its_clock():
         running_instance(environment=clock.environment) as instance,
         wire(instance.tcp) as connection,
     ):
-        assert abs(server_time(connection) - time.time()) < 1
+        assert_shift(connection, 0)
         connection.ask(["SET", "stays", b"1"], ["SET", "goes", b"1", "EX", 600])
         clock.jump(-3600)
         time.sleep(0.002)
-        assert abs(server_time(connection) - time.time() + 3600) < 1
+        assert_shift(connection, -3600)
         assert connection.ask(["GET", "goes"]) == [b"1"]
         clock.jump(3600 + 700)
         time.sleep(0.002)
-        assert abs(server_time(connection) - time.time() - 700) < 1
+        assert_shift(connection, 700)
         assert connection.ask(["GET", "goes"], ["GET", "stays"]) == [None, b"1"]
 
 
@@ -109,4 +112,5 @@ def test_two_instances_have_two_clocks():
     with ShiftedClock() as ahead, running_instance(environment=ahead.environment) as one:
         ahead.jump(60)
         with running_instance() as other, wire(one.tcp) as first, wire(other.tcp) as second:
-            assert 59 < server_time(first) - server_time(second) < 61
+            assert_shift(first, 60)
+            assert_shift(second, 0)

@@ -114,6 +114,7 @@ def test_plain_wire_refuses_what_it_cannot(pair: Hosts):
     pair.wire().heal()
 
 
+@pytest.mark.alone
 def test_delay_is_what_was_asked(user_pair: Hosts):
     """30 ms each way are 60 ms there and back; healed, it is short again."""
     program(user_pair[1], echo.SERVE)
@@ -167,6 +168,7 @@ def test_corruption_stays_on_the_wire(user_pair: Hosts):
         echo.round_trip(connection, os.urandom(100_000))
 
 
+@pytest.mark.alone
 def test_rate_limits(user_pair: Hosts):
     """300 kB at 4 Mbit/s take 0.6 s, not less and not much more."""
     program(user_pair[1], echo.SERVE)

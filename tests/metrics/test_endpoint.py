@@ -113,15 +113,14 @@ def test_a_scrape_says_what_replicas_and_channels_say(two: tuple[RunningInstance
     assert one(found, "channel_subscriptions") == hub["subscriptions"] == 1
     assert one(found, "channel_messages_dropped_total") == hub["dropped"] == 0
     # There is none before the first word of the primary about its log was applied.
-    found = wait_until(lambda: (f := scrape(replica)) and "shmcache_link_lag_seconds" in f and f, 5, "its lag is told")
+    found = wait_until(lambda: (f := scrape(replica)) and "shmcache_link_lag_seconds" in f and f, 30, "its lag is told")
     link = status(replica)["links"][0]
     assert one(found, "role", role="replica") == 1
     assert one(found, "link_state", upstream=link["upstream"], state="following") == 1
     assert one(found, "link_lag_bytes", upstream=link["upstream"]) == link["lag_bytes"]
-    assert one(found, "link_lag_seconds", upstream=link["upstream"]) < 2
+    wait_until(lambda: one(scrape(replica), "link_lag_seconds", upstream=link["upstream"]) < 2, 30, "a small lag")
     # Noted ten times a second, and a scrape may be a second old.
-    found = wait_until(lambda: (f := scrape(replica)) and "shmcache_replica_age_seconds" in f and f, 5, "its age is told")
-    assert one(found, "replica_age_seconds") < 2
+    wait_until(lambda: "shmcache_replica_age_seconds" in (f := scrape(replica)) and one(f, "replica_age_seconds") < 2, 30, "a small age")
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ import pytest
 
 import shmcache
 from tests.support.disk_lives import Shards, read_back
-from tests.support.instance import RunningInstance, remove_objects, running_instance
+from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.movers import Movers
 
 COPIES = 60
@@ -38,7 +38,7 @@ def test_what_is_moved_between_shards_is_on_the_disk_once(tmp_path: Path, aof: s
         for workers in (3, 2, 3):
             before = movers.moves
             time.sleep(chance.uniform(0.8, 1.6))
-            assert movers.moves > before
+            wait_until(lambda before=before: movers.moves > before, 60, "a move")
             with contextlib.suppress(ProcessLookupError):
                 # A worker's successor is not there yet when the rest goes.
                 os.kill(instance.worker_pid(chance.randrange(len(instance.snapshot().shards))), signal.SIGKILL)

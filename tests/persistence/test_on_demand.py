@@ -83,7 +83,7 @@ def test_a_folder_that_cannot_be_made(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("policy", ["always", "everysec"])
+@pytest.mark.parametrize("policy", ["always", pytest.param("everysec", marks=pytest.mark.alone)])
 def test_an_append_only_file_from_now_on(instance: RunningInstance, client: redis.Redis, policy: str) -> None:
     client.set("before", 1)
     client.config_set("appendonly", "yes", "appendfsync", policy)

@@ -3,7 +3,7 @@
 import os
 import signal
 import threading
-import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -13,6 +13,8 @@ from shmcache.errors import NotEnoughReplicas, NotReplicated, ReadOnly, TooStale
 from shmcache.protocol.wire import codec, frames
 from tests.replication.pairs import pair, primary, relay_pid, replica, wait_caught_up
 from tests.support.instance import running_instance, wait_until
+from tests.support.room import stopped
+from tests.support.timing import assert_duration
 from tests.support.wire import wire
 
 
@@ -60,25 +62,21 @@ def test_the_workers_socket_holds_replies_like_a_line():
 
 @pytest.mark.slow
 def test_a_replica_that_stopped_does_not_hold_reads_or_other_writes():
-    with pair() as (one, two), shmcache.connect(one.url) as client:
-        os.kill(relay_pid(two), signal.SIGSTOP)
-        held: list[object] = []
-
-        def hold() -> None:
-            with shmcache.connect(one.url, ack=1, ack_timeout=1.5) as patient:
-                try:
-                    held.append(patient.set("held", 1))
-                except NotReplicated as error:
-                    held.append(error)
-
-        thread = threading.Thread(target=hold)
-        begun = time.monotonic()
-        thread.start()
-        for n in range(100):
-            client.set(f"k{n}", n)
-        assert time.monotonic() - begun < 1.4
-        thread.join()
-        assert isinstance(held[0], NotReplicated)
+    with (
+        pair() as (one, two),
+        shmcache.connect(one.url) as client,
+        shmcache.connect(one.url, ack=1, ack_timeout=50, timeout=60) as patient,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        with stopped(relay_pid(two)):
+            with pytest.raises(NotReplicated):
+                client.with_options(ack=1, ack_timeout=0.05).set("unacknowledged", 1)
+            held = pool.submit(patient.set, "held", 1)
+            wait_until(lambda: client.get("held"), 30, "the held write is executed")
+            for n in range(100):
+                client.set(f"k{n}", n)
+            assert not held.done()
+        assert held.result()
 
 
 @pytest.mark.slow
@@ -100,9 +98,11 @@ def test_wait_counts_the_replicas_that_have_everything():
         for n in range(1000):
             client.set(f"k{n}", n)
         assert client.wait(1, 5000) == 1
-        begun = time.monotonic()
-        assert client.wait(2, 200) == 1
-        assert 0.15 < time.monotonic() - begun < 3
+
+        def time_out() -> None:
+            assert client.wait(2, 200) == 1
+
+        assert_duration(time_out, at_least_s=0.15, below_s=3)
         assert client.execute_command("WAIT", 0, 100) == 1
         os.kill(relay_pid(two), signal.SIGSTOP)
         client.set("more", 1)

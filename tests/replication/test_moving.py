@@ -19,6 +19,21 @@ _SETTLED_S = 0.05
 """What a relay has sent is applied by then."""
 
 
+def check_settled(movers: Movers, client: shmcache.Client) -> None:
+    """The check takes several reads, and a slow replica may still apply records between them.
+
+    Repeating it hides no partial move: the missing part cannot arrive while the primary's relay is stopped.
+    """
+    until = time.monotonic() + 10
+    while True:
+        time.sleep(_SETTLED_S)
+        try:
+            return movers.check(client, has_acknowledged=False)
+        except AssertionError:
+            if time.monotonic() > until:
+                raise
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"compress": True}], ids=["plain", "compressed"])
 def test_at_no_moment_could_a_part_of_it_be_promoted(options: dict[str, bool]) -> None:
@@ -32,8 +47,7 @@ def test_at_no_moment_could_a_part_of_it_be_promoted(options: dict[str, bool]) -
                 time.sleep(chance.uniform(0.0, 0.02))
                 os.kill(relay, signal.SIGSTOP)
                 try:
-                    time.sleep(_SETTLED_S)
-                    movers.check(client, has_acknowledged=False)
+                    check_settled(movers, client)
                 finally:
                     os.kill(relay, signal.SIGCONT)
             assert movers.moves > STOPS

@@ -20,6 +20,7 @@ from shmcache.protocol.connections import curve
 from tests.security.conftest import Keys, make_keys, router_figures
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
+from tests.support.timing import NEVER_S
 from tests.support.wire import wire
 
 
@@ -74,12 +75,10 @@ def test_right_keys_work_on_the_command_line(secured: RunningInstance, keys: Key
 def test_unknown_client_is_refused_at_once_and_counted(secured: RunningInstance, keys: Keys) -> None:
     """A typed error long before the timeout, for both clients; the server counts and logs it."""
     before = router_figures(secured)["denied"]
-    started = time.monotonic()
     with pytest.raises(NotAuthorized, match="does not accept this client's key"):
-        shmcache.connect(secured.tcp, **keys.of_client("stranger"))
+        shmcache.connect(secured.tcp, timeout=NEVER_S, **keys.of_client("stranger"))
     with pytest.raises(NotAuthorized, match="does not accept this client's key"):
-        ask_async(secured.tcp, **keys.of_client("stranger"))
-    assert time.monotonic() - started < 2
+        ask_async(secured.tcp, timeout=NEVER_S, **keys.of_client("stranger"))
     figures = wait_until(
         lambda: (f := router_figures(secured))["handshakes_failed"] >= 2 and f, what="failures are counted"
     )

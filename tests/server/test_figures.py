@@ -66,9 +66,14 @@ def test_keyspace_tells_keys_with_a_deadline(instance: RunningInstance):
 
 def test_an_idle_worker_is_not_busy(instance: RunningInstance):
     """It looks for work all the time, which is no work."""
-    before = stats(instance)
-    time.sleep(0.5)
-    assert stats(instance)["busy_ns"] - before["busy_ns"] < 250_000_000
+
+    def is_mostly_idle() -> bool:
+        before = stats(instance)
+        time.sleep(0.5)
+        return stats(instance)["busy_ns"] - before["busy_ns"] < 250_000_000
+
+    # A worker that is preempted while it answers counts that time as busy.
+    wait_until(is_mostly_idle)
 
 
 @pytest.mark.slow

@@ -79,6 +79,7 @@ def test_data_survives_a_stop_and_a_restart() -> None:
         assert get_key(instance, b"k") is None
 
 
+@pytest.mark.alone
 def test_killed_worker_heals_with_its_data() -> None:
     """After `kill -9` of a worker its shard serves again within a second, under a later generation."""
     with running_instance() as instance:
@@ -97,6 +98,7 @@ def test_a_file_is_no_data_folder() -> None:
             assert refused(instance, data_dir=path) == (1, f"shmcache: cannot create the data directory {path}: a file is in its way\n")
 
 
+@pytest.mark.alone
 def test_killed_router_heals_at_the_same_port() -> None:
     """After `kill -9` of the router the same endpoint answers again within a second."""
     with running_instance() as instance:
@@ -109,6 +111,7 @@ def test_killed_router_heals_at_the_same_port() -> None:
         assert time.monotonic() - started < 1.0
 
 
+@pytest.mark.alone
 def test_request_during_a_workers_restart_waits_for_it() -> None:
     """The router holds a request for a shard that is just being repaired instead of refusing it."""
     with running_instance() as instance, wire(instance.tcp) as connection:

@@ -52,6 +52,7 @@ def prepare(connection: Wire, token: int, *commands: Any, decider: int = 0) -> A
     return [found[0], codec.decode_results(found[1]) if found[1] else None] if isinstance(found, list) else found
 
 
+@pytest.mark.alone
 def test_prepared_and_committed(cache, shards):
     """The decision makes what is prepared real here, the commit there; asked again both say the same."""
     token = next(_tokens)
@@ -82,6 +83,7 @@ def test_abandoned(cache, shards):
     assert shards[1].control("commit", token=next(_tokens), decider=0, options=b"") is None
 
 
+@pytest.mark.alone
 def test_a_lease_that_runs_out(cache, shards):
     """Nobody decides: the first shard gives up, the other one with it, and what waited is answered."""
     token = next(_tokens)
@@ -95,6 +97,7 @@ def test_a_lease_that_runs_out(cache, shards):
     assert (cache.get(keys[0]), cache.get(keys[1])) == (None, b"waited")
 
 
+@pytest.mark.alone
 def test_a_decision_that_is_not_told(cache, shards):
     """The coordinator dies after the first shard has committed: the other one sees it."""
     token = next(_tokens)
@@ -107,6 +110,7 @@ def test_a_decision_that_is_not_told(cache, shards):
 
 
 @pytest.mark.parametrize("is_decided", [False, True])
+@pytest.mark.alone
 def test_a_participant_is_killed(cache, shards, instance, is_decided):
     """Its successor does what was decided."""
     token = next(_tokens)
@@ -135,6 +139,7 @@ def test_the_decider_is_killed(cache, shards, instance):
         assert successor.control("decide", token=token, shards=[1], options=b"")[0] is False
 
 
+@pytest.mark.alone
 def test_asked_again_after_a_restart(cache, shards, instance):
     """The reply of an end was lost with its worker: the successor knows the last transaction."""
     token = next(_tokens)
@@ -168,6 +173,7 @@ def test_what_is_refused(cache, shards):
     assert cache.dbsize() == 0
 
 
+@pytest.mark.alone
 def test_too_many_wait(instance, shards):
     """What a held shard cannot keep is refused, and may be sent again."""
     assert prepare(shards[0], next(_tokens), ("GET", key_of(0)))[0]

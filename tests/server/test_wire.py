@@ -91,6 +91,7 @@ def test_expired_deadline_is_not_executed(connection: Wire) -> None:
     assert connection.ask(["PING"], deadline_us=60_000_000) == ["PONG"]
 
 
+@pytest.mark.alone
 def test_time_in_a_queue_counts(instance: RunningInstance) -> None:
     """What a worker finds in its queue after its deadline is not executed, though its sender said only what is left."""
     pid = instance.worker_pid()
@@ -187,8 +188,8 @@ def test_random_bytes_to_every_socket(instance: RunningInstance) -> None:
                     head = frames.pack_header(
                         flags=chance.choice((0, 1, 2, 3, 4)), slot=chance.randrange(16384)
                     )
-                    message = [os.urandom(chance.randrange(0, 60)) for _ in range(frames_count)]
-                    junk.send_multipart(chance.choice(([*message], [*message, head, os.urandom(20)])))
+                    message = [chance.randbytes(chance.randrange(0, 60)) for _ in range(frames_count)]
+                    junk.send_multipart(chance.choice(([*message], [*message, head, chance.randbytes(20)])))
     for target_endpoint in (instance.tcp, *(f"ipc://{path}" for path in ipc)):
         with wire(target_endpoint) as connection:
             assert connection.ask(["PING"]) == ["PONG"]
