@@ -1,4 +1,9 @@
-"""The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it."""
+"""The pytest plugin (docs/guides/testing.md). It does nothing until a setting or a test asks for it.
+
+Every pytest beside the package loads it, so it must import under pytest 6.2 and pluggy 0.13.
+"""
+
+from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
@@ -11,7 +16,7 @@ if TYPE_CHECKING:
     from .testing import Clock
 
 _ISOLATE = "shmcache_isolate"
-_SERVER = pytest.StashKey[str]()
+_servers: dict[pytest.Config, str] = {}
 """The URL of the session's server, once a test has asked for it."""
 
 
@@ -20,11 +25,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(_ISOLATE, text, type="bool", default=False)
 
 
-@pytest.hookimpl(wrapper=True)
+@pytest.hookimpl(hookwrapper=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]:
     """A wrapper runs before the plugins that import the application, such as pytest-django."""
     _isolate(early_config)
-    return (yield)
+    yield
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -52,11 +57,11 @@ class _EmptyForEachTest:
         from .testing import reset
 
         reset()
-        if _SERVER in pytestconfig.stash:
+        if pytestconfig in _servers:
             # A cache that the application has created during a test with `shmcache_server` stays there.
             # A test may have stopped the server.
             with contextlib.suppress(ShmcacheError):
-                _empty(pytestconfig.stash[_SERVER])
+                _empty(_servers[pytestconfig])
 
 
 def _empty(url: str) -> None:
@@ -69,7 +74,7 @@ def _empty(url: str) -> None:
 
 
 @pytest.fixture
-def shmcache_cache(pytestconfig: pytest.Config) -> "Iterator[Cache]":
+def shmcache_cache(pytestconfig: pytest.Config) -> Iterator[Cache]:
     """An empty `memory://` cache. With `shmcache_isolate` it has the data of the application's `Cache()`."""
     from .cache.sync import Cache
 
@@ -80,7 +85,7 @@ def shmcache_cache(pytestconfig: pytest.Config) -> "Iterator[Cache]":
 
 
 @pytest.fixture
-def shmcache_clock(pytestconfig: pytest.Config, shmcache_cache: "Cache") -> "Clock":
+def shmcache_clock(pytestconfig: pytest.Config, shmcache_cache: Cache) -> Clock:
     """The clock of `shmcache_cache`; with `shmcache_isolate`, of all the application's caches."""
     from .testing import Clock
 
@@ -92,9 +97,9 @@ def _shmcache_session_server(pytestconfig: pytest.Config) -> Iterator[str]:
     from .testing import temporary_server
 
     with temporary_server() as url:
-        pytestconfig.stash[_SERVER] = url
+        _servers[pytestconfig] = url
         yield url
-        del pytestconfig.stash[_SERVER]
+        del _servers[pytestconfig]
 
 
 @pytest.fixture
