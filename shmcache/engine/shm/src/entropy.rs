@@ -6,9 +6,13 @@
 /// 64 random bits. Each call is a system call.
 #[allow(unsafe_code)]
 pub fn random_u64() -> u64 {
+    extern "C" {
+        // glibc, musl and macOS all have it, but the crate libc does not declare it for musl.
+        fn getentropy(buffer: *mut libc::c_void, length: usize) -> libc::c_int;
+    }
     let mut bytes = [0u8; 8];
     // SAFETY: the call writes `bytes.len()` bytes to the buffer. It is not interrupted by signals.
-    let result = unsafe { libc::getentropy(bytes.as_mut_ptr().cast(), bytes.len()) };
+    let result = unsafe { getentropy(bytes.as_mut_ptr().cast(), bytes.len()) };
     assert!(result == 0, "getentropy failed: {}", std::io::Error::last_os_error());
     u64::from_le_bytes(bytes)
 }
