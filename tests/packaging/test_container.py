@@ -72,7 +72,7 @@ def test_the_image_is_small_and_whole(sh: Shell):
     assert int(sh("podman image inspect --format '{{.Size}}' shmcache")) < 300e6
     inside = "podman run --rm --entrypoint"
     sh(f"{inside} sh shmcache -c '! command -v cc'")
-    sh(f"{inside} python shmcache -c 'import cryptography.fernet, numpy, obstore, uvloop, zstandard'")
+    sh(f"{inside} python shmcache -c 'import cryptography.fernet, numpy, obstore, redis, uvloop, zstandard'")
     assert "Location: /opt/shmcache/" in sh(f"{inside} pip shmcache show shmcache")
 
 
