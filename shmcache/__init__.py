@@ -9,8 +9,12 @@ client.set("greeting", "hello", ex=60)
 client.get("greeting")                # b"hello", read from shared memory
 """
 
+import os.path as _path
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
+
+if _path.isdir(_path.join(__path__[0], "engine")):
+    import_module("._checkout", __name__).use_installed()
 
 from . import errors
 from .errors import ShmcacheError

@@ -2,6 +2,5 @@
 
 raise ImportError(
     "shmcache was imported from a source directory, and its native engine is not built. In a checkout, "
-    "run scripts/setup and use .venv/bin/python. To use an installed shmcache, start Python in another "
-    "directory (or with -P)"
+    "run `pip install .`, or run scripts/setup and use .venv/bin/python"
 )

@@ -6,5 +6,5 @@ from . import PREFIX
 
 if __name__ == "__main__":
     if not (PREFIX / "lib/libshmcache.so").exists():
-        sys.exit("this installation has no libshmcache: it is built only for Linux")
+        sys.exit(f"{PREFIX} has no libshmcache: `pip install .` builds it, only on Linux")
     print(PREFIX)
