@@ -46,6 +46,7 @@ _SITECUSTOMIZE = """
             file.write(point)
         _engine.arm_fail_point(point, chance.choice((0, 1, 5, 50)))
 
+    # A preloaded server may import this file late.
     # While it is armed nobody but workers is started: those that the tests end.
     if "shmcache.server" in sys.orig_argv:
         os.register_at_fork(after_in_child=arm)

@@ -2,7 +2,6 @@
 
 import importlib
 import json
-import subprocess
 import sys
 
 import pytest
@@ -10,6 +9,7 @@ import pytest
 from shmcache.cli.bench.common.timing import percentiles
 from shmcache.cli.bench.common.turns import void
 from shmcache.cli.bench.suite import BENCHMARKS
+from tests.support import preloaded
 
 
 @pytest.mark.slow_after_first
@@ -29,7 +29,7 @@ def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_pr
 @pytest.mark.slow
 def test_commands_are_compared_with_every_peer(redis_server_program: str):
     """Each row that is asked for has its peers, percentiles and ratios; a peer that is not here is named."""
-    found = json.loads(subprocess.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,remote,redis"]))["rows"]
+    found = json.loads(preloaded.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,remote,redis"]))["rows"]
     measured = [row for row in found if "peer missing" not in row["note"]]
     assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server", "bare pyzmq echo"}
     assert all(row["ratio"] > 0 for row in measured)
@@ -55,7 +55,7 @@ def test_percentiles_take_the_clock_off():
 @pytest.mark.slow
 def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
     command = [sys.executable, "-m", "shmcache.cli", "bench", "cache", "--json", "--seconds", "0.002", "--processes", "4"]
-    rows = json.loads(subprocess.check_output(command))["rows"]
+    rows = json.loads(preloaded.check_output(command))["rows"]
     assert all(row["value"] > 0 for row in rows)
     assert {row["peer"] for row in rows} >= {"diskcache", "dogpile.cache, Redis", "Django, Redis", "functools.lru_cache", "shm://"}
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}

@@ -1,17 +1,17 @@
 """`shmcache bench slowest` and `shmcache bench against`."""
 
 import json
-import subprocess
 import sys
 
 import pytest
 
 from shmcache.cli.bench.calls.against import interval, verdict
+from tests.support import preloaded
 
 
 def bench(*words):
     command = [sys.executable, "-m", "shmcache.cli", "bench", *words, "--json", "--seconds", "0.001"]
-    return json.loads(subprocess.check_output(command))
+    return json.loads(preloaded.check_output(command))
 
 
 def test_every_kind_of_call_has_its_slowest():

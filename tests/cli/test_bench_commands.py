@@ -2,7 +2,6 @@
 
 import json
 import socket
-import subprocess
 import sys
 import threading
 import time
@@ -12,6 +11,7 @@ import pytest
 from shmcache.cli.bench.commands import groups
 from shmcache.cli.bench.common import load
 from shmcache.cli.bench.common.contest import RunFailed
+from tests.support import preloaded
 
 
 @pytest.mark.parametrize(
@@ -26,7 +26,7 @@ def test_rows_have_a_ratio_and_cpu_times(
 ) -> None:
     monkeypatch.setenv("SHMCACHE_WORKERS", "1")  # on a busy machine, a cross-shard write can time out
     words = f"-m shmcache.cli bench commands --json --seconds 0.001 --rounds 1 --pipelines 1 --rows {rows}"
-    found = json.loads(subprocess.check_output([sys.executable, *words.split()]))["rows"]
+    found = json.loads(preloaded.check_output([sys.executable, *words.split()]))["rows"]
     measured = [row for row in found if not row["note"].startswith(("peer missing", "skipped"))]
     assert {"MULTI of 5 SETs", "BRPOP with data", "delete of 3"} <= {row["work"] for row in measured}, found
     for row in measured:

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from shmcache.cli.bench.host.observing import summary
+from tests.support import preloaded
 
 
 @pytest.mark.parametrize(("cost", "verdict"), [(1.005, "yes"), (1.02, "no")])
@@ -19,6 +20,6 @@ def test_a_slower_instance_and_a_pause_do_not_move_the_ratio(cost: float, verdic
 @pytest.mark.slow
 def test_it_runs():
     words = [sys.executable, "-m", "shmcache.cli", "bench", "observing", "--seconds", "2", "--curve", "--json"]
-    found = json.loads(subprocess.run(words, stdout=subprocess.PIPE, check=True, timeout=180).stdout)
+    found = json.loads(preloaded.run(words, stdout=subprocess.PIPE, check=True, timeout=180).stdout)
     assert [0 < row["low"] <= row["ratio"] <= row["high"] for row in found["rows"]] == [True] * 3
     assert set(found["observer_cores"]) == {"top", "scraper", "curve", "metrics process"}

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.support import preloaded
 from tests.support.instance import running_instance
 
 from .test_commands import shmcache
@@ -18,7 +19,7 @@ def test_publish_subscribe_and_stats():
         for url in (instance.url, instance.tcp):
             assert shmcache("publish", "news", "earlier", url=url).stdout == b"0\n"
             words = ["subscribe", "news", "--replay", "1", "--count", "2", "--url", url]
-            with subprocess.Popen(
+            with preloaded.Popen(
                 [sys.executable, "-m", "shmcache.cli", *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE
             ) as process:
                 assert process.stderr is not None

@@ -9,13 +9,14 @@ import pytest
 
 from shmcache.cli.bench import report
 from shmcache.cli.bench.cluster import acknowledged
+from tests.support import preloaded
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_every_row_is_measured(redis_server_program):
     command = [sys.executable, "-m", "shmcache.cli", "bench", "failover", "--rounds", "1", "--json"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+    with preloaded.Popen(command, stdout=subprocess.PIPE) as process:
         rows = {row["work"]: row for row in json.load(process.stdout)["rows"] if row["value"] is not None}
     assert process.returncode == 0
     assert rows["first write after the primary's death, median"]["peer_value"] > 0
@@ -29,7 +30,7 @@ def test_every_row_is_measured(redis_server_program):
 @pytest.mark.timeout(900)
 def test_every_row_of_several_sets_is_measured():
     words = "-m shmcache.cli bench sets --rounds 2 --requests 16 --json"
-    with subprocess.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
+    with preloaded.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
         rows = json.load(process.stdout)["rows"]
     assert process.returncode == 0
     assert [row["ratio"] > 0 for row in rows] == [True] * 6
@@ -40,7 +41,7 @@ def test_every_row_of_several_sets_is_measured():
 @pytest.mark.timeout(300)
 def test_the_control_plane_recovers_and_polls_are_smaller_than_full_reads():
     words = "-m shmcache.cli bench control-plane --sets 4 --seconds 2 --json"
-    output = subprocess.run([sys.executable, *words.split()], stdout=subprocess.PIPE, check=True).stdout
+    output = preloaded.run([sys.executable, *words.split()], stdout=subprocess.PIPE, check=True).stdout
     rows = {row["work"]: row["value"] for row in json.loads(output)["rows"]}
     assert 0 < rows["recovery: all new primaries are in etcd"] <= rows["recovery: all agents know them"]
     assert 0 < rows["one poll: reply"] < rows["one full read: reply"] / 2
@@ -51,7 +52,7 @@ def test_the_control_plane_recovers_and_polls_are_smaller_than_full_reads():
 @pytest.mark.timeout(300)
 def test_a_move_is_measured_and_a_missing_peer_is_named():
     words = "-m shmcache.cli bench moves --keys 2000 --replicas 0 --rounds 1 --json"
-    with subprocess.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
+    with preloaded.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
         move, slowest, *absent = json.load(process.stdout)["rows"]
     assert process.returncode == 0
     assert move["value"] > 0

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import subprocess
 import sys
 
 import pytest
@@ -16,6 +15,7 @@ from shmcache.protocol.shm.persistence import PersistenceRegion, State
 from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.cluster.simulation import settled
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
+from tests.support import preloaded
 from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
 
@@ -74,7 +74,7 @@ def stall_sync(source, target, begin):
 def command(instance, *words):
     line = [sys.executable, "-m", "shmcache.cli", *words]
     environment = os.environ | {"SHMCACHE_RUNTIME_DIR": str(instance.folder)}
-    return subprocess.run(line, capture_output=True, text=True, timeout=SETTLE_S, env=environment)
+    return preloaded.run(line, capture_output=True, text=True, timeout=SETTLE_S, env=environment)
 
 
 def keys_on_disk(folder):

@@ -4,7 +4,6 @@ import json
 import os
 import shlex
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from shmcache.cli.common import reply
 from shmcache.cli.moving import cluster_reading
 from shmcache.observation.cluster_status import read_status
 from shmcache.protocol.wire.slot_owners import text_of
+from tests.support import preloaded
 from tests.support.instance import wait_until
 from tests.support.markdown import shell_lines
 from tests.support.replica_set import SETTLE_S
@@ -123,7 +123,7 @@ def test_an_export_or_a_scan_fails_if_slots_move(grown, node, capsys, monkeypatc
 def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run):
     version = grown.registry().moves.version
     command = [sys.executable, "-m", "shmcache.cli", "cluster", "drain", "s1", "--name", node.name]
-    with subprocess.Popen([*command, "--timeout=30"], env=environment()) as process:
+    with preloaded.Popen([*command, "--timeout=30"], env=environment()) as process:
         wait_until(lambda: grown.registry().moves.version > version, SETTLE_S, "a queued move")
         process.send_signal(signal.SIGKILL)
     assert b"set s1 is removed: stop s1a" in run("drain", "s1").stdout

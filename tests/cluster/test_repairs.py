@@ -21,7 +21,7 @@ from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import NodeRecord, Report, SetState, canonical
 from tests.cluster.test_failover import fill, has_keys
 from tests.cluster.test_joining import refusal
-from tests.support import words
+from tests.support import preloaded, words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
@@ -180,7 +180,7 @@ def test_nothing_changes_if_the_primary_returns_during_the_question(etcd):
             stale = repairs.forced_failover(take_survey(access), "s0", None, "x")
             command = [sys.executable, "-m", "shmcache.cli", "cluster", "failover", "--accept-loss"]
             pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
-            with subprocess.Popen([*command, "--name", third.name, "--timeout=20"], **pipes) as asking:
+            with preloaded.Popen([*command, "--name", third.name, "--timeout=20"], **pipes) as asking:
                 assert b"will be the primary" in asking.stderr.readline()
                 primary.start()
                 wait_until(lambda: memory_of(third).role == "standby", SETTLE_S)

@@ -1,7 +1,6 @@
 """A real full disk under a real instance: what is refused, what goes on, and that it goes on by itself when there is space."""
 
 import os
-import subprocess
 import sys
 from collections.abc import Iterator
 
@@ -13,6 +12,7 @@ from shmcache.persistence.files import OS_FILES
 from shmcache.persistence.origin import say_restored
 from tests.metrics.test_endpoint import scrape
 from tests.persistence.test_restart import begin_cold, keeper_call
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.small_disk import SmallDisk, small_disk
 
@@ -39,9 +39,9 @@ def write_until_refused(client: shmcache.Client, written: dict[str, bytes]) -> N
 def check_it_is_told(instance: RunningInstance) -> None:
     """By everything that an operator looks at."""
     command = [sys.executable, "-m", "shmcache.cli"]
-    found = subprocess.run([*command, "status", instance.name], capture_output=True, text=True, check=True)
+    found = preloaded.run([*command, "status", instance.name], capture_output=True, text=True, check=True)
     assert "disk of the append-only file is full; writes are refused" in found.stdout
-    found = subprocess.run([*command, "doctor"], capture_output=True, text=True, check=False)
+    found = preloaded.run([*command, "doctor"], capture_output=True, text=True, check=False)
     assert found.returncode == 1
     assert f"FAIL  append-only file of {instance.name}" in found.stdout
     rows = scrape(instance)["shmcache_aof_state"]

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import subprocess
 import sys
 import threading
 
@@ -11,6 +10,7 @@ import pytest
 import shmcache
 from shmcache.server.common import exit_codes
 from tests.persistence.calls import begin_cold, keeper_call
+from tests.support import preloaded
 from tests.support.instance import instance_folder, role_of, wait_until
 from tests.support.small_disk import small_disk
 
@@ -111,7 +111,7 @@ def test_full_disk_is_reported_and_a_warm_start_saves_the_writes(count):
         disk.fill()
         write(instance, data)
         command = [sys.executable, "-m", "shmcache.cli", "stop", instance.name, "--purge"]
-        stopped = subprocess.run(command, capture_output=True, text=True, check=False)
+        stopped = preloaded.run(command, capture_output=True, text=True, check=False)
         assert stopped.returncode == 1
         assert "not on disk" in stopped.stderr and "No space left" in stopped.stderr
         assert instance.stop() == exit_codes.UNSAVED

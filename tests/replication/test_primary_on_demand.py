@@ -1,7 +1,6 @@
 """Any instance that listens takes replicas. One that gets no data says so, and why, until it has some."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from shmcache.errors import NotEnoughReplicas
 from shmcache.protocol.shm.replication import ReplicationRegion
 from shmcache.server.supervisor.plan import make_plan, relay_settings
 from tests.replication.pairs import replica, role, status, wait_caught_up
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 
 
@@ -83,7 +83,7 @@ def test_min_replicas_of_redis() -> None:
             assert client.get("k") is None
             if attempt == "at once":
                 pid = one.child_pid("relay")
-                subprocess.run(["kill", "-9", str(pid)], check=True)
+                preloaded.run(["kill", "-9", str(pid)], check=True)
                 wait_until(lambda pid=pid: one.child_pid("relay") not in (0, pid), 20)
                 wait_until(lambda: role(one) == "primary", 20)
             elif attempt == "after the relay":
@@ -118,5 +118,5 @@ def test_where_replicas_are_taken(options: dict[str, str], address: str) -> None
 
 def test_status_as_json() -> None:
     with running_instance() as one:
-        found = subprocess.run([sys.executable, "-m", "shmcache.cli", "status", one.name, "--json"], capture_output=True, check=True)
+        found = preloaded.run([sys.executable, "-m", "shmcache.cli", "status", one.name, "--json"], capture_output=True, check=True)
         assert json.loads(found.stdout)["replication"] is None

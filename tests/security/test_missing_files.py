@@ -1,7 +1,6 @@
 """A security option that names a missing file stops the start, or causes warnings that name similar files."""
 
 import json
-import subprocess
 import sys
 
 import pytest
@@ -9,6 +8,7 @@ import redis
 
 from shmcache.config import OPTIONS, load
 from shmcache.server.supervisor.security_findings import missing_files
+from tests.support import preloaded
 from tests.support.instance import running_instance
 
 FILE_OPTIONS = [
@@ -36,7 +36,7 @@ def test_a_dangling_link_is_missing_and_a_literal_key_is_no_file(tmp_path):
 
 def acl_checks(instance):
     command = [sys.executable, "-m", "shmcache.cli", "doctor", instance.name, "--json"]
-    checks = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)["checks"]
+    checks = json.loads(preloaded.run(command, capture_output=True, check=False).stdout)["checks"]
     return [check for check in checks if check["name"].startswith("--resp-acl-file")]
 
 

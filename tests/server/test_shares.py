@@ -3,7 +3,6 @@
 import contextlib
 import itertools
 import random
-import subprocess
 import sys
 import threading
 import time
@@ -23,6 +22,7 @@ from shmcache.protocol.wire import control
 from shmcache.server.supervisor.regions import list_objects
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
 from tests.replication.test_two_way import mesh
+from tests.support import preloaded
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.room import stats, stopped
@@ -159,7 +159,7 @@ def test_a_replica_and_its_promotion_keep_a_shard_above_its_share():
             wait_until(lambda: sum(figures(replica, "keys")) == keys, WAIT_S, "the full sync")
             await_room(replica, 48)
             primary.stop()
-            subprocess.run([sys.executable, "-m", "shmcache.cli", "promote", replica.name], check=True)
+            preloaded.run([sys.executable, "-m", "shmcache.cli", "promote", replica.name], check=True)
             with shmcache.connect(replica.url, timeout=WAIT_S) as client:
                 assert client.set(tag_of(0, 2), VALUE) and client.dbsize() == keys + 1
 
@@ -211,7 +211,7 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
         sampled_limits(instance) as seen,
     ):
         words = [sys.executable, "-c", LOAD, instance.url, str(run_seed()), *tags]
-        load = subprocess.Popen(words)
+        load = preloaded.Popen(words)
         try:
             for victim in ["worker", "worker", "supervisor", "worker", "reader"] * 4:
                 # A limit has just changed, so a move is probably under way.
@@ -225,7 +225,7 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
                 elif victim == "reader":
                     load.kill()
                     load.wait()
-                    load = subprocess.Popen(words)
+                    load = preloaded.Popen(words)
                 else:
                     instance.kill()
                     instance.start()
@@ -307,7 +307,7 @@ def test_a_promotion_evicts_nothing_before_the_limits_have_followed():
         with stopped(replica.pid), shmcache.connect(primary.url, timeout=WAIT_S) as client:
             client.set("large", bytes(30 * MB))
             wait_until(lambda: sum(figures(replica, "keys")), WAIT_S, "the key arrives")
-            subprocess.run([sys.executable, "-m", "shmcache.cli", "promote", replica.name], check=True)
+            preloaded.run([sys.executable, "-m", "shmcache.cli", "promote", replica.name], check=True)
         await_room(replica, 48)
         assert dbsize(replica) == 1
 

@@ -3,15 +3,17 @@
 preloaded.py is the other side. Only the standard library is imported here, besides the product.
 """
 
+import atexit
 import ctypes
 import faulthandler
 import gc
-import importlib
+import importlib.util
 import json
 import os
 import runpy
 import socket
 import sys
+import threading
 
 REQUEST_BYTES_MAX = 1 << 17
 
@@ -24,7 +26,8 @@ def preload(module):
         names = ["shmcache.server.supervisor.start", *(k.module for k in kinds if type(k).__name__ == "Kind")]
     else:
         groups = importlib.import_module("shmcache.cli.app")._GROUPS
-        names = ["shmcache.client", "shmcache.config", *(f"shmcache.cli.{group}" for group in groups)]
+        names = ["shmcache.client.blocking", "shmcache.config", "rich.console", "rich.progress", "rich.table"]
+        names += [f"shmcache.cli.{group}" for group in groups]
     for name in names:
         importlib.import_module(name)
     # A garbage collection in a fork would copy every page.
@@ -66,10 +69,30 @@ def become(request, fds):
         faulthandler.enable()
     sys.argv[1:] = request["arguments"]
     sys.modules["setproctitle"].setproctitle(request["title"])
+    if request["has_session"]:
+        os.setsid()
+    if request["hook"]:
+        spec = importlib.util.spec_from_file_location("sitecustomize", request["hook"])
+        spec.loader.exec_module(importlib.util.module_from_spec(spec))
+    if sys.argv[1:2] == ["bench"]:
+        importlib.import_module("tests.support.preloaded").use_in_benchmarks()
+
+
+def run(module):
+    """Exit as Python does, but without freeing every object, which would copy all of the fork's pages."""
+    try:
+        runpy.run_module(module, run_name="__main__", alter_sys=True)
+    except SystemExit as end:
+        if not isinstance(end.code, int) or threading.active_count() > 1:
+            raise
+        atexit._run_exitfuncs()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(end.code)
 
 
 if __name__ == "__main__":
     main_module, control_fd = sys.argv[1:]
     preload(main_module)
     become(*await_request(socket.socket(fileno=int(control_fd))))
-    runpy.run_module(main_module, run_name="__main__", alter_sys=True)
+    run(main_module)

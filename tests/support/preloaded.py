@@ -15,12 +15,15 @@ import socket
 import subprocess
 import sys
 import threading
+import types
 from pathlib import Path
 
 MODULES = ("shmcache.server", "shmcache.cli")
 SERVERS_MAX = 4
-_PLAIN_OPTIONS = {"stdin", "stdout", "stderr", "env", "cwd", "text"}
+_PLAIN_OPTIONS = {"stdin", "stdout", "stderr", "env", "cwd", "text", "start_new_session"}
 _START_VARIABLES = re.compile(r"LD_|MALLOC_|LANG|LC_|TZ$|PYTHON(?!FAULTHANDLER)")
+_LATE_HOOK = "# A preloaded server may import this file late."
+"""A `sitecustomize.py` with this line does not need a new interpreter."""
 _PR_SET_CHILD_SUBREAPER = 36
 
 _home = (os.getpid(), os.readlink("/proc/thread-self/ns/net"))
@@ -103,6 +106,12 @@ def _start_variables(environment):
 _start_environment = _start_variables(os.environ)
 
 
+def _late_hook(environment):
+    """The `sitecustomize.py` in PYTHONPATH, if a fork may run it."""
+    path = Path(environment.get("PYTHONPATH") or os.devnull, "sitecustomize.py")
+    return str(path) if path.exists() and _LATE_HOOK in path.read_text() else None
+
+
 def _parse(command):
     """The paths of the namespaces, the module and its arguments. None for other commands."""
     words, namespaces = list(map(str, command)), []
@@ -120,9 +129,13 @@ def _parse(command):
 class Popen(subprocess.Popen):
     def __init__(self, command, **options):
         self._environment = dict(os.environ if options.get("env") is None else options["env"])
+        self._hook, self._has_session = _late_hook(self._environment), options.get("start_new_session")
+        variables = _start_variables(self._environment)
+        if self._hook:
+            del variables["PYTHONPATH"]
         can_fork = (
             options.keys() <= _PLAIN_OPTIONS
-            and _start_variables(self._environment) == _start_environment
+            and variables == _start_environment
             and (os.getpid(), os.readlink("/proc/thread-self/ns/net")) == _home
         )
         self._parsed = _parse(command) if can_fork else None
@@ -140,6 +153,8 @@ class Popen(subprocess.Popen):
             "arguments": words,
             "title": " ".join([sys.executable, "-m", module, *words]),
             "env": {name: os.fspath(value) for name, value in self._environment.items()},
+            "hook": self._hook,
+            "has_session": self._has_session,
             "cwd": os.path.abspath(self._directory),
         }
         with contextlib.ExitStack() as stack:
@@ -166,3 +181,14 @@ def run(command, *, input=None, capture_output=False, timeout=None, check=False,
     if check:
         done.check_returncode()
     return done
+
+
+def check_output(command, **options):
+    return run(command, stdout=subprocess.PIPE, check=True, **options).stdout
+
+
+def use_in_benchmarks():
+    """The benchmarks of this process get their servers as forks."""
+    from shmcache.cli.bench.common import launcher
+
+    launcher.subprocess = types.SimpleNamespace(**vars(subprocess) | {"Popen": Popen})

@@ -74,6 +74,7 @@ def install_hooks():
         reach("dropping")
 
 
+# A preloaded server may import this file late.
 if "shmcache.server" in sys.orig_argv:
     os.register_at_fork(after_in_child=install_hooks)
 elif "shmcache.server.child" in sys.orig_argv:
