@@ -34,6 +34,7 @@ POLICIES: Final[tuple[str, ...]]
 """Names of the eviction policies, as in Redis' `maxmemory-policy`."""
 FAIL_POINTS: Final[tuple[str, ...]]
 """Named places inside the engine's mutations where `arm_fail_point` may end the process."""
+HAS_ASSERTIONS: Final[bool]
 DEBUG_BUILD: Final[bool]
 BOOT_CLOCK: Final[int]
 """For `time.clock_gettime`: the monotonic clock that goes on while the host is suspended."""

@@ -4,18 +4,28 @@ import faulthandler
 import gc
 import os
 import posix
+import random
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from shmcache._engine import HAS_ASSERTIONS
+from tests.support import preloaded
+from tests.support.hypothesis_profile import load_hypothesis_profile
 from tests.support.programs import program_or_skip
+from tests.support.seeds import SEED_VARIABLE, run_seed
 from tests.support.tiers import LONG_VARIABLE
+
+pytest_plugins = ["tests.support.leaks", "tests.support.verdicts"]
 
 HUNG_S = 120
 """Seconds after its time limit at which a test's process is ended. pytest-timeout interrupts a test by a signal, once: one that hangs in
 native code, or again while it cleans up, would hold up the whole run without a word of where."""
 
+_FIRST = {name: rank for rank, name in enumerate(Path(__file__).with_name("longest.txt").read_text().split())}
+"""These files start first, so that no process is left with one of them at the end."""
 _stderr = pytest.StashKey[int]()
 _long_only = pytest.StashKey[dict[str, str]]()
 
@@ -35,11 +45,18 @@ def pytest_configure(config: pytest.Config) -> None:
     os.kill = _kill_one
     if config.getoption("--long"):
         os.environ[LONG_VARIABLE] = "1"
+        os.environ.setdefault(SEED_VARIABLE, str(random.randrange(1 << 30)))
+    load_hypothesis_profile(config)
+    preloaded.use_in_benchmarks()
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's `&`. Programs that are to hear Ctrl-C would inherit it.
         signal.signal(signal.SIGINT, signal.default_int_handler)
     with config.pluginmanager.getplugin("capturemanager").global_and_fixture_disabled():
         config.stash[_stderr] = os.dup(2)
+
+
+def pytest_report_header() -> str:
+    return f"{SEED_VARIABLE}={run_seed()}, the {'checked' if HAS_ASSERTIONS else 'optimised'} engine"
 
 
 @pytest.hookimpl(wrapper=True)
@@ -69,6 +86,7 @@ def _lacks_its_server(item: pytest.Item) -> bool:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Runs before `-m` selects, so that `-m slow` sees the marks that are added here."""
     items[:] = [item for item in items if not _lacks_its_server(item)]
+    items.sort(key=lambda item: _FIRST.get(item.nodeid.partition("::")[0], len(_FIRST)))
     marks = [(_function_of(item), item.get_closest_marker("long")) for item in items]
     in_ci = {function for function, mark in marks if mark is None}
     config.stash[_long_only] = {function: "".join(mark.args) for function, mark in marks if function not in in_ci}
@@ -77,20 +95,27 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     chosen, left_out, seen = [], [], set()
     for item in items:
         function = _function_of(item)
-        if item.get_closest_marker("slow_after_first") and function in seen:
+        if item.get_closest_marker("alone") or (item.get_closest_marker("slow_after_first") and function in seen):
             item.add_marker("slow")
         seen.add(function)
         is_named = any(word.startswith(function) for word in config.args)
         is_too_slow = item.get_closest_marker("slow") and not (is_named or config.getoption("--slow"))
-        (left_out if is_too_slow or item.get_closest_marker("long") else chosen).append(item)
+        is_long = item.get_closest_marker("long") or item.get_closest_marker("older_release")
+        (left_out if is_too_slow or is_long else chosen).append(item)
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = chosen
 
 
-def pytest_collection_finish() -> None:
-    # Otherwise each full garbage collection would traverse all modules and thousands of test items.
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Otherwise each full garbage collection would traverse all modules and thousands of test items."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture

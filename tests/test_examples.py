@@ -35,7 +35,7 @@ WITH_ADAPTERS = ROOT / "docs/guides/local-reads.md"
 """tests/library/test_adapters.py runs its shell lines and its other languages."""
 
 EXEMPT = {
-    "pip install .": "tests/packaging/test_distributions.py::test_wheel_works_without_rust",
+    "pip install .": "tests/packaging/test_distributions.py::test_pip_installs_all_of_a_clone",
     "scripts/test": "scripts/test",
 }
 """Commands that cannot run here -> the test that covers them. `scripts/test` is how CI runs this file."""

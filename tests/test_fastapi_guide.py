@@ -20,7 +20,7 @@ import shmcache
 from tests.support.instance import START_S_MAX, STOP_S_MAX, remove_objects, wait_until
 from tests.support.markdown import named_files, shell_lines
 from tests.support.ports import free_port
-from tests.support.programs import program_or_skip
+from tests.support.programs import program_or_skip, skip_for_lack
 from tests.support.words import environment
 
 PAGE = Path(__file__).resolve().parents[1] / "docs/guides/fastapi.md"
@@ -111,7 +111,7 @@ def test_the_tests_of_the_guide_pass_without_a_server(project: Project) -> None:
 
 def test_a_reload_keeps_results_unless_their_code_has_changed(project: Project) -> None:
     if project.run(OWN_DEV_SHM.format("true")).returncode:
-        pytest.skip("needs mount and pid namespaces")
+        skip_for_lack("root, for mount and pid namespaces")
     port, ready = free_port(), "Application startup complete"
     log = project.start(OWN_DEV_SHM.format(f"{command('--reload')} --port {port}"), ready, signal.SIGKILL)
     site = project.browser(port)

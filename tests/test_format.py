@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.checkout import commit_or_skip, project_files
 from tests.support.programs import program_or_skip
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -31,18 +32,17 @@ def renamed(names, root=ROOT, since=LAST_UNCHECKED_COMMIT):
 
 @functools.cache
 def exempt():
+    commit_or_skip(LAST_UNCHECKED_COMMIT)
     return renamed(LISTED)
 
 
-def checked(*patterns):
-    listed = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *patterns)
-    assert listed.stdout, listed.stderr
-    return [name for name in listed.stdout.splitlines() if name not in exempt() and (ROOT / name).exists()]
+def checked(*endings):
+    return [name for name in project_files() if name.endswith(endings) and name not in exempt()]
 
 
 def test_python_is_formatted():
     for check in (["format", "--check"], ["check", "--select", "E501", "--output-format", "concise"]):
-        found = run(sys.executable, "-m", "ruff", *check, "--no-cache", *checked("*.py", "*.pyi"))
+        found = run(sys.executable, "-m", "ruff", *check, "--no-cache", *checked(".py", ".pyi"))
         assert found.returncode == 0, found.stdout + found.stderr
 
 
@@ -50,18 +50,23 @@ def test_rust_is_formatted(monkeypatch):
     """Through stdin, because rustfmt would also check the modules that a named file declares."""
     cargo_bin = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / "bin"
     monkeypatch.setenv("PATH", str(cargo_bin), prepend=os.pathsep)
+    # Not rustup's proxy, which takes longer to start than rustfmt takes for a file.
+    monkeypatch.setenv("PATH", run("rustc", "--print", "sysroot").stdout.strip() + "/bin", prepend=os.pathsep)
     rustfmt = [program_or_skip("rustfmt"), "--edition", "2021", "--config-path", "shmcache/engine"]
-    texts = {name: (ROOT / name).read_text() for name in checked("*.rs")}
+    texts = {name: (ROOT / name).read_text() for name in checked(".rs")}
     assert not [name for name, text in texts.items() if run(*rustfmt, input=text).stdout != text]
 
 
 def test_the_list_of_exempt_files_only_shrinks():
+    commit_or_skip(LAST_UNCHECKED_COMMIT)
     older = run("git", "ls-tree", "-r", "--name-only", LAST_UNCHECKED_COMMIT)
     assert not exempt() - renamed(older.stdout.splitlines()), f"new files are not exempt {older.stderr}"
     assert not [name for name in exempt() if not (ROOT / name).exists()], "remove these from the list"
 
 
 def test_an_exemption_follows_renames(tmp_path):
+    program_or_skip("git")
+
     def git(*words):
         done = run("git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@localhost", *words)
         assert done.returncode == 0, done.stderr

@@ -11,6 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 import shmcache
+from tests.support.checkout import project_files
 
 ROOT = Path(__file__).resolve().parents[1]
 SERVER = ROOT / "shmcache/server"
@@ -21,7 +22,7 @@ RUST = sorted((ROOT / "shmcache/engine").glob("*/src/**/*.rs"))
 UNFINISHED = ("TO" + "DO", "FIX" + "ME", "XX" + "X")
 
 LAYERS = (
-    {"errors", "limits", "_engine", "text_files"},
+    {"errors", "limits", "_checkout", "_engine", "text_files"},
     {"protocol"},
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
@@ -203,7 +204,7 @@ def test_the_owner_has_at_most_50_fields():
 
 def test_named_source_files_exist():
     """A path in backticks, in a page or a comment, is the end of a real file's path."""
-    files = ["/" + path for path in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).split()]
+    files = ["/" + path for path in project_files()]
     ends = {path[at:] for path in files for at, letter in enumerate(path) if letter == "/"}
     pages = [*(ROOT / "docs/internals").glob("*.md"), ROOT / "CONTRIBUTING.md"]
     named = {(name(path), found) for path in SOURCES + RUST + pages for found in re.findall(r"`([\w/]+\.(?:rs|py))`", path.read_text())}

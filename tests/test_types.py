@@ -34,9 +34,9 @@ def mypy(*arguments: str, cwd: Path) -> None:
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-def test_mypy_finds_nothing(tmp_path: Path):
+def test_mypy_finds_nothing():
     """With the settings of pyproject.toml: strict, the whole package."""
-    mypy("--cache-dir", str(tmp_path), cwd=ROOT)
+    mypy(cwd=ROOT)
 
 
 def program_of(page: Path) -> str:

@@ -10,7 +10,7 @@ import pytest
 from dogpile.cache import register_backend
 
 import shmcache
-from tests.support.releases import release_python
+from tests.support.releases import LATEST, cases, release_python
 
 register_backend("projects", "shmcache.dogpile", "Backend")
 
@@ -173,7 +173,8 @@ if __name__ == "__main__":
 
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-def test_an_earlier_release_has_the_same_keys_and_reads_the_same_values(instance, prefix, tmp_path):
+@pytest.mark.parametrize("release", cases("2663ed6", LATEST))
+def test_an_earlier_release_has_the_same_keys_and_reads_the_same_values(instance, prefix, tmp_path, release):
     (tmp_path / "main.py").write_text("""
 import collections, dataclasses, datetime, enum, fractions, functools, sys, threading
 import numpy, shmcache
@@ -205,7 +206,7 @@ print([function.key(value) for function in functions for value in values])
 print(*[stored(kind, round) for kind in range(5)], cache.view(stored.key(3, round)), functions[-1](round))
 stored.cache_clear() if writer == "last" else None
 """)
-    run = functools.partial(output, release_python("2663ed6"), tmp_path / "main.py", instance.url, prefix)
+    run = functools.partial(output, release_python(release), tmp_path / "main.py", instance.url, prefix)
     new = functools.partial(output, sys.executable, tmp_path / "main.py", instance.url, prefix)
     assert run("old", "1") == new("new", "1")
     assert new("new", "2") == run("last", "2")

@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from shmcache import _engine
 from shmcache.cache.encoding.values import Codec, Envelope, envelope_of
 from shmcache.errors import DataError
+from tests.support.tiers import scaled
 
 FIXTURE = Path(__file__).parents[1] / "fixtures/cache-values-1.json"
 EVERYDAY = [
@@ -62,7 +63,7 @@ hashables = st.recursive(
 
 
 @pytest.mark.slow
-@settings(derandomize=True, database=None, deadline=None, max_examples=150, suppress_health_check=list(HealthCheck))
+@settings(derandomize=True, database=None, deadline=None, max_examples=scaled(50, 150), suppress_health_check=list(HealthCheck))
 @given(st.recursive(hashables, lambda inner: st.lists(inner) | st.sets(hashables) | st.dictionaries(hashables, inner), max_leaves=8))
 def test_random_values(local, value):
     local["k"] = value

@@ -1,6 +1,5 @@
 """A client on the server's host whose monotonic clocks are behind or ahead, as in a restored container."""
 
-import os
 import subprocess
 import sys
 
@@ -15,7 +14,7 @@ from shmcache.protocol.shm.regions import unlink_region
 from shmcache.protocol.wire.clocks import now_us
 from shmcache.protocol.wire.membership import SetState
 from tests.support.instance import running_instance
-from tests.support.programs import program_or_skip
+from tests.support.programs import program_or_skip, skip_for_lack
 
 SHIFT_S = 40
 TIMEOUT_S = 20
@@ -65,9 +64,7 @@ def shifted():
         return done.stdout.strip()
 
     if subprocess.run([*command(-SHIFT_S), "true"], check=False).returncode:
-        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(
-            "time namespaces need root and Linux 5.6"
-        )
+        skip_for_lack("root and Linux 5.6, for time namespaces")
     return run
 
 

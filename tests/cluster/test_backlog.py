@@ -18,6 +18,7 @@ from tests.cluster.named_hosts import named_hosts
 from tests.replication.pairs import wait_equal
 from tests.support.collections import fill_collections
 from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.tiers import scaled
 
 KEYS = 2_000
 HISTORY = 7
@@ -142,7 +143,7 @@ def test_unplanned_failovers_under_load_need_no_full_sync_of_the_third_node():
     with named_hosts() as place:
         nodes = place.nodes
         fill(nodes)
-        for turn in range(6):
+        for turn in range(scaled(2, 6)):
             with Load(nodes) as load:
                 primary, *replicas = nodes.settle()
                 before = [node.log().count("full sync started") for node in replicas]

@@ -17,7 +17,7 @@ from shmcache.protocol.wire import control, frames
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, bitmap_of
 from tests.cluster.test_foreign_keys import send
 from tests.support.instance import wait_until
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python
+from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.room import waiting
 from tests.support.sharded import sharded_cluster
@@ -134,7 +134,7 @@ for call in (lambda: client.get(sys.argv[2]), client.dbsize, client.scan, client
 
 
 @pytest.mark.timeout(2 * BUILD_S_MAX)
-@pytest.mark.parametrize("release", EARLY_RELEASES)
+@pytest.mark.parametrize("release", cases(*EARLY_RELEASES))
 def test_an_attached_client_of_an_earlier_release_gets_errors(release, request, tmp_path):
     python = release_python(release)
     one = request.getfixturevalue("one")

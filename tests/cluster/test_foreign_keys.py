@@ -12,7 +12,7 @@ from shmcache.errors import CrossSlot, WrongSet
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import wait_until
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python
+from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 
@@ -225,7 +225,7 @@ if hasattr(shmcache, "Cache"):
 
 @pytest.mark.slow
 @pytest.mark.timeout(2 * BUILD_S_MAX)
-@pytest.mark.parametrize("release", EARLY_RELEASES)
+@pytest.mark.parametrize("release", cases(*EARLY_RELEASES))
 def test_earlier_releases_get_an_error_and_no_miss(node, keys, release, tmp_path):
     command = [
         release_python(release),

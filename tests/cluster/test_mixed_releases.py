@@ -1,4 +1,4 @@
-"""A cluster of the first release that has clusters is upgraded node by node, and works in each mixture."""
+"""A cluster of an earlier release is upgraded node by node, and works in each mixture."""
 
 import pytest
 
@@ -6,17 +6,17 @@ import shmcache
 from tests.cluster.redis_port import RESP, Raw
 from tests.replication.pairs import wait_equal
 from tests.support.instance import wait_until
-from tests.support.releases import BUILD_S_MAX, release_python, served_by
+from tests.support.releases import BUILD_S_MAX, LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of
 from tests.support.sharded import sharded_cluster
 
 KEYS = [f"key{number}" for number in range(200)]
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("release", cases("d4b18a8b", LATEST))
 @pytest.mark.timeout(BUILD_S_MAX)
-def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path):
-    old = served_by(release_python("d4b18a8b"))
+def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release):
+    old = served_by(release_python(release))
     options = {"ephemeral": False, "failover_after": "4s", "aof": "everysec", "resp_cluster": True} | RESP
     with sharded_cluster(etcd, ((2, 1), (1, 3)), starts=False, **options) as cluster:
         for name, node in cluster.nodes.items():
@@ -40,8 +40,9 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path):
                 wait_equal(*nodes.running(), seconds=SETTLE_S)
 
         def check_counts():
-            """Earlier replicas report no fsyncs, and earlier hubs take their links for clients."""
+            """The replicas of d4b18a8b report no fsyncs, and its hubs take their links for clients."""
             primary, standby = first.settle()
+            early = [node for node in (primary, standby) if node.prefix and release == "d4b18a8b"]
             with (
                 shmcache.connect(primary.url + "?direct=true", timeout=SETTLE_S) as above,
                 shmcache.connect(standby.url + "?direct=true", timeout=SETTLE_S) as below,
@@ -51,9 +52,9 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path):
                 wait_until(
                     lambda: (above.publish("news", "x"), subscriber.get_message(timeout=0.1))[1], SETTLE_S
                 )
-                assert above.pubsub_numpat() == bool(primary.prefix or standby.prefix)
-                if not primary.prefix:
-                    replicas = int(not standby.prefix)
+                assert above.pubsub_numpat() == bool(early)
+                if primary not in early:
+                    replicas = int(standby not in early)
                     assert above.waitaof(1, replicas, 0) == [1, replicas]
                     with Raw(primary.resp_port) as raw:
                         assert raw.ask(f"WAITAOF 1 1 {30_000 if replicas else 10}") == [1, replicas]

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import hashlib
 import random
-import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -24,9 +23,11 @@ from tests.resp.test_random_commands import ask
 from tests.support import command_forms
 from tests.support.instance import instance_folder, wait_until
 from tests.support.ports import free_port
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set
 from tests.support.sharded import sharded_cluster
+from tests.support.tiers import scaled
 
 OPTIONS = RESP | {"resp_cluster": True}
 CROSSSLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
@@ -37,12 +38,8 @@ def moved(key, node):
     return f"-MOVED {key_slot(key)} 127.0.0.1:{node.resp_port}"
 
 
-def program(name):
-    return shutil.which(name) or pytest.skip(f"no {name}")
-
-
 def run(name, *words):
-    words = [program(name), *map(str, words)]
+    words = [program_or_skip(name), *map(str, words)]
     return subprocess.run(words, capture_output=True, text=True, check=True, timeout=SETTLE_S).stdout
 
 
@@ -220,7 +217,9 @@ def test_redis_loads_the_files_of_a_cluster_backup(cluster, nodes, tmp_path):
     run("redis-cli", "--cluster", "backup", f"127.0.0.1:{port}", tmp_path)
     found = []
     for path in tmp_path.glob("*.rdb"):
-        with real_redis(program("redis-server"), "--dir", str(tmp_path), "--dbfilename", path.name) as real:
+        with real_redis(
+            program_or_skip("redis-server"), "--dir", str(tmp_path), "--dbfilename", path.name
+        ) as real:
             found.append(real.client.mget(keys))
     assert len(found) == 2 and [b"saved", None] in found and [None, b"saved"] in found
 
@@ -244,7 +243,7 @@ def peers(cluster, tmp_path):
         for name, bus in zip(cluster.sets, buses, strict=True):
             words = ["--cluster-enabled", "yes", "--cluster-port", str(bus), "--dir", str(tmp_path)]
             words += ["--cluster-config-file", f"{name}.conf"]
-            peer = stack.enter_context(real_redis(program("redis-server"), *words))
+            peer = stack.enter_context(real_redis(program_or_skip("redis-server"), *words))
             edges = [edge for *edges, owner in cluster.owners.runs if owner == name for edge in edges]
             peer.client.execute_command("CLUSTER", "ADDSLOTSRANGE", *edges)
             found.append(stack.enter_context(Raw(peer.port)))
@@ -319,8 +318,9 @@ def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers)
         slots = {key_slot(tags[1]), *map(key_slot, command_forms.ALL_KEYS)}
         slots = sorted(slot for slot in slots if cluster.owners.by_slot[slot] == "s0")
         # The slots go to s1 with their keys, and come back.
-        moves = {1000: ("s1", [*peers.values()]), 2000: ("s0", [*peers.values()][::-1])}
-        for turn in range(3000):
+        third = scaled(300, 1000)
+        moves = {third: ("s1", [*peers.values()]), 2 * third: ("s0", [*peers.values()][::-1])}
+        for turn in range(3 * third):
             if turn in moves:
                 cluster.move(",".join(map(str, slots)), moves[turn][0])
                 for slot in slots:

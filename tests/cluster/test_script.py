@@ -21,6 +21,7 @@ import redis
 import shmcache
 from tests.support.instance import remove_objects, wait_until
 from tests.support.ports import free_port
+from tests.support.programs import program_or_skip
 from tests.support.replica_set import SETTLE_S
 from tests.support.words import environment
 
@@ -73,6 +74,7 @@ class Clone:
 
 @pytest.fixture
 def clone(tmp_path):
+    program_or_skip("etcd")
     # Socket paths must be short.
     temporary = Path("/tmp", f"shmc-{uuid.uuid4().hex[:6]}")
     temporary.mkdir()

@@ -1,7 +1,6 @@
 """The Redis port of a cluster node: Sentinel commands, replicas, and planned failovers."""
 
 import contextlib
-import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +11,7 @@ from tests.cluster.redis_port import RESP, Raw, fail_over, fields, settle, stopp
 from tests.resp.replies import Typed
 from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
@@ -62,7 +62,7 @@ def shape(reply):
 
 @pytest.mark.slow
 def test_replies_have_the_shapes_of_a_real_sentinel(nodes, connect, tmp_path):
-    program = shutil.which("redis-server") or pytest.skip("no redis-server")
+    program = program_or_skip("redis-server")
     with contextlib.ExitStack() as stack:
         where = "--dir", str(tmp_path), "--repl-diskless-sync-delay", "0"
         master = stack.enter_context(real_redis(program, *where))

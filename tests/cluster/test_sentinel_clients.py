@@ -1,7 +1,6 @@
 """redis-py, django-redis, Celery and redis-cli follow failovers with their own Sentinel support."""
 
 import json
-import shutil
 import subprocess
 import sys
 
@@ -9,13 +8,14 @@ import pytest
 
 from tests.cluster.redis_port import RESP, Raw, settle, stopped
 from tests.support.instance import wait_until
+from tests.support.programs import program_or_skip
 from tests.support.replica_set import SETTLE_S, replica_set
 
 PASSWORD = "secret"
 
 
 def redis_cli(node, *words):
-    program = shutil.which("redis-cli") or pytest.skip("no redis-cli")
+    program = program_or_skip("redis-cli")
     command = [program, "-p", str(node.resp_port), "-a", PASSWORD, "--no-auth-warning", *words]
     return subprocess.run(
         command, capture_output=True, text=True, timeout=SETTLE_S, check=True

@@ -1,7 +1,6 @@
 """`--resp-sentinel`, Sentinel's events, and the ports that clients with and without TLS are sent to."""
 
 import contextlib
-import shutil
 import subprocess
 
 import pytest
@@ -12,6 +11,7 @@ from tests.cluster.handshakes import CLIENTS, Server
 from tests.cluster.redis_port import RESP, Raw, fail_over, fields, port_of, settle, stopped, tls_options
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, replica_set
 
@@ -246,7 +246,7 @@ def test_the_events_of_a_frozen_primary_a_new_node_and_a_dead_replica(etcd, conn
 
 @pytest.mark.long("It checks this file's expectations, not the product.")
 def test_a_real_sentinel_sends_the_same_events_and_passes_the_same_handshakes(tmp_path):
-    program = shutil.which("redis-server") or pytest.skip("no redis-server")
+    program = program_or_skip("redis-server")
     with contextlib.ExitStack() as stack:
         where = "--dir", str(tmp_path), "--repl-diskless-sync-delay", "0"
         old = stack.enter_context(real_redis(program, *where))

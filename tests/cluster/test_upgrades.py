@@ -15,7 +15,7 @@ from tests.cluster.load import Load, assert_same, syncs
 from tests.replication.pairs import pair, replica, status
 from tests.support.collections import fill_collections
 from tests.support.instance import role_of, wait_until
-from tests.support.releases import BUILD_S_MAX, release_python, served_by
+from tests.support.releases import BUILD_S_MAX, LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
 
@@ -107,8 +107,9 @@ def test_a_successor_that_cannot_be_imported_ends_no_process(etcd, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
-def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd):
-    old = {"prefix": served_by(release_python("2663ed6")), "ephemeral": False, "log_level": "info"}
+@pytest.mark.parametrize("release", cases("2663ed6", LATEST))
+def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd, release):
+    old = {"prefix": served_by(release_python(release)), "ephemeral": False, "log_level": "info"}
     with pair(old | {"workers": 2}, old) as (one, two):
         with shmcache.connect(one.url, timeout=30, ack=1, ack_timeout=30) as client:
             fill_collections(client)

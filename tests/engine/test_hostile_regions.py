@@ -12,6 +12,7 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.damage import PAGE_BYTES, WORD_BYTES, Regions, in_child, scribble
+from tests.support.programs import skip_for_lack
 
 HEADER_END = 360
 HARMFUL = (0, 1, 7, 1000, 4097, 1 << 20, 1 << 33, 1 << 63, (1 << 64) - 1, 0xFF << 40)
@@ -362,7 +363,7 @@ def small_tmpfs(tmp_path):
         ["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", str(tmp_path)], capture_output=True
     )
     if mounted.returncode != 0:
-        pytest.skip("a tmpfs can only be mounted by root")
+        skip_for_lack("root, for mounts")
     yield tmp_path
     subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
 

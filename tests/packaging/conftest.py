@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.releases import EARLY_RELEASES, RELEASES, output, release_python
+from tests.support.releases import RELEASES, cases, output, release_python
 from tests.support.wheels import shared_wheel
 
 
@@ -11,10 +11,7 @@ def wheel(tmp_path_factory):
     return shared_wheel(tmp_path_factory)
 
 
-@pytest.fixture(
-    scope="module",
-    params=[*EARLY_RELEASES, *(pytest.param(one, marks=pytest.mark.slow) for one in RELEASES[2:])],
-)
+@pytest.fixture(scope="module", params=cases(*RELEASES))
 def old(request: pytest.FixtureRequest) -> str:
     """A Python that has the release."""
     python = release_python(request.param)

@@ -1,5 +1,6 @@
 """What is installed is what is tested: the contents of wheel and sdist, and the wheel in an environment of its own."""
 
+import ctypes
 import os
 import subprocess
 import sys
@@ -7,13 +8,15 @@ import tarfile
 import venv
 import zipfile
 from functools import partial
+from importlib import metadata
 from pathlib import Path
 
 import pytest
 
 from shmcache import _engine
+from tests.support.checkout import commit_or_skip
 from tests.support.programs import program_or_skip
-from tests.support.wheels import BUILD_S_MAX, ROOT, build, run, run_readme_example
+from tests.support.wheels import BUILD_S_MAX, LOCK, ROOT, UNOPTIMISED, Environment, run, run_readme_example
 
 
 def tracked(*folders: str) -> set[str]:
@@ -39,6 +42,7 @@ def contents(wheel: Path) -> set[str]:
         return {name for name in archive.namelist() if not name.endswith("/")}
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_wheel_holds_exactly_the_package(wheel: Path):
     """All Python sources, the stub and the engine, nothing else: no Rust, no tests, no generic top-level name."""
@@ -47,6 +51,7 @@ def test_wheel_holds_exactly_the_package(wheel: Path):
     assert {name for name in contents(wheel) if name.endswith(".so")} == BINARIES
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
     (tmp_path / wheel.name).symlink_to(wheel)
@@ -63,49 +68,76 @@ def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
     assert run("./a.out", cwd=tmp_path).split() == ["*3", "$6", "CLIENT"]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
     """In an empty environment with no compiler on the path: the README's example runs, and a second process sees its values."""
     assert "-cp311-abi3-manylinux_2_28_" in wheel.name
-    venv.create(tmp_path / "env", with_pip=True)
+    Environment(tmp_path, sys.executable).pip("install", "--only-binary=:all:", "--constraint", LOCK, wheel)
     bare = partial(run, cwd=tmp_path, PATH=str(tmp_path / "env/bin"), PYTHONPATH="")
-    bare("pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary=:all:", "--no-compile", str(wheel))
     bare("python", "-c", "import shmcache.cli, shmcache.replication.tail, shmcache.cli.bench.traces.replay")
     bare("python", "-c", "import importlib.util as u; assert not u.find_spec('cli') and not u.find_spec('replication')")
+    assert_has_library("env/bin/python", tmp_path)
     run_readme_example(tmp_path)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
-def test_sdist_builds_the_same_wheel(tmp_path: Path):
+def test_sdist_builds_the_same_wheel(wheel: Path):
     """The sdist holds the sources of package and engine, and what is built from it equals the package."""
-    run(sys.executable, "-m", "maturin", "sdist", "--out", str(tmp_path), cwd=ROOT)
-    (sdist,) = tmp_path.glob("*.tar.gz")
-    with tarfile.open(sdist) as archive:
-        archive.extractall(tmp_path / "source", filter="data")
-    (source,) = (tmp_path / "source").iterdir()
-    names = {path.relative_to(source).as_posix() for path in source.rglob("*") if path.is_file()}
+    with tarfile.open(next(wheel.parent.glob("*.tar.gz"))) as archive:
+        names = {name.partition("/")[2] for name in archive.getnames()}
     assert names >= EXPECTED
     assert {"pyproject.toml", "README.md", "shmcache/engine/Cargo.toml", "shmcache/engine/Cargo.lock", "shmcache/engine/shm/src/lib.rs"} <= names
-    assert "shmcache/engine/worker/build.rs" in names
+    assert {"shmcache/engine/worker/build.rs", ".cargo/config.toml"} <= names
     assert not [name for name in names if "__pycache__" in name or "/target/" in name or name.endswith(".so")]
-    rebuilt = contents(build(source, tmp_path / "wheel"))
-    assert {name for name in rebuilt if ".dist-info/" not in name} == EXPECTED | BINARIES
+    assert {name for name in contents(wheel) if ".dist-info/" not in name} == EXPECTED | BINARIES
 
 
+def assert_has_library(python, cwd):
+    prefix = Path(run(python, "-m", "shmcache.library", cwd=cwd).strip())
+    assert prefix.parents[1].name == "site-packages"
+    assert ctypes.CDLL(str(prefix / "lib/libshmcache.so")).shmcache_greeting
+
+
+def test_pip_installs_all_of_a_clone(tmp_path: Path):
+    """scripts/setup has run `pip install .`. The package also works for a Python that starts in the clone."""
+    names = {str(name) for name in metadata.files("shmcache") if name.parts[0] == "shmcache" and name.suffix not in (".pyc", ".so")}
+    assert names == EXPECTED
+    assert _engine.HAS_ASSERTIONS is (Path(sys.prefix).name == "checked")
+    for directory in (tmp_path, ROOT):
+        assert_has_library(sys.executable, directory)
+    (tmp_path / "env").symlink_to(sys.prefix)
+    run_readme_example(tmp_path)
+
+
+@pytest.mark.long("two more builds: pip unpacks either source, and then installs the directory")
+@pytest.mark.timeout(2 * BUILD_S_MAX)
+@pytest.mark.parametrize("source", ["git", "sdist"])
+def test_pip_installs_from_a_git_url_and_from_the_sdist(source: str, tmp_path: Path):
+    commit_or_skip("HEAD")
+    run(sys.executable, "-m", "maturin", "sdist", "--out", tmp_path, cwd=ROOT)
+    venv.create(tmp_path / "env", with_pip=True)
+    named = f"git+{ROOT.as_uri()}" if source == "git" else next(tmp_path.glob("*.tar.gz"))
+    run("env/bin/pip", "install", "--no-compile", "--no-cache-dir", named, cwd=tmp_path, **UNOPTIMISED)
+    assert_has_library("env/bin/python", tmp_path)
+    run_readme_example(tmp_path)
+
+
+@pytest.mark.slow
 def test_the_engine_is_small_and_keeps_its_function_names():
-    """CI's engine is optimised as the published wheel's is. Other builds may be larger."""
+    """A build with assertions or debug information may be larger."""
     engine = Path(_engine.__file__).read_bytes()
     assert b"\0.symtab\0" in engine
     assert b"6worker5owner" in engine
-    assert len(engine) <= 15_000_000 or os.environ.get("CI") != "true"
+    assert (len(engine) <= 15_000_000 and not _engine.HAS_ASSERTIONS) or os.environ.get("CI") != "true"
 
 
 def test_sources_without_an_engine_say_what_to_do(tmp_path: Path):
-    """Python that is started in a fresh checkout finds the folder before an installed package."""
+    """A fresh checkout, and no installed package."""
     folder = tmp_path / "shmcache"
-    folder.mkdir()
-    for name in ("__init__.py", "_engine.py", "errors.py"):
+    (folder / "engine").mkdir(parents=True)
+    for name in ("__init__.py", "_checkout.py", "_engine.py", "errors.py"):
         (folder / name).write_bytes((ROOT / "shmcache" / name).read_bytes())
-    done = subprocess.run([sys.executable, "-c", "import shmcache._engine"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = subprocess.run([sys.executable, "-S", "-c", "import shmcache._engine"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "scripts/setup" in done.stderr

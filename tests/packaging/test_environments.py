@@ -1,4 +1,4 @@
-"""The wheel with the lowest versions of its dependencies, and on later Pythons with the newest ones."""
+"""The wheel with the lowest versions of its dependencies, and on later Pythons."""
 
 import json
 import os
@@ -12,11 +12,13 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
-from tests.support.programs import find_program
-from tests.support.wheels import BUILD_S_MAX, ROOT, Environment, run, run_readme_example
+from tests.support.programs import find_program, skip_for_lack
+from tests.support.wheels import BUILD_S_MAX, LOCK, ROOT, Environment, run, run_readme_example
 
 SUITE_S_MAX = 3600
 LATER_PYTHONS = "3.12", "3.13", "3.14"
+LATER_REDIS_PY = "redis==8.2.1"
+"""The lock file has redis-py 7."""
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 # What the chosen tests do not use, and what would hold redis-py back.
 LEFT_OUT = {"celery", "maturin", "moto", "mypy", "redis", "rq", "ruff", "selenium", "uv", "ziglang"}
@@ -78,7 +80,7 @@ def find_python(version):
         ):
             return path
     if not (micromamba := find_program("micromamba")):
-        pytest.skip(f"neither Python {version} nor micromamba is installed")
+        skip_for_lack(f"Python {version}: install it, or micromamba")
     run(micromamba, "create", "-y", "-p", own, "-c", "conda-forge", f"python={version}", cwd=ROOT)
     return own / "bin/python"
 
@@ -94,7 +96,8 @@ def test_smoke_with_the_lowest_versions(wheel, tmp_path):
 @pytest.mark.parametrize("version", LATER_PYTHONS)
 def test_smoke_on_a_later_python(wheel, tmp_path, version):
     found = environment(tmp_path, find_python(version))
-    found.pip("install", f"{wheel}[redis]")
+    found.pip("install", "--constraint", LOCK, wheel)
+    found.pip("install", LATER_REDIS_PY)
     run_readme_example(tmp_path)
     found.run("-m", "tests.packaging.in_process")
     found.run("-W", "error", "-m", "tests.packaging.smoke")

@@ -13,10 +13,12 @@ import shmcache
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
-from tests.support.releases import BUILD_S_MAX, output, served_by
+from tests.support.releases import BUILD_S_MAX, LATEST, cases, output, release_python, served_by
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
+RECORDED = Path(__file__).parents[1] / "fixtures/releases"
+PRINTED = (RECORDED / "printed.txt").read_text()
 PROGRAM = """
 import sys, threading, shmcache
 with shmcache.connect(sys.argv[1]) as c:
@@ -50,10 +52,43 @@ print(json.dumps(sorted(found)))
 """
 
 
+def public_names(python: str) -> set[str]:
+    return set(json.loads(output(python, NAMES)))
+
+
+def recorded_names() -> set[str]:
+    """Of all releases together. A line has a name and its arguments."""
+    lines = map(str.split, (RECORDED / "names.txt").read_text().splitlines())
+    return {f"{name}({argument})" for name, *arguments in lines for argument in ["", *arguments]}
+
+
+def test_recorded_names_and_arguments_stay():
+    assert "shmcache.Client.set(ex)" in recorded_names()
+    assert recorded_names() - public_names(sys.executable) == set()
+
+
 def test_public_names_and_arguments_stay(old: str):
-    before, now = (set(json.loads(output(python, NAMES))) for python in (old, sys.executable))
+    """The test above covers what is recorded."""
+    before = public_names(old)
     assert "shmcache.Client.set(ex)" in before
-    assert before - now == set()
+    assert before - recorded_names() == set()
+
+
+def test_a_program_prints_what_it_printed_with_each_release():
+    with running_instance(workers=2) as instance:
+        assert [output(sys.executable, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
+
+
+@pytest.mark.parametrize("release", cases(LATEST))
+def test_a_redis_client_with_library_reader_1_reads_shared_memory(release: str):
+    program = """
+import sys, shmcache.redis
+client = shmcache.redis.Redis(port=int(sys.argv[1]))
+client.set("key", "value")
+print({client.get("key") for _ in range(200)}, client.local_reads().local > 0)
+"""
+    with running_instance(workers=2, resp="127.0.0.1:0") as instance:
+        assert output(release_python(release), program, str(instance.resp_port)) == "{b'value'} True\n"
 
 
 def test_each_client_works_with_each_server(old: str):
@@ -61,7 +96,7 @@ def test_each_client_works_with_each_server(old: str):
     for server in (old, sys.executable):
         with running_instance(workers=2, prefix=served_by(server)) as instance:
             outputs += [output(client, PROGRAM, url) for client in (old, sys.executable) for url in (instance.url, instance.tcp)]
-    assert outputs == [outputs[0]] * 8
+    assert outputs == [PRINTED] * 8
 
 
 def test_local_reads_of_an_old_client_keep_keys_from_eviction(old: str):

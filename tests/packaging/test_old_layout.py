@@ -15,7 +15,7 @@ from tests.replication.pairs import primary, replica, wait_caught_up
 from tests.support.instance import instance_folder, running_instance
 from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, output, served_by
 
-pytestmark = pytest.mark.timeout(BUILD_S_MAX)
+pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 early = pytest.mark.parametrize("old", EARLY_RELEASES, indirect=True)
 
 READER = """

@@ -12,7 +12,7 @@ from tests.engine.releasing import LARGE, releasing_shard
 from tests.support.instance import running_instance, wait_until
 from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python
 
-pytestmark = pytest.mark.timeout(BUILD_S_MAX)
+pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 
 ATTACH = """
 import os, select, sys

@@ -13,7 +13,7 @@ from tests.replication.pairs import replica
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
 from tests.support.releases import BUILD_S_MAX, release_python, served_by
 
-pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.slow]
+pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 
 MEMORY_BYTES = 8 << 20
 MEMBERS = range(1000)

@@ -115,9 +115,7 @@ def test_readers_do_not_notice(kept: RunningInstance) -> None:
 def test_upgrade_with_the_same_layout(kept: RunningInstance, tmp_path: Path) -> None:
     """The second start is of a copy of the package in another folder: it takes what the first one left, and its reader reads on."""
     copy = tmp_path / "upgraded"
-    # What is beside the package and belongs to it comes along.
-    for part in ("shmcache", "replication", "cli"):
-        shutil.copytree(ROOT / part, copy / part, ignore=shutil.ignore_patterns("target", "__pycache__"), symlinks=True)
+    shutil.copytree(shmcache.__path__[0], copy / "shmcache")
     with reading(kept) as end:
         kept.stop()
         kept.environment["PYTHONPATH"] = str(copy)
@@ -125,7 +123,7 @@ def test_upgrade_with_the_same_layout(kept: RunningInstance, tmp_path: Path) -> 
         assert f"warm with {KEYS} keys" in kept.ready_line
         maps = Path(f"/proc/{kept.worker_pid()}/maps").read_text()
         assert str(copy) in maps
-        assert str(ROOT) + "/shmcache" not in maps
+        assert shmcache.__path__[0] + "/" not in maps
         check(kept)
         counted = end()
     assert counted["errors"] == {}

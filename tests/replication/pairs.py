@@ -38,8 +38,8 @@ def wait_equal(*instances: RunningInstance, seconds: float = 20.0, keys_only: bo
         wait_until(are_equal, seconds, "digests are equal")
     except AssertionError as error:
         found = np.array([np.frombuffer(digests(instance, keys_only=keys_only), np.uint64) for instance in instances])
-        error.add_note(f"differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}")
-        raise
+        # Not a WaitTimeout, which may be retried.
+        raise AssertionError(f"{error}; differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}") from None
 
 
 def status(instance: RunningInstance) -> dict[str, Any]:

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -21,6 +20,7 @@ from shmcache.server.gateway.acl.shared import SharedUsers, begin
 from shmcache.server.gateway.acl.users import User
 from tests.resp.conftest import Wire
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 
 PASSWORD = "correct horse"
@@ -137,9 +137,7 @@ REQUESTS = [
 
 @pytest.fixture(scope="module")
 def peer() -> Iterator[redis.Redis]:
-    program = shutil.which("redis-server")
-    if program is None:
-        pytest.skip("no redis-server")
+    program = program_or_skip("redis-server")
     with real_redis(program) as found, redis.Redis(port=found.port, decode_responses=True) as client:
         yield client
 
@@ -223,7 +221,7 @@ def test_names_and_passwords(guarded: RunningInstance, admin: redis.Redis):
 
 
 def test_redis_cli(guarded: RunningInstance, admin: redis.Redis):
-    program = shutil.which("redis-cli") or pytest.skip("no redis-cli")
+    program = program_or_skip("redis-cli")
     admin.execute_command("ACL", "SETUSER", "cli", "on", ">secret", "~c*", "+set", "+get")
 
     def run(*words: str) -> str:

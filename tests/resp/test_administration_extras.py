@@ -1,16 +1,15 @@
 """INFO keyspace by database, COMMANDLOG, HOTKEYS, and SYNC with REPLCONF for `redis-cli --rdb`."""
 
-import shutil
 import socket
 import subprocess
 from pathlib import Path
 from typing import Any
 
-import pytest
 import redis
 
 from tests.resp.test_table import ask, mapped
 from tests.support.instance import RunningInstance, wait_until
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 
 
@@ -68,7 +67,7 @@ def test_hotkeys(client: redis.Redis) -> None:
 def test_redis_loads_the_file_of_redis_cli_rdb(
     instance: RunningInstance, client: redis.Redis, redis_server_program: str, tmp_path: Path
 ) -> None:
-    program = shutil.which("redis-cli") or pytest.skip("no redis-cli")
+    program = program_or_skip("redis-cli")
     client.mset({f"k{number}": number for number in range(500)})
     client.set("long" * 20, b"\0\xff" * 10_000, pxat=9_999_999_999_999)
     client.zadd("z", {"a": 0.5})

@@ -1,7 +1,6 @@
 """redis-py and redis-cli as they are."""
 
 import asyncio
-import shutil
 import subprocess
 import time
 
@@ -10,6 +9,7 @@ import redis
 import redis.asyncio
 
 from tests.support.instance import running_instance
+from tests.support.programs import program_or_skip
 
 
 def test_strings(client):
@@ -244,11 +244,10 @@ def test_asyncio(instance):
     asyncio.run(many())
 
 
-@pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
 @pytest.mark.parametrize("flag", ["-2", "-3"])
 def test_redis_cli(instance, flag):
     def cli(*words: str, text: str = "") -> str:
-        done = subprocess.run(["redis-cli", "-p", str(instance.resp_port), flag, *words], input=text, capture_output=True, text=True, timeout=30)
+        done = subprocess.run([program_or_skip("redis-cli"), "-p", str(instance.resp_port), flag, *words], input=text, capture_output=True, text=True, timeout=30)
         return done.stdout.strip()
 
     assert cli("SET", "cli", "1") == "OK" and cli("INCR", "cli") == "2"

@@ -1,13 +1,13 @@
 """Messages about keys: the option, and what commands are called, beside a real server."""
 
 import os
-import shutil
 import signal
 
 import pytest
 import redis
 
 from tests.support.instance import running_instance, wait_until
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 
 COMMANDS = """SET {t}a 1|SET {t}a 1 EX 100|SET {t}a 2 KEEPTTL|SETNX {t}nx 1|SETEX {t}a 100 1|GETSET {t}a 5|MSET {t}a 1 {t}b 2|MSETNX {t}c 1 {t}d 2
@@ -43,9 +43,7 @@ def heard(client, port: int, commands: list[list[str]]) -> list[tuple[str, list[
 
 
 def test_names_of_events(instance, client):
-    program = shutil.which("redis-server")
-    if program is None:
-        pytest.skip("no redis-server")
+    program = program_or_skip("redis-server")
     known = {name.decode().upper() if isinstance(name, bytes) else name.upper() for name in client.command()}
     commands = [words for line in COMMANDS.split("\n") for part in line.split("|") if (words := part.split())[0] in known]
     client.config_set("notify-keyspace-events", "KEAn")

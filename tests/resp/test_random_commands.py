@@ -2,14 +2,15 @@
 
 import contextlib
 import random
-import shutil
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from tests.support.instance import RunningInstance
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import RealRedis, real_redis
+from tests.support.tiers import scaled
 
 from .conftest import Wire
 from .replies import read_reply, unordered
@@ -37,7 +38,7 @@ DEADLINES = {b"EX", b"PX", b"EXAT", b"PXAT"}
 
 @pytest.fixture(scope="module")
 def peer() -> Iterator[RealRedis]:
-    with real_redis(shutil.which("redis-server") or pytest.skip("no redis-server")) as found:
+    with real_redis(program_or_skip("redis-server")) as found:
         yield found
 
 
@@ -79,7 +80,7 @@ def compare(how: str, resp: int, ours: Wire, theirs: Wire) -> None:
     choice = Choice(resp, ours, theirs)
     for one in (ours, theirs):
         ask(one, [[b"HELLO", b"%d" % resp], [b"FLUSHALL"], [b"SELECT", b"3" if how == "database" else b"0"]])
-    for _ in range(400):
+    for _ in range(scaled(150, 400)):
         commands = [choice.command() for _ in range(choice.random.randint(1, 12))]
         if how == "transactions":
             commands = [[b"MULTI"], *commands, [b"EXEC"]]

@@ -1,12 +1,12 @@
 """Replies are the bytes that a real Redis sends: clients with strict types take a string for nothing else."""
 
 import shlex
-import shutil
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support.instance import RunningInstance
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 
 from .conftest import Wire
@@ -56,7 +56,7 @@ STORIES = {
 
 @pytest.fixture(scope="module")
 def peer() -> Iterator[Wire]:
-    with real_redis(shutil.which("redis-server") or pytest.skip("no redis-server")) as found:
+    with real_redis(program_or_skip("redis-server")) as found:
         one = Wire(found.port)
         yield one
         one.close()

@@ -2,7 +2,6 @@
 
 import json
 import random
-import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +9,7 @@ import pytest
 import redis
 
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.units import A, B, line_to, receive, send
 
@@ -32,9 +32,7 @@ def ours(instance: RunningInstance) -> Iterator[redis.Redis]:
 
 @pytest.fixture(scope="module")
 def original() -> Iterator[redis.Redis]:
-    program = shutil.which("redis-server")
-    if program is None:
-        pytest.skip("no redis-server")
+    program = program_or_skip("redis-server")
     with real_redis(program) as found:
         yield found.client
 

@@ -3,7 +3,6 @@
 import hashlib
 import os
 import re
-import shutil
 import signal
 import threading
 import time
@@ -16,6 +15,7 @@ import redis
 from tests.resp.conftest import Wire
 from tests.resp.replies import read_reply
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.timing import CLOCK_SLACK_S, cpu_time_below
 
@@ -30,9 +30,7 @@ def instance() -> Iterator[RunningInstance]:
 
 @pytest.fixture(scope="module")
 def original() -> Iterator[redis.Redis]:
-    program = shutil.which("redis-server")
-    if program is None:
-        pytest.skip("no redis-server")
+    program = program_or_skip("redis-server")
     with real_redis(program) as found:
         yield found.client
 

@@ -1,7 +1,6 @@
 """COMMAND says of each command, and subcommand, what a real Redis says of it."""
 
 import re
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from shmcache.protocol.commands import TABLE
 from shmcache.protocol.subcommands import SUBCOMMANDS
 from shmcache.server.gateway import catalogue  # noqa: F401 (registers the commands)
 from shmcache.server.gateway.rows import ROWS
+from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 
 NOT_IN_TRANSACTIONS = {"replicaof", "slaveof"}
@@ -25,7 +25,7 @@ LATER_OPTIONS = {"zrank", "zrevrank"}
 
 @pytest.fixture(scope="module")
 def peer() -> Iterator[redis.Redis]:
-    with real_redis(shutil.which("redis-server") or pytest.skip("no redis-server")) as found:
+    with real_redis(program_or_skip("redis-server")) as found:
         yield found.client
 
 

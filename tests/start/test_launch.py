@@ -194,7 +194,7 @@ def test_address_starts_nothing(name, url, monkeypatch):
     assert not objects(name)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs chown")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for chown")
 @pytest.mark.parametrize("part", ["start", "directory", "0.data"])
 def test_object_of_another_user_is_refused(name, url, part):
     path = Path(f"/dev/shm/shmcache.{name}.{part}")

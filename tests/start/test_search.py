@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.support.programs import skip_for_lack
+
 UNSHARE = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 MOUNTS = "mount -t tmpfs -o size=64m none /dev/shm && mount -t tmpfs -o ro none /run"
 PRELUDE = """
@@ -34,7 +36,7 @@ def found(**options):
 def in_container(program):
     """Its stderr. All its processes end with it."""
     if os.geteuid() or subprocess.run([*UNSHARE, "sh", "-c", MOUNTS], capture_output=True, check=False).returncode:
-        pytest.skip("needs mount and pid namespaces")
+        skip_for_lack("root, for mount and pid namespaces")
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("XDG_", "SHMCACHE_"))}
     environment |= {"HOME": "/run/home", "XDG_RUNTIME_DIR": "/dev/shm"}
     command = [*UNSHARE, "sh", "-c", f'{MOUNTS} && "$@"; exit $?', "sh", sys.executable, "-c", PRELUDE + program]

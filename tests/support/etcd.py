@@ -1,7 +1,6 @@
 """Real etcd processes for tests."""
 
 import contextlib
-import shutil
 import signal
 import subprocess
 import tempfile
@@ -13,6 +12,7 @@ from shmcache.cluster.settings import EtcdSettings
 from shmcache.errors import ShmcacheError
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
+from tests.support.programs import program_or_skip
 
 
 class EtcdCluster:
@@ -87,7 +87,7 @@ def etcd_cluster(
     words: Sequence[str] = (),
 ) -> Iterator[EtcdCluster]:
     """Started; `wait_ready` waits for a leader."""
-    assert shutil.which("etcd"), "etcd is not installed: scripts/test installs Debian's etcd-server"
+    program_or_skip("etcd")
     with tempfile.TemporaryDirectory(prefix="shmc-etcd-") as folder:
         cluster = EtcdCluster(Path(folder), hosts or [("127.0.0.1", ())] * members, scheme, words)
         try:

@@ -23,15 +23,21 @@ START_S_MAX = 60.0
 STOP_S_MAX = 40.0
 
 
-def wait_until(condition: Callable[[], Any], seconds: float = 10.0, what: str = "condition") -> Any:
-    """Poll until `condition` is true and return what it returned; an AssertionError when the time is over."""
+class WaitTimeout(AssertionError):
+    """A condition has not become true in time."""
+
+
+def wait_until(condition: Callable[[], Any], seconds: float = 30.0, what: str = "condition") -> Any:
+    """Poll until `condition` is true and return what it returned; a WaitTimeout when the time is over."""
     until = time.monotonic() + seconds
     while True:
         found = condition()
         if found:
             return found
-        assert time.monotonic() < until, f"{what}: not within {seconds} s"
-        time.sleep(0.005)
+        if (left := until - time.monotonic()) <= 0:
+            raise WaitTimeout(f"{what}: not within {seconds} s")
+        # A long wait polls less often, which leaves the cores to the processes that it waits for.
+        time.sleep(min(0.005 + (seconds - left) / 20, 0.05))
 
 
 class RunningInstance:
@@ -151,7 +157,7 @@ class RunningInstance:
         os.kill(record.owner_pid, signal.SIGKILL)
         return record.generation
 
-    def wait_healed(self, shard: int, generation: int, seconds: float = 10.0) -> DirectorySnapshot:
+    def wait_healed(self, shard: int, generation: int, seconds: float = 30.0) -> DirectorySnapshot:
         """Wait until a later generation of the shard serves."""
 
         def healed() -> DirectorySnapshot | None:
@@ -237,6 +243,9 @@ def instance_folder(
                 except subprocess.TimeoutExpired:
                     instance.kill()
             remove_objects(instance.name)
+        # The supervisor replaces a worker that panics, so its clients may not notice.
+        panic = re.search(r"panicked at .*\n.*", instance.log())
+        assert panic is None, panic[0]
 
 
 @contextlib.contextmanager

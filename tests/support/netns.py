@@ -27,7 +27,7 @@ _COMMAND_S_MAX = 20.0
 
 
 def needs_namespaces() -> None:
-    """Skip the test where namespaces cannot be made; with CI=true it fails."""
+    """Skip the test where namespaces cannot be made."""
     program_or_skip("ip")
     program_or_skip("nsenter")
     root_or_skip("network namespaces")

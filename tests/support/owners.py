@@ -6,7 +6,7 @@ import os
 import re
 from pathlib import Path
 
-import pytest
+from tests.support.programs import skip_for_lack
 
 
 def own_mark() -> str:
@@ -35,9 +35,5 @@ def start_ticks(pid: int) -> int:
 
 
 def root_or_skip(what: str) -> None:
-    """Skip the test if we are not root; with CI=true it fails."""
-    if os.geteuid() == 0:
-        return
-    if os.environ.get("CI", "").lower() in ("1", "true"):
-        pytest.fail(f"{what} need root")
-    pytest.skip(f"{what} need root")
+    if os.geteuid() != 0:
+        skip_for_lack(f"root, for {what}")

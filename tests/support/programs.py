@@ -2,10 +2,26 @@
 
 import os
 import shutil
+from typing import NoReturn
 
 import pytest
 
 _SYSTEM_PATHS = os.pathsep.join(("/usr/local/sbin", "/usr/sbin", "/sbin"))
+_PACKAGES = {
+    "cc": "gcc",
+    "chromedriver": "chromium-driver",
+    "etcd": "etcd-server",
+    "etcdctl": "etcd-client",
+    "go": "golang-go",
+    "ip": "iproute2",
+    "nft": "nftables",
+    "nsenter": "util-linux",
+    "php-config": "php-dev",
+    "promtool": "prometheus",
+    "redis-benchmark": "redis-tools",
+    "redis-cli": "redis-tools",
+    "systemd-analyze": "systemd",
+}
 
 
 def find_program(name: str) -> str | None:
@@ -13,12 +29,11 @@ def find_program(name: str) -> str | None:
     return shutil.which(name) or shutil.which(name, path=_SYSTEM_PATHS)
 
 
+def skip_for_lack(what: str) -> NoReturn:
+    """Skip a test that needs `what`, which also says how to get it. Under `.ci/run` the test fails instead."""
+    (pytest.fail if os.environ.get("TESTS_NO_SKIPS") else pytest.skip)(f"needs {what}")
+
+
 def program_or_skip(name: str) -> str:
-    """Path of an installed program. Without it the test is skipped, but with CI=true it fails: there all must run."""
-    path = find_program(name)
-    if path is not None:
-        return path
-    reason = f"{name} is not installed (scripts/test installs it when run as root)"
-    if os.environ.get("CI", "").lower() in ("1", "true"):
-        pytest.fail(reason)
-    pytest.skip(reason)
+    """Path of an installed program."""
+    return find_program(name) or skip_for_lack(f"{name}: install Debian's package {_PACKAGES.get(name, name)}")

@@ -1,7 +1,6 @@
 """Earlier releases, built from the repository's history, for tests that run them beside this one."""
 
 import fcntl
-import os
 import shutil
 import subprocess
 import sys
@@ -9,17 +8,31 @@ import sysconfig
 import venv
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+import pytest
+
+from tests.support.checkout import ROOT, commit_or_skip
+from tests.support.tiers import scaled
+from tests.support.wheels import UNOPTIMISED, run
+
 EARLY_RELEASES = ("fa4f0f5", "2663ed6")
 """They have region layout 1, and no clusters."""
-RELEASES = (*EARLY_RELEASES, "d4b18a8b")
+LATEST = "265e0536"
+RELEASES = (*EARLY_RELEASES, "d4b18a8b", LATEST)
 BUILD_S_MAX = 900
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag
 
 
+def cases(*commits: str) -> list:
+    """Parameters of a test that builds these releases. Only `--long` builds those before the latest."""
+    mark = pytest.mark
+    return [pytest.param(one, marks=mark.slow if one == LATEST else mark.older_release) for one in commits]
+
+
 def release_python(commit: str) -> str:
     """A Python that imports this release, with the dependencies of the running one. Built once."""
+    assert commit in scaled([LATEST], RELEASES), "mark this test `older_release`"
+    commit_or_skip(commit)
     folder = _BUILDS / commit
     _BUILDS.mkdir(parents=True, exist_ok=True)
     with open(_BUILDS / "lock", "w") as lock:
@@ -50,21 +63,12 @@ def served_by(python: str) -> list[str]:
 def _build(commit: str, source: Path) -> None:
     """Without optimisation, which would take minutes."""
     source.mkdir(parents=True)
-    files = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
-    assert files.returncode == 0, f"release {commit} needs the full git history: {files.stderr.decode()}"
+    files = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True)
     # Fresh modification times, or cargo would take one release's build for the other's.
     subprocess.run(
         ["tar", "--extract", "--touch", "--exclude=tests"], cwd=source, input=files.stdout, check=True
     )
-    cargo_bin = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / "bin"
-    profile = {"OPT_LEVEL": "0", "LTO": "off", "CODEGEN_UNITS": "16", "DEBUG": "0"}
-    environment = os.environ | {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in profile.items()}
-    environment |= {
-        "PATH": f"{os.environ['PATH']}{os.pathsep}{cargo_bin}",
-        "PYO3_PYTHON": sys.executable,
-        "CARGO_TARGET_DIR": str(_BUILDS / "cargo"),
-    }
-    command = ["cargo", "build", "--quiet", "--release", "--lib", "--locked"]
-    subprocess.run(command, cwd=source / "shmcache/engine", env=environment, check=True, timeout=BUILD_S_MAX)
+    variables = UNOPTIMISED | {"PYO3_PYTHON": sys.executable, "CARGO_TARGET_DIR": str(_BUILDS / "cargo")}
+    run("cargo", "build", "--release", "--lib", "--locked", cwd=source / "shmcache/engine", **variables)
     engine = source / "shmcache" / f"_engine{sysconfig.get_config_var('EXT_SUFFIX')}"
     shutil.copy(_BUILDS / "cargo/release/lib_engine.so", engine)

@@ -3,15 +3,24 @@
 import fcntl
 import os
 import re
+import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 import uuid
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-BUILD_S_MAX = 600
+from tests.support.checkout import ROOT
+
+LOCK = ROOT / "tests/requirements.txt"
+BUILD_S_MAX = 900
+UNOPTIMISED = {
+    f"CARGO_PROFILE_RELEASE_{name}": value
+    for name, value in {"OPT_LEVEL": "0", "LTO": "off", "CODEGEN_UNITS": "16", "DEBUG": "0"}.items()
+}
+"""Variables for the builds that tests make, which would otherwise take minutes."""
 
 
 def run(*words, cwd, timeout=BUILD_S_MAX, **variables):
@@ -25,14 +34,15 @@ def run(*words, cwd, timeout=BUILD_S_MAX, **variables):
     return done.stdout
 
 
-def build(source, out):
-    """Not optimised: that would take minutes, and all other tests use an optimised engine."""
-    quick = {"OPT_LEVEL": "0", "LTO": "off", "CODEGEN_UNITS": "16"}
-    variables = {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in quick.items()}
-    variables["CARGO_TARGET_DIR"] = os.environ.get("CARGO_TARGET_DIR", str(ROOT / "target/test-wheels"))
-    run("bash", "packaging/wheels", "--out", str(out), cwd=source, PYTHON=sys.executable, **variables)
-    (built,) = out.glob("*.whl")
-    return built
+def _build(out):
+    """From the sdist, so that one build tests both. The sdist stays beside the wheel."""
+    run(sys.executable, "-m", "maturin", "sdist", "--out", str(out), cwd=ROOT)
+    with tarfile.open(next(out.glob("*.tar.gz"))) as archive:
+        archive.extractall(out / "source", filter="data")
+    (source,) = (out / "source").iterdir()
+    run("bash", "packaging/wheels", "--out", str(out), cwd=source, PYTHON=sys.executable, **UNOPTIMISED)
+    shutil.rmtree(source)
+    return next(out.glob("*.whl"))
 
 
 def shared_wheel(tmp_path_factory):
@@ -41,7 +51,7 @@ def shared_wheel(tmp_path_factory):
     out = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "wheel"
     with open(out.with_suffix(".lock"), "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        return next(out.glob("*.whl"), None) or build(ROOT, out)
+        return next(out.glob("*.whl"), None) or _build(out)
 
 
 def run_readme_example(folder):

@@ -15,21 +15,16 @@ fn main() {
         println!("cargo::rerun-if-changed=../{source}");
     }
     let (out, target) = (PathBuf::from(var("OUT_DIR").unwrap()), var("TARGET").unwrap());
+    let profile = var("PROFILE").unwrap();
     let status = Command::new(var("CARGO").unwrap())
-        .args([
-            "build",
-            "--release",
-            "--manifest-path",
-            "../library/Cargo.toml",
-            "--target",
-            &target,
-        ])
+        .args(["build", "--manifest-path", "../library/Cargo.toml", "--target", &target])
+        .args((profile == "release").then_some("--release"))
         // The first Cargo has locked its own directories.
         .env("CARGO_TARGET_DIR", out.join("target"))
         .env("CARGO_BUILD_BUILD_DIR", out.join("target"))
         .status()
         .expect("cargo starts");
     assert!(status.success(), "libshmcache could not be built");
-    let built = out.join("target").join(target).join("release/libshmcache.so");
+    let built = out.join("target").join(target).join(profile).join("libshmcache.so");
     std::fs::copy(built, out.join("libshmcache.so")).expect("the library was built");
 }

@@ -12,7 +12,7 @@ const PATCHES: [(&str, &str); 2] = [
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-env-changed=SHMCACHE_SKIP_LUAJIT");
-    // For `cargo check` of a target whose C compiler is missing (scripts/check-macos).
+    // For clippy, and for `cargo check` of a target whose C compiler is missing (scripts/check-macos).
     if env::var_os("SHMCACHE_SKIP_LUAJIT").is_some() {
         return;
     }

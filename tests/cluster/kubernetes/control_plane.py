@@ -8,7 +8,6 @@ import subprocess
 import time
 from pathlib import Path
 
-import pytest
 import urllib3
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -16,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
+from tests.support.programs import skip_for_lack
 
 WAIT_S = 120
 _INSTALLED = Path(__file__).resolve().parents[3] / "target/kubernetes/bin"
@@ -30,10 +30,7 @@ def eventually(condition, what):
 
 def _program(name):
     path = shutil.which(name, path=_INSTALLED)
-    reason = f"needs {name}, which `scripts/test --slow` installs with micromamba from conda-forge"
-    if not path and shutil.which("micromamba") and os.environ.get("CI", "").lower() in ("1", "true"):
-        pytest.fail(reason)
-    return path or pytest.skip(reason)
+    return path or skip_for_lack(f"{name}: install micromamba, and run `scripts/test --slow`")
 
 
 class ControlPlane:

@@ -98,11 +98,13 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     let py = module.py();
     // Now rather than at the first attach: it is free while the process has one thread.
     shm::system::register_for_barriers();
-    if cfg!(debug_assertions) {
+    let is_debug_build = cfg!(all(debug_assertions, not(feature = "checked")));
+    if is_debug_build {
         let warnings = py.import("warnings")?;
         warnings.call_method1("warn", ("shmcache._engine is a debug build: slow, not for use",))?;
     }
-    module.add("DEBUG_BUILD", cfg!(debug_assertions))?;
+    module.add("DEBUG_BUILD", is_debug_build)?;
+    module.add("HAS_ASSERTIONS", cfg!(debug_assertions))?;
     module.add("LAYOUT_VERSION", layout::LAYOUT_VERSION)?;
     module.add("SHORT_LAYOUT_VERSION", layout::SHORT_LAYOUT_VERSION)?;
     module.add("LOG_VERSION", layout::LOG_VERSION)?;

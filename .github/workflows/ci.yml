@@ -1,0 +1,38 @@
+# Runs all tests (docs/internals/testing.md).
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests install Debian's packages, and make network namespaces and mounts as root.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --shm-size=12g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The tests build the latest release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add clippy rustfmt
+          apt-get update && apt-get install -y python3-dev python3-venv
+      - run: .ci/run

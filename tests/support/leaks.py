@@ -1,0 +1,50 @@
+"""A pytest plugin: a test module that leaves a thread or a child process behind fails."""
+
+import contextlib
+import gc
+import threading
+import time
+
+import psutil
+import pytest
+
+END_S_MAX = 20
+"""How long what a module has told to end may take for that."""
+_SHARED_PROGRAMS = ("fork_server.py", "multiprocessing.resource_tracker", "multiprocessing.forkserver")
+"""They start on demand, and serve all later modules."""
+
+_known = set()
+"""What was there before the module, or belongs to a fixture of the session."""
+
+
+def _running():
+    """Threads and child processes, with their descriptions."""
+    found = {thread: f"thread {thread.name}" for thread in threading.enumerate()}
+    for child in psutil.Process().children():
+        with contextlib.suppress(psutil.Error):
+            command = " ".join(child.cmdline())
+            if command and not any(name in command for name in _SHARED_PROGRAMS):
+                found[child] = f"process {child.pid}: {command[:200]}"
+    return found
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef):
+    if fixturedef.scope != "session":
+        return (yield)
+    before = _running()
+    try:
+        return (yield)
+    finally:
+        _known.update(_running().keys() - before)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _nothing_leaks(request):
+    _known.update(_running())
+    yield
+    until = time.monotonic() + END_S_MAX
+    while left := [text for thing, text in _running().items() if thing not in _known]:
+        assert time.monotonic() < until, f"{request.node.name} leaves behind: {left}"
+        gc.collect()
+        time.sleep(0.1)

@@ -1,0 +1,46 @@
+"""A pytest plugin for the end of a run: what was skipped, and which failures may run once more.
+
+Only a timeout can be the machine's fault. A wrong result is never retried, and neither is any failure
+of a test that checks a history, because the timing that showed it may never come again.
+"""
+
+import re
+import subprocess
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.support.instance import WaitTimeout
+
+_TIMEOUTS = (WaitTimeout, TimeoutError, subprocess.TimeoutExpired)
+_CHECKERS = re.compile(r"/(chaos|lifecycles|model|soak)/|rounds|random")
+
+
+def pytest_addoption(parser):
+    parser.addoption("--retry-list", type=Path, help="list the failed tests here, if all may be retried")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    report = yield
+    error = call.excinfo and call.excinfo.value
+    # A clean-up that times out must not hide the failure before it.
+    chain = []
+    while error is not None and error not in chain:
+        chain.append(error)
+        error = error.__context__
+    is_timeout = bool(chain) and all(isinstance(one, _TIMEOUTS) for one in chain)
+    report.may_retry = is_timeout and not _CHECKERS.search(item.nodeid)
+    return report
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    stats = terminalreporter.stats
+    if reasons := Counter(one.longrepr[2].removeprefix("Skipped: ") for one in stats.get("skipped", ())):
+        terminalreporter.section("skipped")
+        for reason, count in reasons.most_common():
+            terminalreporter.line(f"{count:5}  {reason}")
+    failed, path = stats.get("failed", []) + stats.get("error", []), config.getoption("--retry-list")
+    if path and failed and all(getattr(one, "may_retry", False) for one in failed):
+        path.write_text("".join(f"{name}\n" for name in dict.fromkeys(one.nodeid for one in failed)))
