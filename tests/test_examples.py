@@ -85,6 +85,7 @@ def with_output_checks(program: str) -> str:
     return PRINTS + program
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request):
     program = code_in(page, "python")
@@ -206,6 +207,7 @@ OUTCOMES = {
 """What each page with shell examples promises."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "page", [one for one in PAGES if shell_lines(one) and one != WITH_ADAPTERS], ids=lambda page: page.stem
 )

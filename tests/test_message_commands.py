@@ -100,6 +100,7 @@ def test_the_check_finds_mistakes(text, found, flags):
     assert list(mistakes(text, flags)) == found
 
 
+@pytest.mark.slow
 def test_messages_name_only_real_commands_and_options(flags):
     wrong = [
         f"{path}:{line}: {mistake}"

@@ -52,6 +52,7 @@ class Other(One):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=pytest.mark.slow)])
 def test_workers_do_not_share_keys(instance, tmp_path, method):
     (tmp_path / "settings.py").write_text(SETTINGS.format(method=method, url=instance.url))
@@ -96,7 +97,7 @@ OWN_RUNNER = (
 )
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", [["-m", "django", "test"], ["-c", OWN_RUNNER]], ids=["command", "script"])
 def test_the_test_runner_leaves_the_running_site_alone(instance, tmp_path, runner):
     settings = SETTINGS.format(method="fork", url=instance.url) + 'INSTALLED_APPS = ["early.Config"]'

@@ -23,6 +23,7 @@ def with_outcome(outcome, results):
     return [(seed, names) for seed, names, outcomes in results if outcome in outcomes]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(250), long(range(1_000, 21_000))], ids=["quick", "long"])
 def test_pairs_in_one_process(instance, seeds):
     results = list(run_pairs(instance.url, seeds))
@@ -32,6 +33,7 @@ def test_pairs_in_one_process(instance, seeds):
     assert counts["loaded"] > 1.7 * len(seeds), counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "count"), [(500, 60), long(30_000, 5_000)], ids=["quick", "long"])
 @pytest.mark.needs_server
 def test_pairs_in_two_processes(instance, first, count):

@@ -140,6 +140,7 @@ def output(python, path, *arguments, **environment):
     return subprocess.check_output(command, env=os.environ | environment, text=True, timeout=150).splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.needs_server
 def test_processes_share_a_closure_over_a_connection_and_can_be_sent_functions(instance, prefix, tmp_path):
     (tmp_path / "main.py").write_text("""

@@ -235,6 +235,7 @@ def test_all_ml_dtypes_are_read():
             assert repr(codec.decode(b"k", codec.encode(b"k", value))) == repr(value)
 
 
+@pytest.mark.slow
 @pytest.mark.needs_server
 def test_a_reader_imports_ml_dtypes_by_itself(local, instance, prefix):
     local["k"] = np.ones(3, ml_dtypes.float8_e5m2)

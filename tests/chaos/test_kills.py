@@ -43,6 +43,7 @@ def attack(instance: RunningInstance, seconds: float) -> dict[str, Any]:
     return counted
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(SECONDS + 300)
 def test_kills_under_load(instance: RunningInstance) -> None:
     """No acknowledged write is lost, no value is read that was not written, counters count once, transactions

@@ -14,6 +14,7 @@ def bench(*words):
     return json.loads(preloaded.check_output(command))
 
 
+@pytest.mark.slow
 def test_every_kind_of_call_has_its_slowest():
     rows = bench("slowest", "--workers", "2", "--ways", "shm,tcp-asyncio")["rows"]
     assert all(row["value"] >= row["p50_us"] > 0 for row in rows)

@@ -14,6 +14,7 @@ from shmcache.cli.bench.common.contest import RunFailed
 from tests.support import preloaded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rows",
     [

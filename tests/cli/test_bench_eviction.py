@@ -46,6 +46,7 @@ def test_the_density_model_keeps_a_part_of_a_loop() -> None:
     assert eviction_models.density(requests, 100, 400) < 0.6 * len(requests)
 
 
+@pytest.mark.slow
 def test_all_caches_hold_the_same_number_of_keys(loop: Path, tmp_path: Path) -> None:
     options = ("--percents", "1,50", "--json", "--plot", tmp_path / "curves.svg")
     found = json.loads(bench("eviction", loop, *options).stdout)

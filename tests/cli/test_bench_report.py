@@ -54,6 +54,7 @@ def test_a_plot_has_the_rows_with_a_peer_and_is_deterministic(tmp_path: Path) ->
     assert {"GET", "400x", "EVAL", "0.50x", "title, against Redis"} <= texts and "alone" not in texts
 
 
+@pytest.mark.slow
 def test_a_benchmark_prints_its_hardware_and_draws(tmp_path: Path, redis_server_program: str) -> None:
     code, output = bench("memory", "--keys", 1000, "--rows", "keys", "--plot", tmp_path / "memory.svg")
     assert code == 0 and "GB RAM" in output
@@ -72,6 +73,7 @@ def test_a_plot_that_cannot_be_drawn_is_refused_at_once(
         assert code == 2 and "matplotlib" in output
 
 
+@pytest.mark.slow
 def test_a_report_keeps_other_results_and_survives_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -177,6 +177,7 @@ def test_an_unknown_rdb_type_says_what_arrived(client, load, tmp_path):
     assert client.get("a") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 30))])
 def test_random_commands(redis_server_program, instance, load, tmp_path, seed):
     """The import equals what Redis itself loads from the directory."""

@@ -92,6 +92,7 @@ def test_what_the_user_may_not_read_is_counted(source, instance, client, capsys,
     assert [reason in text for text in missing] == [True]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("transport", ["url", "tcp"])
 def test_evicted_keys_are_counted(instance, client, load, transport):
     done = load(strings(3_000), url=getattr(instance, transport))

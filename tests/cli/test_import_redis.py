@@ -52,6 +52,7 @@ def begin(redis: RealRedis, target: RunningInstance, folder: Path, *words: str) 
     return preloaded.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment(), cwd=folder)
 
 
+@pytest.mark.slow
 def test_everything_comes(redis: RealRedis, target: RunningInstance, tmp_path: Path):
     """100,000 keys, binary ones, empty ones, large ones, expiry; and nothing is left behind."""
     fill(redis, KEYS)

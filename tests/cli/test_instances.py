@@ -67,6 +67,7 @@ LOCAL = [
 DATA = [("get", "k"), ("set", "k", "v"), ("del", "k"), ("scan",), ("exec", "PING"), ("publish", "c", "m"), ("subscribe", "c")]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", LOCAL + DATA, ids=" ".join)
 def test_no_command_falls_back_to_another_instance(shmcache, words: tuple[str, ...]):
     """Each looks for the instance that was named: nothing here has that name, and the answer says so."""

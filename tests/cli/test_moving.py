@@ -58,7 +58,7 @@ def state(instance: RunningInstance) -> dict[bytes, tuple[bytes, int]]:
         return {key: (value, client.pexpiretime(key)) for key, value in zip(keys, client.mget(keys), strict=True) if value is not None}
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["all.jsonl", "all.jsonl.zst", "all.msgpack", "all.msgpack.zst"])
 def test_there_and_back(source: RunningInstance, target: RunningInstance, tmp_path: Path, name: str):
     """Every way of writing it brings the same keys, values and expiry; a second time nothing changes."""

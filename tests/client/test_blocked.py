@@ -131,6 +131,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("drive", "way", "db"),
     [(call_sync, "url", 0), (call_sync, "tcp", 3), (call_async, "url", 3), (call_async, "tcp", 0)],

@@ -21,6 +21,7 @@ RESULT = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(COMMAND, max_size=5))
 def test_commands_round_trip(commands: list) -> None:
     """A batch comes back as it was."""

@@ -354,6 +354,7 @@ def test_transaction(cache: Any) -> None:
     ]
 
 
+@pytest.mark.slow_after_first
 def test_large_value(cache: Any) -> None:
     """16 MB go in and come back whole."""
     value = bytes(range(256)) * 65536

@@ -102,6 +102,7 @@ def check_threads(instance, limit, how, threads, keys):
     assert found["kept"] <= limit // 2 + threads
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("how", "threads"), [("one cache", 16), ("own caches", 16), ("asyncio", 8)])
 def test_threads_share_the_descriptors_and_the_mappings(instance, how, threads):
     check_threads(instance, 80, how, threads, 60)

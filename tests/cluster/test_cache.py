@@ -91,6 +91,7 @@ def test_invalid_options_are_refused(options):
         shmcache.Cache("tcp://127.0.0.1:1", **options)
 
 
+@pytest.mark.slow
 def test_a_replica_has_every_feature(nodes, connect):
     primary, standby = nodes.settle()
     there, here = connect(primary.url), connect(standby.url)

@@ -24,6 +24,8 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = {"initial": 1, "failover_after": "20s", "channels": True, "notify": "KAI"}
 
 
@@ -111,7 +113,6 @@ def test_a_cache_and_subscribers_follow_a_slot(cluster, stack):
         assert received(subscriber, 2) == {(b"{a}news", b"moved"), (b"stays", b"here")}
 
 
-@pytest.mark.slow
 def test_outdated_publishers_and_an_asyncio_subscriber(cluster, stack):
     url, channel = cluster.sets["s0"].primary().tcp, cluster.key_in("s0", "shard")
     one, batch, query = (stack.enter_context(shmcache.connect(url, timeout=SETTLE_S)) for _ in range(3))
@@ -130,7 +131,6 @@ def test_outdated_publishers_and_an_asyncio_subscriber(cluster, stack):
     assert asyncio.run(follow()) == {b"one", b"two", b"x"}
 
 
-@pytest.mark.slow
 def test_permits_stay_with_their_holders(cluster, stack):
     local, remote = caches_at(cluster, stack, "{c}")
     with local.semaphore("permit", 2), remote.semaphore("permit", 2, ttl=60):
@@ -142,7 +142,6 @@ def test_permits_stay_with_their_holders(cluster, stack):
         pass
 
 
-@pytest.mark.slow
 def test_a_load_is_void_after_its_slot_has_moved_away_and_back(cluster, stack):
     local, remote = caches_at(cluster, stack, "{b}")
 
@@ -155,7 +154,6 @@ def test_a_load_is_void_after_its_slot_has_moved_away_and_back(cluster, stack):
     assert (local.get_or_compute("key", load), local.get("key")) == ("stale", None)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_growing_and_draining(etcd, stack, monkeypatch):
     monkeypatch.setattr("shmcache.cache.scans.CACHE_SCAN_KEYS", 20)

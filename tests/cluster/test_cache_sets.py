@@ -24,6 +24,8 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30
 SETS = ("s0", "s1")
 _made = []
@@ -311,7 +313,6 @@ def test_backends(caches, way):
         assert here.get_or_create(key, lambda: "first") == there.get_or_create(key, pytest.fail) == "first"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("way", "silent"), [("url", "s1"), ("tcp", "s1"), ("tcp", "s0")])
 def test_an_outage_concerns_only_its_set(caches, cluster, way, silent):
     (healthy,) = set(SETS) - {silent}
@@ -340,7 +341,6 @@ def test_an_outage_concerns_only_its_set(caches, cluster, way, silent):
     assert rival.get_many([kept, lost, tagged]) == {kept: "new", tagged: "old"}
 
 
-@pytest.mark.slow
 def test_a_silent_hub_ends_only_the_copies_of_its_set(caches, cluster):
     cache, writer = caches.at(caches.url("s0", "tcp"), near=10), caches.at(caches.url("s1", "url"))
     kept, changed = keys = caches.names()
@@ -355,7 +355,6 @@ def test_a_silent_hub_ends_only_the_copies_of_its_set(caches, cluster):
     wait_until(lambda: is_near(cache, lambda: cache.get(changed)), SETTLE_S, "a hit after the pause")
 
 
-@pytest.mark.slow
 def test_holds_at_a_replica_survive_the_failover_of_another_set(etcd):
     with (
         sharded_cluster(etcd, ((1, 2), (2, 1)), failover_after="3s") as found,

@@ -78,6 +78,7 @@ def test_a_wrong_list_is_refused_with_its_cause(url, cause):
         shmcache.Client(url)
 
 
+@pytest.mark.slow
 def test_dead_frozen_and_unresolvable_addresses_are_passed_over(nodes, useless, monkeypatch):
     _, standby = nodes.settle()
     urls = [*useless, f"{standby.tcp}?curve=off"]

@@ -28,6 +28,8 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
 from tests.support.tiers import scaled
 
+pytestmark = pytest.mark.slow
+
 KEYS = {f"scan:{number}".encode(): b"1" for number in range(600)}
 WITH_CALLS = pytest.mark.parametrize(
     "calls", [FEW_CALLS, pytest.param(tuple(CALLS), marks=pytest.mark.slow)], ids=["few", "all"]
@@ -146,7 +148,6 @@ def test_a_frozen_primary_is_a_pause(trio, calls):
     applications.check(trio.primary())
 
 
-@pytest.mark.slow
 def test_staleness_counts_from_the_end_of_the_lease(etcd):
     with replica_set(etcd, workers=(1, 2, 1), failover_after="3s") as nodes, contextlib.ExitStack() as stack:
         nodes.settle()
@@ -173,7 +174,6 @@ def test_staleness_counts_from_the_end_of_the_lease(etcd):
                 assert clients[node].execute_command(command, "key")
 
 
-@pytest.mark.slow
 def test_graceful_restarts_fail_no_command(etcd):
     with replica_set(etcd, workers=(2, 1, 3), failover_after="10s") as nodes:
         nodes.settle()
@@ -201,7 +201,6 @@ def test_graceful_restarts_fail_no_command(etcd):
         applications.check(nodes.primary())
 
 
-@pytest.mark.slow
 def test_a_killed_primary_is_a_pause(trio):
     primary, standby, third = trio.settle()
     with Applications(url_of(trio), f"{third.tcp}?direct=true", standby.url, third.url) as applications:
@@ -231,7 +230,6 @@ if child:
 WRITE = "client.set(f'forked:{os.getpid()}', 1)"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "run"),
     [

@@ -18,6 +18,8 @@ from shmcache.protocol.wire.membership import canonical
 from tests.support.instance import wait_until
 from tests.support.sharded import sharded_cluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30
 KEYS = [f"key{number}" for number in range(60)]
 WAYS = ["shm", "tcp"]
@@ -73,7 +75,6 @@ def test_idle_clients_of_one_set_follow_when_it_becomes_sharded(cluster, connect
     assert connect("tcp").dbsize() == 0
 
 
-@pytest.mark.slow
 def test_calls_under_load_run_once_and_in_order(cluster, connect):
     connect("tcp").flushall()
     is_over = threading.Event()
@@ -166,7 +167,6 @@ def test_a_cursor_is_valid_for_another_client(connect):
     assert sorted(found) == sorted(key.encode() for key in KEYS)
 
 
-@pytest.mark.slow
 def test_idle_clients_find_the_others_after_their_set_is_switched_off(cluster, connect, monkeypatch):
     if not cluster.owners.count("s1"):
         move_across(cluster)
@@ -197,7 +197,6 @@ def test_a_refused_command_is_not_repeated_behind_a_later_one():
     assert to_repeat(commands, [refused, "OK", refused], {WrongSet}) == [2]
 
 
-@pytest.mark.slow
 def test_replicas_take_turns_at_reads_and_their_clients_follow_moves(etcd):
     def gets(node):
         with shmcache.connect(f"{node.tcp}?direct=true", timeout=TIMEOUT_S) as direct:

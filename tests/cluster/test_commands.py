@@ -43,6 +43,7 @@ def cluster(capsys):
     return lambda *words: in_process(capsys, "cluster", *words, "--timeout", 20)
 
 
+@pytest.mark.slow
 def test_status_is_the_same_on_each_node_and_elsewhere(cluster, nodes, etcd):
     primary, standby = nodes.settle()
     ways = [

@@ -18,6 +18,8 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
 from tests.support.wire import wire
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
@@ -121,7 +123,6 @@ def frozen(node):
             process.resume()
 
 
-@pytest.mark.slow
 def test_a_write_to_a_frozen_primary_is_answered_and_never_executed_later(etcd):
     with replica_set(etcd, workers=(2, 1, 3), failover_after="4s") as found:
         primary, standby, third = found.settle()
@@ -139,7 +140,6 @@ def test_a_write_to_a_frozen_primary_is_answered_and_never_executed_later(etcd):
             assert client.incr("n") == 4
 
 
-@pytest.mark.slow
 def test_a_primary_without_a_lease_refuses_remote_reads():
     with etcd_cluster() as own_etcd:
         own_etcd.wait_ready()

@@ -23,6 +23,8 @@ from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 from tests.support.words import environment, in_process, refused
 
+pytestmark = pytest.mark.slow
+
 PAGE = Path(__file__).resolve().parents[2] / "docs/operations/cluster.md"
 KEYS = {b"key%d" % number: b"%d" % number for number in range(300)}
 LIBRARY = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)"
@@ -79,7 +81,6 @@ def test_the_page_grows_rebalances_and_shrinks(cluster, node, run, capsys):
     assert {"slots_gained", "slots_lost"} <= {event["kind"] for event in read_status(node.name)["events"]}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, run, monkeypatch):
     def interrupt(_):
@@ -118,7 +119,6 @@ def test_an_export_or_a_scan_fails_if_slots_move(grown, node, capsys, monkeypatc
     assert sorted(in_process(capsys, "scan", "--url", node.url).stdout.split()) == sorted(KEYS)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run):
     version = grown.registry().moves.version
@@ -138,7 +138,6 @@ def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run
     assert printed(run("add-set", "s1", "--json"))["slots"]["s1"] == 8192
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
     options = {"failover_after": "20s", "memory": "16MB", "policy": "noeviction"}
@@ -159,7 +158,6 @@ def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
         wait_until(lambda: read_status(node.name)["last_move_failure"], SETTLE_S, "the event")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_full_sets_evict_for_moves_and_the_command_says_how_much(etcd, capsys):
     options = {"failover_after": "20s", "memory": "8MB", "policy": "allkeys-lru"}
@@ -183,7 +181,6 @@ def test_full_sets_evict_for_moves_and_the_command_says_how_much(etcd, capsys):
             assert client.dbsize() > before // 3
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_shard_that_has_lent_its_memory_borrows_for_a_move(etcd, capsys):
     """One slot fills the target, so its other shard has the smallest limit, and nothing to evict."""
@@ -205,7 +202,6 @@ def test_a_shard_that_has_lent_its_memory_borrows_for_a_move(etcd, capsys):
             assert client.mget(list(values)) == list(values.values())
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_set_is_added_with_curve_keys(etcd, capsys, tmp_path):
     assert in_process(capsys, "keys", "generate", "node", "--folder", tmp_path).returncode == 0

@@ -24,6 +24,8 @@ from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
 from tests.support.tiers import scaled
 
+pytestmark = pytest.mark.slow
+
 MOVING = "moving"
 """The applications choose their keys as if the moving slots were a set of this name."""
 NO_FAULT = "", ""
@@ -187,7 +189,6 @@ def test_a_move_succeeds_when_the_source_agent_dies_after_the_commit(etcd, tmp_p
         rounds.run(1, "committed", "source agent")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(240 + MOVES * 90)
 def test_a_fault_at_each_step(tmp_path):
     """CLUSTER_MOVES sets the length: 100 have each fault at each step. CLUSTER_FAULT selects by name."""

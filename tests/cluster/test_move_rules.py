@@ -32,6 +32,7 @@ def run_until(world, condition, most_ms=5_000):
     return world.t - began
 
 
+@pytest.mark.slow
 def test_invariants_hold_under_random_faults():
     assert sum(history(seed).cutovers for seed in range(2)) > 3
 

@@ -27,6 +27,8 @@ from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
@@ -129,7 +131,6 @@ def test_doctor_names_the_port_or_name_that_fails(nodes, monkeypatch):
     assert check(router="tcp://b.invalid:1").finding == "its name does not resolve: b.invalid (unknown name)"
 
 
-@pytest.mark.slow
 def test_a_stopped_agent_does_not_look_healthy(nodes):
     _, standby = nodes.settle()
     with stopped(standby.child_pid("agent")):
@@ -141,7 +142,6 @@ def test_a_stopped_agent_does_not_look_healthy(nodes):
     wait_until(lambda: one(scrape(standby), "up", process="agent"), SETTLE_S)
 
 
-@pytest.mark.slow
 def test_doctor_uses_the_keys_of_the_node(etcd, tmp_path):
     """Each node knows only the other one's key. The standby has another `failover_after`."""
     with replica_set(etcd, (1, 1), starts=False, curve="on", failover_after="10s") as nodes:
@@ -160,7 +160,6 @@ def test_doctor_uses_the_keys_of_the_node(etcd, tmp_path):
         assert checks["set options"].finding == "failover_after: 10 s on a / 12 s on b"
 
 
-@pytest.mark.slow
 def test_lost_writes_and_a_lost_etcd_show_on_the_page():
     options = {"failover_after": "3s", "metrics": "0", "page": "0", "ephemeral": False}
     with etcd_cluster() as etcd, replica_set(etcd, (1, 1), starts=False, **options) as nodes:

@@ -29,6 +29,8 @@ from tests.support.replica_set import SETTLE_S, memory_of, replica_set
 from tests.support.sharded import sharded_cluster
 from tests.support.tiers import scaled
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = RESP | {"resp_cluster": True}
 CROSSSLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
 DOWN = "-CLUSTERDOWN The cluster is down"
@@ -299,7 +301,6 @@ def move_real_slot(slot, source, target):
         assert raw.ask(f"CLUSTER SETSLOT {slot} NODE {target_id}") == "+OK"
 
 
-@pytest.mark.slow
 def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers):
     pick, ours = random.Random(29), [nodes[0].resp_port, nodes[2].resp_port]
     tags = ["", *(f"{{{cluster.key_in(name)}}}" for name in cluster.sets)]
@@ -341,14 +342,12 @@ def test_replies_and_redirects_are_those_of_redis_cluster(cluster, nodes, peers)
 
 
 # --- failovers ---
-@pytest.mark.slow
 def test_only_the_slots_of_a_set_without_a_primary_are_down(etcd):
     with replica_set(etcd, (1,), initial_sets="s0,s1", **OPTIONS) as own, Raw(own.primary().resp_port) as raw:
         assert (raw.ask("SET b 1"), raw.ask("GET d")) == (DOWN, "$-1")
         assert {b"cluster_state:ok", b"cluster_slots_assigned:8192"} <= set(raw.ask("CLUSTER INFO").split())
 
 
-@pytest.mark.slow
 def test_with_one_set_stopped_new_clients_still_connect(etcd):
     with sharded_cluster(etcd, ((1,), (1,)), **OPTIONS) as found:
         running, gone = (found.sets[name].primary() for name in ("s0", "s1"))
@@ -363,7 +362,6 @@ def test_with_one_set_stopped_new_clients_still_connect(etcd):
                 server.replay(raw, client)
 
 
-@pytest.mark.slow
 def test_a_demoted_primary_redirects_and_a_fenced_one_is_down(etcd):
     with replica_set(etcd, (2, 1), failover_after="3s", **OPTIONS) as one:
         old = one.settle()[0]
@@ -391,7 +389,6 @@ def test_a_demoted_primary_redirects_and_a_fenced_one_is_down(etcd):
                 assert blocked.reply() == raw.ask("GET n") == raw.ask("INCR n") == DOWN
 
 
-@pytest.mark.slow
 def test_a_client_writes_through_the_death_of_a_primary(etcd):
     with sharded_cluster(etcd, ((2, 1, 1), (1,)), failover_after="3s", **OPTIONS) as cluster:
         wait_listed(cluster)

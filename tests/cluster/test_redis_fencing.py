@@ -58,6 +58,7 @@ def connect():
         yield lambda node, *first: stack.enter_context(Raw(node.resp_port, *first))
 
 
+@pytest.mark.slow
 def test_a_primary_without_a_lease_serves_no_stale_reads(etcd, connect):
     with replica_set(etcd, (2, 1), failover_after="2s", **RESP) as nodes:
         primary, standby = settle(nodes)

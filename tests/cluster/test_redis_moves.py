@@ -19,6 +19,8 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, replica_set
 from tests.support.sharded import served_mask, sharded_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(etcd):
@@ -134,7 +136,6 @@ def test_clients_of_a_moved_slot_are_told(cluster, nodes):
     assert "4 keys in 2 masters" in report and "All nodes agree" in report and "[ERR]" not in report
 
 
-@pytest.mark.slow
 def test_a_slot_that_stays_blocked_gets_tryagain(etcd):
     with replica_set(etcd, (1,), initial_sets="s0,s1", **OPTIONS) as own, Raw(own.primary().resp_port) as raw:
         assert raw.ask("SET d 1") == "+OK"
@@ -144,7 +145,6 @@ def test_a_slot_that_stays_blocked_gets_tryagain(etcd):
         assert raw.ask("GET d") == b"1"
 
 
-@pytest.mark.slow
 def test_a_port_without_the_option_refuses_data_once_sharded(etcd):
     with sharded_cluster(etcd, ((1,),), **RESP) as one, Raw(one.running()[0].resp_port, "SET a 1") as raw:
         one.change(lambda registry: {"slots": canonical(registry.owners.moved(0, "s1").to_json())})
@@ -194,7 +194,6 @@ def replica_reads(client, turn):
     assert [client.get(key) for key in KEYS] == [b"v"] * len(KEYS)
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_clients_with_default_retries_see_no_error(etcd):
     with sharded_cluster(etcd, ((2, 1), (1, 1)), failover_after="20s", **OPTIONS) as cluster:

@@ -17,6 +17,7 @@ def punctual(nodes, seed=0):
     return world
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("has_restarted", [False, True])
 @pytest.mark.parametrize("paused", ["standby", "primary"])
 def test_writes_continue_after_a_pause_while_etcd_refuses_puts(paused, has_restarted):
@@ -48,6 +49,7 @@ def test_a_planned_failover_is_dropped_only_if_none_of_its_requests_can_arrive(h
     assert (world.pause_ms(3_000) < 500) == (not has_restarted)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_the_standby_replaces_a_primary_that_receives_nothing(nodes):
     for seed in range(10):

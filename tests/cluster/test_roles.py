@@ -18,6 +18,7 @@ from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
 from tests.support.tiers import scaled
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 def test_invariants_hold_under_random_faults(nodes):
     for seed in range(4):
@@ -105,6 +106,7 @@ def test_each_rule_is_needed(rule, monkeypatch):
             history(3, seed, faults=(fault, fault, fault, "isolate"))
 
 
+@pytest.mark.slow
 def test_the_standby_writes_within_the_target():
     pauses = []
     for seed in range(20):
@@ -115,6 +117,7 @@ def test_the_standby_writes_within_the_target():
     assert max(pauses) <= 3_500
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("lost", ["etcd", "standby"])
 def test_a_primary_writes_on_while_it_reaches_its_standby_or_etcd(lost):
     world = settled(2)
@@ -138,6 +141,7 @@ def test_a_primary_that_hears_nothing_yields():
     assert world.primary is not primary
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("nodes", [1, 2, 3])
 def test_read_replicas_never_lead_and_follow_in_the_end(nodes):
     for seed in range(2):

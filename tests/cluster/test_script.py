@@ -25,6 +25,8 @@ from tests.support.programs import program_or_skip
 from tests.support.replica_set import SETTLE_S
 from tests.support.words import environment
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -128,7 +130,6 @@ def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
     assert not clone.leftovers()
 
 
-@pytest.mark.slow
 def test_the_instructions_for_several_sets_work(clone):
     keys = [f"key:{number}" for number in range(20)]
     with clone.run("--sets", "2", "--failover-after", "20s") as script:
@@ -146,7 +147,6 @@ def test_the_instructions_for_several_sets_work(clone):
     assert not clone.leftovers()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_instructions_for_a_spare_set_work(clone):
     keys = {f"key:{number}": b"x" for number in range(20)}
@@ -170,7 +170,6 @@ def test_an_existing_instance_is_left_alone(clone):
     assert clone.leftovers() == [kept]
 
 
-@pytest.mark.slow
 def test_a_failed_start_names_its_cause_and_leaves_nothing(clone):
     with socket.create_server(("127.0.0.1", clone.port + 4)):
         assert f"port {clone.port + 4}: Address already in use" in clone.failure()

@@ -29,6 +29,7 @@ def connect():
         yield lambda node, *first: stack.enter_context(Raw(node.resp_port, *first))
 
 
+@pytest.mark.slow
 def test_sentinel_role_and_info_name_the_same_redis_ports(nodes, connect):
     primary, standby = nodes.settle()
     ports = str(primary.resp_port), str(standby.resp_port)

@@ -15,6 +15,8 @@ from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, replica_set
 
+pytestmark = pytest.mark.slow
+
 SENTINELS = {"resp_sentinel": "127.0.0.1:0", "resp_sentinel_tls": "127.0.0.1:0"}
 
 
@@ -217,7 +219,6 @@ def frozen_until_replaced(nodes, node):
         nodes.primary(other_than=node)
 
 
-@pytest.mark.slow
 def test_the_events_of_a_frozen_primary_a_new_node_and_a_dead_replica(etcd, connect):
     options = RESP | {"resp_sentinel": "127.0.0.1:0", "failover_after": "4s"}
     with replica_set(etcd, (1, 1, 1), starts=False, **options) as nodes:

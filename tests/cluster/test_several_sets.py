@@ -24,6 +24,8 @@ from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_se
 from tests.support.sharded import sharded_cluster
 from tests.support.words import in_process, refused
 
+pytestmark = pytest.mark.slow
+
 
 def stored(etcd, name):
     with contextlib.closing(etcd.client(prefix_of(name))) as client:
@@ -68,7 +70,6 @@ def test_a_node_that_does_not_fit_is_refused(sets, etcd):
     assert sorted(stored(etcd, sets.name).nodes) == ["s0a", "s1a"]
 
 
-@pytest.mark.slow
 def test_a_restart_keeps_the_slots_without_the_option_and_without_etcd():
     with etcd_cluster() as etcd:
         etcd.wait_ready()
@@ -91,7 +92,6 @@ def test_a_restart_keeps_the_slots_without_the_option_and_without_etcd():
             wait_until(lambda: cluster("status", "--name", node.name).returncode == 3, SETTLE_S)
 
 
-@pytest.mark.slow
 def test_the_data_of_one_set_do_not_found_a_cluster_with_a_single_set(etcd, tmp_path):
     options = {"initial_sets": "s0,s1", "ephemeral": False, "data_dir": tmp_path, "aof": "always"}
     with replica_set(etcd, (1,), **options) as nodes:
@@ -106,7 +106,6 @@ def test_the_data_of_one_set_do_not_found_a_cluster_with_a_single_set(etcd, tmp_
         assert write(node.start(**elsewhere), "d") == 2
 
 
-@pytest.mark.slow
 def test_a_cluster_region_of_an_earlier_layout_is_replaced(etcd):
     with replica_set(etcd, (1,), ephemeral=False) as nodes:
         node = nodes.primary()
@@ -118,7 +117,6 @@ def test_a_cluster_region_of_an_earlier_layout_is_replaced(etcd):
         assert write(node.start(), "key") == 2
 
 
-@pytest.mark.slow
 def test_two_first_nodes_with_different_lists_never_run_with_different_slots(etcd):
     name = f"c{uuid.uuid4().hex[:10]}"
     with contextlib.ExitStack() as stack:
@@ -147,7 +145,6 @@ def test_two_first_nodes_with_different_lists_never_run_with_different_slots(etc
                 assert "Give all nodes the same list" in node.log().splitlines()[-1]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_one_set_fails_over_while_the_other_takes_writes(etcd):
     with sharded_cluster(etcd, ((1, 2), (2, 1)), failover_after="5s") as sets:
@@ -170,7 +167,6 @@ def test_one_set_fails_over_while_the_other_takes_writes(etcd):
         sets.settle()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_one_set_is_recovered_and_the_other_heals_by_itself():
     with etcd_cluster() as etcd:

@@ -93,6 +93,7 @@ async def outcomes(client, commands):
     return list(map(comparable, commands, results))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("module", [shmcache, shmcache.aio], ids=["sync", "asyncio"])
 @pytest.mark.parametrize(
     ("way", "options"),

@@ -15,6 +15,8 @@ from tests.support.replica_set import memory_of
 from tests.support.sharded import sharded_cluster
 from tests.support.words import in_process, refused
 
+pytestmark = pytest.mark.slow
+
 STRINGS = {b"key%d" % number: b"%d" % number for number in range(200)} | {b"\xff\0": b"\0\xfe", b"": b""}
 LATER_MS = 4_000_000_000_000
 

@@ -14,6 +14,8 @@ from shmcache.protocol.wire.topology import QUESTION, read_topology, read_write_
 from tests.support.instance import remove_objects, running_instance
 from tests.support.sharded import sharded_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("workers", [2, 3, 16, 64])
 def test_any_short_range_of_slots_uses_all_workers(workers):

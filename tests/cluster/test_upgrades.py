@@ -18,6 +18,8 @@ from tests.support.instance import role_of, wait_until
 from tests.support.releases import BUILD_S_MAX, LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
@@ -47,7 +49,6 @@ def roll(node):
     return wait_until(ended, 3 * SETTLE_S, "the end of the rolling restart")["error"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("turns", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_rolling_restarts_cause_no_failover(nodes, load, turns):
     roles = nodes.settle()
@@ -71,7 +72,6 @@ def test_repeated_planned_failovers(nodes, load, turns):
         print("planned failover", load.wait())
 
 
-@pytest.mark.slow
 def test_each_node_stops_and_starts_with_its_memory(nodes, load):
     for role in (2, 1, 0, 0):
         node = nodes.settle()[role]
@@ -82,7 +82,6 @@ def test_each_node_stops_and_starts_with_its_memory(nodes, load):
         print("start", load.wait())
 
 
-@pytest.mark.slow
 def test_every_kind_of_process_can_be_preloaded(etcd, tmp_path):
     options = {"channels": True, "resp": "127.0.0.1:0", "metrics": "127.0.0.1:0", "data_dir": tmp_path}
     with replica_set(etcd, (1,), aof="always", **options) as nodes:
@@ -95,7 +94,6 @@ def test_every_kind_of_process_can_be_preloaded(etcd, tmp_path):
             assert client.incr("after") == 1
 
 
-@pytest.mark.slow
 def test_a_successor_that_cannot_be_imported_ends_no_process(etcd, tmp_path):
     with replica_set(etcd, (1,), environment={"PYTHONPATH": str(tmp_path)}) as nodes:
         node = nodes.primary()
@@ -105,7 +103,6 @@ def test_a_successor_that_cannot_be_imported_ends_no_process(etcd, tmp_path):
         assert node.child_pids() == pids
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
 @pytest.mark.parametrize("release", cases("2663ed6", LATEST))
 def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd, release):
@@ -128,7 +125,6 @@ def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd, release):
         assert copies == [2, 2, 0]
 
 
-@pytest.mark.slow
 def test_an_outside_replica_is_never_the_standby(etcd):
     with replica_set(etcd, (2, 1)) as nodes:
         primary, standby = nodes.settle()

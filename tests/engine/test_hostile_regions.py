@@ -154,6 +154,7 @@ def test_owners_survive_any_header(crashed, part):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [1, 30, 3000, 300_000])
 def test_readers_survive_a_heap_of_garbage(crashed, words):
     """Index and heap overwritten with noise: a look ends with a value, None or Busy, in bounded time."""
@@ -289,7 +290,7 @@ def test_tailers_survive_garbage(crashed, words):
     assert in_child(probe) <= {"read", "EngineError", "LayoutMismatch", "Overtaken"}
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "allkeys-lfu", "volatile-lru"])
 def test_garbage_in_the_hints_costs_only_statistics(policy):
     """Noise all over the hints, header included: values, accounts, eviction and the next owner stay right."""

@@ -25,6 +25,7 @@ def test_sadd_evicts_while_another_set_exists(writers, policy):
     assert owner.stats()["evicted"]
 
 
+@pytest.mark.slow
 def test_the_only_keys_with_a_ttl_are_found_among_many_without(writers):
     owner = writers(32 * MIB, policy="volatile-lru").owner
     execute(owner, [["SET", f"volatile:{number}", bytes(MIB), "EX", 3600] for number in range(8)])

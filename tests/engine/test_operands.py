@@ -39,6 +39,7 @@ UNITS = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("megabytes", [6, 9])
 @pytest.mark.parametrize("name", UNITS)
 def test_a_unit_succeeds_or_changes_nothing(writers, name, megabytes):

@@ -113,6 +113,7 @@ def without_times(theirs: Any, ours: Any) -> bool:
     return rows[0] == rows[1]
 
 
+@pytest.mark.slow
 def test_random_runs(both: Differential) -> None:
     for seed in range(6):
         chooser = random.Random(seed)

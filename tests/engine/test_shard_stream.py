@@ -159,7 +159,7 @@ def write(made: Regions, stop: Flag, seed: int) -> None:
     owner.close()
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("max_bytes", [1, 100_000, 1 << 30])
 @pytest.mark.parametrize("seed", [1, 2])

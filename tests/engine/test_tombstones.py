@@ -148,6 +148,7 @@ def test_tombstones_go_first_when_memory_is_needed(writers: Writers, policy: str
     writer.owner.verify()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "allkeys-lfu", "volatile-lru"])
 @pytest.mark.parametrize("size", [0, 3, 300])
 def test_eviction_makes_progress(writers: Writers, policy: str, size: int):

@@ -170,16 +170,15 @@ def test_a_replica_of_a_peer_removes_the_keys_that_both_peers_have_emptied():
 
 
 @pytest.mark.parametrize("node", [0, 1])
-def test_eviction_leaves_each_collection_complete_or_absent(writers, node):
-    writer = writers(policy="allkeys-lru", node=node)
-    keys = KEYS[:3]
-    for key in keys:
-        execute(writer.owner, additions("set", key, range(30_000), 8))
+def test_eviction_takes_a_whole_collection(writers, node):
+    """The short search for a victim misses the only key, which is one of very many entries."""
+    writer = writers(64 << 20, policy="allkeys-lru", node=node)
+    execute(writer.owner, additions("set", "key", range(250_000), 8))
     writer.owner.set_limit(writer.owner.stats()["used_bytes"])
     restart(writer)
     writer.command("SET", "new", "v" * 5000)
     finish(writer)
-    assert lengths(writer, "set", [key for key in keys if writer.command("EXISTS", key)]) == {30_000}
+    assert (writer.command("EXISTS", "key"), writer.owner.stats()["parts"]) == (0, 0)
 
 
 def test_a_write_that_cannot_fit_evicts_nothing(writers):

@@ -71,7 +71,7 @@ def test_a_cutover_that_is_not_confirmed_returns_to_the_source(source, instance,
     assert source.client.info("stats")["sync_full"] == 1
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "then"), [("kill", "--cutover"), ("no", "--abort")])
 def test_the_source_stays_paused_once_the_target_may_have_writes(
     source, instance, target, start, capsys, way, then
@@ -138,7 +138,7 @@ def test_a_write_in_spite_of_the_pause_is_reported(source, start):
     running.ends(1, "may lack writes", 'SET of key "stray"')
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "text"),
     [

@@ -31,7 +31,7 @@ def full_syncs(server):
     return server.client.info("stats")["sync_full"]
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("is_diskless", ["yes", "no"])
 def test_all_types_databases_and_functions_arrive(source, instance, target, start, is_diskless):
     source.client.config_set("repl-diskless-sync", is_diskless)

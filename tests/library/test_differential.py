@@ -37,6 +37,7 @@ def send_in_cuts(wire, data, pick):
         data = data[size:]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(scaled(2, 40)))
 def test_random_pipelines_get_the_replies_of_redis(connect, redis_server_program, seed):
     with real_redis(redis_server_program) as server, LocalWire(server.port, greets=False) as theirs:

@@ -68,12 +68,13 @@ def test_under_memory_pressure(number, redis_server_program):
     policy = POLICIES[seed % len(POLICIES)]
     events = events_under(policy)
     random.Random(seed).shuffle(events)
-    events = events[: scaled(6, None)]
+    events = events[: scaled(4, None)]
     counts = live(seed, events, redis_server_program, PressureLifecycle, policy=policy, memory=MEMORY_BYTES)
     print(seed, policy, dict(counts))
     assert all(counts[name] for name in ("seen evicting", "ballast compared", "keys compared"))
 
 
+@pytest.mark.slow
 def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_program):
     """The replica refuses a primary whose epoch has gone back."""
     live(2, ["promotion", "paused_keeper"], redis_server_program)

@@ -366,6 +366,7 @@ def run_pytest(folder, files, *options, **variables):
     return done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_isolated_tests_leave_the_running_instance_alone(instance, tmp_path):
     files = {
         "pytest.ini": "[pytest]\nshmcache_isolate = true\n",

@@ -139,6 +139,7 @@ def test_address_outlives_the_metrics_process(instance: RunningInstance, address
     wait_until(lambda: not psutil.pid_exists(pid) and status(address) == 200, 30)
 
 
+@pytest.mark.slow
 def test_page_in_a_browser(instance: RunningInstance, address: Address, tab: Chrome):
     """Names are text, nothing leaves the origin, the console (where CSP reports go) is silent, a phone needs no side scrolling."""
     origin = address.url.partition("#")[0]

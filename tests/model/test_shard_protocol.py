@@ -49,6 +49,7 @@ NEEDED = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.timeout(scaled(180, 3600))
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_invariants_hold(name: str) -> None:
@@ -56,6 +57,7 @@ def test_invariants_hold(name: str) -> None:
     print(f"{name}: {explore(SCENARIOS[name])} states")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("rule", Rule)
 def test_rule_is_needed(rule: Rule) -> None:
     """A scenario that passes with the rule fails without it."""

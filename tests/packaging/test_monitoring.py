@@ -145,6 +145,7 @@ def query(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Query]:
                 server.kill()
 
 
+@pytest.mark.slow
 def test_every_query_of_the_dashboard_has_data(query: Query):
     values = {}
     for panel in DASHBOARD["panels"]:

@@ -6,6 +6,8 @@ import socket
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from shmcache.limits import PROGRESS_TIMEOUT_S, READERS_STOP_S_MAX
 from shmcache.server.supervisor.processes import KINDS
 from tests.support.instance import instance_folder, wait_until
@@ -14,6 +16,7 @@ from tests.support.programs import program_or_skip
 UNIT = Path(__file__).resolve().parents[2] / "packaging/shmcache@.service"
 
 
+@pytest.mark.slow
 def test_systemd_accepts_the_unit_and_rates_its_exposure_at_most_2():
     for words in (["verify"], ["security", "--offline=true", "--threshold=20"]):
         done = subprocess.run([program_or_skip("systemd-analyze"), *words, UNIT], capture_output=True, text=True, check=False)

@@ -77,7 +77,7 @@ def restored(tmp_path: Path, url: str, **options: Any) -> Any:
     return running_instance(**{"workers": 3, "data_dir": str(tmp_path / "elsewhere"), "aof": "everysec", "restore": url} | options)
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["s3", "file"])
 def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
     """Snapshot and segments go to the archive; elsewhere, with another number of workers, the same data come out of it. With encryption."""
@@ -305,6 +305,7 @@ def test_damaged(copied: Path, tmp_path: Path, change: Any, name: str, message: 
         assert has(instance, "later")
 
 
+@pytest.mark.slow
 def test_verified_after_upload(copied: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An object that the store has changed is found by reading it back, removed and sent again."""
     put_file, sent = Archive.put_file, []

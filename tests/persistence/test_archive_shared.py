@@ -92,6 +92,7 @@ def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypa
     assert {name: (folders[0] / name).read_bytes() for name in found} == found
 
 
+@pytest.mark.slow_after_first
 def test_who_never_finished_is_not_waited_for(folders: list[Path], url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """What somebody claimed long ago and did not send can be sent by others."""
     Archive(f"{url}/left", retries=0, create=True).put("snapshots/0000000001/manifest.json.claim", b"somebody")

@@ -34,6 +34,7 @@ def missing(instance, data=DATA):
         return [key for key, value in data.items() if client.get(key) != value]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("keeper_then", [signal.SIGCONT, signal.SIGKILL, signal.SIGSTOP])
 def test_stop_after_a_log_overrun(tmp_path, keeper_then):
     with durable(tmp_path) as instance:
@@ -66,6 +67,7 @@ def test_keeper_that_dies_during_the_stop_is_replaced(tmp_path):
         assert not missing(instance)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("call", "arguments"), [("aof", {"policy": "everysec"}), ("save", {"wait": False})])
 def test_stop_finishes_a_snapshot_that_has_just_begun(tmp_path, call, arguments):
     data = {f"key{n}": os.urandom(100_000) for n in range(300)}
@@ -103,6 +105,7 @@ def test_stop_during_cross_shard_writes(tmp_path):
                 assert int(value) >= least
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [20, 200], ids=["tail", "overrun"])
 def test_full_disk_is_reported_and_a_warm_start_saves_the_writes(count):
     data = dict(list(DATA.items())[:count])
@@ -124,6 +127,7 @@ def test_full_disk_is_reported_and_a_warm_start_saves_the_writes(count):
         assert "INCOMPLETE" not in instance.ready_line
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("options", [{"aof_on_error": "continue"}, {"aof": "off", "idle_timeout": "1h"}])
 def test_cold_start_says_that_writes_are_lost(options):
     with small_disk() as disk, durable(disk.folder, workers=1, **options) as instance:

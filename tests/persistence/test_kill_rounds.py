@@ -38,6 +38,7 @@ def attack(seed: int, rounds: int, folder: Path) -> None:
         assert outcomes.count("ok") > 20 * rounds
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(ALL_ROUNDS * ROUND_S_MAX)
 def test_random_rounds(tmp_path: Path) -> None:
     """KILL_ROUNDS rounds on instances of ROUNDS each, from KILL_SEED on."""

@@ -136,6 +136,7 @@ def test_the_index_grows_in_few_steps_without_a_count(tmp_path, writers):
     assert owner.stats()["buckets"] < natural * 1.5
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("value_bytes", [100_000, 40 * MB])
 def test_reading_ahead_is_bounded(tmp_path, writers, value_bytes):
     source = writers(128 * MB)

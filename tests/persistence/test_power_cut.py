@@ -80,18 +80,18 @@ def lives(base: Path, policy: str, seed: int, steps: int, each: int) -> int:
     return checked
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
 def test_cuts(base: Path, policy: str) -> None:
     checked = sum(lives(base, policy, seed, 16, 3) for seed in range(scaled(2, 4)))
     assert checked > scaled(400, 1000)
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
 def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Path, policy: str) -> None:
     """Cuts, ends of the keeper and snapshots between the commits of their parts; two or three shards, read into any number."""
-    for seed in range(4):
+    for seed in scaled((1, 2), range(4)):
         root = base / "root"
         root.mkdir()
         shards = 2 + seed % 2
@@ -107,7 +107,7 @@ def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Pa
 def test_many_cuts(base: Path, policy: str, block: int) -> None:
     """Longer lives. With --long, each case has about a thousand cuts."""
     for seed in range(100 + 4 * block, 100 + 4 * block + scaled(1, 4)):
-        lives(base, policy, seed, 30, 3)
+        lives(base, policy, seed, scaled(20, 30), 3)
 
 
 def _says_no_round(rule: pytest.MonkeyPatch) -> None:

@@ -111,7 +111,7 @@ def test_readers_do_not_notice(kept: RunningInstance) -> None:
     assert counted["reads"] > 1000
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 def test_upgrade_with_the_same_layout(kept: RunningInstance, tmp_path: Path) -> None:
     """The second start is of a copy of the package in another folder: it takes what the first one left, and its reader reads on."""
     copy = tmp_path / "upgraded"
@@ -228,7 +228,7 @@ def test_another_layout_with_a_disk(saved: RunningInstance, kind: str) -> None:
     check(saved)
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [*KINDS, "persistence"])
 def test_a_region_is_missing(saved: RunningInstance, kind: str) -> None:
     """Of the data: all is read from disk. The persistence region alone is made anew, beside the data in memory."""

@@ -47,6 +47,7 @@ def schedule_of(seed: int, count: int) -> Schedule:
     return Schedule(seed, count, replicas=2 - seed % 2)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(ALL_ROUNDS * ROUND_S_MAX)
 def test_random_rounds(tmp_path: Path) -> None:
     """FAULT_ROUNDS rounds on clusters of ROUNDS each, from FAULT_SEED on. Each cluster begins with every kind once."""

@@ -73,6 +73,7 @@ def peers():
         yield a, b
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("compact", [3, 0], ids=["small", "large"])
 @pytest.mark.parametrize("kind", TYPES)
 def test_peers_and_a_replica_agree_after_every_pair_of_commands(kind, compact):
@@ -144,6 +145,7 @@ def test_a_deleted_collection_frees_its_subkeys_on_all_peers(peers, restarts):
     assert [site.total("parts") for site in peers] == [0, 0]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("point", ["LogPublished", "WordSwung", "Applied"])
 def test_peers_agree_after_a_worker_is_killed_in_a_conflict(peers, point):

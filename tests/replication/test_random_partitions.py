@@ -148,6 +148,7 @@ def assert_agreement(clients, seed):
         raise
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("workers", "seeds"),
     [

@@ -88,6 +88,7 @@ def compare(tellers: dict[str, Teller], seed: int) -> int:
     return sum(len(commands) for _, _, commands in steps)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(scaled(180, 3600))
 def test_random_stories(tellers: dict[str, Teller]) -> None:
     """Commands, transactions, scripts, clients that wait, in three databases: the same replies, and the same data at the end."""

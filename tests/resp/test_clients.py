@@ -46,7 +46,7 @@ def test_reads_behind_writes_see_them(client):
     assert found == [value for n in range(500) for value in (True, [b"%d" % n, None], b"%d" % n, 1)]
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 def test_large_values(client):
     value = bytes(range(256)) * 400_000
     assert client.set("large", value) and client.strlen("large") == len(value)

@@ -25,6 +25,7 @@ def test_a_pipeline_that_is_not_read_before_all_of_it_is_sent(instance):
         assert pipe.execute() == [True, LARGE] * 70
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("first", "reply"),
     [

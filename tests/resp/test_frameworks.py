@@ -39,6 +39,7 @@ def test_django_keeps_its_cache_and_sessions(instance: RunningInstance) -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(SECONDS_MAX + 30)
 def test_celery_has_its_broker_and_results(single: RunningInstance) -> None:
     """One worker: its broker waits for keys of any slots in one command."""

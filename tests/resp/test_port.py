@@ -318,6 +318,7 @@ def test_reads_are_answered_while_the_worker_stands_still():
         wire.close()
 
 
+@pytest.mark.slow
 def test_who_waits_for_a_reply_is_not_idle(owing):
     with redis.Redis(port=owing.resp_port) as client:
         client.config_set("timeout", 1)

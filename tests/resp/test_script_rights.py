@@ -84,6 +84,7 @@ def begin_anew(both: Both) -> None:
         client.sadd("r:{s}2", "1")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("user", RULES)
 @pytest.mark.parametrize("how", ["call", "pcall"])
 def test_as_the_original(user: str, how: str, both: Both):

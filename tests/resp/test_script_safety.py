@@ -93,6 +93,7 @@ ENDLESS = [
 ]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("script", ENDLESS)
 def test_functions_of_lua_that_do_not_end(script: str, limited: redis.Redis, limited_instance: RunningInstance):
     """Nothing of such a script is done."""

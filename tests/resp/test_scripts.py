@@ -273,6 +273,7 @@ def by_sha(client: redis.Redis, script: str, key: str) -> object:
     return client.evalsha(client.script_load(script), 1, key)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("run", [by_text, by_sha])
 @pytest.mark.parametrize("script", ENDLESS)
 def test_endless(script: str, run: Callable[..., object], one: redis.Redis):
@@ -470,6 +471,7 @@ def test_functions_are_called_in_any_case(one: redis.Redis):
     assert one.function_delete("first")
 
 
+@pytest.mark.slow
 def test_scripts_that_are_kept_leave_room_for_those_that_run(patient: redis.Redis):
     """The oldest go; what is kept takes nothing from the memory of a script."""
     with patient.pipeline(transaction=False) as pipe:
@@ -530,6 +532,7 @@ def test_whole_databases_as_the_original(script: str, single: redis.Redis, origi
         assert sorted(single.keys()) == sorted(original.keys())
 
 
+@pytest.mark.slow
 def test_messages_are_published_with_the_writes(limited: redis.Redis):
     """When a subscriber has the message, the script's writes are there; of a script that is ended neither is."""
     with limited.pubsub(ignore_subscribe_messages=True) as listener:
@@ -577,6 +580,7 @@ def test_time_is_that_of_the_scripts_begin(one: redis.Redis):
     assert int(before - CLOCK_SLACK_S) <= int(begun.split()[0]) <= time.time() + CLOCK_SLACK_S
 
 
+@pytest.mark.slow
 def test_thousands_of_scripts_keep_nobody_waiting(patient: redis.Redis, patient_instance: RunningInstance):
     """Those that Lua has ready have a bound of their own: it looks at all of them when it collects garbage."""
     patient.script_flush()

@@ -22,6 +22,7 @@ def words(client: redis.Redis) -> list[bytes]:
     return [entry["command"] for entry in client.slowlog_get(128)]
 
 
+@pytest.mark.slow
 def test_only_what_is_slow_itself(one: RunningInstance) -> None:
     """One slow command among 50 clients' quick ones, which all wait for it, is the only entry; with its client's address and name."""
     with redis.Redis(port=one.resp_port) as client:
@@ -67,6 +68,7 @@ def test_scripts_and_clients_on_the_host(one: RunningInstance) -> None:
         assert not any(command.startswith(b"SET") for command in found)
 
 
+@pytest.mark.slow
 def test_transactions(one: RunningInstance) -> None:
     """Each command by itself, whatever way the transaction came."""
     with redis.Redis(port=one.resp_port, client_name="trader") as client:

@@ -41,6 +41,7 @@ def repeating(*actions: Callable[[], object]) -> Iterator[None]:
             future.result()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["resp", "native"])
 @pytest.mark.parametrize(("name", "database"), [("flushall", 0), ("flushdb", 0), ("flushdb", 2)])
 def test_an_mset_beside_a_flush_is_there_whole_or_not_at_all(served: RunningInstance, way: str, name: str, database: int) -> None:

@@ -96,11 +96,13 @@ def test_both_ports(secured: RunningInstance, authority: Authority):
         assert client.config_get("tls-port") == {"tls-port": str(tls_port(secured))}
 
 
+@pytest.mark.slow
 def test_the_server_is_known(secured: RunningInstance, tmp_path: Path):
     with connect(secured, Authority(tmp_path, "stranger")) as client, pytest.raises(redis.ConnectionError, match="certificate verify failed"):
         client.ping()
 
 
+@pytest.mark.slow
 def test_wrong_certificates_of_clients(secured: RunningInstance, authority: Authority, tmp_path: Path):
     right, wrong = authority.issue("client"), Authority(tmp_path, "stranger").issue("client")
     with connect(secured, authority, ssl_certfile=right[0], ssl_keyfile=right[1]) as client:

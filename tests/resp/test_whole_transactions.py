@@ -65,6 +65,7 @@ def pair(port: int) -> Iterator[tuple[Wire, Wire]]:
         one.close()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("database", [0, 1])
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_whole_and_in_pieces(pair: tuple[Wire, Wire], protocol: int, database: int) -> None:

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import shmcache
 from tests.support.instance import running_instance
 
@@ -20,6 +22,7 @@ runpy.run_module("shmcache.server", run_name="__main__")
 """
 
 
+@pytest.mark.slow
 def test_start_restart_of_a_worker_and_stop():
     """The supervisor also inherits an ignored and blocked SIGCHLD."""
     with running_instance(prefix=[*OLD_KERNEL, sys.executable, "-c", HUGE_LIMIT]) as instance:

@@ -90,6 +90,7 @@ def test_a_cursor_of_one_sorted_set_does_not_continue_another(one_shard):
     assert elements_of(first)[0] in one_shard.command("ZSCAN", first, cursor, "COUNT", 1)[1]
 
 
+@pytest.mark.slow
 def test_stored_collections_with_one_id_survive_resharding_replication_and_writes(data_dir):
     options = {"data_dir": data_dir, "aof": "everysec", "relay_listen": "tcp://127.0.0.1:0"}
     with running_instance(workers=3, ephemeral=False, **options) as primary:

@@ -41,6 +41,7 @@ def test_defaults_of_a_new_instance(options, cores, workers, log_mb):
     assert (plan.workers, worker_settings(config, plan, 0).log_bytes) == (workers, log_mb * MB)
 
 
+@pytest.mark.slow
 def test_existing_regions_keep_their_sizes_and_new_ones_follow_the_memory():
     def log_sizes():
         return [item.size_bytes // MB for item in list_objects(instance.name) if item.name.endswith(".log")]

@@ -108,6 +108,7 @@ except ChildProcessError:
         assert client.attachment.is_private()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_next_call_replaces_a_killed_or_stopped_server(name, url):
     """It does not wait for its timeout. Data, privacy and the count of clients outlast a kill."""
@@ -140,6 +141,7 @@ def test_event_loop_runs_during_a_start(name, url):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_idle_end_saves_and_frees(name, url, monkeypatch, tmp_path):
     """A relative data folder is the starter's. Its data stay private until replication begins, and never are again."""
     monkeypatch.chdir(tmp_path)

@@ -48,6 +48,7 @@ def app(environ, start_response):
 """
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("patch", "calls"), PROGRAMS)
 def test_first_call_starts_the_server(name, url, patch, calls):
     command = [sys.executable, "-c", PROGRAM.format(patch=patch, calls=calls), url]
@@ -56,6 +57,7 @@ def test_first_call_starts_the_server(name, url, patch, calls):
     assert is_running(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("preload", [False, pytest.param(True, marks=SLOW)])
 def test_gunicorn_with_gevent_workers(url, tmp_path, preload):
     """With `--preload` the arbiter starts the server; it collects every child that ends."""
