@@ -55,7 +55,8 @@ pub fn check_header(load: impl Fn(u64) -> u64, object_bytes: u64) -> Result<(), 
         && [index, heap, committed].iter().all(|at| at.is_multiple_of(PAGE_BYTES))
         && table + (committed.max(heap) - heap) / PAGE_BYTES <= index;
     let state = IndexState(load(header::INDEX_STATE));
-    let plausible = state.level() < 40 && state.split() < 1 << state.level() && index + state.buckets() * BUCKET_BYTES <= heap;
+    let plausible =
+        state.level() < 40 && state.split() < 1 << state.level() && state.buckets() * BUCKET_BYTES <= heap.saturating_sub(index);
     if !in_order || !aligned || !plausible {
         return Err(OwnError::Damaged("the header's numbers contradict each other".into()));
     }
