@@ -8,6 +8,7 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.damage import Regions
+from tests.engine.regions import settle
 from tests.support.write_commands import CREATING, setup
 
 OLD_VALUES = {
@@ -40,3 +41,24 @@ def test_every_write_logs_the_expiry_of_the_key_that_it_replaces(old, elements, 
                 wrong.append((command[:4], kinds))
         assert wrong == []
         owner.verify()
+
+
+def test_a_hash_goes_when_a_read_has_expired_its_last_field(writers):
+    writer = writers()
+    writer.command("HSETEX", "hash", "PX", 1, "FIELDS", 1, "field", "v")
+    time.sleep(0.01)
+    assert writer.command("HGET", "hash", "field") is None
+    settle(writer.owner)
+    assert writer.command("EXISTS", "hash") == 0
+
+
+def test_an_expired_field_and_an_aborted_deletion_of_the_other_leave_the_hash(writers):
+    writer = writers()
+    writer.command("HSET", "hash", "expiring", "v", "kept", "v")
+    writer.command("HPEXPIRE", "hash", 50, "FIELDS", 1, "expiring")
+    writer.owner.prepare(msgpack.packb([["HDEL", "hash", "kept"]]), 7, 0)
+    time.sleep(0.3)
+    settle(writer.owner)
+    writer.owner.abandon_prepared()
+    settle(writer.owner)
+    assert writer.command("HKEYS", "hash") == [b"kept"]

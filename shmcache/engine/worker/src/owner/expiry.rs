@@ -8,6 +8,7 @@ use super::Owner;
 use crate::index::Found;
 use shm::layout::*;
 use shm::log::Effect;
+use shm::parts::CollectionId;
 use smallvec::SmallVec;
 
 /// With so many deadlines, entries are not in the processor's cache, and each visit to a bucket is expensive.
@@ -107,10 +108,15 @@ impl Owner {
             // Every node drops its own tombstones, without a record.
             return self.unlink(found);
         }
-        let id = found.meta.is_part().then(|| self.part_id(found.offset));
-        self.erase(found, Effect::Expired);
-        if let Some(id) = id {
+        if let Some(id) = self.erase_expired(found).filter(|_| !self.in_group()) {
             self.drop_if_emptied(id);
         }
+    }
+
+    /// Returns the hash, if the entry was a field. Without fields, the hash goes at a later tick at the latest.
+    pub(super) fn erase_expired(&mut self, found: &Found) -> Option<CollectionId> {
+        let id = found.meta.is_part().then(|| self.part_id(found.offset));
+        self.erase(found, Effect::Expired);
+        id.inspect(|&id| self.drop_if_emptied_soon(id))
     }
 }

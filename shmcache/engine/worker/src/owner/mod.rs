@@ -70,7 +70,7 @@ use shm::clock::Clock;
 use shm::hints::Hints;
 use shm::intents::Intents;
 use shm::layout::*;
-use shm::log::{Effect, LogWriter};
+use shm::log::LogWriter;
 use shm::memory::OwnerMap;
 use slots::Slots;
 use stats::{Counters, Work};
@@ -233,7 +233,7 @@ impl Owner {
         if found.meta.has_deadline() && self.is_expired(&entry) {
             // A replica deletes when its primary says so.
             if self.removes_keys() && !self.is_foreign(found.offset) {
-                self.erase(&found, Effect::Expired);
+                self.erase_expired(&found);
             }
             return None;
         }

@@ -163,8 +163,9 @@ impl Owner {
         if !self.is_loading() && (!self.is_active_active() || self.evictor.policy.volatile_only() || self.in_group()) {
             return false;
         }
-        if !self.learn_collections() {
-            return false;
+        if self.walk.is_some() {
+            // The root may only be unknown. The caller searches again, among all roots.
+            return self.learn_collections();
         }
         let may_go = |owner: &Owner, id: CollectionId| owner.collections.is_rootless(id) && !owner.is_collection_needed(id);
         for searches in [false, true] {

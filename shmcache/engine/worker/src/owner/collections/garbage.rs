@@ -26,7 +26,9 @@ impl Owner {
         if self.walk.is_some() {
             return false;
         }
-        let Some(id) = self.collections.maybe_emptied.pop_first() else {
+        // The orders lack the parts that an open transaction has deleted, and it may yet abort.
+        let is_certain = !self.in_group();
+        let Some(id) = is_certain.then(|| self.collections.maybe_emptied.pop_first()).flatten() else {
             return self.free_dying();
         };
         // A slot move may have begun since, which brings roots before their parts.
@@ -130,13 +132,18 @@ impl Owner {
             .condemn_where(|collection| collection.fed_ms + ROOTLESS_MS < now_ms);
     }
 
+    /// As `drop_if_emptied`, at a later tick.
+    #[cold]
+    pub(in crate::owner) fn drop_if_emptied_soon(&mut self, id: CollectionId) {
+        if self.removes_keys() && self.collections.order(id).is_empty() {
+            self.collections.maybe_emptied.insert(id);
+        }
+    }
+
     /// After parts expired: the key of a collection that has none left goes too.
     pub(in crate::owner) fn drop_if_emptied(&mut self, id: CollectionId) {
         if self.walk.is_some() {
-            if self.removes_keys() && self.collections.order(id).is_empty() {
-                self.collections.maybe_emptied.insert(id);
-            }
-            return;
+            return self.drop_if_emptied_soon(id);
         }
         // During a full sync a root can arrive before its parts. A replica waits for its primary's record.
         let Some(root) = self.collections.emptied(id).filter(|_| self.removes_keys()) else {

@@ -73,7 +73,7 @@ pub struct Collections {
     searched_ms: u64,
     /// An open group or the walk after an attach has put such a search off.
     is_search_due: bool,
-    /// Collections that seemed to have lost their last part during that walk.
+    /// Collections whose last part seems to have expired.
     maybe_emptied: BTreeSet<CollectionId>,
     /// Slots in a full sync. A collection that loses its root there may get one under another key, so it keeps its parts until the sweep.
     syncing: HashSet<u16>,
