@@ -2,6 +2,7 @@
 
 import contextlib
 import gc
+import sys
 import threading
 import time
 
@@ -17,9 +18,16 @@ _known = set()
 """What was there before the module, or belongs to a fixture of the session."""
 
 
+def _is_shared(thread):
+    """A Cache's daemon threads end at their own timeouts, asgiref keeps one, and dummies are not Python's."""
+    asgiref = sys.modules.get("asgiref.sync")
+    kept = asgiref.SyncToAsync.single_thread_executor._threads if asgiref else ()
+    return thread.name.startswith("shmcache ") or thread in kept or isinstance(thread, threading._DummyThread)
+
+
 def _running():
     """Threads and child processes, with their descriptions."""
-    found = {thread: f"thread {thread.name}" for thread in threading.enumerate()}
+    found = {thread: f"thread {thread.name}" for thread in threading.enumerate() if not _is_shared(thread)}
     for child in psutil.Process().children():
         with contextlib.suppress(psutil.Error):
             command = " ".join(child.cmdline())
@@ -47,4 +55,4 @@ def _nothing_leaks(request):
     while left := [text for thing, text in _running().items() if thing not in _known]:
         assert time.monotonic() < until, f"{request.node.name} leaves behind: {left}"
         gc.collect()
-        time.sleep(0.1)
+        time.sleep(0.5)
