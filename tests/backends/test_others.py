@@ -87,6 +87,7 @@ def test_without_a_server(instance):
         region_at(url, timeout=0.1, when_down="raise").backend.get_mutex("key").acquire()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.needs_server
 def test_the_mutex_of_a_killed_process_is_free(url):
     program = f"from shmcache.dogpile import Backend; m = Backend(dict(url={url!r})).get_mutex('key'); input(m.acquire())"

@@ -110,7 +110,7 @@ def test_a_cancelled_request_that_arrives_after_its_withdrawal_leaves_no_lock(in
     wait_until(lambda: any(arrived) and not client.exists(prefix + "lock:l"))
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["url", "tcp"])
 @pytest.mark.parametrize(("library", "result"), [("gevent", "get"), ("eventlet", "wait")])
 def test_a_waiting_greenlet_lets_the_holder_run(instance, prefix, way, library, result):

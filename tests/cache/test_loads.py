@@ -101,6 +101,7 @@ def test_a_value_that_cannot_be_stored_frees_the_lease(cache):
     assert cache.get_or_compute("k", lambda: 1) == 1
 
 
+@pytest.mark.slow_after_first
 def test_a_value_without_room_is_returned(local, caplog):
     assert len(local.get_or_compute("k", lambda: bytes(63 << 20), load_timeout=600)) == 63 << 20
     assert "not stored" in caplog.text

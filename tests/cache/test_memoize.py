@@ -67,6 +67,7 @@ def test_different_arguments_have_different_keys(local):
         key(lambda: 0)
 
 
+@pytest.mark.slow
 def test_a_script_has_the_same_keys_in_each_run_and_others_than_another_script(tmp_path):
     def key_of(name):
         (tmp_path / name).write_text("import shmcache\n@shmcache.cached\ndef f(x): ...\nprint(f.key(set('abcdefg')))")

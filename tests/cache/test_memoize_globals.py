@@ -111,6 +111,7 @@ def test_a_script_hits_only_with_the_same_values(script, name):
     assert again == (1, 1, 0) or name in ("connection", "instance with a lock", "argparse with a file")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("options", ["", "version=1", "key='k'"])
 def test_a_notebook_notices_each_edited_cell(kernel, options):
     run = kernel()

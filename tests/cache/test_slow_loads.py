@@ -126,6 +126,7 @@ assert cache.get_or_compute("exit", load, 600, stale=600) == "old"
 """
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", ["url", "tcp"])
 @pytest.mark.needs_server
 def test_a_short_script_finishes_its_refreshes(local, instance, prefix, way):

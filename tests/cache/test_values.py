@@ -91,6 +91,7 @@ def test_redis_clients_share_text_and_integers(cache, instance, prefix):
     assert cache.get_many(["text", "number", "bytes"]) == {"text": "grüß", "number": 42, "bytes": b"\xc1S\x01\x01\0\x01\0\0"}
 
 
+@pytest.mark.slow_after_first
 def test_damaged_payloads_are_misses_or_values(local, client, prefix):
     chance, codec = random.Random(1), Codec(())
     for value in EVERYDAY[:-1] * 30:

@@ -46,6 +46,7 @@ def test_the_chart_of_the_readme_is_that_of_the_published_results() -> None:
     assert any((each.text or "").startswith("Redis ") for each in ElementTree.fromstring(chart))
 
 
+@pytest.mark.slow
 def test_a_plot_has_the_rows_with_a_peer_and_is_deterministic(tmp_path: Path) -> None:
     first, second = tmp_path / "1.svg", tmp_path / "2.svg"
     assert plot.draw(first, "title", ROWS) and plot.draw(second, "title", ROWS)

@@ -200,6 +200,7 @@ def test_a_hung_worker_costs_only_names(instance, client):
     assert found["others"]["bytes"] > 0.9 * total
 
 
+@pytest.mark.slow
 def test_names_stay_text(instance, client):
     assert look(instance)["patterns"] == []
     client.mset({NAME: "v", b"\xfe\x1bc[red]:1": "v"})

@@ -152,6 +152,7 @@ def test_a_router_without_the_overview_still_gives_the_shards(instance: RunningI
         assert source.read().figures.up == {("worker", "0"): True, ("worker", "1"): True}
 
 
+@pytest.mark.slow
 def test_docs_name_the_fields_of_json(instance: RunningInstance):
     fields = json.loads(run(instance.name, "--once", "--json").stdout)
     assert ", ".join(f"`{name}`" for name in fields) in (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()

@@ -77,6 +77,7 @@ CALLS: list[Callable[[Any], Any]] = [
 ]
 
 
+@pytest.mark.slow_after_first
 def test_calls_give_what_redis_gives(client: Any, real: redis.Redis):
     for number, call in enumerate(CALLS):
         assert call(client) == call(real), f"call {number}"

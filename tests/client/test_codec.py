@@ -28,6 +28,7 @@ def test_commands_round_trip(commands: list) -> None:
     assert codec.decode_commands(codec.encode_commands(commands)) == commands
 
 
+@pytest.mark.slow
 @given(st.lists(RESULT, max_size=5))
 def test_results_round_trip(results: list) -> None:
     """Results come back as they were."""

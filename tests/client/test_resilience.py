@@ -115,7 +115,7 @@ def test_reads_go_on_while_the_worker_is_down(instance: RunningInstance) -> None
         assert cache.get("k7") == b"8"
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["shm", "tcp"])
 def test_killed_workers_under_load(instance: RunningInstance, scheme: str) -> None:
     """`kill -9` while several threads write: no acknowledged write is lost, and what was not acknowledged

@@ -117,6 +117,7 @@ def test_a_replica_has_every_feature(nodes, connect):
     assert asyncio.run(use()) == (1, True)
 
 
+@pytest.mark.slow
 def test_callers_on_all_nodes_share_one_load(nodes, connect):
     caches, loads = [connect(node.url) for node in nodes.settle() * 2], []
 

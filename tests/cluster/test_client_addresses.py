@@ -94,6 +94,7 @@ def test_dead_frozen_and_unresolvable_addresses_are_passed_over(nodes, useless, 
     assert parse_target(",".join(urls)).endpoint == standby.tcp
 
 
+@pytest.mark.slow
 def test_one_address_leads_to_the_primary_unless_it_is_direct(nodes):
     primary, standby = nodes.settle()
     with shmcache.connect(standby.tcp, timeout=30) as client:

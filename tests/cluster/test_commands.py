@@ -109,6 +109,7 @@ def test_failover_returns_when_the_new_primary_takes_writes(cluster, nodes, etcd
     assert b"already" in cluster("failover", "s0", "--to", letter(standby), "--name", primary.name).stdout
 
 
+@pytest.mark.slow
 def test_a_node_that_has_left_takes_no_role_until_that_is_cancelled(cluster, nodes):
     primary, standby = nodes.settle()
     here = "--name", primary.name

@@ -49,6 +49,7 @@ NEW = [b"new", b"new", b"new", None, None, LARGE]
 CHANGES = batch(*(("SET", key, "new") for key in KEYS[:3]), *(("DEL", key) for key in KEYS[3:5]), ("SET", KEYS[5], LARGE), ("RPUSH", "list", *range(200)))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("after", range(5))
 @pytest.mark.parametrize("point", POINTS)
 def test_both_or_none(two: list[Regions], point: str, after: int) -> None:

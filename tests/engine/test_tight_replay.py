@@ -80,6 +80,7 @@ def test_a_volatile_policy_keeps_every_collection_without_a_ttl(writers, source,
     assert present(target) >= set(range(0, KEYS, 7))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("form", ["snapshot", "log"])
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
 def test_a_load_fails_if_the_policy_may_not_evict_enough(writers, source, form, policy):

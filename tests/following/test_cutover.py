@@ -47,7 +47,7 @@ def test_no_acknowledged_write_is_lost(source, instance, target, start):
     assert source.client.set("back", 1)
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["no", "end of input", signal.SIGHUP])
 def test_a_cutover_that_is_not_confirmed_returns_to_the_source(source, instance, target, start, way):
     source.client.set("count", 1)

@@ -120,6 +120,7 @@ def test_a_late_persist_finds_its_key(redis_server_program, source, tmp_path):
         assert contents(instance.start().resp_port) == wanted
 
 
+@pytest.mark.slow
 def test_a_full_target_evicts_nothing(source):
     with (
         running_instance(memory="16MB", workers=2, policy="allkeys-lru") as instance,

@@ -141,6 +141,7 @@ def test_simulated_histories_pass(steps, seed):
     assert_correct(cluster.history, cluster.final)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(STEPS, st.integers(0, 2**32), st.data())
 def test_violation_planted_in_a_simulated_history_is_found(steps, seed, data):

@@ -14,6 +14,7 @@ from tests.support.instance import running_instance, wait_until
 CLI = [sys.executable, "-m", "shmcache.cli"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", [["--version"], ["get"], ["get", "key", "--url", "shm://nobody-has-this"]])
 def test_output_and_exit_code_are_those_of_a_new_interpreter(words):
     real, forked = (
@@ -32,6 +33,7 @@ def test_a_killed_fork_is_reaped_here_and_its_children_are_not():
         wait_until(lambda: not any(map(psutil.pid_exists, children)), 60, "no zombie stays")
 
 
+@pytest.mark.slow
 def test_only_a_plain_start_is_a_fork():
     """Forks of one interpreter have the engine at the same address, and a new interpreter has not."""
 

@@ -51,6 +51,7 @@ def test_jump_reaches_running_processes():
                 assert monotonic_before <= monotonic <= time.monotonic()
 
 
+@pytest.mark.slow
 def test_instance_follows_its_clock():
     """TIME shows the jump without a restart, within a millisecond; keys live on, one with a deadline expires with the clock."""
     with (

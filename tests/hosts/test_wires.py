@@ -77,6 +77,7 @@ def test_hosts_have_their_own_network(pair: Hosts):
         connection_to(others[1], others[0])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("direction", ["both", "ab", "ba"])
 def test_partition_stops_tcp_and_heals(pair: Hosts, direction):
     """A connection hangs in the partition, whichever way is cut, and goes on after it."""

@@ -36,6 +36,7 @@ def test_one_loads_and_the_waiters_get_its_value(ask: Callers) -> None:
     assert ask.load("k", "SEEN", stamp) != token
 
 
+@pytest.mark.slow_after_first
 def test_the_lease_goes_on_in_order_until_a_load_fails(ask: Callers) -> None:
     token = ask.load("k")
     waiters = {name: ask.waiting("LEASE", "k", name, LONG_MS) for name in "bcde"}

@@ -230,6 +230,7 @@ with LocalWire(int(sys.argv[1])) as wire:
 """
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("how", "reason"), [("nobody", "no permission"), ("later", "another time namespace")]
 )

@@ -175,6 +175,7 @@ print(cache.get("k"))
     assert python(program) == "child None\nparent"
 
 
+@pytest.mark.slow
 def test_a_greenlet_s_wait_lets_others_run():
     program = """
 import shmcache
@@ -246,6 +247,7 @@ def test_a_wait_moves_to_the_emptied_cache(url, pool):
     assert result.result(20) == (b"k", b"x")
 
 
+@pytest.mark.slow
 def test_threads_and_loops_lose_no_write_and_load_once(url, pool):
     cache, loads, taken = shmcache.Cache(url), [], []
 

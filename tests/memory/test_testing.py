@@ -388,6 +388,7 @@ def test_isolated_tests_leave_the_running_instance_alone(instance, tmp_path):
         shmcache.connect((tmp_path / "server").read_text())
 
 
+@pytest.mark.slow
 def test_freezegun_and_time_machine_move_the_clock(tmp_path):
     output = run_pytest(tmp_path, {"test_clocks.py": "import freezegun\n" + CLOCK_LIBRARIES})
     assert "10 passed in" in output, output

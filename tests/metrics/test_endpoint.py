@@ -156,7 +156,7 @@ def test_every_metric_is_documented_and_the_page_is_current(two: tuple[RunningIn
                 assert {label for label, _ in labels} <= {*LABELS[family.scope], *{"name", "version", "role", "state", "family", "quantile", "le"}}
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["relay", "router", "metrics"])
 def test_it_goes_on_after_a_kill(module: str) -> None:
     """Of a process that it reports on: then it says so, and all else. Of its own: another one serves at the same address."""

@@ -328,7 +328,7 @@ def test_verified_after_upload(copied: Path, tmp_path: Path, monkeypatch: pytest
         assert (tmp_path / "there" / name).read_bytes() == (copied / name).read_bytes()
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("url", "message"),
     [
@@ -385,6 +385,7 @@ def test_each_endpoint_variable_allows_http(s3: S3, monkeypatch: pytest.MonkeyPa
         Archive(s3.url, retries=0)
 
 
+@pytest.mark.slow
 def test_slot_owners_go_only_to_the_archive_of_their_data(copied: Path, tmp_path: Path) -> None:
     """A new node that is pointed at an old archive must not change whose data those are."""
     folder = tmp_path / "new"

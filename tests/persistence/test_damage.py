@@ -218,6 +218,7 @@ def test_a_size_that_the_file_has_not(tmp_path: Path) -> None:
     tracemalloc.stop()
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.recursive(st.none() | st.integers() | st.text(max_size=3) | st.floats(), lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from(["shards", "number", "lineage", "x"]), inner, max_size=3)))
 def test_manifests_of_nonsense(value: Any) -> None:

@@ -127,7 +127,7 @@ def test_full_disk_is_reported_and_a_warm_start_saves_the_writes(count):
         assert "INCOMPLETE" not in instance.ready_line
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"aof_on_error": "continue"}, {"aof": "off", "idle_timeout": "1h"}])
 def test_cold_start_says_that_writes_are_lost(options):
     with small_disk() as disk, durable(disk.folder, workers=1, **options) as instance:

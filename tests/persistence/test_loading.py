@@ -80,6 +80,7 @@ def test_workers_skip_the_blocks_of_others(tmp_path, count, most):
         assert read_amplification(tmp_path, source, count) < most
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("count", "most"), [(16, 1.1), (4, 1.1), (15, 2.1)])
 def test_workers_skip_the_snapshot_files_of_others(tmp_path, count, most):
     with write_aof(tmp_path / "aof", 16, 4000, 4000) as source:

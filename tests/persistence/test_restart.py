@@ -155,7 +155,7 @@ def test_warm_is_preferred_and_goes_on(kept: RunningInstance) -> None:
         assert client.get("key5") == b"warm"
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 def test_killed_keeper(kept: RunningInstance) -> None:
     """It comes back and has everything that was written meanwhile."""
     with shmcache.connect(kept.url, timeout=10) as client:
@@ -255,6 +255,7 @@ def test_a_folder_belongs_to_one_instance(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.slow
 def test_less_memory_than_there_is_on_disk(tmp_path: Path) -> None:
     """What does not fit is evicted, or the start says so where nothing may be."""
     with running_instance(workers=1, data_dir=str(tmp_path), aof="no", memory="64MB", ephemeral=False) as instance:

@@ -123,6 +123,7 @@ children.Child.end = lambda self: self.signal(children.signal.SIGTERM)
 """
 
 
+@pytest.mark.slow
 def test_children_of_an_earlier_releases_supervisor(tmp_path: Path) -> None:
     """As after a rolling restart into this release: each process serves on, and ends when it is told to."""
     (tmp_path / "sitecustomize.py").write_text(EARLIER_SUPERVISOR)

@@ -251,7 +251,7 @@ def test_directory_of_another_layout(kept: RunningInstance) -> None:
         assert end()["errors"] == {}
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 3])
 def test_another_number_of_workers(saved: RunningInstance, workers: int) -> None:
     """What is in memory moves: it may have more than the disk."""

@@ -37,6 +37,7 @@ def test_the_redis_port(nodes):
         assert other.pipeline().flushdb().set("only", 1).dbsize().execute() == [True, True, 1]
 
 
+@pytest.mark.slow
 def test_readers_at_the_primary_never_see_half_of_a_forwarded_write(nodes):
     one, two = nodes
     seen, is_done = set(), threading.Event()

@@ -123,6 +123,7 @@ def test_two_that_are_started_to_follow_each_other() -> None:
         wait_until(lambda: "use switchover" in two.log())
 
 
+@pytest.mark.slow
 def test_a_cycle_with_a_former_primary_of_an_older_epoch() -> None:
     """The new primary is told to follow the former one, which is fenced at the same time."""
     with primary() as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two:

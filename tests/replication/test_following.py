@@ -57,6 +57,7 @@ def test_what_is_set_aside_is_bounded():
     assert follower.wants(9.0) == 20
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.integers(1, 9), min_size=1, max_size=12), st.randoms(use_true_random=False))
 def test_any_order_with_losses_and_copies_ends_with_everything_once(sizes: list[int], chance: random.Random):

@@ -62,6 +62,7 @@ def test_the_sweep_of_an_earlier_sync_does_not_complete_a_later_one():
     assert (following.link.copies, following.link.shards[0].phase) == (0, "copying")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("theirs", "own"), [(2, 3), pytest.param(1, 4, marks=pytest.mark.slow)])
 def test_keys_that_the_primary_lacks_are_deleted(theirs, own):
     with primary(workers=theirs) as one, primary(workers=own, memory="128MB") as two:

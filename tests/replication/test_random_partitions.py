@@ -81,6 +81,7 @@ def expire(sites):
     heal(*sites)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 5000), marks=pytest.mark.long)])
 @pytest.mark.timeout(scaled(300, 3600))
 def test_engines_agree_after_random_partitions(seeds):

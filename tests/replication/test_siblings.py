@@ -115,6 +115,7 @@ def identity(instance):
         region.close()
 
 
+@pytest.mark.slow
 def test_siblings_after_a_switchover_and_after_a_failover():
     with (
         primary(workers=2) as one,

@@ -326,6 +326,7 @@ def test_users_outlive_a_gateway(guarded: RunningInstance, admin: redis.Redis):
     wait_until(is_back, what="a gateway is back")
 
 
+@pytest.mark.slow
 def test_what_was_refused(guarded: RunningInstance):
     """One connection, because each gateway has its own log."""
 

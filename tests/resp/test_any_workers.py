@@ -68,6 +68,7 @@ def tellers(redis_server_program: str) -> Iterator[dict[str, Teller]]:
             teller.close()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("kind", KINDS)
 def test_kinds(kind: str, resp: int, tellers: dict[str, Teller]) -> None:

@@ -97,6 +97,7 @@ WAYS = [by_multi, by_multi_with_watch, by_script, by_script_that_ignores_errors,
 WAYS += [by_script_in_multi, by_function, by_mset_in_script]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("way", WAYS)
 def test_a_counter_and_its_values_stay_equal(client, tags, way):
     for of_count, of_values in (tags, tags[::-1]):

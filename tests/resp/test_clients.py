@@ -229,6 +229,7 @@ def test_kill_and_reset(client, instance):
     assert client.execute_command("RESET") in ("RESET", b"RESET")
 
 
+@pytest.mark.slow
 def test_asyncio(instance):
     async def many() -> None:
         async with redis.asyncio.Redis(port=instance.resp_port, protocol=3, max_connections=501) as client:

@@ -54,6 +54,7 @@ def test_celery_has_its_broker_and_results(single: RunningInstance) -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(SECONDS_MAX + 30)
 def test_rq_has_its_queues_and_results(single: RunningInstance) -> None:
     assert outcome("with_rq", single) == {

@@ -214,6 +214,7 @@ def through_client(port, data, client, words):
     return result, sorted(port.ask(["EVAL", DATA, "0"])[0][1:])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", SYNTAX)
 def test_names_that_are_spelled_like_options(name, servers):
     is_known = servers["redis"][0].ask(["COMMAND", "INFO", name.split()[0]])[0][1] != "$-1"

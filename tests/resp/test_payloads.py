@@ -46,6 +46,7 @@ def test_from_redis(ours: Any, theirs: Any):
     assert values(ours) == values(theirs)
 
 
+@pytest.mark.slow
 def test_to_redis(ours: Any, theirs: Any):
     """Redis looks through all of a payload here. It takes what it gave, and what was made here."""
     fill_values(ours)
@@ -109,6 +110,7 @@ def test_what_this_redis_does_not_write(ours: Any, name: str):
         assert ours.xinfo_stream("k")["last-generated-id"] == b"7-9"
 
 
+@pytest.mark.slow
 def test_entries_that_share_long_fields(ours: Any):
     """A stream's payload may be written a thousand times shorter than it is: more than the instance has is refused."""
     pack = listpack(100_000, 0, 1, b"n" * 1_000_000, 0)

@@ -6,6 +6,7 @@ import pytest
 import redis
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "options",
     [

@@ -98,6 +98,7 @@ def switches(thread: int) -> int:
         return next(int(line.split()[1]) for line in lines if line.startswith("voluntary"))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_any_stream_in_any_pieces_has_the_same_replies(server, seed, protocol):
@@ -332,6 +333,7 @@ def test_who_waits_for_a_reply_is_not_idle(owing):
     wire.close()
 
 
+@pytest.mark.slow
 def test_a_client_that_rests_keeps_little_memory():
     """A large packet costs nothing when it is answered. The gateway is new: free memory would hide growth."""
     with running_instance(workers=1, resp="127.0.0.1:0") as server, contextlib.ExitStack() as stack:

@@ -35,6 +35,7 @@ def pipelines(seed: int) -> list[bytes]:
     return [b"".join(command() for _ in range(chance.choice((1, 2, 8, 30)))) for _ in range(12)]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("rules", RULES)
 def test_both_ways_give_the_same_answers(instance: RunningInstance, rules: str, resp: int):

@@ -350,6 +350,7 @@ def worker_of(client: redis.Redis) -> bytes:
     return found[1]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("run", [by_text, by_sha])
 @pytest.mark.parametrize("script", GREEDY)
 def test_greedy(script: str, run: Callable[..., object], one: redis.Redis):
@@ -612,6 +613,7 @@ def test_counting_keys_costs_the_same_however_many_were_written(single: redis.Re
         assert single.eval(script, 0) == single.dbsize() == 19_999
 
 
+@pytest.mark.slow
 def test_a_million_commands(single: redis.Redis):
     with single.pipeline() as pipe:
         for _ in range(4):

@@ -208,7 +208,7 @@ def test_errors_are_counted(wire, instance):
         assert client.info("errorstats")["errorstat_ERR"]["count"] == 3
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", ["single", "instance"])
 def test_a_killed_worker_in_the_middle(request: pytest.FixtureRequest, shards: str) -> None:
     """Packets of what may be repeated come through whole; what may not is counted, or nobody knows."""

@@ -55,6 +55,7 @@ def test_only_what_is_slow_itself(one: RunningInstance) -> None:
         assert [entry["id"] for entry in entries] == sorted((entry["id"] for entry in entries), reverse=True)
 
 
+@pytest.mark.slow
 def test_scripts_and_clients_on_the_host(one: RunningInstance) -> None:
     """A script is one entry, whatever it calls. Clients without the RESP port are in the log, too."""
     with redis.Redis(port=one.resp_port) as client, shmcache.connect(one.url) as local:

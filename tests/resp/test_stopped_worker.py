@@ -45,6 +45,7 @@ def by_script(client, keys, value):
     client.eval("for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1]) end", len(keys), *keys, value)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("write", [by_mset, by_transaction, by_script])
 @pytest.mark.parametrize("protocol", ["native", "resp"])
 def test_healthy_shards_go_on(server, keys, write, protocol):

@@ -92,6 +92,7 @@ def test_groups_beside_a_real_redis(client: redis.Redis, peer: redis.Redis) -> N
 LISTS = ["", "FILTERBY PATTERN config*", "FILTERBY PATTERN h*all", "FILTERBY ACLCAT scripting", "FILTERBY ACLCAT nosuch", "FILTERBY MODULE json"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", LISTS)
 def test_lists_beside_a_real_redis(words: str, client: redis.Redis, peer: redis.Redis) -> None:
     """Subcommands are in them."""

@@ -44,6 +44,7 @@ def test_stop_from_another_namespace(tmp_path: Path, monkeypatch: pytest.MonkeyP
         innocent.kill()
 
 
+@pytest.mark.slow
 def test_the_first_process_leaves_no_zombies() -> None:
     prefix = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c", 'sleep 300 & exec "$@"', "sh"]
     with running_instance(prefix=prefix) as instance:
@@ -61,6 +62,7 @@ def holders(region: Path, at: int, places: int) -> dict[int, int]:
     return {place: number for place, number in enumerate(numbers) if number}
 
 
+@pytest.mark.slow
 def test_places_in_tables(tmp_path: Path) -> None:
     """Who reads a log or the data here takes no place of somebody there, whose number nobody has here."""
     unused = int(Path("/proc/sys/kernel/pid_max").read_text()) - 1_000

@@ -165,6 +165,7 @@ QUEUE = """
     return found"""
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(3))
 def test_scripts_over_three_shards_do_what_they_do_in_one(cache, seed):
     def run(tags):

@@ -83,6 +83,7 @@ def await_room(instance: RunningInstance, megabytes: int) -> None:
     wait_until(has_settled, WAIT_S, "each shard's data fit into its limit")
 
 
+@pytest.mark.slow
 def test_a_shard_keeps_more_than_its_share_through_every_kind_of_start(tmp_path: Path):
     with running_instance(
         workers=2, memory="48MB", log_size="1MB", ephemeral=False, data_dir=str(tmp_path), aof="no"

@@ -80,6 +80,7 @@ def worker_pids(instance):
     return [record.owner_pid for record in instance.snapshot().shards]
 
 
+@pytest.mark.slow
 def test_a_coordinator_is_replaced_when_stopped_but_not_when_busy(instance, client):
     """The workers that wait for it stay, and none of its writes are applied."""
     pids = worker_pids(instance)

@@ -57,6 +57,7 @@ def assert_named(text, cause):
         assert f"/dev/shm {cause}" in line and "memory://" in line
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("cause", HOSTS)
 def test_clients_raise_instead_of_missing(run, cause):
     done = run(HOSTS[cause], "-c", PROGRAM, "shm://main", "and without an address")
