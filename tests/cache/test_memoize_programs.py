@@ -10,7 +10,7 @@ import pytest
 from dogpile.cache import register_backend
 
 import shmcache
-from tests.support.releases import LATEST, cases, release_python
+from tests.support.releases import cases, release_python
 
 register_backend("projects", "shmcache.dogpile", "Backend")
 
@@ -174,7 +174,7 @@ if __name__ == "__main__":
 
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("2663ed6", LATEST))
+@pytest.mark.parametrize("release", cases("2663ed6"))
 def test_an_earlier_release_has_the_same_keys_and_reads_the_same_values(instance, prefix, tmp_path, release):
     (tmp_path / "main.py").write_text("""
 import collections, dataclasses, datetime, enum, fractions, functools, sys, threading

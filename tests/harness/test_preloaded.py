@@ -15,7 +15,7 @@ CLI = [sys.executable, "-m", "shmcache.cli"]
 
 
 @pytest.mark.slow_after_first
-@pytest.mark.parametrize("words", [["--version"], ["get"], ["get", "key", "--url", "shm://nobody-has-this"]])
+@pytest.mark.parametrize("words", [["--version"], ["get"], ["get", "key", "--url", "unknown://scheme"]])
 def test_output_and_exit_code_are_those_of_a_new_interpreter(words):
     real, forked = (
         how.run([*CLI, *words], capture_output=True, input=b"") for how in (subprocess, preloaded)

@@ -51,5 +51,4 @@ def install():
     PersistenceRegion.store_row = slow_store_row
 
 
-# A preloaded server may import this file late.
 install()
