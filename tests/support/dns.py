@@ -11,7 +11,7 @@ _HELD_MAX = 1000
 
 
 class NameServer:
-    """Serves the IPv4 `addresses`, by name, until the process ends."""
+    """Serves the IPv4 `addresses`, by name, until `close` or the end of the process."""
 
     def __init__(self, own_address: str, addresses: dict[str, str]) -> None:
         self._addresses, self._ignored = addresses, set[str]()
@@ -21,7 +21,14 @@ class NameServer:
         self._lock = threading.Lock()
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.bind((own_address, 53))
-        threading.Thread(target=self._serve, daemon=True).start()
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        """An empty datagram ends the thread."""
+        with self._socket:
+            self._socket.sendto(b"", self._socket.getsockname())
+            self._thread.join()
 
     def ignore(self, *hosts: str) -> None:
         """Queries from these addresses get no answer until the next call."""
@@ -33,6 +40,8 @@ class NameServer:
     def _serve(self) -> None:
         while True:
             query, sender = self._socket.recvfrom(512)
+            if not query:
+                return
             with self._lock:
                 if sender[0] in self._ignored:
                     self._held = [*self._held[-_HELD_MAX:], (query, sender)]

@@ -1,5 +1,6 @@
 """A waiting pod is ready only if DNS says that a later pod does not exist, not if a lookup fails."""
 
+import contextlib
 import subprocess
 import sys
 
@@ -28,9 +29,10 @@ def test_a_failed_lookup_is_not_a_missing_pod(tmp_path):
     (tmp_path / "nsswitch.conf").write_text("hosts: files dns\n")
     names = [f"{pod}.k8s.test" for pod in PODS]
     addresses = dict.fromkeys(names, "10.77.0.1")
-    with hosts(2) as (host, _):
+    with hosts(2) as (host, _), contextlib.ExitStack() as stack:
         with host.inside():
             server = NameServer("127.0.0.1", addresses)
+        stack.callback(server.close)
 
         def missing():
             private = "unshare", "--mount", "--", "sh", "-ec", AS_IN_A_POD, str(tmp_path)
