@@ -12,6 +12,7 @@ import pytest
 import shmcache
 from shmcache.cache import background
 from shmcache.errors import DataError, LockError, LockLost
+from tests.support.signals import suspend
 
 GUARDS = pytest.mark.parametrize(("kind", "argument"), [("lock", 60), ("semaphore", 1)])
 
@@ -65,7 +66,7 @@ except shmcache.errors.LockLost:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
         assert process.stdout.readline() == b"holds\n"
-        process.send_signal(signal.SIGSTOP)
+        suspend(process.pid)
         try:
             with local.semaphore("s", 1, timeout=20):
                 pass

@@ -9,6 +9,7 @@ import shmcache
 from shmcache.errors import CacheTimeout, ConfigError, InstanceNotFound, ReadOnly, ShmcacheError, Unavailable
 from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.ports import free_port
+from tests.support.signals import suspend
 
 
 @pytest.mark.needs_server
@@ -50,7 +51,7 @@ def test_a_wrong_address_raises_although_reads_would_miss():
 @pytest.mark.needs_server
 def test_a_stopped_worker_is_found(instance, shard):
     with shmcache.Cache(instance.url, timeout=0.2) as cache:
-        os.kill(pid := instance.worker_pid(shard), signal.SIGSTOP)
+        suspend(pid := instance.worker_pid(shard))
         try:
             with pytest.raises((CacheTimeout, Unavailable)):
                 cache.check(pickle=False)

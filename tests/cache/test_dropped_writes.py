@@ -1,8 +1,6 @@
 """A dropped write never leaves its old value readable, and an outage concerns only its shard."""
 
 import contextlib
-import os
-import signal
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from unittest import mock
@@ -19,6 +17,7 @@ from shmcache.cachelib import ShmCache
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.commands import slot_of_key
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import stopped
 
 TIMEOUT_S = 1
 
@@ -27,15 +26,6 @@ TIMEOUT_S = 1
 def instance():
     with running_instance(workers=2, worker_timeout=0) as found:
         yield found
-
-
-@contextlib.contextmanager
-def stopped(pid):
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 def keys_of(client, shard, prefix):

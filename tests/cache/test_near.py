@@ -20,6 +20,7 @@ from shmcache.limits import NEAR_STALE_S_MAX, NEAR_VALUE_BYTES_MAX
 from tests.cache.conftest import Awaited
 from tests.security.conftest import make_keys
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 
@@ -63,16 +64,6 @@ def sees(cache, key, value):
             return
         assert began < due, "a stale value"
         time.sleep(0.002)
-
-
-@contextlib.contextmanager
-def stopped(pid):
-    assert pid > 0
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 @both

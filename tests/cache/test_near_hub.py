@@ -12,8 +12,8 @@ from shmcache.errors import LimitExceeded, ProtocolError
 from shmcache.protocol.shm.directory import Directory
 from shmcache.server.common.logs import logger
 from shmcache.server.hub import near
-from tests.cache.test_near import stopped
 from tests.support.instance import role_of, running_instance, wait_until
+from tests.support.signals import stopped
 
 DYING_OWNER = """
 import sys

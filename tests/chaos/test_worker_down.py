@@ -9,6 +9,7 @@ import pytest
 import shmcache
 from shmcache.errors import ShmcacheError
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 
 KEYS = 1000
 DOWN_S = 2.0
@@ -49,7 +50,7 @@ def test_local_reads_go_on_while_workers_are_down() -> None:
     """
     with running_instance(workers=2) as instance, shmcache.connect(instance.url) as cache:
         cache.mset({b"k%d" % number: value_of(number) for number in range(KEYS)})
-        os.kill(instance.pid, signal.SIGSTOP)
+        suspend(instance.pid)
         try:
             for shard in range(2):
                 kill_for_good(instance, shard)
@@ -70,7 +71,7 @@ def test_reader_that_starts_while_workers_are_down() -> None:
     with running_instance(workers=1) as instance:
         with shmcache.connect(instance.url) as cache:
             cache.set(b"k", b"v")
-        os.kill(instance.pid, signal.SIGSTOP)
+        suspend(instance.pid)
         try:
             kill_for_good(instance, 0)
             with shmcache.connect(instance.url) as cache:

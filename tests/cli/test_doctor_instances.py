@@ -19,6 +19,7 @@ from shmcache.cli.doctor.instance_checks import Demand, Process
 from shmcache.errors import ShmcacheError
 from shmcache.observation.history import read_history
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.small_disk import small_disk
 
 UNIT = "shmcache@a\\x2db.service"
@@ -164,7 +165,7 @@ def test_a_stopped_replica_a_promotion_and_a_hung_worker():
         wait_until(lambda: found(replica)["replication"].level == "warn", 30)
         paste(f"shmcache promote {replica.name} && shmcache restart --name={replica.name} --rolling")
         await_events(replica, "promoted", "restart_begin", "restart_end")
-        os.kill(replica.worker_pid(), signal.SIGSTOP)
+        suspend(replica.worker_pid())
         try:
             await_events(replica, "worker_stalled")
             assert found(replica)["shards"].level == "warn"

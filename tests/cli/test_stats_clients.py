@@ -16,6 +16,7 @@ from shmcache.cli.stats.clients import _tcp_clients
 from tests.cli.test_shown import NAME, TEXT, is_text, on_terminal
 from tests.cli.test_stats_memory import stats
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +56,7 @@ def test_clients_of_all_gateways_and_reads_by_process(instance):
 
 def test_a_hung_gateway_is_named(instance):
     pid = instance.pids_of("gateway")[0]
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         done = stats("clients", instance.name, "--timeout", "0.2")
     finally:

@@ -17,6 +17,7 @@ from shmcache.observation.survey import survey
 from tests.cli.test_shown import NAME, TEXT, is_text, on_terminal
 from tests.support import preloaded
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 
 @pytest.fixture(scope="module")
@@ -191,7 +192,7 @@ def test_a_hung_worker_costs_only_names(instance, client):
     pids = [instance.worker_pid(shard) for shard in (0, 1)]
     try:
         for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
+            suspend(pid)
         found = survey(instance.name, timeout=0.1)
     finally:
         for pid in pids:

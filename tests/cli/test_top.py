@@ -20,6 +20,7 @@ from shmcache.cli import status
 from shmcache.cli.common.connection import ControlChannel, parse_target
 from shmcache.cli.top.remote import RemoteSource
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.traffic import HOSTILE, HOSTILE_SHOWN, hostile_traffic
 
 TOP = [sys.executable, "-m", "shmcache.cli", "top"]
@@ -162,7 +163,7 @@ def test_docs_name_the_fields_of_json(instance: RunningInstance):
 def test_hung_and_killed_worker_show_without_colour(instance: RunningInstance):
     with top(instance.name, NO_COLOR="1") as console:
         console.expect("keys 501")
-        os.kill(instance.worker_pid(1), signal.SIGSTOP)
+        suspend(instance.worker_pid(1))
         try:
             assert "keys 501" in console.expect(r"! worker 1 does not answer(.|\n)*^1 .*! down")
             assert "shard 1 has been unresponsive" in status.as_text(status.describe(instance.name, time.time() + 10))

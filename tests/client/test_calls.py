@@ -17,6 +17,7 @@ from shmcache.client.requests import execution
 from shmcache.errors import CommandFailed, NotEnoughReplicas, NotReplicated, WrongType
 from shmcache.limits import CLIENT_CALLS_PER_TURN_MAX
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +79,7 @@ def test_other_threads_run_while_one_waits(instance: RunningInstance, cache: shm
     threads = [threading.Thread(target=lambda: found.append(cache.incr("{warm1}n"))) for _ in range(3)]
     other = instance.worker_pid(1)
     for stopped in (pid, other):
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
     try:
         for thread in threads:
             thread.start()
@@ -103,7 +104,7 @@ def test_a_signal_ends_the_wait_and_nobody_gets_its_answer(instance: RunningInst
     former = signal.signal(signal.SIGALRM, interrupt)
     workers = [instance.worker_pid(shard) for shard in (0, 1)]
     for pid in workers:
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     try:
         signal.setitimer(signal.ITIMER_REAL, 0.02)
         with pytest.raises(Interrupted):
@@ -121,7 +122,7 @@ def test_a_signal_ends_the_wait_and_nobody_gets_its_answer(instance: RunningInst
 def test_what_a_dead_worker_had_not_taken_is_done_once(instance: RunningInstance, cache: shmcache.Client, after: float) -> None:
     """Its successor is asked, by whoever waits at that moment."""
     shard = instance.snapshot().slots[2 * _engine.key_slot("n")]
-    os.kill(instance.worker_pid(shard), signal.SIGSTOP)
+    suspend(instance.worker_pid(shard))
     found: list[object] = []
     asking = threading.Thread(target=lambda: found.append(cache.incr("n")))
     asking.start()
@@ -253,7 +254,7 @@ def test_a_pipeline_keeps_its_order_over_a_stalled_shard(instance: RunningInstan
     pipe = cache.pipeline().rpush(low, "first").lmove(high, low, "LEFT", "RIGHT").rpush(low, "last")
     pid = instance.worker_pid(1)
     resume = threading.Timer(0.4, os.kill, (pid, signal.SIGCONT))
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     resume.start()
     try:
         assert pipe.execute() == [1, b"moved", 3]

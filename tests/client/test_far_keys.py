@@ -12,6 +12,7 @@ import shmcache
 from shmcache.errors import CacheTimeout, Unavailable
 from shmcache.protocol.commands import slot_of_key
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.signals import suspend
 
 
 def key_of(instance: RunningInstance, shard: int) -> str:
@@ -40,7 +41,7 @@ def test_a_worker_that_is_stopped_stops_no_other():
         first, second = key_of(instance, 0), key_of(instance, 1)
         client.mset({first: 1, second: 1})
         worker = instance.worker_pid(1)
-        os.kill(worker, signal.SIGSTOP)
+        suspend(worker)
         try:
             failed: list[Exception] = []
 

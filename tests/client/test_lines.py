@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import signal
 import socket
 import threading
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import SCHEME, Opening, accept_line, endpoint_of
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 
 PING = codec.encode_commands([("PING",)])
 
@@ -108,7 +108,7 @@ def test_a_worker_that_is_killed_ends_its_lines(instance: RunningInstance) -> No
     line = open_line(instance)
     with shmcache.connect(instance.url) as cache:
         cache.set("k", 1)
-        os.kill(instance.worker_pid(), signal.SIGSTOP)
+        suspend(instance.worker_pid())
         line.send(frames.pack_header(), PING)
         generation = instance.kill_worker()
         with pytest.raises(_engine.LineGone):

@@ -15,6 +15,7 @@ import zmq
 import shmcache
 from shmcache.errors import CacheTimeout, InstanceNotFound, OutcomeUnknown, ShmcacheError, Unavailable
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.timing import assert_duration
 
 
@@ -103,7 +104,7 @@ def test_reads_go_on_while_the_worker_is_down(instance: RunningInstance) -> None
     with shmcache.connect(instance.url) as cache:
         cache.mset({f"k{n}": n for n in range(50)})
         pid = instance.worker_pid(0)
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             assert cache.mget([f"k{n}" for n in range(50)]) == [b"%d" % n for n in range(50)]
         finally:
@@ -232,7 +233,7 @@ def test_timeout_of_a_stuck_worker(instance: RunningInstance) -> None:
         cache.set("n", 0)
         pids = [instance.worker_pid(shard) for shard in range(2)]
         for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
+            suspend(pid)
         try:
             for call, error in (
                 (lambda: cache.ping(timeout=0.2), CacheTimeout),

@@ -3,8 +3,6 @@
 import asyncio
 import contextlib
 import itertools
-import os
-import signal
 import threading
 import time
 import uuid
@@ -17,6 +15,7 @@ import shmcache.aio
 from shmcache.errors import NotReplicated, OutcomeUnknown
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call
+from tests.support.signals import stopped
 
 PAUSE_S = 0.02
 OPTIONS = {"timeout": SETTLE_S, "ack": "standby", "ack_timeout": SETTLE_S}
@@ -36,18 +35,6 @@ def hand_over(nodes):
 def frozen(node):
     """Like a dead host, the node answers nothing and closes no connection."""
     return stopped(node.pid, *(child.pid for child in psutil.Process(node.pid).children()))
-
-
-@contextlib.contextmanager
-def stopped(*pids):
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in reversed(pids):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
 
 
 def _incr(client, keys, number):

@@ -1,9 +1,7 @@
 """What the tests of a cluster's Redis port share."""
 
 import contextlib
-import os
 import re
-import signal
 import socket
 import ssl
 
@@ -94,15 +92,3 @@ def fail_over(nodes):
     agent_call(primary, "hand_over")
     nodes.primary(other_than=primary)
     return nodes.settle()
-
-
-@contextlib.contextmanager
-def stopped(*pids):
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in pids:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)

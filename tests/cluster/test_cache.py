@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import os
-import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -29,6 +27,7 @@ from shmcache.errors import (
 from shmcache.limits import DROPPED_KEY_BYTES_MAX
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
+from tests.support.signals import stopped
 
 TIMEOUT_S = 30
 
@@ -61,16 +60,6 @@ def hand_over(nodes):
     primary, standby = nodes.settle()
     agent_call(primary, "hand_over")
     assert nodes.primary(other_than=primary) is standby
-
-
-@contextlib.contextmanager
-def stopped(node, role):
-    pid = node.child_pid(role)
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 def load_by_redis(node, code):
@@ -141,7 +130,7 @@ def test_a_holder_at_a_replica_never_reads_older_values_than_the_former_holder(n
         return "refused"
 
     # The permits are reserved at first.
-    with there.semaphore("first", 1), ThreadPoolExecutor(6) as pool, stopped(standby, "relay"):
+    with there.semaphore("first", 1), ThreadPoolExecutor(6) as pool, stopped(standby.child_pid("relay")):
         there.set("key", "new")
         # Some of these names are in another shard than the key.
         assert set(pool.map(read, range(6))) <= {"refused", "new"}
@@ -166,7 +155,7 @@ def test_what_waits_for_the_standby(nodes, connect):
         "function at the Redis port": partial(load_by_redis, primary, library("resp")),
     }
     with ThreadPoolExecutor(len(calls)) as pool:
-        with stopped(standby, "relay"):
+        with stopped(standby.child_pid("relay")):
             futures = {name: pool.submit(call) for name, call in calls.items()}
             cache.set("plain", 1)
             assert cache.get_or_compute("loaded", lambda: 2) == 2
@@ -187,7 +176,7 @@ def test_max_staleness_turns_old_values_into_misses(nodes, connect):
     strict, tolerant = (connect(standby.url, max_staleness=0.3, when_down=how) for how in ("raise", "load"))
     tolerant.set("key", 1)
     wait_until(lambda: tolerant.get("key"), SETTLE_S, "a hit")
-    with stopped(standby, "relay"):
+    with stopped(standby.child_pid("relay")):
         wait_until(lambda: tolerant.get("key") is None, SETTLE_S, "a miss")
         with pytest.raises(TooStale):
             strict.get("key")

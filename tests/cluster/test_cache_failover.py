@@ -1,8 +1,6 @@
 """`Cache` and the framework backends while the primary's host dies or freezes."""
 
 import contextlib
-import os
-import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,29 +17,19 @@ from shmcache.errors import Unavailable
 from shmcache.limits import NEAR_STALE_S_MAX
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 LIBRARY = "#!lua name=kept\nredis.register_function('kept', function() return 1 end)"
-
-
-@contextlib.contextmanager
-def frozen(pids):
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
 
 def fault(nodes, node, kind):
     if kind == "killed":
         return contextlib.nullcontext(nodes.kill_host(node))
     if kind == "frozen":
-        return frozen([node.pid, *node.child_pids()])
+        return stopped(node.pid, *node.child_pids())
     # Its workers, router and hub still answer.
-    return frozen([node.pid, node.child_pid("agent"), node.child_pid("relay")])
+    return stopped(node.pid, node.child_pid("agent"), node.child_pid("relay"))
 
 
 @pytest.mark.parametrize("kind", ["killed", "frozen", "fenced"])

@@ -19,10 +19,10 @@ from shmcache.cache.state import MISSING, UNSURE
 from shmcache.cachelib import ShmCache
 from shmcache.errors import CacheTimeout, ConfigError, DataError, Unavailable
 from shmcache.limits import NEAR_STALE_S_MAX, PERMIT_CLUSTER_MS
-from tests.cluster.test_cache import stopped
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 
@@ -323,7 +323,7 @@ def test_an_outage_concerns_only_its_set(caches, cluster, way, silent):
     cache.set_many({kept: "old", lost: "old"})
     cache.set(tagged, "old", tags=[caches.name_in(silent, "tag:")])
     assert lost_permit.acquire()
-    with permit, stopped(cluster.sets[silent].primary(), "router"):
+    with permit, stopped(cluster.sets[silent].primary().child_pid("router")):
         assert cache.get_many([kept, lost, tagged]) == {kept: "old"}
         began = time.monotonic()
         cache.set_many({kept: "new", lost: "new"})
@@ -347,7 +347,7 @@ def test_a_silent_hub_ends_only_the_copies_of_its_set(caches, cluster):
     writer.set_many(dict.fromkeys(keys, "old"))
     for key in keys:
         wait_until(lambda key=key: is_near(cache, lambda: cache.get(key)), SETTLE_S, "a near hit")
-    with stopped(cluster.sets["s1"].primary(), "hub"):
+    with stopped(cluster.sets["s1"].primary().child_pid("hub")):
         writer.set(changed, "new")
         time.sleep(NEAR_STALE_S_MAX)
         assert cache.get(changed) == "new"

@@ -21,6 +21,7 @@ from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, cases, release_p
 from tests.support.replica_set import SETTLE_S
 from tests.support.room import waiting
 from tests.support.sharded import sharded_cluster
+from tests.support.signals import suspend
 
 pytestmark = pytest.mark.slow
 LOW, HIGH = "{b}key", "{a}key"
@@ -35,7 +36,7 @@ def one(etcd):
         node = cluster.sets["s0"].primary()
         with contextlib.closing(ClusterRegion.take(node.name)) as region:
             agent = node.child_pid("agent")
-            os.kill(agent, signal.SIGSTOP)
+            suspend(agent)
             try:
                 region.store_lease(region.word(Word.LEASE_EPOCH), FOREVER_US)
                 yield SimpleNamespace(

@@ -21,11 +21,11 @@ from tests.cluster.applications import (
     Applications,
     frozen,
     hand_over,
-    stopped,
     url_of,
 )
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
+from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow

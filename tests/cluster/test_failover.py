@@ -13,6 +13,7 @@ from tests.replication.pairs import pair, status, wait_equal
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.signals import suspend
 
 KEYS = {f"key:{number}": str(number).encode() for number in range(2000)}
 
@@ -76,9 +77,9 @@ def test_a_paused_primary_is_fenced_and_saves_what_it_lost(etcd):
         stopped = [primary.child_pid("relay"), primary.child_pid("agent")]
         with shmcache.connect(primary.url, timeout=30) as client:
             try:
-                os.kill(stopped[0], signal.SIGSTOP)
+                suspend(stopped[0])
                 client.set("lost", 1)
-                os.kill(stopped[1], signal.SIGSTOP)
+                suspend(stopped[1])
                 assert nodes.primary(other_than=primary) is standby
                 assert not has_lease(primary)
                 for write in (["SET", "late", 1], ["MSET", "a", 1, "b", 2], ["EVAL", "return 1", 0]):
@@ -118,7 +119,7 @@ def test_all_nodes_restart_at_once(etcd, has_disks):
             node.options |= {"data_dir": node.folder / "data", "aof": "always"} if has_disks else {}
         nodes.start()
         primary, standby = nodes.settle()
-        os.kill(standby.child_pid("relay"), signal.SIGSTOP)
+        suspend(standby.child_pid("relay"))
         fill(primary, ack=0)
         for node in (standby, primary):
             nodes.kill_host(node)
@@ -178,6 +179,6 @@ def test_a_stopped_relay_is_replaced(etcd):
     with replica_set(etcd, (1,)) as nodes:
         node = nodes.primary()
         stopped = node.child_pid("relay")
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
         # Sooner than a relay that is running.
         wait_until(lambda: set(node.pids_of("relay")) - {stopped}, 30, "another relay")

@@ -17,6 +17,7 @@ from shmcache.protocol.shm.cluster import ClusterRegion, boot_us
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set
+from tests.support.signals import stopped
 
 FILLER = {f"filler:{number}": number for number in range(50)}
 SLOW_SCRIPT = "for i = 1, 200000 do end return redis.call('SET', KEYS[1], 1)"
@@ -37,17 +38,6 @@ WRITES = {
     "script": lambda client, key: client.eval(SLOW_SCRIPT, 1, key),
     "cross-shard script": lambda client, key: client.eval(SLOW_SCRIPT, 1 + len(FILLER), key, *FILLER),
 }
-
-
-@contextlib.contextmanager
-def paused(processes):
-    try:
-        for process in processes:
-            process.suspend()
-        yield
-    finally:
-        for process in processes:
-            process.resume()
 
 
 def clients_of(node):
@@ -100,8 +90,8 @@ def test_no_write_path_confirms_a_write_after_a_failover(etcd):
             primary, standby = nodes.settle()
             workers = [psutil.Process(pid) for pid in primary.pids_of("worker")]
             agent = psutil.Process(primary.child_pid("agent"))
-            with writers(primary, number) as (confirmed, done), paused([agent]):
-                with paused(workers):
+            with writers(primary, number) as (confirmed, done), stopped(agent.pid):
+                with stopped(*(worker.pid for worker in workers)):
                     assert nodes.primary(other_than=primary) is standby
                     taken_over = time.monotonic()
                 time.sleep(0.3)
@@ -117,7 +107,7 @@ def test_a_pause_that_the_clock_hides_confirms_no_acknowledged_write(etcd):
     with replica_set(etcd, (1, 2), failover_after="1s") as nodes:
         primary, standby = nodes.settle()
         epoch = memory_of(primary).state.epoch
-        with paused([psutil.Process(primary.child_pid("agent"))]):
+        with stopped(primary.child_pid("agent")):
             assert nodes.primary(other_than=primary) is standby
             with contextlib.closing(ClusterRegion.take(primary.name)) as region:
                 region.store_lease(epoch, boot_us() + 60_000_000)

@@ -4,7 +4,6 @@ import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import psutil
 import pytest
 
 import shmcache
@@ -12,6 +11,7 @@ from shmcache._engine import key_slot
 from shmcache.errors import OutcomeUnknown, TooStale, Unavailable
 from shmcache.protocol.wire import codec, control, envelopes, frames
 from shmcache.protocol.wire.clocks import now_us
+from tests.cluster.applications import frozen
 from tests.support.etcd import etcd_cluster
 from tests.support.forwarded_commands import KEYS, check_all
 from tests.support.instance import wait_until
@@ -108,19 +108,6 @@ def test_a_forwarded_write_counts_only_at_its_primary_in_its_epoch_and_in_time(n
     assert type(forward(primary, state.epoch - 1, later_us)) is Unavailable
     assert type(forward(primary, state.epoch, now_us())) is Unavailable
     assert forward(primary, state.epoch, later_us) == [1]
-
-
-@contextlib.contextmanager
-def frozen(node):
-    supervisor = psutil.Process(node.pid)
-    processes = [supervisor, *supervisor.children()]
-    for process in processes:
-        process.suspend()
-    try:
-        yield
-    finally:
-        for process in reversed(processes):
-            process.resume()
 
 
 def test_a_write_to_a_frozen_primary_is_answered_and_never_executed_later(etcd):

@@ -18,6 +18,7 @@ from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.support import preloaded
 from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
+from tests.support.signals import suspend
 
 KEYS = 40_000
 
@@ -44,10 +45,10 @@ def stall_sync(source, target, begin):
     """Stop the source's relay while the target has a part of the keys and the newest write."""
     relay, router = source.child_pid("relay"), source.router_pid()
     # A replica asks the router for the relay's address.
-    os.kill(router, signal.SIGSTOP)
+    suspend(router)
     try:
         begin()
-        os.kill(relay, signal.SIGSTOP)
+        suspend(relay)
     finally:
         os.kill(router, signal.SIGCONT)
     with (
@@ -108,7 +109,7 @@ def test_a_primary_that_leaves_waits_for_a_full_sync_but_not_for_a_node_that_lea
         a.start()
         fill(a)
         # A replica asks the router for the relay's address.
-        os.kill(a.router_pid(), signal.SIGSTOP)
+        suspend(a.router_pid())
         try:
             b.start()
             wait_until(lambda: agent_call(a, "state")["has_staying_replica"], SETTLE_S, "a replica")
@@ -172,7 +173,7 @@ def test_a_node_that_has_lost_one_shard_does_not_win(etcd):
         wait_equal(first, second, third, seconds=SETTLE_S)
         lost = [f"/dev/shm{node.snapshot().shards[1].data_name}" for node in (first, second)]
         for node in (second, first):
-            os.kill(node.child_pid("agent"), signal.SIGSTOP)
+            suspend(node.child_pid("agent"))
         for node, path in zip((first, second), lost, strict=True):
             nodes.kill_processes(node)
             os.unlink(path)

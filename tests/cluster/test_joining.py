@@ -20,6 +20,7 @@ from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_set
+from tests.support.signals import suspend
 
 NODE = {
     "cluster": "shop",
@@ -218,7 +219,7 @@ def test_a_node_whose_name_is_taken_over_stops_writing(etcd):
     with replica_set(etcd, (1,)) as nodes, instance_folder() as twin:
         zombie = nodes.primary()
         agent = psutil.Process(zombie.child_pid("agent"))
-        agent.suspend()
+        suspend(agent.pid)
         try:
             twin.start(cluster=nodes.name, replica_set="s0", etcd=etcd.option, node_name="a")
         finally:

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from shmcache._engine import key_slot
-from tests.cluster.redis_port import fail_over, settle, stopped
+from tests.cluster.redis_port import fail_over, settle
 from tests.cluster.test_redis_cluster import CROSSSLOT, OPTIONS, moved
 from tests.cluster.test_redis_moves import cutover
 from tests.resp.replies import read_reply
@@ -13,6 +13,7 @@ from tests.support.instance import wait_until
 from tests.support.library import SENT, LocalWire, packed
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
 from tests.support.sharded import sharded_cluster
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 

@@ -20,6 +20,7 @@ from shmcache.server.common.paths import ipc_endpoint
 from tests.support.instance import remove_objects, wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import served_mask, sharded_cluster
+from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -70,15 +71,6 @@ def relay_call(node, name):
     return control.call(ipc_endpoint(node.folder, node.name, "relay"), name, {}, SETTLE_S)
 
 
-@contextlib.contextmanager
-def paused(pid):
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
-
-
 def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, client, slots):
     large, members, volatile, doomed, *keys = keys_in(slots, 2000)
     model = dict.fromkeys(keys, b"v" * 100) | {large: os.urandom(1 << 20), doomed: b"1"}
@@ -127,7 +119,7 @@ def test_a_replica_whose_agent_misses_a_move_and_its_return_reports_no_miss(clus
     primary, replica = cluster.sets["s0"].settle()
     with direct(replica) as reader:
         others = [node for node in cluster.running() if node is not replica]
-        with paused(replica.child_pid("agent")), mock.patch.object(cluster, "running", return_value=others):
+        with stopped(replica.child_pid("agent")), mock.patch.object(cluster, "running", return_value=others):
             cluster.move(slots, "s1")
             wait_until(lambda: relay_call(replica, "replicas")["links"][0]["in_flight_bytes"], SETTLE_S)
             assert (stored_keys(primary), reader.mget(keys)) == (0, [b"1"] * len(keys))
@@ -153,7 +145,7 @@ def test_a_copy_waits_for_the_targets_standby_and_survives_flushes_and_kills(clu
         is_copying = report["serial"] == orders.serial and report["copied_keys"]
         return is_copying and orders.attempt != former and orders.attempt
 
-    with paused(standby.worker_pid(0)):
+    with stopped(standby.worker_pid(0)):
         cluster.start_move(slots, "s1")
         attempt = wait_until(lambda: attempt_after(""), SETTLE_S)
         assert stored_keys(target) < len(keys) // 2 and relay_call(source, "move")["phase"] == "copying"
@@ -165,7 +157,7 @@ def test_a_copy_waits_for_the_targets_standby_and_survives_flushes_and_kills(clu
     cluster.move(slots, "s0")
     client.mset(dict.fromkeys(keys, b"w" * 2000))
     for victim in source, target:
-        with paused(standby.worker_pid(0)):
+        with stopped(standby.worker_pid(0)):
             cluster.start_move(slots, "s1")
             attempt = wait_until(lambda: attempt_after(attempt), SETTLE_S)  # noqa: B023
             os.kill(victim.child_pid("relay"), signal.SIGKILL)

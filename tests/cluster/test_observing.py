@@ -1,9 +1,6 @@
 """`top`, the page, metrics, `history`, `status`, `stats` and `doctor` on real nodes."""
 
-import contextlib
 import json
-import os
-import signal
 import socket
 from dataclasses import replace
 from pathlib import Path
@@ -26,6 +23,7 @@ from tests.support.browser import chromium
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 
@@ -47,18 +45,6 @@ def metric(node, family, **labels):
 
 def events(node, kind):
     return [event["text"] for event in read_history(node.name)["events"] if event["kind"] == kind]
-
-
-@contextlib.contextmanager
-def stopped(*pids):
-    try:
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        yield
-    finally:
-        for pid in pids:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
 
 
 def test_every_tool_shows_a_planned_failover(nodes):

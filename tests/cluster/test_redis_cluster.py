@@ -16,7 +16,7 @@ from redis.retry import Retry
 from shmcache._engine import key_slot
 from shmcache.protocol.commands import TABLE
 from tests.cluster.handshakes import CLIENTS, Server
-from tests.cluster.redis_port import RESP, Raw, fail_over, fields, port_of, stopped, tls_options
+from tests.cluster.redis_port import RESP, Raw, fail_over, fields, port_of, tls_options
 from tests.cluster.test_joining import refusal
 from tests.resp.replies import unordered
 from tests.resp.test_random_commands import ask
@@ -27,6 +27,7 @@ from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set
 from tests.support.sharded import sharded_cluster
+from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow

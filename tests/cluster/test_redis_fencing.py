@@ -9,9 +9,10 @@ from shmcache.cluster.timing import Timing
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import NodeRecord, Orders, SetState
 from shmcache.server.gateway.failover.standing import Phase, Standing, address_of
-from tests.cluster.redis_port import RESP, Raw, fields, settle, stopped
+from tests.cluster.redis_port import RESP, Raw, fields, settle
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, replica_set
+from tests.support.signals import stopped
 
 NODES = {name: NodeRecord(id=f"{name}.1", set="s0", resp=f"{name}:6379") for name in "abc"}
 STATE = SetState(version=2, epoch=1, primary="a.1", standby="b.1", failover_ms=1500)

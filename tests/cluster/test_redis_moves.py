@@ -13,11 +13,12 @@ from shmcache._engine import key_slot
 from shmcache.protocol.shm.cluster import ClusterRegion
 from shmcache.protocol.wire.membership import canonical
 from shmcache.protocol.wire.slot_owners import bitmap_of
-from tests.cluster.redis_port import RESP, Raw, stopped
+from tests.cluster.redis_port import RESP, Raw
 from tests.cluster.test_redis_cluster import OPTIONS, moved, run, wait_listed
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, replica_set
 from tests.support.sharded import served_mask, sharded_cluster
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 

@@ -7,13 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.cluster.redis_port import RESP, Raw, fail_over, fields, settle, stopped
+from tests.cluster.redis_port import RESP, Raw, fail_over, fields, settle
 from tests.resp.replies import Typed
 from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.signals import stopped
 
 
 @pytest.fixture(scope="module")

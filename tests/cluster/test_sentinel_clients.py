@@ -6,10 +6,11 @@ import sys
 
 import pytest
 
-from tests.cluster.redis_port import RESP, Raw, settle, stopped
+from tests.cluster.redis_port import RESP, Raw, settle
 from tests.support.instance import wait_until
 from tests.support.programs import program_or_skip
 from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.signals import stopped
 
 PASSWORD = "secret"
 

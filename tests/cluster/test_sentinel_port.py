@@ -8,12 +8,13 @@ import pytest
 from shmcache.server.gateway.failover.sentinel_events import CHANNELS
 from shmcache.server.gateway.rows import ROWS
 from tests.cluster.handshakes import CLIENTS, Server
-from tests.cluster.redis_port import RESP, Raw, fail_over, fields, port_of, settle, stopped, tls_options
+from tests.cluster.redis_port import RESP, Raw, fail_over, fields, port_of, settle, tls_options
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 

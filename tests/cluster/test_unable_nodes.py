@@ -2,8 +2,6 @@
 
 import contextlib
 import json
-import os
-import signal
 import subprocess
 
 import pytest
@@ -18,6 +16,7 @@ from tests.cluster.redis_port import RESP, Raw
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.signals import stopped
 from tests.support.small_disk import small_disk
 from tests.support.words import in_process
 
@@ -30,18 +29,6 @@ def status(capsys):
         return found | found["sets"][0] | {"code": done.returncode}
 
     return run
-
-
-@contextlib.contextmanager
-def paused(*pids):
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in pids:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
 
 
 def writes(node):
@@ -86,7 +73,7 @@ def test_a_full_etcd_is_reported_and_stops_no_writes(status):
                 agent_call(primary, "hand_over")
             for node in (primary, standby):
                 wait_until(lambda node=node: "NOSPACE" in memory_of(node).etcd_error, SETTLE_S)
-            with paused(standby.child_pid("agent")):
+            with stopped(standby.child_pid("agent")):
                 wait_until(lambda: not has_lease(primary), SETTLE_S)
             wait_until(lambda: writes(primary), SETTLE_S)
             found = status("--name", primary.name)
@@ -146,7 +133,7 @@ def test_a_primary_whose_disk_hangs_hands_over(etcd):
             node.options["data_dir"] = node.folder / "data"
         nodes.start()
         primary, standby = nodes.settle()
-        with paused(primary.child_pid("keeper")):
+        with stopped(primary.child_pid("keeper")):
             assert not writes(primary)
             assert nodes.primary(other_than=primary) is standby
             wait_until(lambda: writes(standby), SETTLE_S)
@@ -183,14 +170,14 @@ def test_no_tool_says_ok_while_writes_fail(etcd, status, tmp_path):
             found = status("--cluster", nodes.name, "--etcd", etcd.option)
         assert (found["code"], found["warnings"]) == (2, [])
         assert "--client-key" in found["cause"]
-        with paused(primary.worker_pid()):
+        with stopped(primary.worker_pid()):
             assert "no worker answers for shard(s) 0" in status("--name", standby.name)["cause"]
-        with paused(primary.router_pid()):
+        with stopped(primary.router_pid()):
             found = status("--name", standby.name, timeout=2)
             assert (found["code"], found["health"]) == (1, "no_writes")
             with pytest.raises(ConfigError, match="router does not answer"):
                 check_ready(primary.name, 2)
-        with paused(primary.child_pid("agent")):
+        with stopped(primary.child_pid("agent")):
             assert "The primary does not answer" in quorum(standby)
         assert standby.stop() == 0
         wait_until(lambda: "needs a standby" in memory_of(primary).write_error, SETTLE_S)

@@ -17,6 +17,7 @@ from tests.support import redis_files
 from tests.support.following import WAIT_S, address, importing, source_server, writing
 from tests.support.instance import running_instance, wait_until
 from tests.support.redis_files import LIBRARY, contents
+from tests.support.signals import suspend
 from tests.support.values import fill_values
 from tests.support.words import in_process, refused
 
@@ -90,7 +91,7 @@ def test_a_late_persist_finds_its_key(redis_server_program, source, tmp_path):
         redis.Redis(port=instance.resp_port) as target,
     ):
         running.phase("following")
-        running.process.send_signal(signal.SIGSTOP)
+        suspend(running.process.pid)
         pipeline = source.client.pipeline()
         pipeline.set("text", 1, px=300).incr("text").rpush("list", *range(500)).pexpire("list", 300)
         pipeline.persist("text").persist("list").set("gone", 1, px=1).execute()
@@ -101,7 +102,7 @@ def test_a_late_persist_finds_its_key(redis_server_program, source, tmp_path):
         source.client.set("late", 1, px=1500)
         source.client.set("short", 1, px=1500)
         arrives(source, target, "2")
-        running.process.send_signal(signal.SIGSTOP)
+        suspend(running.process.pid)
         is_saved = source.client.persist("late")
         wait_until(lambda: not target.exists("short"), WAIT_S)
         time.sleep(0.3)
@@ -155,7 +156,7 @@ def test_a_broken_link_resumes_or_copies_again(source, instance, target, start):
         running.phase("following")
         assert full_syncs(source) == 1
 
-        running.process.send_signal(signal.SIGSTOP)
+        suspend(running.process.pid)
         source.client.client_kill_filter(_type="slave")
         source.client.config_set("repl-backlog-size", "16kb")
         writer.proceed(500)

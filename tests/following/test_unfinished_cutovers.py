@@ -18,6 +18,7 @@ from tests.support import preloaded
 from tests.support.following import WAIT_S, address, importing, is_paused, sentinel_set, source_server
 from tests.support.instance import running_instance, wait_until
 from tests.support.programs import program_or_skip
+from tests.support.signals import suspend
 from tests.support.words import environment, in_process, refused
 
 pytestmark = pytest.mark.slow
@@ -39,7 +40,7 @@ def test_abort_ends_a_cutover_that_waits_for_its_answer(source, target, start):
 def test_only_the_latest_cutover_can_be_answered(source, target, start):
     first = start("--cutover")
     first.phase("open")
-    first.process.send_signal(signal.SIGSTOP)
+    suspend(first.process.pid)
     second = start("--cutover")
     second.phase("open")
     second.confirm()
@@ -100,7 +101,7 @@ def test_permissions_that_are_needed_late_are_checked_first(source, instance, ta
 def test_the_request_of_a_dead_successor_lapses(instance, start):
     running = start("--follow")
     running.phase("following")
-    running.process.send_signal(signal.SIGSTOP)
+    suspend(running.process.pid)
     with contextlib.ExitStack() as stack:
         other = Target(instance.name, WAIT_S, stack)
         lock = other.read_lock()

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.redis_port import stopped
 from tests.library.fuzz import SET_UP
 from tests.support.instance import running_instance
 from tests.support.library import LocalWire
+from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 from shmcache.library import PREFIX
-from tests.cluster.redis_port import stopped
 from tests.resp.replies import read_reply
 from tests.support.instance import running_instance, wait_until
 from tests.support.library import LIBRARY, SENT, SIGNATURES, LocalWire, packed
 from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
+from tests.support.signals import stopped
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -16,6 +16,7 @@ from tests.persistence.calls import keeper_call
 from tests.replication.pairs import relay_pid, role, status, wait_caught_up
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, remove_objects, wait_until
+from tests.support.signals import suspend
 from tests.support.stories import LIBRARY, Client
 
 WORKERS = (1, 2, 3, 4)
@@ -319,7 +320,7 @@ def _is_alive(pid: int) -> bool:
 @contextlib.contextmanager
 def _paused(pid: int):
     assert pid
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         yield
     finally:

@@ -23,6 +23,7 @@ from shmcache.server.metrics.reference import reference
 from tests.pubsub.test_failures import hub_stats
 from tests.replication.pairs import pair, status, wait_equal
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.wire import wire
 
 Labels = frozenset[tuple[str, str]]
@@ -130,7 +131,7 @@ def test_the_lag_of_a_replica_that_stands_still_is_told_in_records_bytes_and_tim
         wait_equal(primary, replica)
         row = wait_until(lambda: next((r for r in status(primary)["replicas"] if not r["lag_bytes"]), None), 10, "no lag")
         pid = replica.child_pid("relay")
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             for n in range(300):
                 client.set(f"k{n}", n)
@@ -165,7 +166,7 @@ def test_it_goes_on_after_a_kill(module: str) -> None:
         assert set(scrape(instance)["shmcache_up"].values()) == {1}
         pid = instance.child_pid(module)
         # It cannot answer and is not replaced: that is how long a scrape takes at most.
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         if module != "metrics":
             down = wait_until(lambda: (f := scrape(instance)) and one(f, "up", process=module) == 0 and f, 10, f"{module} is down")
             assert one(down, "up", process="worker", shard="0") == 1
@@ -204,7 +205,7 @@ def test_gateways_and_keeper_are_told_of(tmp_path: Path) -> None:
         time.sleep(METRICS_CACHE_S)
         assert sum(scrape(instance)["shmcache_resp_commands_total"].values()) >= commands
         keeper = instance.child_pid("keeper")
-        os.kill(keeper, signal.SIGSTOP)
+        suspend(keeper)
         try:
             found = wait_until(lambda: (f := scrape(instance)) and one(f, "up", process="keeper") == 0 and f, 10, "the keeper is down")
             assert one(found, "aof_state", state="good") == 1

@@ -21,6 +21,7 @@ from shmcache.observation.samples import await_sampling, open_samplers
 from shmcache.protocol.shm.directory import Directory
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 
 STATS = [sys.executable, "-m", "shmcache.cli", "stats"]
 
@@ -194,7 +195,7 @@ def test_sampling_ends_when_its_observer_is_killed():
             finally:
                 process.kill()
         wait_until(lambda: not sampler.info()["sampling"], 30, "its end")
-        os.kill(instance.worker_pid(), signal.SIGSTOP)
+        suspend(instance.worker_pid())
         try:
             code, _, error = stats("hot", instance.name, "--timeout", "0.1")
         finally:

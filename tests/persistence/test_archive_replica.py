@@ -11,6 +11,7 @@ from tests.persistence.calls import keeper_call
 from tests.persistence.test_archive import fill, has, wait_archived
 from tests.replication.pairs import primary, replica, status, wait_equal
 from tests.support.instance import RunningInstance, wait_until
+from tests.support.signals import stopped
 
 
 def archived_primary(tmp_path: Path, **options: Any) -> Any:
@@ -56,7 +57,8 @@ def test_ring_has_gone_on(tmp_path: Path) -> None:
         fill(one)
         snapshot(one)
         # The primary may make, and archive, another snapshot when its own log overtakes its keeper.
-        shutil.copytree(tmp_path / "store", tmp_path / "old")
+        with stopped(one.child_pid("keeper")):
+            shutil.copytree(tmp_path / "store", tmp_path / "old")
         before = [record.log_name for record in one.snapshot().shards]
         for n in range(100):
             fill(one, f"more{n}.", 100)

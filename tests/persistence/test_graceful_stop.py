@@ -12,6 +12,7 @@ from shmcache.server.common import exit_codes
 from tests.persistence.calls import begin_cold, keeper_call
 from tests.support import preloaded
 from tests.support.instance import instance_folder, role_of, wait_until
+from tests.support.signals import suspend
 from tests.support.small_disk import small_disk
 
 DATA = {f"key{n}": os.urandom(10_000) for n in range(600)}
@@ -39,7 +40,7 @@ def missing(instance, data=DATA):
 def test_stop_after_a_log_overrun(tmp_path, keeper_then):
     with durable(tmp_path) as instance:
         keeper = instance.start().child_pid("keeper")
-        os.kill(keeper, signal.SIGSTOP)
+        suspend(keeper)
         write(instance)
         os.kill(keeper, keeper_then)
         assert instance.stop() == 0
@@ -51,10 +52,10 @@ def test_stop_after_a_log_overrun(tmp_path, keeper_then):
 def test_keeper_that_dies_during_the_stop_is_replaced(tmp_path):
     with durable(tmp_path, workers=1) as instance:
         keeper, worker = instance.start().child_pid("keeper"), instance.worker_pid()
-        os.kill(keeper, signal.SIGSTOP)
+        suspend(keeper)
         write(instance)
         # The stop waits for the worker, so the keeper is killed in the middle of the stop.
-        os.kill(worker, signal.SIGSTOP)
+        suspend(worker)
         instance.process.terminate()
         wait_until(lambda: not instance.router_pid(), 60, "the end of the router")
         os.kill(keeper, signal.SIGKILL)

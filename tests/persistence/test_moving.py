@@ -15,6 +15,7 @@ import shmcache
 from tests.support.disk_lives import Shards, read_back
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.movers import Movers
+from tests.support.signals import suspend
 
 COPIES = 60
 
@@ -80,7 +81,7 @@ def test_at_no_moment_do_the_files_have_a_part_of_it(tmp_path: Path) -> None:
         for number in range(COPIES):
             time.sleep(0.01)
             keeper, copy = instance.child_pid("keeper"), tmp_path / f"copy{number}"
-            os.kill(keeper, signal.SIGSTOP)
+            suspend(keeper)
             try:
                 shutil.copytree(tmp_path / "data", copy)
             finally:

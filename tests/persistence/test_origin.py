@@ -10,6 +10,7 @@ import shmcache
 from shmcache.persistence.snapshots import read_manifest, snapshot_numbers
 from tests.persistence.calls import keeper_call
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import stopped
 from tests.support.words import shmcache as command
 
 
@@ -84,7 +85,8 @@ def test_copy_made_while_it_ran(kept: RunningInstance, tmp_path: Path) -> None:
     folder, copy = Path(kept.options["data_dir"]), tmp_path / "copy"
     kept.start()
     keeper_call(kept, "save")
-    shutil.copytree(folder, copy)
+    with stopped(kept.child_pid("keeper")):
+        shutil.copytree(folder, copy)
     put(kept, "newer")
     kept.stop()
     shutil.rmtree(folder)

@@ -14,6 +14,7 @@ from shmcache.errors import ShmcacheError, WrongType
 from shmcache.server.supervisor.regions import list_objects
 from tests.persistence.calls import begin_cold, keeper_call
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 
 POLICIES = ["always", "everysec", "no"]
 
@@ -116,7 +117,7 @@ def test_a_write_that_changes_nothing_waits_as_well(tmp_path: Path) -> None:
             client.set("k", "v")
             client.set("kept", "v")
             keeper = instance.child_pid("keeper")
-            os.kill(keeper, signal.SIGSTOP)
+            suspend(keeper)
             try:
                 # Longer than a client waits before it sends again.
                 with pytest.raises(ShmcacheError):

@@ -8,6 +8,7 @@ import pytest
 
 import shmcache
 from tests.support.instance import instance_folder, remove_objects, role_of, wait_until
+from tests.support.signals import suspend
 
 KEYS = 1_000_000
 
@@ -27,7 +28,7 @@ def test_the_relay_and_the_keeper_wait_for_a_restore_of_over_a_minute(tmp_path):
             return [one for one in psutil.Process(server.pid).children() if role_of(one.pid) == "worker"]
 
         (worker,) = wait_until(workers)
-        worker.send_signal(signal.SIGSTOP)
+        suspend(worker.pid)
         try:
             time.sleep(65)
             assert server.poll() is None, instance.log()

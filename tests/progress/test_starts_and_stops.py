@@ -21,6 +21,7 @@ from shmcache.protocol.shm.progress import read_progress
 from tests.progress.conftest import KEYS, await_estimate
 from tests.replication.pairs import digests
 from tests.support.instance import role_of, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.words import in_process, refused
 
 pytestmark = pytest.mark.slow
@@ -95,7 +96,7 @@ def test_segments_after_the_recovery_point_count_as_progress(tmp_path):
 def test_stop_gives_up_without_progress(monkeypatch):
     monkeypatch.setattr(stopping, "STOP_TIMEOUT_S", 0.2)
     with running_instance() as instance:
-        os.kill(instance.pid, signal.SIGSTOP)
+        suspend(instance.pid)
         began = time.monotonic()
         try:
             with pytest.raises(CacheTimeout, match=r"no progress for 0\.2 s"):

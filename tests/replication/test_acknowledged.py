@@ -13,7 +13,7 @@ from shmcache.errors import NotEnoughReplicas, NotReplicated, ReadOnly, TooStale
 from shmcache.protocol.wire import codec, frames
 from tests.replication.pairs import pair, primary, relay_pid, replica, wait_caught_up
 from tests.support.instance import running_instance, wait_until
-from tests.support.room import stopped
+from tests.support.signals import stopped, suspend
 from tests.support.timing import assert_duration
 from tests.support.wire import wire
 
@@ -104,7 +104,7 @@ def test_wait_counts_the_replicas_that_have_everything():
 
         assert_duration(time_out, at_least_s=0.15, below_s=3)
         assert client.execute_command("WAIT", 0, 100) == 1
-        os.kill(relay_pid(two), signal.SIGSTOP)
+        suspend(relay_pid(two))
         client.set("more", 1)
         assert client.wait(1, 100) == 0
 
@@ -145,7 +145,7 @@ def test_a_read_that_must_not_be_stale():
         for url in (two.url, two.tcp):
             with shmcache.connect(url, max_staleness=1.0) as strict, shmcache.connect(url) as plain:
                 wait_until(lambda strict=strict: _get(strict) == b"v", 5)
-                os.kill(relay_pid(one), signal.SIGSTOP)
+                suspend(relay_pid(one))
                 try:
                     wait_until(lambda strict=strict: _get(strict) is TooStale, 5)
                     assert plain.get("k") == b"v"
@@ -203,7 +203,7 @@ def test_a_write_that_waits_for_acknowledgements_while_its_primary_hands_over_ke
     """It was executed: its client neither asks the successor, nor is it told READONLY, but how many replicas have it."""
     options = {"relay_listen": "tcp://127.0.0.1:0", "forward_writes": True}
     with primary(**options) as one, replica(one, **options) as two, replica(one) as three:
-        os.kill(relay_pid(three), signal.SIGSTOP)
+        suspend(relay_pid(three))
         held: list[object] = []
 
         def hold() -> None:

@@ -13,9 +13,9 @@ from cli.replication import relay_call
 from shmcache.client.requests.blocking_commands.parking import _Wait
 from shmcache.client.requests.blocking_commands.readiness import Readiness
 from shmcache.errors import ReadOnly
-from tests.cluster.redis_port import stopped
 from tests.replication.pairs import pair
 from tests.support.instance import wait_until
+from tests.support.signals import stopped
 
 # Redis 7.0 sends this, and then closes the connection.
 UNBLOCKED = (

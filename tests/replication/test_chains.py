@@ -17,6 +17,7 @@ from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding
 from tests.replication.test_own_writes_during_copies import Following
 from tests.support.instance import RunningInstance, remove_objects, wait_until
+from tests.support.signals import suspend
 
 
 @contextlib.contextmanager
@@ -140,7 +141,7 @@ def test_the_end_of_a_chain_is_no_more_current_than_its_middle() -> None:
         wait_until(lambda: strict.get("k") == b"old")
         # The middle hears nothing more, and goes on telling the end that it lives.
         stopped = relay_pid(one)
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
         try:
 
             def refuses() -> bool:

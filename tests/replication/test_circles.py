@@ -15,6 +15,7 @@ from shmcache.errors import ShmcacheError
 from tests.replication.pairs import primary, relay_pid, replica, role, status, wait_caught_up
 from tests.support.instance import RunningInstance, instance_folder, wait_until
 from tests.support.ports import free_port
+from tests.support.signals import suspend
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +101,7 @@ def test_who_are_told_to_follow_each_other_at_the_same_time() -> None:
 def test_a_replica_that_could_not_answer(chain: list[RunningInstance]) -> None:
     """It is taken at its word, and when it turns out to follow the instance, that one is the primary again."""
     pid = relay_pid(chain[1])
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         assert relay_call(chain[0].name, "demote", {"primary": chain[1].tcp})["role"] == "replica"
     finally:
@@ -128,7 +129,7 @@ def test_a_cycle_with_a_former_primary_of_an_older_epoch() -> None:
     """The new primary is told to follow the former one, which is fenced at the same time."""
     with primary() as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two:
         pid = relay_pid(one)
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             promoted = relay_call(two.name, "promote")
             assert relay_call(two.name, "replicate", {"primary": one.tcp}, 30)["role"] == "replica"

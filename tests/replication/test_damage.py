@@ -1,8 +1,6 @@
 """What a replica makes of a wire that changes bytes, of a primary that dies in the middle of a copy, and of a full disk."""
 
 import contextlib
-import os
-import signal
 from collections.abc import Iterator
 
 import pytest
@@ -14,6 +12,7 @@ from tests.replication.pairs import pair, primary, relay_pid, role, status, wait
 from tests.support.corrupt import CorruptingProxy, Damage
 from tests.support.hosts import hosts
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.small_disk import small_disk
 
 ROUTER, RELAY, LOG = 7400, 7410, 7411
@@ -110,7 +109,7 @@ def test_a_full_disk_costs_the_file_of_lost_writes_and_nothing_else() -> None:
             disk.fill()
             with shmcache.connect(one.url, ack=1, ack_timeout=5) as client:
                 client.set("kept", 1)
-            os.kill(relay_pid(one), signal.SIGSTOP)
+            suspend(relay_pid(one))
             with shmcache.connect(one.url) as client:
                 for n in range(30):
                     client.set(f"lost{n}", "x" * 300)

@@ -22,6 +22,7 @@ from tests.replication.pairs import (
     wait_equal,
 )
 from tests.support.instance import wait_until
+from tests.support.signals import suspend
 from tests.support.wire import wire
 
 
@@ -36,7 +37,7 @@ def test_a_promoted_replica_has_every_acknowledged_write(tmp_path: Path):
                 client.set(f"k{n}", n)
                 acknowledged += 1
         # The primary's relay sends nothing more: what is written now only the primary has.
-        os.kill(relay_pid(one), signal.SIGSTOP)
+        suspend(relay_pid(one))
         with shmcache.connect(one.url) as client:
             for n in range(50):
                 client.set(f"lost{n}", n)
@@ -108,7 +109,7 @@ def test_a_switchover_loses_nothing_and_copies_nothing():
 def test_a_switchover_that_the_replica_cannot_follow_changes_nothing():
     with pair(second={"relay_listen": "tcp://127.0.0.1:0"}) as (one, two), shmcache.connect(one.url) as client:
         stopped = relay_pid(two)
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
         client.set("unsent", 1)
         with pytest.raises(ShmcacheError, match="nothing has changed"):
             relay_call(one.name, "switchover", {"to": two.name}, 20)
@@ -125,7 +126,7 @@ def test_the_pause_after_an_unanswered_switchover_ends_with_the_next_role(is_rea
         stopped = [relay_pid(two), *([] if is_reachable else [relay_pid(three)])]
         try:
             for pid in stopped:
-                os.kill(pid, signal.SIGSTOP)
+                suspend(pid)
             with pytest.raises(ShmcacheError, match="has not answered"):
                 relay_call(one.name, "switchover", {"to": two.name}, 20)
             assert status(one)["paused"]

@@ -14,6 +14,7 @@ from shmcache.errors import ReadOnly
 from shmcache.protocol.wire import frames
 from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.support.instance import RunningInstance, wait_until
+from tests.support.signals import suspend
 from tests.support.timing import NEVER_S
 from tests.support.wire import wire
 
@@ -68,7 +69,7 @@ def test_a_remote_client_reads_its_own_writes_while_the_replica_is_behind() -> N
             assert remote.pipeline().incr("n").incr("m").execute() == [n + 1] * 2
             assert remote.mget("n", "m") == [b"%d" % (n + 1)] * 2
         stopped = relay_pid(two)
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
         timer = threading.Timer(1.0, os.kill, (stopped, signal.SIGCONT))
         begun = time.monotonic()
         timer.start()

@@ -13,6 +13,7 @@ from cli.replication import relay_call
 from tests.persistence.test_moving import kill_everything
 from tests.replication.pairs import pair, relay_pid, wait_caught_up
 from tests.support.movers import Movers
+from tests.support.signals import suspend
 
 STOPS = 40
 _SETTLED_S = 0.05
@@ -45,7 +46,7 @@ def test_at_no_moment_could_a_part_of_it_be_promoted(options: dict[str, bool]) -
             relay = relay_pid(one)
             for _ in range(STOPS):
                 time.sleep(chance.uniform(0.0, 0.02))
-                os.kill(relay, signal.SIGSTOP)
+                suspend(relay)
                 try:
                     check_settled(movers, client)
                 finally:

@@ -20,6 +20,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.peer_commands import SHORTEST_TTL_S, read_all, write
 from tests.support.peer_sites import COLLECTIONS, Site, connect, heal
 from tests.support.ports import free_port
+from tests.support.signals import suspend
 from tests.support.tiers import scaled
 
 EVENTS = {"write": 60, "transaction": 8, "tick": 10, "transfer": 15, "overrun": 1, "restart": 2}
@@ -107,7 +108,7 @@ def partition(instances):
     pids = [relay_pid(instance) for instance in instances]
     try:
         for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
+            suspend(pid)
         yield
     finally:
         for pid in pids:

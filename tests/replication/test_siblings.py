@@ -24,6 +24,7 @@ from tests.replication.pairs import (
 )
 from tests.replication.test_own_writes_during_copies import EPOCH, HISTORY, Following, Workers
 from tests.support.instance import wait_until
+from tests.support.signals import suspend
 
 LISTENING = {"relay_listen": "tcp://127.0.0.1:0"}
 FORK = Fork(HISTORY, 2, {0: 100, 1: 200}, {0: 10, 1: 20, 2: 30}, exact=True)
@@ -144,7 +145,7 @@ def test_a_sibling_with_other_data_takes_a_full_sync(is_ahead):
         behind, ahead = (two, three) if is_ahead else (three, two)
         write(one, "first", ack=2)
         stopped = relay_pid(behind)
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
         try:
             write(one, "second")
             wait_equal(one, ahead)

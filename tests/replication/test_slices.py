@@ -31,6 +31,7 @@ from shmcache.replication.shipping import OwnLogs
 from tests.replication.pairs import primary, relay_pid, status, wait_caught_up, wait_equal
 from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until
+from tests.support.signals import suspend
 from tests.support.tiers import scaled
 
 LARGE = os.urandom(3 << 20)
@@ -280,7 +281,7 @@ def test_stalls_and_kills_during_a_sync_lose_nothing(theirs, own, is_remote, tmp
         for turn, victim in enumerate(victims):
             wait_until(lambda: link_of(two).get("sync", {}).get("bytes"), 30, "a slice")
             worker, resident = two.worker_pid(), private_bytes(relay_pid(one))
-            os.kill(worker, signal.SIGSTOP)
+            suspend(worker)
             try:
                 # Meanwhile the primary serves, and reads no further slices.
                 writes = {f"k{number}": turn for number in range(turn, 100_000, 97)}

@@ -11,6 +11,7 @@ import shmcache
 from shmcache.errors import ReadOnly
 from tests.replication.pairs import pair, primary, relay_pid, replica, status, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 
 def write_all_kinds(client: shmcache.Client, rounds: int = 300) -> None:
@@ -141,7 +142,7 @@ def test_a_replica_that_was_paused_too_long_copies_anew_and_loses_what_was_delet
             client.set(f"old{n}", "x" * 100)
         wait_equal(one, two)
         paused = relay_pid(two)
-        os.kill(paused, signal.SIGSTOP)
+        suspend(paused)
         for n in range(900):
             client.delete(f"old{n}")
         # More than the ring, ZeroMQ's queues and the sockets' buffers hold together.

@@ -16,9 +16,10 @@ from shmcache.protocol.commands import slot_of_key
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from shmcache.protocol.wire import codec
 from shmcache.replication.acks import Acknowledgements
-from tests.cluster.redis_port import Raw, stopped
+from tests.cluster.redis_port import Raw
 from tests.replication.pairs import pair, primary, relay_pid, replica, role, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import stopped
 from tests.support.wire import wire
 
 RESP = {"resp": "127.0.0.1:0"}

@@ -8,10 +8,10 @@ import redis
 
 import shmcache
 from shmcache.errors import CommandFailed
-from tests.cluster.redis_port import stopped
 from tests.replication.pairs import primary, relay_pid, replica
 from tests.replication.test_wait import RESP, connect, replies  # noqa: F401
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import stopped, suspend
 
 NO_AOF = "WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 
@@ -61,7 +61,7 @@ def test_a_killed_keeper_or_relay_only_delays_the_count(nodes, connect):  # noqa
     one, two, _ = nodes
     client = connect(one)
     for pid in (two.child_pid("keeper"), relay_pid(two), relay_pid(one)):
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         assert replies(client, "MSET a 1 b 2", "WAITAOF 0 1 30") == ["+OK", [1, 0]]
         client.send("WAITAOF 0 1 0")
         os.kill(pid, signal.SIGKILL)

@@ -12,6 +12,7 @@ import redis
 
 import shmcache
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +40,7 @@ def owing(tmp_path: Path) -> Iterator[RunningInstance]:
 def stopped_disk(instance: RunningInstance) -> Iterator[Callable[[str, bytes], None]]:
     """Meanwhile `owing` answers nothing that writes. What it gives waits until a key has a value: then the write was carried out."""
     keeper = instance.child_pid("keeper")
-    os.kill(keeper, signal.SIGSTOP)
+    suspend(keeper)
     with shmcache.connect(instance.url) as local:
         try:
             yield lambda key, value: wait_until(lambda: local.get(key) == value, 10, f"{key} is written")

@@ -12,6 +12,7 @@ import redis
 
 from shmcache._engine import key_slot
 from tests.support.instance import wait_until
+from tests.support.signals import suspend
 
 from .conftest import Wire
 
@@ -77,7 +78,7 @@ def test_a_shard_that_does_not_answer_stops_no_other(client, waits, wire, instan
     there, *_, elsewhere = sorted((f"k{number}" for number in range(9)), key=key_slot)
     first = waits("BLPOP", there, 0)
     worker = instance.snapshot().shards[0].owner_pid
-    os.kill(worker, signal.SIGSTOP)
+    suspend(worker)
     try:
         wire().send(word("BLPOP", there, 0))
         begun = time.monotonic()

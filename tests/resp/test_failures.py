@@ -13,6 +13,7 @@ from redis.retry import Retry
 
 from tests.resp.conftest import Wire, stopped_disk
 from tests.support.instance import instance_folder, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.timing import cpu_time_below
 
 
@@ -52,7 +53,7 @@ def test_a_killed_worker_delays_but_loses_nothing_repeatable(single):
 def test_what_a_worker_never_took_is_given_to_the_next(single):
     """Also what cannot be repeated: it was not done."""
     pid = single.worker_pid(0)
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     wire = Wire(single.resp_port)
     wire.send(b"INCR untaken\r\n")
     time.sleep(0.1)

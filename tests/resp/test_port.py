@@ -20,6 +20,7 @@ from tests.resp.conftest import Wire, stopped_disk
 from tests.resp.replies import read_reply
 from tests.resp.test_short_way import ENDS, LAST, random_command, request
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.units import A, B
 
 SET, GET = request("SET", "a", "1"), request("GET", "a")
@@ -310,7 +311,7 @@ def test_reads_are_answered_while_the_worker_stands_still():
     with running_instance(workers=1, resp="127.0.0.1:0") as server:
         wire = used(Wire(server.resp_port))
         worker = server.worker_pid(0)
-        os.kill(worker, signal.SIGSTOP)
+        suspend(worker)
         try:
             wire.ask(GET * 10, b"$1\r\n1\r\n" * 10)
         finally:
@@ -475,7 +476,7 @@ def test_a_confined_script_does_not_wait_for_another_shard():
     ):
         assert [client.eval(script, 1, key) for key in (A, B)] == [1, 1]
         commands = [("EVAL", script, 1, key) for key in (A, B)]
-        os.kill(server.worker_pid(2), signal.SIGSTOP)
+        suspend(server.worker_pid(2))
         try:
             client.connection.send_packed_command([b"".join(client.connection.pack_commands(commands))])
             wait_until(lambda: local.get(B) == b"2")

@@ -12,6 +12,7 @@ import shmcache
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.commands import slot_of_key
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 WRITERS = 4
 
@@ -73,7 +74,7 @@ def test_healthy_shards_go_on(server, keys, write, protocol):
         stack.callback(is_over.set)
         clients = [stack.enter_context(connect()) for _ in range(2)]
         wait_until(lambda: min(done) > 5)
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
         served = []
 
         def is_served():

@@ -11,6 +11,7 @@ from redis.cache import CacheConfig
 import shmcache
 from tests.resp.replies import read_reply
 from tests.support.instance import wait_until
+from tests.support.signals import suspend
 
 from .conftest import Wire
 
@@ -232,7 +233,7 @@ def test_overtaken(instance, client, tracked):
     tracked("client tracking on", OK)
     tracked("get k", b"_\r\n")
     gateway = instance.child_pid("gateway")
-    os.kill(gateway, signal.SIGSTOP)
+    suspend(gateway)
     try:
         with shmcache.connect(instance.url) as local:
             for _ in range(100):

@@ -17,7 +17,8 @@ from shmcache.limits import BORROW_GRACE_S, BORROW_S_MAX
 from shmcache.protocol.wire import frames
 from tests.replication.pairs import pair, wait_equal
 from tests.support.instance import running_instance, wait_until
-from tests.support.room import MB, PATIENCE_S, Sender, stats, stopped, total, waiting
+from tests.support.room import MB, PATIENCE_S, Sender, stats, total, waiting
+from tests.support.signals import stopped
 from tests.support.wire import wire
 
 LOW, HIGH = "{b}", "{a}"

@@ -8,7 +8,8 @@ from shmcache import _engine
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import SCHEME, Opening
 from tests.support.instance import running_instance, wait_until
-from tests.support.room import MB, PATIENCE_S, Sender, stats, stopped
+from tests.support.room import MB, PATIENCE_S, Sender, stats
+from tests.support.signals import stopped
 from tests.support.wire import wire
 
 SIZE = 3 * MB

@@ -16,6 +16,7 @@ from shmcache.server import stop
 from shmcache.server.common import exit_codes
 from shmcache.server.supervisor import regions
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.wire import wire
 
 
@@ -172,7 +173,7 @@ def test_stop_by_name_and_purge() -> None:
 def test_stop_that_takes_too_long_is_an_error() -> None:
     """The caller's timeout is kept when the supervisor does not react."""
     with running_instance() as instance:
-        os.kill(instance.pid, signal.SIGSTOP)
+        suspend(instance.pid)
         try:
             with pytest.raises(CacheTimeout, match=str(instance.pid)):
                 stop(instance.name, timeout=0.2)
@@ -184,7 +185,7 @@ def test_second_signal_forces_the_stop() -> None:
     """A worker that does not react is killed at once on the second signal."""
     with running_instance() as instance:
         assert instance.process is not None
-        os.kill(instance.worker_pid(), signal.SIGSTOP)
+        suspend(instance.worker_pid())
         instance.process.send_signal(signal.SIGTERM)
         wait_until(lambda: instance.snapshot().state == "stopping", what="stopping")
         time.sleep(SAME_SIGNAL_S + 0.1)

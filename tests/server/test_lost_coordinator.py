@@ -13,6 +13,7 @@ from shmcache import _engine
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import SCHEME, Opening
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 ASK, ASK_AND_PREPARE = 1, 5
 KEY = "{a}counter"
@@ -50,9 +51,8 @@ def test_requests_of_the_same_turn_wait_until_the_prepared_part_has_ended(instan
         before, coordinator, after = line_to(instance), line_to(instance, is_peer=True), line_to(instance)
         worker = psutil.Process(instance.worker_pid(1))
         time.sleep(0.05)
-        os.kill(worker.pid, signal.SIGSTOP)
+        suspend(worker.pid)
         try:
-            wait_until(lambda: worker.status() == psutil.STATUS_STOPPED)
             request = frames.pack_header(flags, slot=frames.SLOT_MAX), codec.encode_commands([command])
             before.send(*request)
             ask(coordinator, ASK_AND_PREPARE, ("INCRBY", KEY, 1000))

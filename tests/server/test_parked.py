@@ -16,6 +16,7 @@ from shmcache.protocol.wire import codec, frames
 from tests.replication.pairs import pair, wait_caught_up
 from tests.server.test_units import A, B, C, line_to
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.wire import wire
 
 WAITS = object()
@@ -279,7 +280,7 @@ def test_a_served_pop_waits_for_the_disk(tmp_path):
         caller.run(f"SET {B}text 1")
         waits = [caller.wait(f"BLPOP {B} 0"), caller.wait(f"BLPOP {B}1 {A} 0")]
         last = Caller(instance, 2)
-        os.kill(keeper, signal.SIGSTOP)
+        suspend(keeper)
         try:
             caller.send([["RPUSH", B, "x"]])
             last.send([["RPUSH", A, "y"]])

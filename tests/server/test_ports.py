@@ -8,6 +8,7 @@ import psutil
 import pytest
 
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 
 def listened_at(pid: int) -> set[tuple[str, int]]:
@@ -29,7 +30,7 @@ def test_nobody_gets_the_ports_of_a_dead_process():
         pids = [replace(role) for role in ("router", "hub", "relay", "metrics")]
         addresses = set().union(*map(listened_at, pids))
         assert len(addresses) == 7
-        os.kill(instance.pid, signal.SIGSTOP)
+        suspend(instance.pid)
         try:
             wait_until(lambda: psutil.Process(instance.pid).status() == psutil.STATUS_STOPPED, 30)
             for pid in pids:

@@ -24,6 +24,7 @@ from tests.chaos.accounts import check_contents
 from tests.chaos.crowd import Crowd
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -134,7 +135,7 @@ def test_refused_when_not_whole(whole: RunningInstance) -> None:
     """With a process missing, or another rolling restart under way, it is refused with the reason, and nothing is ended."""
     folder = whole.folder
     pid = whole.child_pid("hub")
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     assert not ask_supervisor(folder, whole.name, "restart", timeout=60)["is_over"]
     done = restart(whole, "--rolling")
     assert done.returncode != 0
@@ -143,7 +144,7 @@ def test_refused_when_not_whole(whole: RunningInstance) -> None:
     wait_until(lambda: ask_supervisor(folder, whole.name, "restarting")["is_over"], 60, "over")
     workers = [whole.worker_pid(shard) for shard in range(2)]
     # Its successor is there within some 20 ms. So the supervisor hears of both at once, first of the death.
-    os.kill(whole.pid, signal.SIGSTOP)
+    suspend(whole.pid)
     os.kill(whole.child_pid("router"), signal.SIGKILL)
     with ThreadPoolExecutor(1) as pool:
         asked = pool.submit(ask_supervisor, folder, whole.name, "restart")

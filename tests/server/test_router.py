@@ -12,6 +12,7 @@ import shmcache
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.wire import frames
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.signals import suspend
 from tests.support.wire import wire
 
 
@@ -28,7 +29,7 @@ def test_reads_need_no_worker(instance: RunningInstance) -> None:
         remote.hset("hash", "field", b"value")
         workers = [instance.worker_pid(shard) for shard in range(2)]
         for pid in workers:
-            os.kill(pid, signal.SIGSTOP)
+            suspend(pid)
         try:
             assert remote.get("{a}1") == b"one"
             assert remote.get("nosuch") is None
@@ -50,7 +51,7 @@ def test_a_read_does_not_overtake_its_clients_write(instance: RunningInstance) -
     pid = instance.worker_pid()
     with wire(instance.tcp) as one, wire(instance.tcp) as other:
         assert one.ask(["SET", b"{b}order", b"before"]) == ["OK"]
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             written = one.send(["SET", b"{b}order", b"after"])
             read = one.send(["GET", b"{b}order"], flags=frames.READ_ONLY)

@@ -25,9 +25,10 @@ from tests.replication.test_two_way import mesh
 from tests.support import preloaded
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
-from tests.support.room import stats, stopped
+from tests.support.room import stats
 from tests.support.seeds import run_seed
 from tests.support.sharded import sharded_cluster
+from tests.support.signals import stopped
 
 MB = 1 << 20
 VALUE = bytes(20_000)

@@ -16,6 +16,7 @@ from shmcache.protocol.wire import codec
 from shmcache.server.common import shard_regions
 from shmcache.server.worker import prepared_parts
 from tests.support.instance import remove_objects, running_instance, wait_until
+from tests.support.signals import suspend
 
 TOKEN = 7
 READ_SLOWLY = """
@@ -116,7 +117,7 @@ def test_a_read_from_a_killed_worker_is_not_mixed_with_later_ones():
         before_s = coordinator.cpu_times().user
         reading = pool.submit(reader.eval, READ_SLOWLY, 1, *keys, 50_000_000)
         wait_until(lambda: reading.done() or coordinator.cpu_times().user > before_s + 0.03)
-        coordinator.send_signal(signal.SIGSTOP)
+        suspend(coordinator.pid)
         try:
             instance.wait_healed(1, instance.kill_worker(1))
             writer.mset(dict.fromkeys(keys[1:], "new"))

@@ -3,9 +3,7 @@
 import contextlib
 import functools
 import random
-import signal
 
-import psutil
 import pytest
 
 import shmcache
@@ -14,6 +12,7 @@ from shmcache.protocol.shm.names import region_name
 from shmcache.protocol.shm.regions import opened
 from shmcache.protocol.wire import frames
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import stopped
 from tests.support.units import A, B, C, line_to, send
 from tests.support.units import receive as receive_any
 
@@ -68,17 +67,6 @@ def patient(test):
         return test(**fixtures)
 
     return repeated
-
-
-@contextlib.contextmanager
-def stopped(pid):
-    process = psutil.Process(pid)
-    process.send_signal(signal.SIGSTOP)
-    try:
-        wait_until(lambda: process.status() == psutil.STATUS_STOPPED)
-        yield
-    finally:
-        process.send_signal(signal.SIGCONT)
 
 
 @contextlib.contextmanager

@@ -16,6 +16,7 @@ from shmcache.observation.history import read_history
 from shmcache.server.supervisor.restarting import watchdog
 from shmcache.server.supervisor.restarting.watchdog import ThreadState, Watchdog
 from tests.support.instance import running_instance, wait_until
+from tests.support.signals import suspend
 
 KEYS = "b", "c", "a"  # Of shards 0, 1 and 2.
 SLOW_WRITE = """
@@ -93,7 +94,7 @@ def test_a_coordinator_is_replaced_when_stopped_but_not_when_busy(instance, clie
             time.sleep(1.8)
             assert worker_pids(instance) == pids
             assert not script.done()
-            coordinator.suspend()
+            suspend(coordinator.pid)
             assert client.append(KEYS[2], "!") == 4
         finally:
             if coordinator.is_running():
@@ -110,7 +111,7 @@ def test_workers_stay_after_a_pause_of_the_whole_instance(instance, client):
     pids = worker_pids(instance)
     supervisor = psutil.Process(instance.pid)
     for pid in (instance.pid, *pids):
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
     try:
         time.sleep(1.3)
         switches = supervisor.num_ctx_switches().voluntary
@@ -140,7 +141,7 @@ def test_shards_take_writes_again_after_a_worker_stopped_during_an_mset():
                 client.mset({key: b"%09d" % number * 20_000 for key in KEYS})
 
         def has_locked_a_shard():
-            coordinator.suspend()
+            suspend(coordinator.pid)
             try:
                 client.set(f"{{{KEYS[1]}}}probe", 1, timeout=1)
             except ShmcacheError:

@@ -13,6 +13,7 @@ import zmq
 from shmcache import _engine, errors
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.signals import suspend
 from tests.support.wire import Wire, wire
 
 
@@ -96,7 +97,7 @@ def test_time_in_a_queue_counts(instance: RunningInstance) -> None:
     """What a worker finds in its queue after its deadline is not executed, though its sender said only what is left."""
     pid = instance.worker_pid()
     with wire(instance.tcp) as connection:
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             connection.send(["SET", b"{b}queued", b"1"], deadline_us=50_000)
             time.sleep(0.3)

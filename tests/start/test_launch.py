@@ -24,6 +24,7 @@ from shmcache.protocol.shm.presence import count_clients, is_running
 from shmcache.server import stop
 from shmcache.server.supervisor.auto_start.background import memory_bytes
 from tests.support.instance import role_of, running_instance, wait_until
+from tests.support.signals import suspend
 
 MB = 1 << 20
 HALF = Fraction(1, 2)
@@ -238,7 +239,7 @@ def test_server_without_names_ends(name, url, is_overtaken):
     with shmcache.Cache(url, start=True) as cache:
         cache.set("k", 1)
         pid = server_pid(name)
-        os.kill(pid, signal.SIGSTOP)
+        suspend(pid)
         try:
             for path in objects(name):
                 path.unlink()

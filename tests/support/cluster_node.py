@@ -22,6 +22,7 @@ from tests.support.hosts import Host
 from tests.support.instance import RunningInstance, remove_objects
 from tests.support.netns import command_prefix
 from tests.support.shifted_clock import ShiftedClock
+from tests.support.signals import suspend
 
 ANSWER_S_MAX = 40.0
 _ROOT = Path(__file__).resolve().parents[2]
@@ -105,10 +106,10 @@ class Node:
     def pause(self) -> None:
         """SIGSTOP everything, the supervisor first, so that it starts nothing meanwhile."""
         if self.is_up and not self.paused:
-            os.kill(self.instance.pid, signal.SIGSTOP)
+            suspend(self.instance.pid)
             self.paused = [self.instance.pid, *self.instance.child_pids()]
             for pid in self.paused[1:]:
-                os.kill(pid, signal.SIGSTOP)
+                suspend(pid)
 
     def resume(self) -> None:
         for pid in reversed(self.paused):

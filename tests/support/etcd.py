@@ -13,6 +13,7 @@ from shmcache.errors import ShmcacheError
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
+from tests.support.signals import suspend
 
 
 class EtcdCluster:
@@ -68,7 +69,10 @@ class EtcdCluster:
     def signal(self, number: signal.Signals, *members: int) -> None:
         for member in members or range(len(self.urls)):
             if (process := self.processes[member]) is not None:
-                process.send_signal(number)
+                if number == signal.SIGSTOP:
+                    suspend(process.pid)
+                else:
+                    process.send_signal(number)
 
     def kill(self, *members: int) -> None:
         for member in members or range(len(self.urls)):

@@ -1,14 +1,11 @@
 """Helpers for tests of writes that wait for room."""
 
 import contextlib
-import os
-import signal
 from itertools import count
-
-import psutil
 
 from shmcache.protocol.wire import codec, control, frames
 from tests.support.instance import wait_until
+from tests.support.signals import stopped
 from tests.support.units import line_to
 
 MB = 1 << 20
@@ -48,17 +45,6 @@ def stats(instance, shard=0):
 
 def total(instance, name):
     return sum(stats(instance, shard)[name] for shard in range(instance.options["workers"]))
-
-
-@contextlib.contextmanager
-def stopped(pid):
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        wait_until(lambda: psutil.Process(pid).status() == psutil.STATUS_STOPPED, PATIENCE_S)
-        yield
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)
 
 
 @contextlib.contextmanager

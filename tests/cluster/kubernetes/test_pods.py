@@ -2,7 +2,6 @@
 
 import contextlib
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -15,6 +14,7 @@ from tests.support import netns, object_store
 from tests.support.firewall import dropping
 from tests.support.hosts import hosts
 from tests.support.instance import wait_until
+from tests.support.signals import suspend
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -147,7 +147,7 @@ def test_a_rollout_with_a_new_password_keeps_the_data(cluster, generate, tmp_pat
         member.process.kill()
     assert all(pod.probe("livenessProbe") for pod in pods)
     await_ready(*pods)
-    pods[0].process.send_signal(signal.SIGSTOP)
+    suspend(pods[0].process.pid)
     assert not pods[0].probe("livenessProbe")
 
 
