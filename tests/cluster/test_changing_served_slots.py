@@ -17,11 +17,12 @@ from shmcache.protocol.wire import control, frames
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, bitmap_of
 from tests.cluster.test_foreign_keys import send
 from tests.support.instance import wait_until
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, cases, release_python
+from tests.support.releases import EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.room import waiting
 from tests.support.sharded import sharded_cluster
 from tests.support.signals import suspend
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.slow
 LOW, HIGH = "{b}key", "{a}key"

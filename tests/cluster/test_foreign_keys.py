@@ -12,9 +12,10 @@ from shmcache.errors import CrossSlot, WrongSet
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import wait_until
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, cases, release_python
+from tests.support.releases import EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
+from tests.support.wheels import BUILD_S_MAX
 
 
 @pytest.fixture(scope="module")

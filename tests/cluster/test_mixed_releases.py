@@ -6,9 +6,10 @@ import shmcache
 from tests.cluster.redis_port import RESP, Raw
 from tests.replication.pairs import wait_equal
 from tests.support.instance import wait_until
-from tests.support.releases import BUILD_S_MAX, LATEST, cases, release_python, served_by
+from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of
 from tests.support.sharded import sharded_cluster
+from tests.support.wheels import BUILD_S_MAX
 
 KEYS = [f"key{number}" for number in range(200)]
 

@@ -15,8 +15,9 @@ from tests.cluster.load import Load, assert_same, syncs
 from tests.replication.pairs import pair, replica, status
 from tests.support.collections import fill_collections
 from tests.support.instance import role_of, wait_until
-from tests.support.releases import BUILD_S_MAX, LATEST, cases, release_python, served_by
+from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.slow
 

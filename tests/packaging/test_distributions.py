@@ -58,7 +58,7 @@ def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
     path = run(sys.executable, ROOT / "packaging/archive", wheel.name, cwd=tmp_path).strip()
     with tarfile.open(tmp_path / path) as archive:
         assert {name.partition("/")[2] for name in archive.getnames()} == LIBRARY | {"lib/libshmcache.so"}
-        archive.extractall(tmp_path, filter="data")
+    run("tar", "-xf", path, cwd=tmp_path)
     found = {"cwd": tmp_path, "PKG_CONFIG_PATH": str(tmp_path / path.removesuffix(".tar.gz") / "lib/pkgconfig")}
     assert run(program_or_skip("pkg-config"), "--modversion", "shmcache", **found).strip() == wheel.name.split("-")[1]
     source = "#include <shmcache.h>\n#include <stdio.h>\nint main(void) { size_t n; return !fwrite(shmcache_greeting(&n), 16, 1, stdout); }"

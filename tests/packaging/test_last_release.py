@@ -13,7 +13,8 @@ import shmcache
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
-from tests.support.releases import BUILD_S_MAX, LATEST, cases, output, release_python, served_by
+from tests.support.releases import LATEST, cases, output, release_python, served_by
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 

@@ -13,7 +13,8 @@ from shmcache import _engine
 from tests.engine.regions import regions
 from tests.replication.pairs import primary, replica, wait_caught_up
 from tests.support.instance import instance_folder, running_instance
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, output, served_by
+from tests.support.releases import EARLY_RELEASES, output, served_by
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 early = pytest.mark.parametrize("old", EARLY_RELEASES, indirect=True)

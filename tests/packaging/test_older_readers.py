@@ -10,7 +10,8 @@ import shmcache
 from shmcache.cli.doctor import facts
 from tests.engine.releasing import LARGE, releasing_shard
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python
+from tests.support.releases import EARLY_RELEASES, release_python
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 

@@ -11,7 +11,8 @@ from shmcache.errors import OutOfMemory
 from shmcache.observation.vitals import read_vitals
 from tests.replication.pairs import replica
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
-from tests.support.releases import BUILD_S_MAX, release_python, served_by
+from tests.support.releases import release_python, served_by
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 

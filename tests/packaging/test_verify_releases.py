@@ -8,8 +8,9 @@ import typer
 
 from cli.replication import verify
 from tests.replication.pairs import primary, replica, wait_equal
-from tests.support.releases import BUILD_S_MAX, EARLY_RELEASES, release_python, served_by
+from tests.support.releases import EARLY_RELEASES, release_python, served_by
 from tests.support.shared_ids import FIXTURE, GROUPS, TYPES, keys_of
+from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
 

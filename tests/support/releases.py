@@ -18,7 +18,6 @@ EARLY_RELEASES = ("fa4f0f5", "2663ed6")
 """They have region layout 1, and no clusters."""
 LATEST = "265e0536"
 RELEASES = (*EARLY_RELEASES, "d4b18a8b", LATEST)
-BUILD_S_MAX = 900
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag
 

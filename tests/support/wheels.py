@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile
 import tempfile
 import uuid
 from functools import partial
@@ -37,8 +36,8 @@ def run(*words, cwd, timeout=BUILD_S_MAX, **variables):
 def _build(out):
     """From the sdist, so that one build tests both. The sdist stays beside the wheel."""
     run(sys.executable, "-m", "maturin", "sdist", "--out", str(out), cwd=ROOT)
-    with tarfile.open(next(out.glob("*.tar.gz"))) as archive:
-        archive.extractall(out / "source", filter="data")
+    (out / "source").mkdir(exist_ok=True)
+    run("tar", "-xf", next(out.glob("*.tar.gz")), cwd=out / "source")
     (source,) = (out / "source").iterdir()
     run("bash", "packaging/wheels", "--out", str(out), cwd=source, PYTHON=sys.executable, **UNOPTIMISED)
     shutil.rmtree(source)
