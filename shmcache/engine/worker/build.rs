@@ -20,10 +20,10 @@ fn main() {
         // Else the Makefile assumes the system that it runs on.
         env::set_var("TARGET_SYS", "Darwin");
     }
-    let optimization = if env::var("OPT_LEVEL").as_deref() == Ok("0") {
-        "-O0"
-    } else {
-        "-O2"
+    let optimization = match env::var("OPT_LEVEL").as_deref() {
+        Ok("0") => "-O0",
+        Ok("1") => "-O1",
+        _ => "-O2",
     };
     let out_dir = env::var("OUT_DIR").expect("cargo sets OUT_DIR");
     for (name, text) in PATCHES {

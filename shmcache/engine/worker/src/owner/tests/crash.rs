@@ -144,9 +144,10 @@ fn contents(owner: &mut Owner) -> Model {
 fn check_log(owner: &mut Owner, copy: &mut Owner, position: &mut u64) {
     let mut bytes = Vec::new();
     *position = read_groups(owner.log.map(), *position, usize::MAX, &mut bytes).expect("the ring is large enough for a round");
+    let digest = owner.digest();
     for _ in 0..2 {
         copy.apply(&bytes).expect("records that were just checked");
-        assert_eq!(owner.digest(), copy.digest(), "the log tells another story than the data");
+        assert_eq!(digest, copy.digest(), "the log tells another story than the data");
     }
 }
 
@@ -221,16 +222,13 @@ fn crash_rounds(rounds: u64, seed: u64) -> BTreeMap<&'static str, u64> {
             drop(owner);
             owner = regions.attach().expect("a region can always be attached");
             let found = contents(&mut owner);
-            let mut with = model.clone();
-            if let Some(operation) = &in_flight {
-                operation.on_model(&mut with);
+            if let Some(operation) = in_flight.filter(|_| found != model) {
+                operation.on_model(&mut model);
             }
-            let equal = found == model || found == with;
             assert!(
-                equal,
+                found == model,
                 "after a crash at {name} (seed {seed}, round {round}): acknowledged writes are missing or half of one is there"
             );
-            model = found;
             // Work goes on while the index is still being walked.
             for _ in 0..random.below(3) * 40 {
                 let operation = random_operation(&mut random, keys, false);
@@ -252,6 +250,7 @@ fn crash_rounds(rounds: u64, seed: u64) -> BTreeMap<&'static str, u64> {
 }
 
 #[test]
+#[ignore = "takes a minute: scripts/test --slow runs it"]
 fn nothing_acknowledged_is_lost_at_any_fail_point() {
     let rounds = std::env::var("SHMCACHE_CRASH_ROUNDS")
         .ok()
