@@ -9,7 +9,9 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +21,7 @@ import pytest
 import redis
 
 import shmcache
+from tests.support import preloaded
 from tests.support.instance import remove_objects, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
@@ -128,6 +131,46 @@ def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
         assert script.wait(SETTLE_S) == 0
     wait_until(lambda: all(map(has_ended, processes)), SETTLE_S, "all processes have ended")
     assert not clone.leftovers()
+
+
+def succeeds(*words):
+    command = [sys.executable, "-m", "shmcache.cli", *words]
+    return preloaded.run(command, env=environment()).returncode == 0
+
+
+def test_a_redis_client_writes_through_the_maintenance(clone):
+    """As in the manual: one node at a time, the primary last."""
+    acknowledged, done = [], threading.Event()
+
+    def write(master):
+        while not done.wait(0.005):
+            # After an error, the same member is sent again.
+            with contextlib.suppress(redis.ConnectionError, redis.ReadOnlyError):
+                master.sadd("members", len(acknowledged))
+                acknowledged.append(len(acknowledged))
+
+    def await_writes(writing):
+        goal = len(acknowledged) + 150
+        wait_until(lambda: len(acknowledged) >= goal or (writing.done() and writing.result()), SETTLE_S)
+
+    with clone.run("--failover-after", "20s") as script, ThreadPoolExecutor(1) as pool:
+        primary = clone.printed(r"node (\w) is the primary")
+        with eval(clone.printed(r"Redis clients +(.*)"), {"redis": redis}) as master:
+            writing = pool.submit(write, master)
+            try:
+                for node in sorted("abc", key=lambda node: node == primary):
+                    await_writes(writing)
+                    name = f"{clone.name}-{node}"
+                    assert succeeds("stop", name)
+                    clone.printed(f"node {node} has ended")
+                    script.send_signal(signal.SIGUSR1)
+                    wait_until(partial(succeeds, "cluster", "probe", "ready", "--name", name), SETTLE_S)
+                clone.printed(rf"node [^{primary}] is the primary")
+                await_writes(writing)
+            finally:
+                done.set()
+            writing.result()
+            assert sorted(map(int, master.smembers("members"))) == acknowledged
 
 
 def test_the_instructions_for_several_sets_work(clone):
