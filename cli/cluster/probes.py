@@ -63,6 +63,10 @@ def check_ready(instance: str, timeout_s: float) -> str:
         raise ConfigError("not ready: the node is connecting to the primary, or in a full sync")
     if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX:
         raise ConfigError(f"not ready: the node is {links[0]['lag_bytes']} bytes behind the primary")
+    # After a promotion, the first write to a large collection would block its shard for the rest of the walk.
+    for record in snapshot.shards:
+        if control.call(record.endpoints[0], "stats", {}, timeout_s)["rebuilding"]:
+            raise ConfigError(f"not ready: shard {record.shard} is still scanning its keys after a restart")
     return "ready: replica"
 
 

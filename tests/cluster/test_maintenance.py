@@ -1,6 +1,6 @@
 """The manual's maintenance keeps every element, also while the restarted node still walks its index."""
 
-import contextlib
+import re
 
 import pytest
 
@@ -30,11 +30,11 @@ def fill(node, counts):
     return lengths
 
 
-def is_ready(node):
-    with contextlib.suppress(shmcache.ShmcacheError):
-        check_ready(node.name, 5.0)
-        return True
-    return False
+def readiness(node):
+    try:
+        return check_ready(node.name, 5.0)
+    except shmcache.ShmcacheError as error:
+        return str(error)
 
 
 def is_walking(node):
@@ -49,6 +49,7 @@ def assert_complete(node, lengths, expected):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "counts", scaled([dict.fromkeys(TYPES, 800)], [{kind: 4000} for kind in TYPES]), ids="-".join
 )
@@ -59,10 +60,15 @@ def test_restart_the_standby_then_stop_the_primary(etcd, counts):
         expected = digests(primary)
         assert standby.stop() == 0
         standby.start()
-        wait_until(lambda: is_ready(standby), SETTLE_S, "`cluster probe ready`")
+        # Sooner than the manual says: the probe waits for the walk, but a failover does not.
+        wait_until(lambda: re.search("^ready|scanning", readiness(standby)), SETTLE_S, "a complete replica")
         assert primary.stop() == 0
         assert nodes.primary() is standby
         assert_complete(standby, lengths, expected)
+
+        primary.start()
+        wait_until(lambda: readiness(primary) == "ready: replica", SETTLE_S, "`cluster probe ready`")
+        assert not is_walking(primary)
 
 
 def test_restart_a_replica_as_a_primary():
