@@ -131,7 +131,7 @@ class Rules:
     ttl_of: Callable[[Any], int | None] | None = None
     """Gives each value its TTL in milliseconds. `ttl_ms` is then 0."""
 
-    def __setstate__(self, state: list[Any]) -> None:
+    def _restore(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
         Rules.__init__(self, *state)
 
@@ -166,3 +166,7 @@ class Rules:
         if self.ttl_ms is None or self.none_ttl_ms is None:
             return None
         return self.load_timeout_ms + max(self.ttl_ms, self.none_ttl_ms) + self.stale_ms
+
+
+# In Python 3.11.2, `dataclass` replaces a `__setstate__` in the class body.
+Rules.__setstate__ = Rules._restore  # type: ignore[attr-defined]
