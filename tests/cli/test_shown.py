@@ -88,6 +88,12 @@ def test_piped_data_are_as_they_are(instance: RunningInstance):
     assert done.stdout == NAME + b"\n"
 
 
+def test_console_log_in_a_file_has_no_colours():
+    with running_instance(workers=1, log_format="console") as running:
+        assert "shard ready" in running.log()
+        assert "\x1b" not in running.log()
+
+
 def test_console_log_shows_names_as_text():
     """Structlog itself prints text values as they are. A traceback keeps its lines."""
     code = (

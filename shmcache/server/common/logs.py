@@ -26,7 +26,7 @@ from .systemd import is_journal, with_priority  # noqa: E402
 def configure_logs(level: str, form: str) -> None:
     """Set up structlog for this process. `form` is auto (console on a terminal), console or json."""
     console = form == "console" or (form == "auto" and sys.stderr.isatty())
-    renderer: Any = structlog.dev.ConsoleRenderer() if console else structlog.processors.JSONRenderer()
+    renderer: Any = structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty()) if console else structlog.processors.JSONRenderer()
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,
