@@ -85,6 +85,8 @@ def stop(
     from .common.progress import showing
 
     was_running = True
+    # An ephemeral or auto-started instance frees its memory as it stops.
+    held_bytes = sum(item.allocated_bytes for item in regions.list_objects(name)) if purge else 0
     clients = count_clients(name) if Trait.BACKGROUND in traits_of(name) else 0
     try:
         with showing(lambda: read_progress(name)):
@@ -95,7 +97,7 @@ def stop(
         was_running = False
     words = [f"instance {name} stopped" if was_running else f"instance {name} was not running"]
     if purge:
-        words.append(f"{format_size(regions.purge(name))} freed")
+        words.append(f"{format_size(max(held_bytes, regions.purge(name)))} freed")
     if clients:
         words.append(f"{clients} process(es) used it: their next call starts a new instance")
     print("; ".join(words))

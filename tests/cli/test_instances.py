@@ -83,6 +83,12 @@ def test_every_way_reaches_the_instance(shmcache, instance: RunningInstance):
         assert shmcache(*line, url=url).stdout == "v\n"
 
 
+def test_purge_counts_what_an_ephemeral_instance_frees_itself(shmcache):
+    with running_instance(workers=1) as running:
+        shmcache("set", "k", "v" * 2_000_000, "--name", running.name)
+        assert shmcache("stop", running.name, "--purge").stdout.endswith("MB freed\n")
+
+
 def test_two_instances_are_refused(shmcache):
     """Nobody knows which one was meant."""
     result = shmcache("--url", "shm://one", "stop", "two", "--purge")
