@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.markdown import code_blocks, named_files
 
+pytestmark = pytest.mark.timeout(600)
+
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))

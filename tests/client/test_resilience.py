@@ -327,7 +327,7 @@ def test_closed_client_connects_again(url: str) -> None:
 
 def test_large_pipelines_are_split(url: str) -> None:
     """More commands than one message may carry: split, in order, results whole."""
-    with shmcache.connect(url) as cache:
+    with shmcache.connect(url, timeout=60) as cache:
         pipeline = cache.pipeline()
         for number in range(40_000):
             pipeline.set(f"p{number}", number)

@@ -16,8 +16,14 @@ from shmcache.errors import InstanceNotFound, Unavailable
 from shmcache.server import stop
 from shmcache.server.supervisor import regions
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.owners import root_or_skip
 
 INSIDE = 'echo $((%d - 1)) > /proc/sys/kernel/ns_last_pid; "$@" & wait'
+
+
+@pytest.fixture(autouse=True)
+def root():
+    root_or_skip("PID namespaces")
 
 
 @contextlib.contextmanager
