@@ -19,7 +19,8 @@ fn main() {
     let status = Command::new(var("CARGO").unwrap())
         .args(["build", "--manifest-path", "../library/Cargo.toml", "--target", &target])
         .args((profile == "release").then_some("--release"))
-        .env("CARGO_PROFILE_DEV_OPT_LEVEL", var("OPT_LEVEL").unwrap())
+        // The tests spend less time in the library than the optimiser would.
+        .env("CARGO_PROFILE_DEV_OPT_LEVEL", "0")
         // The first Cargo has locked its own directories.
         .env("CARGO_TARGET_DIR", out.join("target"))
         .env("CARGO_BUILD_BUILD_DIR", out.join("target"))
