@@ -26,15 +26,26 @@ def rq_queue(port):
     return Queue("jobs", connection=redis.Redis(port=port, retry=None))
 
 
+def work_for_rq(queue):
+    """RQ's own handler of SIGTERM raises an exception, which any `except Exception` can swallow."""
+    from rq import SimpleWorker
+
+    class Worker(SimpleWorker):
+        is_terminated = False
+
+        def request_stop(self, *_):
+            Worker.is_terminated = self._stop_requested = True
+
+    while not Worker.is_terminated:
+        Worker([queue], connection=queue.connection).work(logging_level="ERROR", max_idle_time=1)
+
+
 def work(kind, port):
     if kind == "celery":
         words = "worker --pool=solo --without-mingle --without-gossip --loglevel=error"
         celery_app(port).worker_main(words.split())
     else:
-        from rq import SimpleWorker
-
-        queue = rq_queue(port)
-        SimpleWorker([queue], connection=queue.connection).work(logging_level="ERROR")
+        work_for_rq(rq_queue(port))
 
 
 if __name__ == "__main__":
