@@ -11,7 +11,7 @@ from shmcache import _engine
 from shmcache.errors import CrossSlot, WrongSet
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.wire import codec, frames
-from tests.support.instance import wait_until
+from tests.support.instance import read_patiently, wait_until
 from tests.support.releases import EARLY_RELEASES, cases, release_python
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
@@ -72,7 +72,7 @@ def kinds(results):
 
 
 def stored(node):
-    return sorted(key.decode() for key in open_reader(node.snapshot()).command("KEYS", "*"))
+    return sorted(key.decode() for key in read_patiently(open_reader(node.snapshot()).command, "KEYS", "*"))
 
 
 def test_a_command_with_a_foreign_key_is_refused_whole(node, keys):

@@ -11,7 +11,7 @@ from cli.replication import relay_call
 from shmcache._engine import Busy
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.shm.directory import SLOTS
-from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.instance import RunningInstance, read_patiently, running_instance, wait_until
 
 FAR_FUTURE_MS = 1 << 47
 
@@ -22,7 +22,7 @@ def digests(instance: RunningInstance, now_ms: int = 0, *, keys_only: bool = Fal
     reader = open_reader(snapshot)
     total = np.zeros(SLOTS, np.uint64)
     for shard in range(len(snapshot.shards)):
-        total += np.frombuffer(reader.slot_digests(shard, now_ms, keys_only), "<u8")
+        total += np.frombuffer(read_patiently(reader.slot_digests, shard, now_ms, keys_only), "<u8")
     return total.tobytes()
 
 

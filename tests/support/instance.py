@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from shmcache._engine import Busy
 from shmcache.protocol.shm.directory import Directory, DirectorySnapshot
 from tests.support import preloaded
 from tests.support.ports import free_port
@@ -38,6 +39,15 @@ def wait_until(condition: Callable[[], Any], seconds: float = 30.0, what: str = 
             raise WaitTimeout(f"{what}: not within {seconds} s")
         # A long wait polls less often, which leaves the cores to the processes that it waits for.
         time.sleep(min(0.005 + (seconds - left) / 20, 0.05))
+
+
+def read_patiently(read: Callable[..., Any], *arguments: Any) -> Any:
+    """A lock-free reader raises Busy while the worker waits for a core in the middle of a change."""
+    for _ in range(100):
+        with contextlib.suppress(Busy):
+            return read(*arguments)
+        time.sleep(0.02)
+    return read(*arguments)
 
 
 class RunningInstance:
