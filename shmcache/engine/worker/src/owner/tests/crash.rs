@@ -250,7 +250,7 @@ fn crash_rounds(rounds: u64, seed: u64) -> BTreeMap<&'static str, u64> {
 }
 
 #[test]
-#[ignore = "takes a minute: scripts/test --slow runs it"]
+#[ignore = "takes a minute: it runs with the slow tests"]
 fn nothing_acknowledged_is_lost_at_any_fail_point() {
     let rounds = std::env::var("SHMCACHE_CRASH_ROUNDS")
         .ok()
