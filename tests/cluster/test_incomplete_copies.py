@@ -66,7 +66,8 @@ def stall_sync(source, target, begin):
 
         # It must not finish the sync while this process waits for a core.
         os.setpriority(os.PRIO_PROCESS, relay, 19)
-        wait_until(is_partial, SETTLE_S, "a part of the keys")
+        # The relay runs only during a poll, so longer pauses would starve it.
+        wait_until(is_partial, SETTLE_S, "a part of the keys", pause_s_max=0.005)
     assert is_syncing(target)
     assert size(target) < KEYS
     return relay

@@ -28,7 +28,7 @@ class WaitTimeout(AssertionError):
     """A condition has not become true in time."""
 
 
-def wait_until(condition: Callable[[], Any], seconds: float = 30.0, what: str = "condition") -> Any:
+def wait_until(condition: Callable[[], Any], seconds: float = 30.0, what: str = "condition", *, pause_s_max: float = 0.05) -> Any:
     """Poll until `condition` is true and return what it returned; a WaitTimeout when the time is over."""
     until = time.monotonic() + seconds
     while True:
@@ -38,7 +38,7 @@ def wait_until(condition: Callable[[], Any], seconds: float = 30.0, what: str = 
         if (left := until - time.monotonic()) <= 0:
             raise WaitTimeout(f"{what}: not within {seconds} s")
         # A long wait polls less often, which leaves the cores to the processes that it waits for.
-        time.sleep(min(0.005 + (seconds - left) / 20, 0.05))
+        time.sleep(min(0.005 + (seconds - left) / 20, pause_s_max))
 
 
 def read_patiently(read: Callable[..., Any], *arguments: Any) -> Any:
