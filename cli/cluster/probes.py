@@ -1,6 +1,7 @@
 """`shmcache cluster probe`: Kubernetes' probes. They ask only this host, never etcd."""
 
 from collections.abc import Sequence
+from contextlib import closing
 
 from shmcache.errors import CacheTimeout, ConfigError
 from shmcache.limits import PROGRESS_TIMEOUT_S, STANDBY_LAG_BYTES_MAX
@@ -64,9 +65,12 @@ def check_ready(instance: str, timeout_s: float) -> str:
     if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX:
         raise ConfigError(f"not ready: the node is {links[0]['lag_bytes']} bytes behind the primary")
     # After a promotion, the first write to a large collection would block its shard for the rest of the walk.
-    for record in snapshot.shards:
-        if control.call(record.endpoints[0], "stats", {}, timeout_s)["rebuilding"]:
-            raise ConfigError(f"not ready: shard {record.shard} is still scanning its keys after a restart")
+    with closing(control.Caller()) as caller:
+        for record in snapshot.shards:
+            if caller.call(control.Call(record.endpoints[0], "stats", {}), timeout_s)["rebuilding"]:
+                raise ConfigError(
+                    f"not ready: shard {record.shard} is still scanning its keys after a restart"
+                )
     return "ready: replica"
 
 
