@@ -21,12 +21,12 @@ import pytest
 import redis
 
 import shmcache
-from tests.support import preloaded
 from tests.support.instance import remove_objects, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.replica_set import SETTLE_S
 from tests.support.words import environment
+from tests.support.words import shmcache as run_shmcache
 
 pytestmark = pytest.mark.slow
 
@@ -134,8 +134,7 @@ def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
 
 
 def succeeds(*words):
-    command = [sys.executable, "-m", "shmcache.cli", *words]
-    return preloaded.run(command, env=environment()).returncode == 0
+    return run_shmcache(*words).returncode == 0
 
 
 def test_a_redis_client_writes_through_the_maintenance(clone):

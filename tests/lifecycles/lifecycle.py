@@ -16,7 +16,7 @@ from tests.persistence.calls import keeper_call
 from tests.replication.pairs import relay_pid, role, status, wait_caught_up
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, remove_objects, wait_until
-from tests.support.signals import suspend
+from tests.support.signals import stopped
 from tests.support.stories import LIBRARY, Client
 
 WORKERS = (1, 2, 3, 4)
@@ -212,7 +212,7 @@ class Lifecycle(BaseLifecycle):
             else:
                 self._kill(node)
 
-        with _paused(relay_pid(self.primary)):
+        with stopped(relay_pid(self.primary)):
             self._overrun()
         until = time.monotonic() + SETTLE_S
         with ThreadPoolExecutor(1) as pool:
@@ -284,7 +284,7 @@ class Lifecycle(BaseLifecycle):
     def paused_keeper(self) -> None:
         """The keeper finds its log overrun only when the instance is already stopping."""
         worker = self.primary.worker_pid()
-        with _paused(self.primary.child_pid("keeper")):
+        with stopped(self.primary.child_pid("keeper")):
             self._overrun()
             self.primary.process.terminate()
             wait_until(lambda: not _is_alive(worker), SETTLE_S, "the end of a worker")
@@ -295,7 +295,7 @@ class Lifecycle(BaseLifecycle):
     @event
     def paused_relay(self) -> None:
         self._add_bulk()
-        with _paused(relay_pid(self._either())):
+        with stopped(relay_pid(self._either())):
             self._overrun()
         self._write()
 
@@ -315,14 +315,3 @@ def _is_alive(pid: int) -> bool:
     with contextlib.suppress(OSError), open(f"/proc/{pid}/stat") as file:
         return file.read().rpartition(") ")[2][0] != "Z"
     return False
-
-
-@contextlib.contextmanager
-def _paused(pid: int):
-    assert pid
-    suspend(pid)
-    try:
-        yield
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)

@@ -32,7 +32,6 @@ def test_nobody_gets_the_ports_of_a_dead_process():
         assert len(addresses) == 7
         suspend(instance.pid)
         try:
-            wait_until(lambda: psutil.Process(instance.pid).status() == psutil.STATUS_STOPPED, 30)
             for pid in pids:
                 os.kill(pid, signal.SIGKILL)
             wait_until(lambda: all(psutil.Process(pid).status() == psutil.STATUS_ZOMBIE for pid in pids), 30)

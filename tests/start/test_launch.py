@@ -24,6 +24,7 @@ from shmcache.protocol.shm.presence import count_clients, is_running
 from shmcache.server import stop
 from shmcache.server.supervisor.auto_start.background import memory_bytes
 from tests.support.instance import role_of, running_instance, wait_until
+from tests.support.owners import root_or_skip
 from tests.support.signals import suspend
 
 MB = 1 << 20
@@ -197,9 +198,9 @@ def test_address_starts_nothing(name, url, monkeypatch):
     assert not objects(name)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for chown")
 @pytest.mark.parametrize("part", ["start", "directory", "0.data"])
 def test_object_of_another_user_is_refused(name, url, part):
+    root_or_skip("chown")
     path = Path(f"/dev/shm/shmcache.{name}.{part}")
     path.touch()
     os.chown(path, 4321, -1)
