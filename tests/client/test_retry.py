@@ -105,6 +105,20 @@ def test_no_other_error_makes_an_instance_get_a_write_again(answer):
     assert len(shards.frames) == 1
 
 
+@pytest.mark.parametrize("steps_of", [pipeline_steps, transaction_steps])
+def test_a_new_primary_with_the_refused_slot_map_gets_the_commands(steps_of):
+    """The former primary refuses the plan because it forwards now, and the client moves to the new one."""
+    shards = Shards({0: "REPLAN"})
+    shards.forget = lambda: None
+    assert shards.run(steps_of, [("INCR", "a")]) == ["OK"]
+
+
+def test_a_slot_map_that_stays_refused_ends_the_pipeline_at_its_deadline():
+    shards = Shards(dict.fromkeys(range(10_000), "REPLAN"))
+    shards.forget = lambda: None
+    assert type(shards.run(pipeline_steps, [("INCR", "a")], 0.05)[0]) is Unavailable
+
+
 def test_moved_is_followed_twice_unless_commands_finish():
     shards = Shards(dict.fromkeys(range(9), (error("MOVED"),)))
     with pytest.raises(Moved):

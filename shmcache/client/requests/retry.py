@@ -35,7 +35,7 @@ class Refresh(Enum):
     SLOT_MAP = auto()
     """Fetch the map from slots to shards."""
     NEW_SLOT_MAP = auto()
-    """Fetch it until it differs from the one that was used."""
+    """Fetch it, and wait with a growing delay if it is still the one that was used."""
     SLOT_OWNERS = auto()
     """Ask the refusing node which replica sets own the slots."""
 

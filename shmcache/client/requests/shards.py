@@ -5,7 +5,7 @@ import time
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from functools import reduce
-from itertools import chain, count
+from itertools import chain
 from operator import and_
 from typing import Any, Final
 
@@ -134,12 +134,11 @@ class ShardPlanner:
             self.route.forget()
         elif what is Refresh.PAUSE and attempt > 1:
             yield from pause(attempt - 1, self.deadline, Unavailable(str(error)))
-        elif what is Refresh.NEW_SLOT_MAP:
-            # A replica learns the map of its primary only with the next handshake.
-            attempts = count(1)
-            while not (yield from self.is_outdated()):
-                changing = Unavailable(f"the slot map of {self.route.where} is changing; not executed")
-                yield from pause(next(attempts), self.deadline, changing)
+        elif what is Refresh.NEW_SLOT_MAP and not (yield from self.is_outdated()):
+            # A replica learns the map of its primary only with the next handshake. The unit is sent again
+            # in any case: after a failover, the new primary's map can equal the one that was refused.
+            changing = Unavailable(f"the slot map of {self.route.where} is changing; not executed")
+            yield from pause(attempt, self.deadline, changing)
 
     def is_outdated(self) -> Generator[Step, Any, bool]:
         """Fetch the slot map, and tell whether it differs from that of the last wave."""
