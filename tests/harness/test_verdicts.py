@@ -9,7 +9,7 @@ import pytest
 HEADER = """
 import subprocess, threading, pytest
 from tests.support import leaks
-from tests.support.instance import wait_until
+from tests.support.instance import CheckFailed, wait_until
 from tests.support.programs import program_or_skip
 leaks.END_S_MAX = 0
 """
@@ -27,19 +27,21 @@ def run(directory, tests, *options, name="test_some.py", **variables):
     return subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True).stdout
 
 
-def test_a_timeout_may_be_retried(tmp_path):
-    assert "1 failed" in run(tmp_path, TIMEOUT, "-n1")
-    assert (tmp_path / "retry").read_text() == "test_some.py::test_late\n"
+def test_a_checkers_timeout_and_the_failure_of_another_test_may_be_retried(tmp_path):
+    assert "2 failed" in run(tmp_path, TIMEOUT.replace("late", "atomic") + "def test_busy(): assert 0", "-n1")
+    assert (tmp_path / "retry").read_text() == "test_some.py::test_atomic\ntest_some.py::test_busy\n"
 
 
 @pytest.mark.parametrize(
     ("name", "tests"),
     [
-        ("test_some.py", TIMEOUT + "def test_wrong(): assert 1 == 2"),
-        ("test_some.py", HIDDEN),
+        ("test_some.py", TIMEOUT + "def test_atomic(): assert 1 == 2"),
+        ("test_some.py", "def test_it(): raise CheckFailed"),
+        ("test_data_loss.py", HIDDEN),
         ("test_fault_rounds.py", TIMEOUT),
+        ("test_some.py", "".join(TIMEOUT.replace("late", name) for name in "abcd")),
     ],
-    ids=["wrong", "hidden", "checker"],
+    ids=["listed", "violation", "hidden", "rounds", "many"],
 )
 def test_other_failures_are_final(tmp_path, name, tests):
     assert " failed in " in run(tmp_path, tests, name=name)

@@ -11,7 +11,7 @@ from cli.replication import relay_call
 from shmcache._engine import Busy
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.shm.directory import SLOTS
-from tests.support.instance import RunningInstance, read_patiently, running_instance, wait_until
+from tests.support.instance import CheckFailed, RunningInstance, read_patiently, running_instance, wait_until
 
 FAR_FUTURE_MS = 1 << 47
 
@@ -38,8 +38,7 @@ def wait_equal(*instances: RunningInstance, seconds: float = 20.0, keys_only: bo
         wait_until(are_equal, seconds, "digests are equal")
     except AssertionError as error:
         found = np.array([np.frombuffer(digests(instance, keys_only=keys_only), np.uint64) for instance in instances])
-        # Not a WaitTimeout, which may be retried.
-        raise AssertionError(f"{error}; differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}") from None
+        raise CheckFailed(f"{error}; differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}") from None
 
 
 def status(instance: RunningInstance) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from tests.support.history import Event
+from tests.support.instance import CheckFailed
 
 Final = Mapping[str, int | None]
 """Key -> version (or counter) at the end; None if the key is not there."""
@@ -191,9 +192,9 @@ def violations(history: Sequence[Event], final: Final) -> list[Violation]:
 
 
 def assert_correct(history: Sequence[Event], final: Final) -> None:
-    """AssertionError with the first violations, if there are any."""
-    found = violations(history, final)
-    assert not found, f"{len(found)} violations:\n" + "\n".join(map(str, found[:10]))
+    """Raises CheckFailed with the first violations, if there are any."""
+    if found := violations(history, final):
+        raise CheckFailed(f"{len(found)} violations:\n" + "\n".join(map(str, found[:10])))
 
 
 def _seen(history: Iterable[Event]) -> Iterable[Event]:

@@ -24,6 +24,10 @@ START_S_MAX = 60.0
 STOP_S_MAX = 40.0
 
 
+class CheckFailed(AssertionError):
+    """A checker has found wrong data or a panic. The test is never retried."""
+
+
 class WaitTimeout(AssertionError):
     """A condition has not become true in time."""
 
@@ -254,8 +258,8 @@ def instance_folder(
                     instance.kill()
             remove_objects(instance.name)
         # The supervisor replaces a worker that panics, so its clients may not notice.
-        panic = re.search(r"panicked at .*\n.*", instance.log())
-        assert panic is None, panic[0]
+        if panic := re.search(r"panicked at .*\n.*", instance.log()):
+            raise CheckFailed(panic[0])
 
 
 @contextlib.contextmanager

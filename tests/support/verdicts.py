@@ -1,20 +1,24 @@
 """A pytest plugin for the end of a run: what was skipped, and which failures may run once more.
 
-Only a timeout can be the machine's fault. A wrong result is never retried, and neither is any failure
-of a test that checks a history, because the timing that showed it may never come again.
+A checker's violation is never retried, because the timing that showed it may never come again.
 """
 
 import re
 import subprocess
 from collections import Counter
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
 
-from tests.support.instance import WaitTimeout
+from tests.support.instance import CheckFailed, WaitTimeout
 
 _TIMEOUTS = (WaitTimeout, TimeoutError, subprocess.TimeoutExpired)
-_CHECKERS = re.compile(r"/(chaos|lifecycles|model|soak)/|rounds|random")
+_ROUNDS = re.compile(r"/(chaos|lifecycles|model|soak)/|rounds|random")
+"""In these tests even a timeout is a finding."""
+_CHECKERS = re.findall(r"(?m)^[^#\n]+", (Path(__file__).parents[1] / "checkers.txt").read_text())
+RETRIES_MAX = 3
+"""More failures than this are no accident."""
 
 
 def pytest_addoption(parser):
@@ -31,7 +35,11 @@ def pytest_runtest_makereport(item, call):
         chain.append(error)
         error = error.__context__
     is_timeout = bool(chain) and all(isinstance(one, _TIMEOUTS) for one in chain)
-    report.may_retry = is_timeout and not _CHECKERS.search(item.nodeid)
+    report.may_retry = report.failed and not (
+        _ROUNDS.search(item.nodeid)
+        or any(isinstance(one, CheckFailed) for one in chain)
+        or (not is_timeout and any(fnmatch(item.nodeid, pattern) for pattern in _CHECKERS))
+    )
     return report
 
 
@@ -42,5 +50,6 @@ def pytest_terminal_summary(terminalreporter, config):
         for reason, count in reasons.most_common():
             terminalreporter.line(f"{count:5}  {reason}")
     failed, path = stats.get("failed", []) + stats.get("error", []), config.getoption("--retry-list")
-    if path and failed and all(getattr(one, "may_retry", False) for one in failed):
+    functions = {one.nodeid.partition("[")[0] for one in failed}
+    if path and 0 < len(functions) <= RETRIES_MAX and all(getattr(one, "may_retry", False) for one in failed):
         path.write_text("".join(f"{name}\n" for name in dict.fromkeys(one.nodeid for one in failed)))
