@@ -316,6 +316,11 @@ class Port:
 def arm_fail_point(name: str, after: int = 0) -> None:
     """Kill this process by SIGKILL at the `after`+1-th passage of the named point. For tests."""
 
+BACKGROUND_WORK: Final[tuple[str, ...]]
+
+def slow_down(path: str | None) -> None:
+    """For tests: this file has a uint64 for each of BACKGROUND_WORK, the least milliseconds between two of its slices."""
+
 def use_portable_backing() -> None:
     """Treat regions as on macOS from now on. For tests, before the process makes its first region."""
 

@@ -71,6 +71,12 @@ fn arm_fail_point(name: &str, after: u32) -> PyResult<()> {
 }
 
 #[pyfunction]
+fn slow_down(path: Option<&str>) -> PyResult<()> {
+    shm::slowdown::obey(path.map(std::fs::File::open).transpose()?);
+    Ok(())
+}
+
+#[pyfunction]
 fn use_portable_backing() {
     shm::system::use_portable();
 }
@@ -133,6 +139,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
     module.add("MARK_KEY", PyBytes::new(py, &shm::log::mark::KEY))?;
     module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
+    module.add("BACKGROUND_WORK", PyTuple::new(py, shm::slowdown::WORK_NAMES)?)?;
+    module.add_function(wrap_pyfunction!(slow_down, module)?)?;
     module.add_function(wrap_pyfunction!(use_portable_backing, module)?)?;
     module.add_function(wrap_pyfunction!(glob_matches, module)?)?;
     module.add_function(wrap_pyfunction!(merge_info, module)?)?;

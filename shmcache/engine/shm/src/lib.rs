@@ -31,6 +31,7 @@ pub mod reader;
 pub mod samples;
 pub mod served;
 pub mod slots;
+pub mod slowdown;
 pub mod stream;
 pub mod sync;
 pub mod system;

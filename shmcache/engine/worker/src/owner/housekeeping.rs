@@ -3,6 +3,7 @@
 use super::budget::EXCESS_VICTIMS;
 use super::{Entry, Owner};
 use shm::layout::*;
+use shm::slowdown::{allows, Work};
 use std::time::{Duration, Instant};
 
 impl Owner {
@@ -17,7 +18,7 @@ impl Owner {
         self.review_sampling(begun);
         self.review_reservation();
         let mut more = false;
-        while self.walk_slice(super::recovery::rebuild::SLICE_BUCKETS)? {
+        while allows(Work::Walk) && self.walk_slice(super::recovery::rebuild::SLICE_BUCKETS)? {
             if begun.elapsed() > budget {
                 more = true;
                 break;
@@ -25,22 +26,22 @@ impl Owner {
         }
         self.lease_epoch();
         // Each kind of work gets at least one slice.
-        let mut repeat = |owner: &mut Owner, slice: fn(&mut Owner) -> bool| {
-            while slice(owner) {
+        let mut repeat = |owner: &mut Owner, work: Work, slice: fn(&mut Owner) -> bool| {
+            while allows(work) && slice(owner) {
                 if begun.elapsed() > budget {
                     more = true;
                     break;
                 }
             }
         };
-        repeat(self, Owner::expire_some);
-        repeat(self, Owner::approach_goal);
-        repeat(self, Owner::evict_excess);
-        repeat(self, Owner::drop_stale_for_others);
-        repeat(self, |owner| owner.review_collection() || owner.collect_garbage() || owner.drop_some());
-        repeat(self, |owner| owner.shrink_index(64) || (0..EXCESS_VICTIMS).all(|_| owner.evict_ahead()));
+        repeat(self, Work::Expiry, Owner::expire_some);
+        repeat(self, Work::MemoryMove, Owner::approach_goal);
+        repeat(self, Work::Eviction, Owner::evict_excess);
+        repeat(self, Work::Eviction, Owner::drop_stale_for_others);
+        repeat(self, Work::Freeing, |owner| owner.review_collection() || owner.collect_garbage() || owner.drop_some());
+        repeat(self, Work::Eviction, |owner| owner.shrink_index(64) || (0..EXCESS_VICTIMS).all(|_| owner.evict_ahead()));
         self.review_release();
-        repeat(self, Owner::tidy_heap);
+        repeat(self, Work::Compaction, Owner::tidy_heap);
         self.find_rootless();
         self.review_ghosts();
         self.review_private_memory();
