@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.cluster.move_faults import MovePoints
+from tests.lifecycles.chores import CHORES, INHERITED, ChoreLifecycle
 from tests.lifecycles.cluster_lifecycle import CLUSTER_EVENTS, ClusterLifecycle
 from tests.lifecycles.lifecycle import EVENTS, OPTIONS, Lifecycle
 from tests.lifecycles.pressure import MEMORY_BYTES, POLICIES, PressureLifecycle, events_under
@@ -72,6 +73,18 @@ def test_under_memory_pressure(number, redis_server_program):
     counts = live(seed, events, redis_server_program, PressureLifecycle, policy=policy, memory=MEMORY_BYTES)
     print(seed, policy, dict(counts))
     assert all(counts[name] for name in ("seen evicting", "ballast compared", "keys compared"))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 12)))))
+def test_chores(number, redis_server_program):
+    """Each occurs once. LIFECYCLE_SEED=S LIFECYCLES=1 repeats the lifecycle of seed S."""
+    seed, events = SEED + number, CHORES + scaled([], INHERITED)
+    random.Random(seed).shuffle(events)
+    counts = live(seed, events, redis_server_program, ChoreLifecycle)
+    print(seed, dict(counts))
+    assert counts["recoveries compared"]
 
 
 @pytest.mark.slow
