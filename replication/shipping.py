@@ -12,9 +12,9 @@ from shmcache.limits import (
     FETCH_BYTES_MIN,
     FETCH_KEPT_S,
     FETCHES_KEPT_MAX,
-    FRAME_BYTES_MAX,
     HEARTBEAT_MS,
     PIECE_BYTES_MAX,
+    PUBLISH_FRAME_BYTES,
     PUBLISH_PAUSE_MS,
     PUBLISH_PAUSE_RECORDS_PER_S,
     PUBLISH_RATE_S,
@@ -180,6 +180,9 @@ class Publisher:
                 tailer.close()
                 self._tailers[shard] = self._logs.tailer(shard, TAILER_NAME, None)
             self.due_at = 0.0
+        if (followed, awaited) != (self._attended, self._awaited):
+            for tailer in self._tailers:
+                tailer.pace(tailer.ring_bytes if followed and awaited else 0)
         self._attended, self._awaited = followed, awaited
 
     def ring(self) -> None:
@@ -211,7 +214,8 @@ class Publisher:
         if now >= self._heartbeat_due:
             self._heartbeat_due = now + HEARTBEAT_MS / 1000
             self._heartbeat(history, epoch)
-        if published and (not self._awaited or self._has_many(now)):
+        has_backlog = more and any(len(frame.records) >= PUBLISH_FRAME_BYTES for _, frame in published)
+        if published and not has_backlog and (not self._awaited or self._has_many(now)):
             self._gathers_until = self.due_at = now + (PUBLISH_PAUSE_MS if self._awaited else UNAWAITED_PAUSE_MS) / 1000
         elif more or not all([tailer.prepare_wait() for tailer in self._tailers]):
             self.due_at = now
@@ -222,7 +226,7 @@ class Publisher:
     def _read(self, shard: int, until: int) -> LogFrame | None:
         tailer = self._tailers[shard]
         try:
-            return self._logs.frame(tailer, shard, FRAME_BYTES_MAX, until)
+            return self._logs.frame(tailer, shard, PUBLISH_FRAME_BYTES, until)
         except Overtaken:
             # The ring lapped this process: replicas see the gap and ask for a full copy, as they must.
             tailer.resume_at_oldest()

@@ -780,6 +780,9 @@ class Suspended:
     @property
     def is_large(self) -> bool:
         """Whether it ignores the pause of `note_failed_borrow`."""
+    @property
+    def laggard(self) -> tuple[int, str] | None:
+        """The shard and the tailer that it waits for, instead of memory."""
     def evict(self, owner: Owner, budget_us: int) -> bool | None:
         """One slice. None if there is more to do; else whether the unit has room now."""
 
@@ -907,10 +910,12 @@ class Owner:
         """Own only the slots whose bit is set (2048 bytes, slot s is bit s%8 of byte s//8); None owns all.
         A command on another slot is answered with the error code MOVED. FLUSHALL concerns these slots only."""
     def set_peers(
-        self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None], is_stopped: Callable[[int], bool] | None = None
+        self, shard: int, slots: bytes, frame_bytes_max: int, open: Callable[[int], tuple[int, int] | None], is_stopped: Callable[[int], bool] | None = None,
+        open_log: Callable[[int], int] | None = None,
     ) -> None:
         """Carry out commands whose keys lie in several shards, if this one is the lowest of them. `slots`: as in the directory. `open(shard)` gives the
-        descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped."""
+        descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped.
+        `open_log(shard)`: a new descriptor of its write log, for back-pressure."""
     def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int:
         """For tests: as `execute`; leases that it gets end with `line` (0: none). With a `ticket` other than 0 its only command may wait.
 
@@ -1214,6 +1219,14 @@ class SegmentCursor:
         """The fields of `persistence.segments.Rounds`."""
 
 @final
+class WatchedLog:
+    """The header of a write log, for a process that gives its worker records to apply."""
+
+    def __init__(self, log_fd: int) -> None: ...
+    def laggard(self) -> str | None:
+        """The name of a pacing tailer that the next write should wait for."""
+
+@final
 class LogTailer:
     """Reader of one shard's write log."""
 
@@ -1243,6 +1256,8 @@ class LogTailer:
         at that moment, among them the one that says what became of the key. Raises `Busy` (the value cannot be read just now, or the owner died before
         it applied what it published; the position is unchanged, call again), `Retired`, `Overtaken` (also for a frame of more than
         MAX_FRAME_BYTES: resynchronise). With `whole` a string that changed in part has its whole value, for receivers that know nothing else."""
+    def pace(self, lag_bytes_max: int) -> None:
+        """Have writers wait while this tailer lags by so many bytes, or by half the ring. 0: never."""
     def prepare_wait(self) -> bool:
         """Ask to be named by `Owner.waiting_tailers` when there is something to read. True: there is nothing yet, it is safe to sleep.
         False: there is something, poll; nothing was asked. After waking for another reason: `cancel_wait`."""

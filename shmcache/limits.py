@@ -358,7 +358,11 @@ LINEAGE_MS_MAX: Final = 800
 QUESTIONS_MAX: Final = 64
 """What a relay asks other instances at a time, beside what it follows."""
 FRAME_BYTES_MAX: Final = 1 << 20
-"""Log records in one published frame, a larger group or value excepted."""
+"""Log records that a replica's worker gets at once, a larger group or value excepted."""
+PUBLISH_FRAME_BYTES: Final = 128 << 10
+"""The same in one published frame. ZeroMQ queues a thousand for each replica."""
+UNAPPLIED_BYTES_MAX: Final = 256 << 20
+"""Log records that wait in a replica's relay. It drops further frames, and fetches them later."""
 FETCH_BYTES_MAX: Final = 1 << 20
 """Log records in one answer to a replica that has a gap."""
 FETCH_BYTES_MIN: Final = 16 << 10
@@ -667,6 +671,11 @@ ROUND_BYTES_MAX: Final = 64 << 20
 """Log that the keeper holds while such a rest is missing; more stays in the rings."""
 ROUND_REPLICA_S: Final = 0.5
 """So long a replica's keeper waits for it: its own worker may be about to apply it."""
+AOF_FRAME_BYTES: Final = 256 << 10
+"""Log records in one block of the append-only file, a larger group or value excepted."""
+AOF_LAG_BYTES_MAX: Final = 128 << 20
+AOF_SHARD_LAG_BYTES_MIN: Final = 4 << 20
+"""Writes wait while the append-only file lacks a shard's equal part of the former, but at least the latter."""
 KEEPER_POLL_MS: Final = 20
 """Longest sleep of a keeper that has something to do at a time."""
 SYNC_MS: Final = 1_000
@@ -950,6 +959,10 @@ ROOM_WAIT_S_MAX: Final = 30.0
 ROOM_WAIT_MESSAGES_MAX: Final = 65_536
 ROOM_WAIT_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
 """Writes that wait for room at one worker, with the requests behind them. Above either limit all waits end."""
+PACING_POLL_MS: Final = 1
+"""How often a write that waits for a tailer of the write log checks it."""
+PACING_REPLY_S: Final = 0.1
+"""Such a write is refused at least so long before its deadline, so that the refusal arrives in time."""
 ROOM_ATTEMPTS_MAX: Final = 8
 """How often one write waits for room."""
 ROOM_SPARED_KEYS_MAX: Final = 4_096
@@ -1168,6 +1181,7 @@ FAILOVER_AFTER_MS: Final = 1_500
 FAILOVER_AFTER_MS_MIN: Final = 500
 FAILOVER_AFTER_MS_MAX: Final = 60_000
 STANDBY_LAG_BYTES_MAX: Final = 8 << 20
+"""A replica that is further behind, and by more than STANDBY_LAG_MS_MAX, is not ready."""
 STANDBY_LAG_MS_MAX: Final = 1_000
 """A standby that stays further behind is replaced."""
 ETCD_URLS_MAX: Final = 9

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import closing
 
 from shmcache.errors import CacheTimeout, ConfigError
-from shmcache.limits import PROGRESS_TIMEOUT_S, STANDBY_LAG_BYTES_MAX
+from shmcache.limits import PROGRESS_TIMEOUT_S, STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.shm.progress import read_progress
 from shmcache.protocol.wire import control
@@ -62,7 +62,8 @@ def check_ready(instance: str, timeout_s: float) -> str:
     is_able = state["report"]["can_stand_by"] or state["memory"]["node"].get("is_read_replica")
     if not is_able or [link["state"] for link in links] != ["following"]:
         raise ConfigError("not ready: the node is connecting to the primary, or in a full sync")
-    if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX:
+    lag_ms = links[0]["lag_ms"]
+    if links[0]["lag_bytes"] > STANDBY_LAG_BYTES_MAX and (lag_ms is None or lag_ms > STANDBY_LAG_MS_MAX):
         raise ConfigError(f"not ready: the node is {links[0]['lag_bytes']} bytes behind the primary")
     # After a promotion, the first write to a large collection would block its shard for the rest of the walk.
     with closing(control.Caller()) as caller:

@@ -6,7 +6,7 @@ from functools import lru_cache, partial
 from math import inf
 from typing import Any
 
-from shmcache.limits import STANDBY_LAG_BYTES_MAX, STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
+from shmcache.limits import STANDBY_LAG_MS_MAX, SWITCHOVER_SIBLINGS_S
 from shmcache.protocol.shm.cluster import ClusterRegion, Memory, Word
 from shmcache.protocol.shm.replication import Word as ReplicationWord
 from shmcache.protocol.shown import shown
@@ -185,5 +185,5 @@ class Steering:
 
 
 def _is_close(row: dict[str, Any]) -> bool:
-    is_near = row["lag_bytes"] <= STANDBY_LAG_BYTES_MAX and row["lag_ms"] <= STANDBY_LAG_MS_MAX
-    return bool(row["connected"] and not row["copying"] and is_near)
+    """By time alone: under heavy writes, megabytes are a lag of milliseconds."""
+    return bool(row["connected"] and not row["copying"] and row["lag_ms"] <= STANDBY_LAG_MS_MAX)

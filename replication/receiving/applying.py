@@ -7,11 +7,11 @@ While a worker has two parts to do, what comes after them is gathered into one: 
 
 import struct
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from shmcache._engine import RecordSplitter, dropped_slots
+from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots
 from shmcache.limits import (
     APPLY_BYTES_IN_FLIGHT_MAX,
     APPLY_PARTS_IN_FLIGHT,
@@ -107,7 +107,11 @@ def _read(shard: int, message: list[bytes]) -> Any:
 class Applier:
     """The way from records to the own shards."""
 
-    def __init__(self, snapshot: DirectorySnapshot, send: Send, *, own_node: int = 0) -> None:
+    def __init__(self, snapshot: DirectorySnapshot, send: Send, *, own_node: int = 0, logs: Sequence[WatchedLog] = ()) -> None:
+        """`logs`: the own shards'. A worker gets no records while a pacing tailer of its log lags."""
+        self._logs = logs
+        self.paced: set[int] = set()
+        """The shards whose records wait for that. The caller repeats `resume_paced`."""
         self._lanes = [_Lane() for _ in snapshot.shards]
         self._splitter = RecordSplitter(snapshot.slots, len(self._lanes))
         self._send, self._own_node = send, own_node
@@ -184,6 +188,11 @@ class Applier:
         for shard in range(len(self._lanes)):
             self._pump(shard)
 
+    def resume_paced(self) -> None:
+        paced, self.paced = self.paced, set()
+        for shard in paced:
+            self._pump(shard)
+
     def everywhere(
         self,
         call: str,
@@ -225,6 +234,8 @@ class Applier:
     def _pump(self, shard: int) -> None:
         lane = self._lanes[shard]
         while lane.up and lane.waiting and len(lane.sent) < APPLY_PARTS_IN_FLIGHT and not self.is_held:
+            if self._logs and lane.waiting[0].size > _CALL_BYTES and self._logs[shard].laggard():
+                return self.paced.add(shard)
             part = lane.waiting.popleft()
             lane.sent.append(part)
             self._send(shard, part.message())

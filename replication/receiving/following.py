@@ -34,7 +34,7 @@ class ShardFollower:
     """The log's end, as far as the upstream has told."""
     counts: Counts = field(default_factory=Counts)
     _pending: dict[int, Frame] = field(default_factory=dict)
-    _pending_bytes: int = 0
+    pending_bytes: int = 0
     _asked_at: float | None = None
 
     @property
@@ -75,6 +75,11 @@ class ShardFollower:
             self.position = following.to_position
         return ready
 
+    def drop(self, frame: Frame) -> None:
+        """There is no room for the frame. It becomes a gap."""
+        self.head = max(self.head, frame.to_position)
+        self.counts.dropped += 1
+
     def wants(self, now: float, patience_s: float = FETCH_RETRY_MS / 1000) -> int | None:
         """Where to ask from, if something is missing and was not asked for less than `patience_s` ago (`now` in monotonic seconds)."""
         if not self.has_gap:
@@ -100,15 +105,14 @@ class ShardFollower:
 
     def _forget_pending(self) -> None:
         self._pending.clear()
-        self._pending_bytes = 0
+        self.pending_bytes = 0
 
     def _set_aside(self, frame: Frame) -> None:
-        if self._pending_bytes + len(frame.records) > PENDING_BYTES_MAX:
-            self.counts.dropped += 1
-            return
+        if self.pending_bytes + len(frame.records) > PENDING_BYTES_MAX:
+            return self.drop(frame)
         if frame.from_position not in self._pending:
             self._pending[frame.from_position] = frame
-            self._pending_bytes += len(frame.records)
+            self.pending_bytes += len(frame.records)
 
     def _next_pending(self) -> Frame | None:
         """The frame that continues at `position`; those that lie before it are forgotten."""
@@ -120,7 +124,7 @@ class ShardFollower:
                 if old.to_position > self.position and frame is None:
                     frame = old
                 else:
-                    self._pending_bytes -= len(old.records)
+                    self.pending_bytes -= len(old.records)
         if frame is not None:
-            self._pending_bytes -= len(frame.records)
+            self.pending_bytes -= len(frame.records)
         return frame

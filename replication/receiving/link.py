@@ -35,6 +35,7 @@ from shmcache.limits import (
     SLICE_BYTES_MAX,
     SLICES_IN_FLIGHT,
     SLICES_UNAPPLIED_BYTES_MAX,
+    UNAPPLIED_BYTES_MAX,
 )
 from shmcache.protocol.shm.replication import Followed, Identity
 from shmcache.protocol.shm.slots import slot_bitmap
@@ -385,6 +386,10 @@ class Link:
             # The copy brings its own log with it. What a held applier has no room for is fetched later.
             shard.follower.head = max(shard.follower.head, frame.to_position)
             return
+        if frame.records and not fetched and (self._applier.is_full or shard.follower.has_gap) and self._is_flooded():
+            shard.follower.drop(frame)
+            self.calm_until = 0.0
+            return
         was = shard.follower.position
         for ready in shard.follower.offer(frame, fetched=fetched):
             try:
@@ -411,6 +416,10 @@ class Link:
         if shard.follower.has_gap:
             self.calm_until = 0.0
         self._note_current(number)
+
+    def _is_flooded(self) -> bool:
+        pending = sum(shard.follower.pending_bytes for shard in self.shards)
+        return pending + self._applier.bytes_in_flight - self._applier.slice_bytes > UNAPPLIED_BYTES_MAX
 
     def _apply(self, number: int, records: bytes, position: int, stamp: int) -> None:
         applying = self.shards[number].applying

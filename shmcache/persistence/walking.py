@@ -92,6 +92,9 @@ class Walk:
         while len(shards := [shard for shard in self._shards if shard and shard.is_walked]) < self.shards:
             yield any([self._write(shard, shard.stream.read_log) for shard in shards])
         yield from self._read_to_a_cut(shards)
+        for shard in shards:
+            # Writers must not wait for the fsyncs.
+            shard.tailer.pace(0)
         infos = [self._reader.shard_info(shard.number) for shard in shards]
         files = []
         for shard, info in zip(shards, infos, strict=True):

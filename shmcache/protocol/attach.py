@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Generator
 from typing import Any, Literal
 
-from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader, region_info
+from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader, WatchedLog, region_info
 from .._engine import LayoutMismatch as EngineLayoutMismatch
 from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
 from .shm.directory import DirectorySnapshot
@@ -97,6 +97,12 @@ def _descriptors(snapshot: DirectorySnapshot, as_client: bool) -> Generator[tupl
             yield data, hints
             if as_client and shard == 0 and not join(data, hints):
                 raise Unavailable(f"instance {snapshot.instance!r} is stopping")
+
+
+def watch_log(log_name: str) -> WatchedLog:
+    """Raises InstanceNotFound."""
+    with opened(log_name, f"the log {log_name} no longer exists", writable=True) as fd:
+        return WatchedLog(fd)
 
 
 def open_tailer(log_name: str, name: str, position: int | Literal["oldest"] | None) -> LogTailer:

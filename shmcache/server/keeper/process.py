@@ -20,14 +20,12 @@ import zmq
 from ... import _engine
 from ...errors import ProtocolError, ResponseError, ShmcacheError
 from ...limits import (
-    FRAME_BYTES_MAX,
     KEEPER_POLL_MS,
     KEEPER_STOP_FAILED_SNAPSHOTS_MAX,
     KEEPER_STOP_IDLE_S,
     LIBRARIES_LOOK_MS,
     MOVE_SNAPSHOT_FAILURES_MAX,
     PERSISTENCE_RETRY_MS,
-    ROUND_BYTES_MAX,
 )
 from ...persistence.appending import Appender
 from ...persistence.blocks import open_cipher
@@ -35,13 +33,12 @@ from ...persistence.epoch import save_epoch
 from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
 from ...persistence.recovery import prepare_folder
-from ...protocol.attach import open_reader, open_tailer
+from ...protocol.attach import open_reader
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.full_syncs import INCOMPLETE, FullSyncs
 from ...protocol.shm.persistence import PersistenceRegion, Row, State, Word
 from ...protocol.shm.replication import ReplicationRegion
-from ...protocol.shm.rounds import Rounds, WholeRounds
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.moves import SaveReport
 from ..common import exit_codes
@@ -55,23 +52,14 @@ from ..common.stats import process_stats
 from .libraries import KeptLibraries
 from .move_save import MoveSave
 from .snapshots import Snapshots
+from .tailing import NAME, Overrun, Tailers
 
 if TYPE_CHECKING:
     from .archive import KeeperArchive
 
-NAME: Final = "keeper"
-"""Of its tailers, by which workers know whom to wake (protocol/doorbell)."""
 _KEPT_BYTES: Final = 8 << 20
 _MAPPED_BYTES: Final = 4 << 20
 """For blocks of a megabyte, in each thread."""
-
-
-class _Lost(Exception):
-    """A shard's log cannot be read on."""
-
-    def __init__(self, shard: int, reason: str) -> None:
-        super().__init__(shard, reason)
-        self.shard, self.reason = shard, reason
 
 
 class Keeper:
@@ -134,8 +122,8 @@ class Keeper:
 
             self._archive = KeeperArchive(self._settings, self._log)
             self._snapshots.may_retire = self._archive.may_retire
-        self._tailers: list[_engine.LogTailer] = []
-        if starts is None or not self._open_tailers(starts):
+        self._tailers = Tailers(snapshot, self._reader)
+        if starts is None or not self._tailers.open(starts):
             self._rebase("the files on disk do not match the data in memory")
         if self._settings.saves_first and self._snapshots.job is None:
             self._begin_snapshot("the data were recovered to a point before the newest on disk")
@@ -159,47 +147,19 @@ class Keeper:
         )
         return self._aof
 
-    def _open_tailers(self, starts: dict[int, int]) -> bool:
-        """Read each log from where it says, all of them ends of one round, else from its end. False if one of these places is gone."""
-        for tailer in self._tailers:
-            tailer.close()
-        self._tailers = []
-        for shard, record in enumerate(self._layout.shards):
-            position = starts.get(shard)
-            try:
-                tailer = open_tailer(record.log_name, NAME, position)
-            except (_engine.Overtaken, _engine.EngineError):
-                return False
-            self._tailers.append(tailer)
-        rounds = Rounds(self._reader, self._tailers, self._read, is_whole=bool(starts))
-        self._rounds = WholeRounds(rounds, [tailer.position for tailer in self._tailers], ROUND_BYTES_MAX)
-        return True
-
-    def _read(self, shard: int, until: int) -> _engine.LogFrame | None:
-        """Raises _Lost."""
-        try:
-            return self._tailers[shard].poll_frame(FRAME_BYTES_MAX, self._reader, shard, until=until)
-        except _engine.Busy:
-            return None
-        except (_engine.Overtaken, _engine.EngineError) as error:
-            raise _Lost(shard, str(error)) from error
-
     # --- the loop -----------------------------------------------------------------------------------
     def run(self, stop: StopFlag) -> int:
         """Keep until `stop` is set, then write what the disk still lacks. Returns the exit code."""
         self._selector.wake_on_signals()
         while not stop.set:
-            busy = self._turn()
-            may_sleep = not busy and all([tailer.prepare_wait() for tailer in self._tailers])
-            polls = self._snapshots.job is not None or self._rounds.held_bytes or (self._aof is not None and self._aof.is_syncing)
-            self._selector.run(0 if not may_sleep else KEEPER_POLL_MS if polls else LIBRARIES_LOOK_MS)
+            self._selector.run(self._sleep_ms(has_read=self._turn()))
         # In a rolling restart the workers go on, and the next keeper writes what this one leaves.
         is_last = self._directory.snapshot().state == "stopping"
         self._snapshots.times.stop()
         if is_last:
             self._finish()
-        while self._aof is not None and self._aof.takes and self._drain():
-            pass
+        if self._aof is not None and self._aof.takes:
+            self._catch_up()
         self._libraries.keep(time.monotonic())
         self._keep_epoch(time.monotonic())
         if self._aof is not None:
@@ -212,6 +172,22 @@ class Keeper:
         if self._archive is not None:
             self._archive.end()
         return exit_codes.UNSAVED if cause else exit_codes.STOPPED
+
+    def _sleep_ms(self, *, has_read: bool) -> float:
+        aof = self._aof
+        if has_read:
+            return 0 if aof is not None and aof.policy == "always" else self._tailers.pause_ms()
+        if self._is_disk_full:
+            return KEEPER_POLL_MS
+        if not self._tailers.prepare_wait():
+            return 0
+        polls = self._snapshots.job is not None or self._tailers.held_bytes or (aof is not None and aof.is_syncing)
+        return KEEPER_POLL_MS if polls else LIBRARIES_LOOK_MS
+
+    @property
+    def _is_disk_full(self) -> bool:
+        """The records stay in the rings meanwhile."""
+        return self._aof is not None and not self._aof.takes and not self._aof.needs_base
 
     def _finish(self) -> None:
         """The workers have ended: go on until the disk has everything, or does not take it."""
@@ -245,7 +221,7 @@ class Keeper:
             return f"the last snapshot failed ({self._snapshots.last_error})"
         if aof is None:
             return ""
-        lacking = aof.stuck_bytes + self._rounds.held_bytes + sum(tailer.lag_bytes for tailer in self._tailers)
+        lacking = aof.stuck_bytes + self._tailers.held_bytes + self._tailers.lag_bytes()
         cause = aof.last_error or "a cross-shard transaction is incomplete"
         return f"the append-only file lacks the last {lacking} bytes of the write log ({cause})" if lacking else ""
 
@@ -254,8 +230,9 @@ class Keeper:
         now = time.monotonic()
         before = self._snapshots.times.records
         if self._gathering is not None:
-            self._gathering.wait(lambda: sum(tailer.lag_bytes for tailer in self._tailers))
-        busy = self._drain()
+            self._gathering.wait(self._tailers.lag_bytes)
+        # With `always`, each turn ends with an fsync.
+        busy = self._drain() if self._gathering is None else self._catch_up()
         records = self._snapshots.times.records - before
         self._libraries.step(now)
         if now >= self._epoch_due:
@@ -286,11 +263,10 @@ class Keeper:
     def _drain(self) -> bool:
         """Hand on what is new in the logs, a round. True if there was something."""
         aof = self._aof
-        # While the disk is full, the records stay in the rings.
-        is_full = aof is not None and not aof.takes and not aof.needs_base
+        self._tailers.pace(aof is not None and aof.takes)
         try:
-            frames = [] if is_full else self._rounds.next()
-        except _Lost as lost:
+            frames = [] if self._is_disk_full else self._tailers.next_round()
+        except Overrun as lost:
             self._overtaken(lost.shard, lost.reason)
             return True
         self._follow_syncs()
@@ -299,6 +275,14 @@ class Keeper:
         if frames and aof is not None and aof.takes:
             aof.append(frames)
         return bool(frames)
+
+    def _catch_up(self) -> bool:
+        """As `_drain`, up to the logs' present ends, unless the disk is full or a round is incomplete."""
+        ends = self._tailers.ends()
+        goes_on = has_read = self._drain()
+        while goes_on and any(at < end for at, end in zip(self._tailers.positions, ends, strict=True)):
+            goes_on = self._drain()
+        return has_read
 
     def _follow_syncs(self) -> None:
         """Stop all writing if the logs may contain a part of a full sync. Call it after reading them, and before writing."""
@@ -315,12 +299,12 @@ class Keeper:
         self._follow_syncs()
         if self._syncs.is_running or self._syncs.count != seen:
             # The records of a full sync are not needed.
-            self._open_tailers({})
+            self._tailers.open({})
             return
         self.overtaken += 1
         self._log.error("log overrun: a shard's write log was overwritten before it was saved", shard=shard, reason=reason)
         if self._aof is None:
-            self._open_tailers({})
+            self._tailers.open({})
         else:
             self._rebase(f"the log of shard {shard} has a gap")
 
@@ -332,8 +316,8 @@ class Keeper:
         """Go on with another policy, as CONFIG SET asks for."""
         aof = self._aof
         if policy == "off":
-            ends = [tailer.position + tailer.lag_bytes for tailer in self._tailers]
-            while aof is not None and aof.takes and any(at < end for at, end in zip(self._rounds.positions, ends, strict=True)):
+            ends = self._tailers.ends()
+            while aof is not None and aof.takes and any(at < end for at, end in zip(self._tailers.positions, ends, strict=True)):
                 self._drain()
             self._aof = self._gathering = None
             if aof is not None:
@@ -365,12 +349,12 @@ class Keeper:
         self._follow_syncs()
         self._snapshots.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
         self._snapshots.drop("the append-only file is restarting")
-        self._open_tailers({})
+        self._tailers.open({})
         if self._syncs.is_running:
             return self._aof.suspend()
         self._log.info("restarting the append-only file with a snapshot", reason=reason)
         try:
-            segment = self._aof.rebase(dict(enumerate(self._rounds.positions)))
+            segment = self._aof.rebase(dict(enumerate(self._tailers.positions)))
         except OSError as error:
             return self._snapshots.failed(str(error))
         self._region.store(Word.FULL_SYNCS, self._syncs.count)
@@ -378,8 +362,8 @@ class Keeper:
 
     def _begin_snapshot(self, reason: str) -> None:
         """Does nothing during a full sync."""
-        self._follow_syncs()
-        if self._syncs.is_running:
+        self._catch_up()
+        if self._syncs.is_running or self._snapshots.job is not None:
             return
         if self._aof is not None and self._aof.needs_base:
             return self._rebase(reason)
@@ -390,7 +374,7 @@ class Keeper:
             if not segment:
                 return self._snapshots.failed(self._aof.last_error or "the append-only file is not writable")
         else:
-            self._open_tailers({})
+            self._tailers.open({})
         self._start_snapshot(segment)
 
     def _start_snapshot(self, segment: int, on_finished: Callable[[], None] | None = None) -> None:
@@ -415,14 +399,14 @@ class Keeper:
     # --- slot moves ---------------------------------------------------------------------------------
     def _sync(self) -> None:
         """Sync the append-only file now, whatever its policy."""
-        self._drain()
+        self._catch_up()
         if self._aof is not None:
             self._aof.sync()
 
     def _save_move(self, attempt: str) -> SaveReport:
         """One step towards a disk and an archive that have the data of the first call. The relay repeats it."""
         if self._move is None or self._move.attempt != attempt:
-            ends = [tailer.position + tailer.lag_bytes for tailer in self._tailers]
+            ends = self._tailers.ends()
             begun = self._snapshots.job.walk.number if self._snapshots.job else self._snapshots.last_number
             self._move = MoveSave(attempt, ends, begun, self._region.word(Word.SNAPSHOTS_FAILED))
         move = self._move

@@ -32,6 +32,12 @@ from ..common.settings import KeeperSettings
 from .schedule import SnapshotTimes
 
 
+def _pacing_tailer(log_name: str) -> _engine.LogTailer:
+    tailer = open_tailer(log_name, "snapshot", None)
+    tailer.pace(tailer.ring_bytes)
+    return tailer
+
+
 class Snapshots:
     """At most one runs at a time. The keeper decides when one starts, since it must fit the AOF."""
 
@@ -91,9 +97,7 @@ class Snapshots:
         except OSError as error:
             return self.failed(str(error))
         logs = [record.log_name for record in directory.shards]
-        walk = Walk(
-            writer, reader, len(logs), lambda shard: open_tailer(logs[shard], "snapshot", None), fields
-        )
+        walk = Walk(writer, reader, len(logs), lambda shard: _pacing_tailer(logs[shard]), fields)
         self.job = SnapshotJob(walk, min(stream_threads(len(logs)), writer.threads_max))
         self._on_finished = on_finished
         self._progress = LoggedProgress("snapshot", self._log, self._publish_progress)

@@ -255,6 +255,7 @@ FAMILIES: Final = tuple(
             ("resp_clients_fast", "fast_clients", "Redis clients that the I/O threads serve, which are all of them"),
             ("resp_clients_blocked", "blocked", "Redis clients in a blocking command"),
         ),
+        Family("shard", "paced_seconds", "counter", "paced_ms", "Time in which writes waited for the disk or the relay (back-pressure), since the worker started", _MS),
         Family("keeper", "aof_state", "gauge", "", "1 for the `state` of the append-only file: " + ", ".join(_AOF_STATES) + ". Also reported while the keeper is down"),
         *_of(
             "keeper",

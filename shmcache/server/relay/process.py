@@ -31,6 +31,7 @@ from ...limits import (
     COPY_PRESSED_IDLE_S_MAX,
     LINK_LOOK_MS,
     MOVE_TAIL_MS,
+    PACING_POLL_MS,
     PUBLISH_QUEUE_FRAMES,
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
@@ -38,6 +39,7 @@ from ...limits import (
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
+from ...protocol.attach import watch_log
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion
@@ -169,7 +171,7 @@ class RelayProcess:
         self._bell_of = cache(lambda waiter: str(bell_path(folder, name, doorbell_name(waiter))))
         logs = OwnLogs(snapshot)
         publisher = Publisher(logs, self._publish, compress=settings.compress)
-        applier = Applier(snapshot, self._to_worker, own_node=settings.node)
+        applier = Applier(snapshot, self._to_worker, own_node=settings.node, logs=[watch_log(shard.log_name) for shard in snapshot.shards])
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
         pool = CopyPool(self._threads.offload, compress=settings.compress)
         self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, pool, self._log)
@@ -214,6 +216,9 @@ class RelayProcess:
                 poll_ms = idle_ms
                 for wires in self._wires:
                     wires.look()
+            if relay.applier.paced:
+                relay.applier.resume_paced()
+                poll_ms = PACING_POLL_MS
             self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000, (relay.fsyncs.due_at - now) * 1000)))
             for link in relay.links.values():
                 if link.acks_due:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from ... import _engine
 from ...errors import LimitExceeded, ProtocolError, Unavailable
 from ...limits import (
+    PACING_POLL_MS,
     TICK_MS_BUSY,
     TICK_MS_MAX,
     TICK_MS_QUIET,
@@ -83,7 +84,7 @@ class Service:
             polls = was_holding or awaits_room or self._waiters.parked or replicating.paused or not doors.is_accepting
             was_staying = doors.stay_until(None if polls or replicating.watches_writes else replicating.disk.awaited_path)
             wait_ms = TICK_MS_BUSY if was_holding or awaits_room else TICK_MS_MAX if polls else TICK_MS_QUIET
-            message = self._next(0 if awaits_room and room.is_due else wait_ms)
+            message = self._next(0 if awaits_room and room.is_due else PACING_POLL_MS if room.is_paced else wait_ms)
             if not doors.is_staying and (was_staying or now() >= due):
                 self._look()
             if message is not None:
@@ -293,6 +294,7 @@ class Service:
             more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
             more["blocked_commands"], more["blocked_keys"] = _engine.parked_counts(self._owner)
             more["waiting_writes"] = len(self._room.waits)
+            more["paced_ms"] = int(self._room.paced_s * 1000)
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._doors.lines.fenced_writes
             return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more

@@ -2,6 +2,7 @@
 what their replies have to wait for.
 """
 
+import os
 import select
 from collections.abc import Callable
 from typing import Any
@@ -10,6 +11,7 @@ from ... import _engine
 from ...errors import ProtocolError
 from ...limits import PEER_OPEN_MS
 from ...protocol.shm.directory import Directory
+from ...protocol.shm.regions import opened
 from ...protocol.wire import codec, frames
 from ...protocol.wire.lines import SCHEME, Opening
 from ..common.thread_state import read_main_thread
@@ -46,6 +48,11 @@ class PeerLines:
             # It has been asked, and will come to it.
             self._openings[shard] = opening
         return found
+
+    def open_log(self, shard: int) -> int:
+        """A descriptor of the shard's write log, which the caller owns."""
+        with opened(self._directory.snapshot().shards[shard].log_name, writable=True) as fd:
+            return os.dup(fd)
 
     def is_stopped(self, shard: int) -> bool:
         """Whether the shard's worker is stopped, by a signal or a debugger."""

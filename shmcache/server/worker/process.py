@@ -46,7 +46,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     if settings.shards > 1:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
         peers = PeerLines(directory)
-        owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped)
+        owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped, peers.open_log)
     recovery = owner.recovery
     if loaded is not None:
         # Before `set_cluster`: a sharded node counts only served keys, and serves none yet.

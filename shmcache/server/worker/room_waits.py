@@ -1,4 +1,7 @@
-"""Writes that wait for room, and the later requests of their senders (docs/internals/memory-limit.md)."""
+"""Writes that wait for room, and the later requests of their senders.
+
+The room is in memory (docs/internals/memory-limit.md) or in a write log (docs/internals/log-and-files.md).
+"""
 
 import secrets
 import time
@@ -6,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from ... import _engine
@@ -13,6 +17,8 @@ from ...limits import (
     BORROW_FREE_PAUSE_S,
     BORROW_FREE_S_MAX,
     BORROW_PAUSE_MS_PER_SHARD,
+    PACING_POLL_MS,
+    PACING_REPLY_S,
     ROOM_ATTEMPTS_MAX,
     ROOM_SLICE_US,
     ROOM_SPARED_KEYS_MAX,
@@ -49,6 +55,8 @@ class _Attempt:
     answers_missing: int = 0
     may_evict: bool = True
     may_borrow: bool = True
+    laggard: tuple[int, str] | None = None
+    """The shard and the tailer that it waits for, instead of memory."""
 
 
 @dataclass(slots=True)
@@ -103,6 +111,9 @@ class RoomWaits:
         """By sender, in order of arrival."""
         self._messages = self._bytes = 0
         self._asks_for_free_at = 0.0
+        self.is_paced = False
+        """Whether a write waits for a tailer."""
+        self.paced_s = self._polled_at = 0.0
         _engine.allow_suspension(owner, borrower.can_borrow)
 
     @property
@@ -158,8 +169,13 @@ class RoomWaits:
                 now + wait_s / 2,
                 now + wait_s,
             )
+        attempt = wait.attempt = _Attempt(laggard=job.laggard)
+        if attempt.laggard:
+            attempt.blocked_until = inf
+            if not self.is_paced:
+                self.is_paced, self._polled_at = True, now
+            return
         wait.attempts += 1
-        attempt = wait.attempt = _Attempt()
         needed_bytes, wanted_bytes = job.limits
         answered = partial(self._answered, attempt, job.is_large)
         keys, duration_ms = job.keys, max(0, int((wait.until - now) * 1000))
@@ -232,8 +248,12 @@ class RoomWaits:
     def step(self) -> None:
         """Evict one slice for the oldest write that needs it, and run the writes that need wait no longer."""
         if self._messages > ROOM_WAIT_MESSAGES_MAX or self._bytes > ROOM_WAIT_BYTES_MAX:
-            return self.end_all("too many requests wait for memory")
+            return self.end_all(
+                f"too many requests wait for {'the write log' if self.is_paced else 'memory'}"
+            )
         now, has_evicted = time.monotonic(), False
+        if self.is_paced and now >= self._polled_at + PACING_POLL_MS / 1000:
+            self._poll_tailers(now)
         for sender, wait in list(self.waits.items()):
             attempt = wait.attempt
             if now < attempt.blocked_until or self.waits.get(sender) is not wait:
@@ -252,17 +272,39 @@ class RoomWaits:
             else:
                 self._begin_attempt(wait)
 
+    def _poll_tailers(self, now: float) -> None:
+        """Resume the paced writes in order. Once one waits again, the others for that tailer wait too."""
+        self.paced_s, self._polled_at, lagging = self.paced_s + now - self._polled_at, now, set()
+        for sender, wait in list(self.waits.items()):
+            laggard = wait.attempt.laggard
+            if laggard is None or self.waits.get(sender) is not wait:
+                continue
+            if laggard not in lagging:
+                if self._handlers.resume(wait.message, wait.job, True, True):
+                    self._release(sender)
+                    continue
+                self._begin_attempt(wait)
+                lagging.add(laggard := wait.attempt.laggard)
+            if laggard and now >= wait.until - PACING_REPLY_S:
+                cause = "the relay to the replicas" if laggard[1] == "relay" else "the disk"
+                self._refuse(sender, f"{cause} does not keep up with the writes to shard {laggard[0]}")
+        self.is_paced = any(wait.attempt.laggard for wait in self.waits.values())
+
     def end_all(self, reason: str) -> None:
-        """Let each write evict for itself. One that has to borrow is refused, with all that follows it."""
+        """Let each write evict for itself. One that has to wait is refused, with all that follows it."""
         while self.waits:
             sender, wait = next(iter(self.waits.items()))
             if self._handlers.resume(wait.message, wait.job, False, True):
                 self._release(sender)
             elif not wait.evicts:
-                text = f"{reason}; not executed"
-                self._handlers.abandon(wait.message, wait.job, text)
-                for message in self._remove(sender).behind:
-                    self._handlers.refuse(message, text)
+                self._refuse(sender, reason)
+        self.is_paced = False
+
+    def _refuse(self, sender: Any, reason: str) -> None:
+        wait, text = self.waits[sender], f"{reason}; not executed"
+        self._handlers.abandon(wait.message, wait.job, text)
+        for message in self._remove(sender).behind:
+            self._handlers.refuse(message, text)
 
     def _remove(self, sender: Any) -> _Wait:
         wait = self.waits.pop(sender)

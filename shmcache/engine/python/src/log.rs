@@ -9,6 +9,7 @@ use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList};
 use shm::events::EVENTS;
 use shm::layout::SLOT_COUNT;
 use shm::log::mark::Needs;
+use shm::log::pacing::WatchedLog;
 use shm::log::record::{records, Effect};
 use shm::log::{mark, moved, shipped, split, steps, LogTailer};
 use shm::parts::PREFIX;
@@ -75,6 +76,10 @@ impl PyLogTailer {
     #[getter]
     fn first_position(&mut self) -> PyResult<u64> {
         Ok(self.get()?.first_position())
+    }
+
+    fn pace(&mut self, lag_bytes_max: u64) -> PyResult<()> {
+        self.get().map(|tailer| tailer.pace(lag_bytes_max))
     }
 
     #[pyo3(signature = (max_bytes = 1 << 20))]
@@ -356,6 +361,21 @@ impl PyRecordSplitter {
     }
 }
 
+#[pyclass(name = "WatchedLog", module = "shmcache._engine")]
+struct PyWatchedLog(WatchedLog);
+
+#[pymethods]
+impl PyWatchedLog {
+    #[new]
+    fn new(log_fd: i32) -> PyResult<PyWatchedLog> {
+        Ok(PyWatchedLog(WatchedLog::open(borrow_fd(log_fd)?)?))
+    }
+
+    fn laggard(&mut self) -> Option<String> {
+        self.0.laggard()
+    }
+}
+
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     let namedtuple = module.py().import("collections")?.getattr("namedtuple")?;
     let record = [
@@ -383,6 +403,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LogRecord", row)?;
     module.add_class::<PyLogFrame>()?;
     module.add_class::<PyLogTailer>()?;
+    module.add_class::<PyWatchedLog>()?;
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
     module.add_function(wrap_pyfunction!(decode_changes, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;

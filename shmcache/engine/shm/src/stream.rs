@@ -13,6 +13,10 @@
 //! * Each later write follows in the log, which has no gap. A record that a part already includes has no newer stamp, and changes nothing.
 //!
 //! A part may include writes beyond its position. The stream therefore ends only at the head that the log had after the last part.
+//!
+//! # A stream whose tailer paces the writers
+//! Writers that are faster than the stream refill the log as it is read, so each part would be followed by half a ring. Such a
+//! stream therefore reads no more log than entries until its walk ends. Several parts in a row are one larger part to the rules above.
 
 use crate::layout::{header, SLOT_COUNT};
 use crate::log::moved::count_keys;
@@ -24,6 +28,8 @@ use std::time::Instant;
 
 /// Entries that are read at a time. A worker on the same core waits for so long.
 const PART_BYTES: usize = 64 << 10;
+/// A pacing stream reads at most so many bytes of entries while its log is due.
+const LOG_LEAD_BYTES_MAX: i64 = 1 << 20;
 
 /// What one call has appended to its buffer.
 #[derive(Debug, Default)]
@@ -45,6 +51,8 @@ pub struct ShardStream {
     large: Vec<LargeValue>,
     /// The log is due up to this position.
     log_due: u64,
+    /// The bytes of log that were read, less those of parts.
+    log_lead: i64,
     is_complete: bool,
     yield_at: Instant,
 }
@@ -64,6 +72,7 @@ impl ShardStream {
             cursor: Some(0),
             large: Vec::new(),
             log_due: 0,
+            log_lead: 0,
             is_complete: false,
             yield_at: Instant::now(),
         }
@@ -108,8 +117,9 @@ impl ShardStream {
         let mut work = 0;
         loop {
             let room = max_bytes.saturating_sub(work).max(1);
+            let owes_part = self.log_lead > 0 && (self.cursor.is_some() || !self.large.is_empty());
             let step = match log.as_deref_mut() {
-                Some(tailer) if tailer.position < self.log_due => {
+                Some(tailer) if tailer.position < self.log_due && !(owes_part && tailer.is_pacing()) => {
                     let due = (self.log_due - tailer.position) as usize;
                     self.copy_log(reader, tailer, room.min(due), whole, out, &mut frame)
                 }
@@ -177,7 +187,9 @@ impl ShardStream {
             Some(tailer) if self.cursor.is_none() && self.large.is_empty() => tailer.position + tailer.lag_bytes(),
             _ => applied,
         };
-        Ok(work + out.len() - start)
+        work += out.len() - start;
+        self.log_lead -= work as i64;
+        Ok(work)
     }
 
     /// Returns the bytes that it has read.
@@ -195,6 +207,7 @@ impl ShardStream {
             return Ok(0);
         };
         let bytes = read.records.len();
+        self.log_lead = (self.log_lead + bytes as i64).min(LOG_LEAD_BYTES_MAX);
         frame.last_stamp = frame.last_stamp.max(read.last_stamp);
         if !self.log_filter.is_empty() {
             let parts = split::split(&read.records, &self.log_filter, 2, 0);

@@ -410,8 +410,8 @@ impl PyOwner {
         Ok(())
     }
 
-    /// `slots`: the shard of each slot, two bytes each. `open` and `is_stopped`: as in `cross::Workers`.
-    #[pyo3(signature = (shard, slots, frame_bytes_max, open, is_stopped = None))]
+    /// `slots`: the shard of each slot, two bytes each. The callbacks: as in `PyWorkers`.
+    #[pyo3(signature = (shard, slots, frame_bytes_max, open, is_stopped = None, open_log = None))]
     fn set_peers(
         &mut self,
         shard: u16,
@@ -419,6 +419,7 @@ impl PyOwner {
         frame_bytes_max: usize,
         open: Py<PyAny>,
         is_stopped: Option<Py<PyAny>>,
+        open_log: Option<Py<PyAny>>,
     ) -> PyResult<()> {
         let slots: Vec<u16> = slots
             .chunks_exact(2)
@@ -429,6 +430,7 @@ impl PyOwner {
         }
         let workers = PyWorkers {
             open,
+            open_log,
             is_stopped,
             frame_bytes_max,
         };

@@ -44,6 +44,11 @@ impl PySuspended {
         self.0.job.lack().is_large
     }
 
+    #[getter]
+    fn laggard(&self) -> Option<(u16, String)> {
+        self.0.job.lack().laggard.clone()
+    }
+
     fn evict(&mut self, owner: &mut PyOwner, budget_us: u64) -> PyResult<Option<bool>> {
         let progress = self.0.job.clear(owner.parts()?.0, Duration::from_micros(budget_us));
         Ok((progress != Progress::Unfinished).then_some(progress == Progress::Done))

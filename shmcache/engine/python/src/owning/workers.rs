@@ -3,6 +3,7 @@
 use crate::convert::owned_fd;
 use protocol::lines::Line;
 use pyo3::prelude::*;
+use shm::log::pacing::WatchedLog;
 use std::os::fd::AsFd;
 use worker::cross::Workers;
 
@@ -10,6 +11,8 @@ pub struct PyWorkers {
     /// Returns the descriptors of a new channel's memory and wake-up socket, or None.
     pub open: Py<PyAny>,
     pub is_stopped: Option<Py<PyAny>>,
+    /// Returns a new descriptor of a shard's log.
+    pub open_log: Option<Py<PyAny>>,
     pub frame_bytes_max: usize,
 }
 
@@ -26,5 +29,11 @@ impl Workers for PyWorkers {
     fn is_stopped(&mut self, shard: u16) -> bool {
         let Some(ask) = &self.is_stopped else { return false };
         Python::attach(|py| ask.call1(py, (shard,)).and_then(|answer| answer.extract(py)).unwrap_or(false))
+    }
+
+    fn watch_log(&mut self, shard: u16) -> Option<WatchedLog> {
+        let open = self.open_log.as_ref()?;
+        let fd: i32 = Python::attach(|py| open.call1(py, (shard,)).ok()?.extract(py).ok())?;
+        WatchedLog::open(owned_fd(fd).as_fd()).ok()
     }
 }

@@ -473,10 +473,14 @@ pub mod log {
     pub const HEAD_SEQ: u64 = 72;
     /// The largest stamp of the published records. The owner's last stamp can be larger than any in its log.
     pub const HEAD_STAMP: u64 = 80;
+    /// The total size of the values and groups that records refer to, because the ring does not hold them.
+    pub const OUTSIDE_BYTES: u64 = 88;
     /// Everything below has been, or is about to be, overwritten.
     pub const TAIL: u64 = 128;
     /// A bit for each tailer that sleeps until there is something to read (`log/waiting.rs`).
     pub const WAITING: u64 = 192;
+    /// A word for each tailer (`log/pacing.rs`).
+    pub const PACING_AT: u64 = 256;
     pub const TAILERS_AT: u64 = 1024;
     pub const TAILER_BYTES: u64 = 64;
     pub const TAILERS: u64 = 32;
@@ -497,6 +501,7 @@ const _: () = {
     assert!(BUCKET_BYTES == WORD * (PLACES as u64 + 1));
     assert!(MAX_VALUE_BYTES < 1 << 31 && MAX_KEY_BYTES < 1 << 17);
     assert!(log::TAILERS_AT + log::TAILERS * log::TAILER_BYTES <= log::RING_AT);
+    assert!(log::PACING_AT + log::TAILERS * WORD <= log::TAILERS_AT);
     assert!(log::TAILERS <= 64, "a bit each in the word WAITING");
     assert!(log::TAILER_NAME + log::TAILER_NAME_BYTES <= crate::presence::LOCKED && crate::presence::LOCKED < log::TAILER_READS);
     assert!(log::TAILER_READS + WORD <= log::TAILER_BYTES);

@@ -1,7 +1,7 @@
 //! The other end of the log: a registered reader of whole groups.
 
 use super::record::{records, Effect, Record, FILLER};
-use super::{annex, ring, waiting};
+use super::{annex, pacing, ring, waiting};
 use crate::clock::now_ms;
 use crate::layout::{log, LAYOUT_VERSION, LOG_VERSION, MAGIC_LOG};
 use crate::memory::{object_bytes, SharedMap};
@@ -164,6 +164,7 @@ impl LogTailer {
         let mut tailer = LogTailer { map, place, position: 0 };
         // A former holder may have died asleep.
         tailer.cancel_wait();
+        tailer.pace(0);
         tailer.position = match position {
             None => ring::readable_to(tailer.map.word(log::HEAD)),
             Some(0) => tailer.first_position(),
@@ -180,6 +181,16 @@ impl LogTailer {
         }
         tailer.report();
         Ok(tailer)
+    }
+
+    /// Have writers wait while this tailer lags by so many bytes, or by half the ring. 0: never.
+    pub fn pace(&self, lag_bytes_max: u64) {
+        let pid = self.map.load(self.place + log::TAILER_PID);
+        self.map.store(pacing::word_at(self.place), pacing::pack(pid, lag_bytes_max.min(self.ring_bytes() / 2)));
+    }
+
+    pub fn is_pacing(&self) -> bool {
+        self.map.load(pacing::word_at(self.place)) as u32 != 0
     }
 
     /// Oldest position that can still be read.

@@ -1,6 +1,7 @@
 //! The owner's end of the log: appends whole groups, publishes each at once.
 
 use super::annex::{Annex, MAX_GROUP_BYTES};
+use super::pacing::Pacer;
 use super::record::{Effect, Record, FILLER};
 use super::ring;
 use super::tailer::tailers;
@@ -38,6 +39,7 @@ pub struct LogWriter {
     /// The group under way is too large for the ring, unless its values are references.
     is_large: bool,
     gap: Gap,
+    pacer: Box<Pacer>,
 }
 
 /// Whether records are left out of the log: see `begin_gap`.
@@ -77,6 +79,7 @@ impl LogWriter {
             annex: Annex::default(),
             is_large: false,
             gap: Gap::None,
+            pacer: Box::default(),
         })
     }
 
@@ -89,6 +92,7 @@ impl LogWriter {
             annex,
             is_large: false,
             gap: Gap::None,
+            pacer: Box::default(),
             staged_stamp: 0,
             written_stamp: 0,
             head_stamp: map.load(log::HEAD_STAMP),
@@ -115,6 +119,17 @@ impl LogWriter {
 
     pub fn ring_bytes(&self) -> u64 {
         self.ring_bytes
+    }
+
+    /// See `Pacer::laggard`.
+    #[inline]
+    pub fn laggard(&mut self) -> Option<String> {
+        self.pacer.laggard(&self.map)
+    }
+
+    /// Count bytes that tailers have to read outside the ring.
+    pub fn note_outside(&self, bytes: u64) {
+        self.map.store(log::OUTSIDE_BYTES, self.map.load(log::OUTSIDE_BYTES) + bytes);
     }
 
     /// Values above this go as references: one record must never push most of the ring out.
@@ -259,6 +274,7 @@ impl LogWriter {
         self.is_large = false;
         // Its memory is not kept.
         let group = std::mem::take(&mut self.staged);
+        self.note_outside(group.len() as u64);
         let at = self.annex.write(&self.map, self.head, &group);
         let place = [at.to_le_bytes(), (group.len() as u64).to_le_bytes()].concat();
         let (first, _) = Record::decode(&group).expect("it was encoded just now");

@@ -49,6 +49,7 @@ pub struct Job<'a> {
     /// Units from these commands on may wait for room (`suspended.rs`).
     pub(super) defers_from: usize,
     pub(super) borrows_from: usize,
+    pub(super) may_be_paced: bool,
     /// Set while it is suspended.
     pub(crate) lack: Option<Box<Lack>>,
     /// The reply so far.
@@ -82,6 +83,7 @@ impl<'a> Job<'a> {
             next: 0,
             defers_from: usize::MAX,
             borrows_from: usize::MAX,
+            may_be_paced: false,
             lack: None,
             out,
         })
@@ -269,6 +271,9 @@ impl Owner {
                 break;
             }
             let (start, unit) = (job.next, job.unit_at(job.next));
+            if self.laggard().is_some_and(|name| job.may_write(&unit) && job.wait_for_tailer(self.own_shard(), name)) {
+                break;
+            }
             self.begin_unit(job.may_wait_for_room());
             if unit.is_transaction {
                 self.time_up_to(job, watch);

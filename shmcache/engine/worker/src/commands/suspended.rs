@@ -1,6 +1,7 @@
-//! Jobs that stop before a unit which lacks memory (`owner/budget/shortage.rs`), and go on when the worker has made room.
+//! Jobs that stop before a unit which lacks memory (`owner/budget/shortage.rs`), or which would outrun a tailer of the write
+//! log (`shm/src/log/pacing.rs`). They go on when there is room.
 
-use super::batch::{Job, Unit};
+use super::batch::{Job, Unit, FLAG_READ_ONLY};
 use super::latencies::Latencies;
 use crate::owner::budget::clearance::{Clearance, Progress};
 use crate::owner::budget::shortage::{MayWait, LARGE_WRITE_BYTES};
@@ -26,6 +27,8 @@ pub struct Lack {
     /// The keys that it declares, by shard.
     pub keys: BTreeMap<u16, Vec<Vec<u8>>>,
     clearance: Option<Clearance>,
+    /// Instead of all that: a shard, and the name of a tailer of its log that lags.
+    pub laggard: Option<(u16, String)>,
 }
 
 pub struct Suspended {
@@ -45,7 +48,33 @@ impl Job<'_> {
     pub fn allow_waits(&mut self, owner: &Owner) {
         if let Some(can_borrow) = owner.can_borrow() {
             (self.defers_from, self.borrows_from) = (0, if can_borrow { 0 } else { usize::MAX });
+            self.may_be_paced = true;
         }
+    }
+
+    /// Suspend it until a tailer has advanced. False if it cannot wait for that.
+    #[cold]
+    pub(crate) fn wait_for_tailer(&mut self, shard: u16, name: String) -> bool {
+        // A resumed LEASE could no longer wait for its lease.
+        let waits = self.may_be_paced && self.flags & FLAG_READ_ONLY == 0 && !self.may_wait();
+        if waits {
+            self.lack = Some(Box::new(Lack {
+                laggard: Some((shard, name)),
+                ..Lack::default()
+            }));
+        }
+        waits
+    }
+
+    #[cold]
+    pub(crate) fn may_write(&self, unit: &Unit) -> bool {
+        unit.commands
+            .clone()
+            .map(|number| self.batch.arg(number, 0))
+            .any(|name| match table::find(name) {
+                Some(spec) => spec.flags & table::WRITE != 0,
+                None => Entry::of(name).is_some_and(Entry::runs_script),
+            })
     }
 
     #[inline]

@@ -26,6 +26,7 @@ use protocol::Refused;
 use shm::failpoint::{pass, FailPoint};
 use shm::log::mark::Mark;
 use shm::slots::slot_of;
+use shm::log::pacing::WatchedLog;
 use std::time::{Duration, Instant};
 
 /// So long a shard is waited for that serves others; then nothing is done, and whoever asked may ask again.
@@ -61,6 +62,7 @@ pub struct Peers {
     /// Slot -> shard.
     slots: Vec<u16>,
     lines: Vec<Option<Line>>,
+    logs: Vec<Option<Box<WatchedLog>>>,
     pub(super) workers: Box<dyn Workers>,
     /// By shard. An unresponsive one has no line.
     is_unresponsive: Vec<bool>,
@@ -103,6 +105,7 @@ impl Peers {
             own,
             slots,
             lines: (0..shards).map(|_| None).collect(),
+            logs: (0..shards).map(|_| None).collect(),
             workers,
             is_unresponsive: vec![false; shards],
             outboxes: (0..shards).map(|_| Outbox::new(size_of::<u64>() + shards * size_of::<u16>())).collect(),
@@ -184,6 +187,17 @@ impl Peers {
     #[inline]
     pub fn may_lock(&self, shards: &[u16]) -> bool {
         shards.iter().all(|&shard| shard >= self.own && !self.is_unresponsive[shard as usize])
+    }
+
+    /// Another one of these shards whose log has a lagging tailer, and the name of that.
+    pub fn laggard(&mut self, shards: &[u16]) -> Option<(u16, String)> {
+        shards.iter().filter(|&&shard| shard != self.own).find_map(|&shard| {
+            let log = &mut self.logs[shard as usize];
+            if log.is_none() {
+                *log = self.workers.watch_log(shard).map(Box::new);
+            }
+            Some((shard, log.as_mut()?.laggard()?))
+        })
     }
 
     /// Whether a command that runs here at once is the first of its unit.

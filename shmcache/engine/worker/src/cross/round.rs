@@ -56,6 +56,8 @@ pub(crate) struct Round {
     steps: Vec<Step>,
     /// The shard of each key.
     key_shards: Vec<u16>,
+    /// Whether a unit that was planned for it may write.
+    writes: bool,
     locks_all: bool,
     /// It may have an FCALL, which must not see a guessed result (`history.rs`).
     has_function: bool,
@@ -122,6 +124,7 @@ impl Round {
                 let (spec, writes) = self.add_keys(owner, &args, unit.is_transaction, &mut needs);
                 let shards = &self.key_shards[first_key..];
                 self.is_remote |= shards.iter().any(|&shard| shard != own);
+                self.writes |= writes;
                 needs.runs_alone |= !owner.may_lock(shards);
                 if writes && !written.is_empty() {
                     shards.iter().for_each(|&shard| written[shard as usize] += 1);
@@ -217,6 +220,15 @@ impl Round {
         round
     }
 
+    /// The shards whose logs it may fill, as far as its units declare their keys.
+    fn written_shards(&self) -> &[u16] {
+        if self.writes {
+            &self.key_shards
+        } else {
+            &[]
+        }
+    }
+
     pub fn is_remote(&self) -> bool {
         self.is_remote
     }
@@ -244,6 +256,12 @@ impl Owner {
     /// Run one round, which begins with the next unit of the first job.
     pub(crate) fn run_round(&mut self, jobs: &mut [Job], watch: &mut Watch) {
         let mut round = Round::plan(self, jobs);
+        // Before any shard is locked: a prepared part must never wait, because tailers need it to go on.
+        if let Some((shard, name)) = self.peers.as_mut().and_then(|peers| peers.laggard(round.written_shards())) {
+            if jobs[0].wait_for_tailer(shard, name) {
+                return;
+            }
+        }
         let (_, unit, _) = &round.units[0];
         if round.units.len() == 1 {
             let is_lower = round.key_shards.iter().any(|&shard| shard < self.own_shard());

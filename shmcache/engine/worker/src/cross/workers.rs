@@ -1,6 +1,7 @@
 //! What a coordinator needs to know about the other worker processes. The engine itself knows no processes.
 
 use protocol::lines::Line;
+use shm::log::pacing::WatchedLog;
 
 pub trait Workers: Send + Sync {
     /// A new channel to a shard's worker; None if the worker has not accepted it yet. Only the first call for a
@@ -9,4 +10,7 @@ pub trait Workers: Send + Sync {
 
     /// Whether the shard's worker is stopped, by a signal or a debugger.
     fn is_stopped(&mut self, shard: u16) -> bool;
+
+    /// None if the shard has no log yet.
+    fn watch_log(&mut self, shard: u16) -> Option<WatchedLog>;
 }

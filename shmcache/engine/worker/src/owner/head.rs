@@ -72,6 +72,7 @@ impl Owner {
         reference[..8].copy_from_slice(&offset.0.to_le_bytes());
         reference[8..].copy_from_slice(&value_bytes.to_le_bytes());
         let goes_whole = value_bytes <= self.log.max_value_bytes() as u64;
+        self.log.note_outside(if goes_whole { 0 } else { value_bytes });
         self.log.stage(Record {
             kind: found.meta.kind(),
             created: is_new,

@@ -191,6 +191,12 @@ impl Owner {
         self.log.head()
     }
 
+    /// The name of a tailer that the next write should wait for.
+    #[inline]
+    pub(crate) fn laggard(&mut self) -> Option<String> {
+        self.log.laggard()
+    }
+
     /// The largest stamp that was given or seen here.
     pub fn last_stamp(&self) -> u64 {
         self.last_stamp

@@ -236,6 +236,7 @@ impl Owner {
             let mut reference = [0; 16];
             reference[..8].copy_from_slice(&offset.0.to_le_bytes());
             reference[8..].copy_from_slice(&(value.len() as u64).to_le_bytes());
+            self.log.note_outside(value.len() as u64);
             self.log.stage(Record {
                 effect: Effect::SetRef,
                 value: &reference,

@@ -1,0 +1,104 @@
+"""The keeper's tailers: reading all write logs in whole rounds, and back-pressure on their writers."""
+
+import time
+from typing import Final
+
+from ... import _engine
+from ...limits import (
+    AOF_FRAME_BYTES,
+    AOF_LAG_BYTES_MAX,
+    AOF_SHARD_LAG_BYTES_MIN,
+    KEEPER_POLL_MS,
+    ROUND_BYTES_MAX,
+)
+from ...protocol.attach import open_tailer
+from ...protocol.shm.directory import DirectorySnapshot
+from ...protocol.shm.rounds import Frames, Rounds, WholeRounds
+
+NAME: Final = "keeper"
+"""Of the tailers, by which workers know whom to wake (protocol/doorbell)."""
+
+
+class Overrun(Exception):
+    """A shard's log cannot be read any further."""
+
+    def __init__(self, shard: int, reason: str) -> None:
+        super().__init__(shard, reason)
+        self.shard, self.reason = shard, reason
+
+
+class Tailers:
+    def __init__(self, directory: DirectorySnapshot, reader: _engine.Reader) -> None:
+        self._names, self._reader = [record.log_name for record in directory.shards], reader
+        self._tailers: list[_engine.LogTailer] = []
+        self._is_pacing = False
+        self._paused_at = 0.0
+
+    def open(self, starts: dict[int, int]) -> bool:
+        """Read from these positions, which end a round, or else from the logs' ends. False if one is gone."""
+        while self._tailers:
+            self._tailers.pop().close()
+        try:
+            for shard, name in enumerate(self._names):
+                self._tailers.append(open_tailer(name, NAME, starts.get(shard)))
+        except (_engine.Overtaken, _engine.EngineError):
+            return False
+        share = max(AOF_SHARD_LAG_BYTES_MIN, AOF_LAG_BYTES_MAX // len(self._names))
+        self._lag_bytes_max, self._is_pacing = min(share, self._tailers[0].ring_bytes // 2), False
+        self._paused_positions = [tailer.position for tailer in self._tailers]
+        rounds = Rounds(self._reader, self._tailers, self._read, is_whole=bool(starts))
+        self._rounds = WholeRounds(rounds, list(self._paused_positions), ROUND_BYTES_MAX)
+        return True
+
+    def _read(self, shard: int, until: int) -> _engine.LogFrame | None:
+        try:
+            return self._tailers[shard].poll_frame(AOF_FRAME_BYTES, self._reader, shard, until=until)
+        except _engine.Busy:
+            return None
+        except (_engine.Overtaken, _engine.EngineError) as error:
+            raise Overrun(shard, str(error)) from error
+
+    def next_round(self) -> Frames:
+        """Empty if there is none yet. Raises Overrun."""
+        return self._rounds.next()
+
+    def pace(self, is_wanted: bool) -> None:
+        if is_wanted != self._is_pacing:
+            self._is_pacing = is_wanted
+            for tailer in self._tailers:
+                tailer.pace(self._lag_bytes_max if is_wanted else 0)
+
+    @property
+    def positions(self) -> list[int]:
+        """Where the rounds so far end."""
+        return self._rounds.positions
+
+    @property
+    def held_bytes(self) -> int:
+        """Of a round that is not whole yet."""
+        return self._rounds.held_bytes
+
+    def ends(self) -> list[int]:
+        return [tailer.position + tailer.lag_bytes for tailer in self._tailers]
+
+    def lag_bytes(self) -> int:
+        return sum(tailer.lag_bytes for tailer in self._tailers)
+
+    def prepare_wait(self) -> bool:
+        """Ask the workers for a wake-up. False if there is something to read."""
+        return all([tailer.prepare_wait() for tailer in self._tailers])
+
+    def pause_ms(self) -> float:
+        """After a round: how long to let records gather without wake-ups, which cost more than a record.
+
+        At the latest rate, no log fills by more than a quarter of the permitted lag meanwhile.
+        """
+        if any(tailer.lag_bytes > min(AOF_FRAME_BYTES, self._lag_bytes_max // 4) for tailer in self._tailers):
+            return 0
+        for tailer in self._tailers:
+            tailer.cancel_wait()
+        now, positions = time.monotonic(), list(self.positions)
+        grown = max(1, *(at - before for at, before in zip(positions, self._paused_positions, strict=True)))
+        pause_ms = (now - self._paused_at) * 1000 * self._lag_bytes_max / 4 / grown
+        self._paused_at, self._paused_positions = now, positions
+        return min(KEEPER_POLL_MS, pause_ms)
