@@ -1,12 +1,13 @@
 """`shmcache serve` and `shmcache stop`. The options of `serve` are made from shmcache.config: none is declared here."""
 
+import contextlib
 import inspect
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperCommand
 
-from shmcache.errors import InstanceNotFound
+from shmcache.errors import InstanceNotFound, ShmcacheError
 from shmcache.option_values import format_size
 
 from .common.declarations import CONTEXT, declare, keyword
@@ -74,6 +75,7 @@ def stop(
         float | None,
         typer.Option("--timeout", help="Seconds to wait for the shutdown. Default: as long as it makes progress.", callback=finite, show_default=False),
     ] = None,
+    no_save: Annotated[bool, typer.Option("--no-save", help="Omit the last snapshot of an instance with timed snapshots and no AOF.")] = False,
 ) -> None:
     """Shut down a local instance gracefully. Its data stays in /dev/shm for a warm restart, unless it is ephemeral or auto-started."""
     from shmcache.protocol.shm.directory import Trait, traits_of
@@ -82,8 +84,13 @@ def stop(
     from shmcache.server import stop as stop_server
     from shmcache.server.supervisor import regions
 
+    from .common.folder import keeper_call
     from .common.progress import showing
 
+    if no_save:
+        # The instance may have no keeper, or one that hangs.
+        with contextlib.suppress(ShmcacheError):
+            keeper_call(name, "no_save")
     was_running = True
     # An ephemeral or auto-started instance frees its memory as it stops.
     held_bytes = sum(item.allocated_bytes for item in regions.list_objects(name)) if purge else 0

@@ -676,6 +676,12 @@ AOF_FRAME_BYTES: Final = 256 << 10
 AOF_LAG_BYTES_MAX: Final = 128 << 20
 AOF_SHARD_LAG_BYTES_MIN: Final = 4 << 20
 """Writes wait while the append-only file lacks a shard's equal part of the former, but at least the latter."""
+COMPACTION_CHECK_S: Final = 0.1
+"""How often the keeper compares the size of the append-only file with its limit and with the free disk space."""
+COMPACTION_RETRY_S: Final = 60.0
+"""The pause after a failed compaction, which may have filled the disk."""
+COMPACTION_EARLY_BYTES_MIN: Final = 4 << 20
+"""A smaller append-only file is not compacted for lack of disk space."""
 KEEPER_POLL_MS: Final = 20
 """Longest sleep of a keeper that has something to do at a time."""
 SYNC_MS: Final = 1_000

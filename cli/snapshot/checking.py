@@ -68,6 +68,7 @@ def summary(folder: Path, manifest: Manifest) -> dict[str, Any]:
         "bytes": manifest.bytes,
         "raw_bytes": sum(shard.raw_bytes for shard in manifest.shards),
         "shards": len(manifest.shards),
+        "purpose": str(manifest.purpose),
         "release": manifest.release,
         "key": manifest.key,
         "segments": log,

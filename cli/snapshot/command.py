@@ -124,6 +124,7 @@ def list_(
             print(f"{row['number']:>6}  corrupt: {shown(row['error'])}")
             continue
         log = f"followed by {len(row['segments'])} AOF segment(s), {format_size(row['log_bytes'])}" if row["segments"] else "no AOF follows"
+        log += "" if row["purpose"] == "backup" else f" (made by a {row['purpose']})"
         print(f"{row['number']:>6}  {_moment(row['ended_ms'])}  {row['keys']:>12,} keys  {format_size(row['bytes']):>9}  {log}")
 
 

@@ -6,13 +6,13 @@ no log follows; then the log behind it goes, newest first.
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from shmcache.errors import ConfigError
 from shmcache.persistence.blocks import Cipher
-from shmcache.persistence.files import OS_FILES, replace_durably, write_synced
+from shmcache.persistence.files import OS_FILES, write_synced
 from shmcache.persistence.libraries import NAME as LIBRARIES
 from shmcache.persistence.origin import say_restored
 from shmcache.persistence.segments import FOLDER as LOG
@@ -21,6 +21,7 @@ from shmcache.persistence.snapshots import FOLDER as SNAPSHOTS
 from shmcache.persistence.snapshots import (
     MANIFEST,
     Manifest,
+    detach_log,
     read_manifest,
     snapshot_folder,
     snapshot_numbers,
@@ -111,4 +112,4 @@ def _without_log(folder: Path, manifest: Manifest, aside: Path) -> None:
     OS_FILES.make_folder(kept)
     write_synced(OS_FILES, kept / MANIFEST, (path / MANIFEST).read_bytes())
     OS_FILES.sync_folder(kept)
-    replace_durably(OS_FILES, path / MANIFEST, replace(manifest, first_segment=0).dump())
+    detach_log(OS_FILES, folder, manifest)

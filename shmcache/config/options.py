@@ -254,13 +254,22 @@ class PersistenceConfig(Group):
         description="Size at which the AOF starts a new segment file.",
         json_schema_extra={"unit": "bytes"},
     )
+    auto_aof_rewrite_percentage: int = Field(
+        default=100,
+        ge=0,
+        le=2**31 - 1,
+        description="Without timed snapshots, compact the AOF when it reaches this percentage of the data's size at the newest snapshot; 0: never.",
+    )
+    auto_aof_rewrite_min_size: Size = Field(
+        default=64 << 20, ge=0, description="A smaller AOF is compacted only if the disk runs out of space.", json_schema_extra={"unit": "bytes"}
+    )
     snapshot_every: Duration = Field(
         default=0, ge=0, description="Interval between snapshots (`300s`, `5m`); 0: no timed snapshots.", json_schema_extra={"unit": "ms"}
     )
     snapshot_after_writes: int = Field(
         default=0, ge=0, description="Take a snapshot after this many log records; 0: never by count."
     )
-    snapshot_keep: int = Field(default=3, ge=1, le=1_000, description="Number of snapshots to keep, with the AOF that follows them.")
+    snapshot_keep: int = Field(default=3, ge=1, le=1_000, description="Number of timed or manual snapshots to keep.")
     data_key_file: str = Field(
         default="",
         description="Encrypt what is written to disk, with the first key in this file (`shmcache keys generate --data FILE`), mode 0600.",

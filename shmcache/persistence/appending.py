@@ -69,6 +69,8 @@ class Appender:
         self._pool = ThreadPoolExecutor(1, "sync")
         self.last_error = ""
         self.syncs = self.bytes = 0
+        self.file_bytes = 0
+        """As `bytes`, with the headers of the blocks."""
         self._sync_times: deque[float] = deque(maxlen=_SYNCS_TIMED)
 
     # --- the beginning ------------------------------------------------------------------------------
@@ -185,11 +187,13 @@ class Appender:
         # Else its frames have nothing to do with each other.
         last = len(frames) - 1 if any(frame.needs for _, frame in frames) else 0
         for number, (shard, frame) in enumerate(frames):
+            size = self._writer.size
             try:
                 self._writer.append(shard, frame, goes_on=number < last)
             except OSError as error:
                 return self._not_written(frames[number:], error)
             self.bytes += len(frame.records)
+            self.file_bytes += self._writer.size - size
             self._region.store_row(shard, Row.LOGGED, frame.to_position)
             self._dirty = True
 

@@ -19,6 +19,7 @@ from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
 from .archive import Archive, NoSuchObject, file_crc32
 from .archived_slots import outdated_slots, send_slots
+from .retention import choose_kept
 from .segments import FOLDER as LOG_FOLDER
 from .segments import segment_path
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
@@ -46,6 +47,11 @@ def segment_name(number: int) -> str:
 def snapshot_name(number: int, file: str = MANIFEST) -> str:
     """In the archive."""
     return f"{SNAPSHOT_FOLDER}/{number:010d}/{file}"
+
+
+def archived_manifest(archive: Archive, number: int) -> Manifest:
+    """Raises ArchiveError, DamagedFile."""
+    return Manifest.parse(archive.read(snapshot_name(number)), f"{archive.url}/{snapshot_name(number)}")
 
 
 def numbers_in(names: dict[str, int]) -> tuple[list[int], list[int], list[int]]:
@@ -162,7 +168,7 @@ class Archiver:
             if number not in self._segments:
                 self._send_segment(self._archive, number)
         for number in wanted.snapshots[-self._keep :]:
-            if number not in self._snapshots:
+            if number > max(self._snapshots, default=0):
                 self._send_snapshot(self._archive, number)
         if not has_slots:
             self._send_slots(self._archive)
@@ -199,7 +205,12 @@ class Archiver:
                 for part in manifest.shards:
                     self._send(archive, snapshot_name(number, part.file), path / part.file, may_replace=not is_there, crc32=part.crc32)
                 check_claim()
-                self._send(archive, snapshot_name(number), path / MANIFEST, may_replace=False)
+                if is_there:
+                    # Its shard files are the same. Retention may have changed the local manifest.
+                    manifest = archived_manifest(archive, number)
+                    self.skipped += 1
+                else:
+                    self._send(archive, snapshot_name(number), path / MANIFEST, may_replace=False)
         except (FileNotFoundError, ConfigError):
             return
         self._snapshots = self._snapshots | {number: manifest}
@@ -266,16 +277,16 @@ class Archiver:
         finished, anything, segments = numbers_in(self._there)
         if not self._snapshots or len(finished) <= self._keep:
             return
-        kept = finished[-self._keep :]
-        for number in [number for number in anything if number < kept[0]]:
+        manifests = [self._snapshots.get(number) or archived_manifest(archive, number) for number in finished]
+        kept = choose_kept(manifests, self._keep, self._keep)
+        self._snapshots = {manifest.number: manifest for manifest in kept.snapshots}
+        for number in [number for number in anything if number < finished[-1] and number not in self._snapshots]:
             # The manifest first, so that no half of one is ever taken for one.
             names = sorted((name for name in self._there if name.startswith(snapshot_name(number, ""))), key=lambda name: not name.endswith(MANIFEST))
             self._delete(archive, names)
-        manifests = [self._snapshots.get(number) or Manifest.parse(archive.read(snapshot_name(number)), snapshot_name(number)) for number in kept]
-        self._snapshots = dict(zip(kept, manifests, strict=True)) | {n: m for n, m in self._snapshots.items() if n > kept[-1]}
-        self._delete(archive, outdated_slots(self._there, manifests[0].last_ms))
-        firsts = [manifest.first_segment for manifest in manifests if manifest.first_segment]
-        self._delete(archive, [segment_name(number) for number in segments if firsts and number < min(firsts)])
+        if kept.first_segment or not segments:
+            self._delete(archive, outdated_slots(self._there, kept.snapshots[0].last_ms))
+        self._delete(archive, [segment_name(number) for number in segments if number < kept.first_segment])
 
     def _delete(self, archive: Archive, names: list[str]) -> None:
         for name in names:

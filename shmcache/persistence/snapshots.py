@@ -14,7 +14,8 @@ import time
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,11 +30,22 @@ from ..limits import (
     SNAPSHOT_FLUSH_BYTES,
 )
 from .blocks import FORMAT_VERSION, Block, BlockKind, BlockReader, BlockWriter, Cipher, FileKind, Head
-from .files import OS_FILES, File, Files, write_synced
+from .files import OS_FILES, File, Files, replace_durably, write_synced
 
 FOLDER: Final = "snapshots"
 MANIFEST: Final = "manifest.json"
 _UNFINISHED: Final = ".unfinished"
+
+
+class Purpose(StrEnum):
+    """Why a snapshot was made. Only backups count towards `--snapshot-keep`."""
+
+    BACKUP = "backup"
+    """Timed, requested, or needed by an append-only file that restarts."""
+    COMPACTION = "compaction"
+    STOP = "stop"
+    RECOVERY = "recovery"
+    """The result of a point-in-time recovery."""
 
 
 def _check(read: "ShardFile | Manifest") -> None:
@@ -85,13 +97,16 @@ class Manifest:
     """Libraries of functions (libraries.py); empty: there were none."""
     is_spread: bool = False
     """Of the slot table that the shards had."""
+    purpose: Purpose = Purpose.BACKUP
+    """Stored outside the body, where earlier releases ignore it."""
 
     def dump(self) -> bytes:
         told = asdict(self)
+        outside = {} if told.pop("purpose") == Purpose.BACKUP else {"purpose": self.purpose}
         # An older release refuses what it does not know: not for nothing.
         told = {name: value for name, value in told.items() if value or name not in ("libraries", "is_spread")}
         body = json.dumps(told, indent=1)
-        return json.dumps({"format": FORMAT_VERSION, "crc32": zlib.crc32(body.encode()), "manifest": body}).encode()
+        return json.dumps({"format": FORMAT_VERSION, "crc32": zlib.crc32(body.encode()), "manifest": body} | outside).encode()
 
     @classmethod
     def parse(cls, data: bytes, name: str) -> "Manifest":
@@ -105,7 +120,7 @@ class Manifest:
                 raise DamagedFile(name, 0, "wrong checksum")
             found = json.loads(body)
             shards = tuple(ShardFile(**shard) for shard in found.pop("shards"))
-            manifest = cls(shards=shards, **found)
+            manifest = cls(shards=shards, purpose=Purpose(outer.get("purpose", Purpose.BACKUP)), **found)
             _check(manifest)
             for shard in shards:
                 _check(shard)
@@ -235,6 +250,11 @@ def remove_snapshot(files: Files, folder: Path, number: int) -> None:
     files.unlink(path / MANIFEST)
     files.sync_folder(path)
     files.remove_tree(path)
+
+
+def detach_log(files: Files, folder: Path, manifest: Manifest) -> None:
+    """Have the manifest say that no append-only file follows. Raises OSError."""
+    replace_durably(files, snapshot_folder(folder, manifest.number) / MANIFEST, replace(manifest, first_segment=0).dump())
 
 
 def remove_unfinished(folder: Path, files: Files = OS_FILES) -> list[str]:

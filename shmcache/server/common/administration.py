@@ -28,8 +28,8 @@ class Administration(ABC):
         """`memory_bytes`: the instance's limit at its start. `timeout_s`: for a quick call to the keeper."""
         self._instance, self._memory_bytes, self._timeout_s = instance, memory_bytes, timeout_s
         self._started_s = int(time.time())
-        self._sync = "everysec"
-        """The value of `appendfsync` while there is no append-only file."""
+        self._requested = {live_options.SYNC: "everysec"}
+        """The options of the append-only file while there is none."""
 
     @abstractmethod
     async def call_workers(
@@ -89,7 +89,7 @@ class Administration(ABC):
         """The options of the workers, the keeper and the hub, as CONFIG GET shows them."""
         return {
             **live_options.shown_by_workers(await self.call_workers("configure", None)),
-            **live_options.shown_by_keeper(keeper_status, self._sync),
+            **live_options.shown_by_keeper(keeper_status, self._requested),
             live_options.NOTIFY: live_options.shown_by_hub(await self._notified_events()),
         }
 
@@ -102,10 +102,17 @@ class Administration(ABC):
                 await self.call_workers("configure", per_shard)
             except ProtocolError as error:
                 raise set_failed("maxmemory", str(error)) from None
-        if of_keeper := {name: value for name, value in wanted.items() if name in live_options.OF_KEEPER}:
-            before = live_options.shown_by_keeper(await self.keeper_status(), self._sync)
-            self._sync = (before | of_keeper)[live_options.SYNC]
-            for settings, call, arguments in live_options.for_keeper(before, of_keeper):
+        if of_keeper := {
+            name: str(value) for name, value in wanted.items() if name in live_options.OF_KEEPER
+        }:
+            before = live_options.shown_by_keeper(await self.keeper_status(), self._requested)
+            self._requested[live_options.SYNC] = before[live_options.SYNC]
+            self._requested |= {
+                name: text
+                for name, text in of_keeper.items()
+                if name not in (live_options.APPEND, live_options.POINTS)
+            }
+            for settings, call, arguments in live_options.for_keeper(before, of_keeper, self._requested):
                 await self.start("keeper", **settings)
                 await self.call_keeper(call, self._timeout_s, **arguments)
         if live_options.NOTIFY in wanted:

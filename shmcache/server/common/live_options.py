@@ -103,7 +103,8 @@ def for_workers(wanted: Mapping[str, Any], shards: int, start_bytes: int) -> lis
 # --- keeper ------------------------------------------------------------------------------------------
 APPEND, SYNC, POINTS = "appendonly", "appendfsync", "save"
 """The last: a snapshot when so many seconds have passed since the one before and there were so many writes, in pairs."""
-OF_KEEPER: Final = (APPEND, SYNC, POINTS)
+REWRITE_PERCENTAGE, REWRITE_SIZE = "auto-aof-rewrite-percentage", "auto-aof-rewrite-min-size"
+OF_KEEPER: Final = (APPEND, SYNC, POINTS, REWRITE_PERCENTAGE, REWRITE_SIZE)
 
 
 def points_of(text: str) -> str:
@@ -114,12 +115,14 @@ def points_of(text: str) -> str:
     return " ".join(numbers)
 
 
-def shown_by_keeper(status: Mapping[str, Any], sync: str) -> dict[str, str]:
-    """As CONFIG GET shows them. `status`: the keeper's, empty if there is none; `sync`: what was asked for while there is no file."""
+def shown_by_keeper(status: Mapping[str, Any], requested: Mapping[str, str]) -> dict[str, str]:
+    """As CONFIG GET shows them. `status`: the keeper's, empty if there is none; `requested`: what CONFIG SET has noted for a later AOF."""
     aof, points = status.get("aof"), status.get("save_points", ())
+    rewrite = {REWRITE_PERCENTAGE: str(status.get("rewrite_percentage", 100)), REWRITE_SIZE: str(status.get("rewrite_min_bytes", 64 << 20))}
     return {
         APPEND: "yes" if aof else "no",
-        SYNC: aof["policy"] if aof else sync,
+        **rewrite,
+        **({SYNC: aof["policy"]} if aof else requested),
         POINTS: " ".join(f"{seconds} {changes}" for seconds, changes in points),
     }
 
@@ -132,7 +135,7 @@ class KeeperChange(NamedTuple):
     arguments: dict[str, Any]
 
 
-def for_keeper(before: Mapping[str, str], wanted: Mapping[str, str]) -> list[KeeperChange]:
+def for_keeper(before: Mapping[str, str], wanted: Mapping[str, str], requested: Mapping[str, str]) -> list[KeeperChange]:
     """What the keeper is to be told, in order, so that options that are shown as `before` become those `wanted`."""
     after = {**before, **wanted}
     changes = []
@@ -140,6 +143,10 @@ def for_keeper(before: Mapping[str, str], wanted: Mapping[str, str]) -> list[Kee
         numbers = list(map(int, after[POINTS].split()))
         points = list(zip(numbers[::2], numbers[1::2], strict=True))
         changes.append(KeeperChange({"save_points": points}, "save_points", {"points": points}))
+    changed = wanted if before[APPEND] == "yes" else {**requested, **wanted}
+    names = {REWRITE_PERCENTAGE: "rewrite_percentage", REWRITE_SIZE: "rewrite_min_bytes"}
+    if after[APPEND] == "yes" and (limits := {ours: int(changed[name]) for name, ours in names.items() if name in changed}):
+        changes.append(KeeperChange(limits, "compaction", limits))
     is_same = (after[APPEND], after[SYNC]) == (before[APPEND], before[SYNC])
     if not is_same and not after[APPEND] == before[APPEND] == "no":
         policy = after[SYNC] if after[APPEND] == "yes" else "off"
@@ -192,6 +199,8 @@ CHECKS: Final[dict[str, Check]] = {
     APPEND: yes_or_no,
     SYNC: one_of(("always", "everysec", "no")),
     POINTS: points_of,
+    REWRITE_PERCENTAGE: number(0, 2**31 - 1),
+    REWRITE_SIZE: memory,
     NOTIFY: letters_of,
 }
 """Of all options here, by Redis' names in small letters."""

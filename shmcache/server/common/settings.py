@@ -216,8 +216,11 @@ class KeeperSettings(Settings):
     snapshot_after_writes: int
     save_points: tuple[list[int], ...] = ()
     """Redis' way to say when: pairs of seconds and writes."""
+    rewrite_percentage: int = 0
+    """A supervisor of an earlier release passes none, so compaction begins with the next full start."""
+    rewrite_min_bytes: int = 64 << 20
     saves_last: bool = False
-    """Make a snapshot at a stop, unless there is an append-only file."""
+    """Make a snapshot at a stop also without timed ones, unless there is an append-only file."""
     saves_first: bool = False
     """Whether a snapshot is due at once."""
     snapshot_keep: int

@@ -34,7 +34,7 @@ class KeeperArchive:
         )
         self._seen: tuple[int, int] | None = None
         self._segment_since = self._slots_look_at = 0.0
-        self._slots_changed_ns = 0
+        self._slots_changed_ns = self._archived_ms = 0
 
     def step(self, now: float, aof: Appender | None, snapshot: int) -> None:
         """End a segment that has been open for long enough, and say what is new. `snapshot`: the newest one."""
@@ -63,6 +63,11 @@ class KeeperArchive:
     def _offer(self, open_segment: int) -> None:
         ended = tuple(number for number in segment_numbers(self._folder) if number != open_segment)
         self._archiver.offer(Wanted(ended, tuple(snapshot_numbers(self._folder))))
+
+    def has_advanced(self) -> bool:
+        """Whether a segment has been archived since the last call."""
+        before, self._archived_ms = self._archived_ms, self._archiver.last_ms
+        return before != self._archived_ms
 
     def may_retire(self, number: int, numbers: list[int]) -> bool:
         """Whether a segment of `numbers` may go from the disk: it is archived, or too many are not."""

@@ -10,8 +10,8 @@ Nothing of a full sync is written while it runs: the disk keeps the previous com
 
 import contextlib
 import time
-from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,6 +33,7 @@ from ...persistence.epoch import save_epoch
 from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
 from ...persistence.recovery import prepare_folder
+from ...persistence.snapshots import Purpose
 from ...protocol.attach import open_reader
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.shm.directory import Directory
@@ -84,6 +85,7 @@ class Keeper:
         self._archive: KeeperArchive | None = None
         self._move: MoveSave | None = None
         self.overtaken = 0
+        self._may_save_last = True
 
     # --- the beginning ------------------------------------------------------------------------------
     def start(self, stop: StopFlag) -> bool:
@@ -125,7 +127,7 @@ class Keeper:
         self._tailers = Tailers(snapshot, self._reader)
         if starts is None or not self._tailers.open(starts):
             self._rebase("the files on disk do not match the data in memory")
-        if self._settings.saves_first and self._snapshots.job is None:
+        if self._snapshots.is_recovering and self._snapshots.job is None:
             self._begin_snapshot("the data were recovered to a point before the newest on disk")
         self._selector.add(self._admin, self._on_call)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
@@ -192,16 +194,20 @@ class Keeper:
     def _finish(self) -> None:
         """The workers have ended: go on until the disk has everything, or does not take it."""
         self._follow_syncs()
+        snapshots = self._snapshots
+        purpose = snapshots.purpose if snapshots.job is not None else Purpose.STOP
         if self._aof is None:
-            if self._settings.saves_last:
+            snapshots.is_owed |= snapshots.job is not None
+            is_wanted = self._may_save_last and (self._settings.saves_last or snapshots.times.is_set)
+            if is_wanted and not snapshots.has_all(self._tailers.ends()):
                 # A running one may end before the last writes.
-                self._snapshots.close()
-            self._snapshots.is_owed |= self._settings.saves_last or self._snapshots.job is not None
+                snapshots.close()
+                snapshots.is_owed = True
         failed_max = self._region.word(Word.SNAPSHOTS_FAILED) + KEEPER_STOP_FAILED_SNAPSHOTS_MAX
         self._snapshots.retry_at, idle_since = 0.0, time.monotonic()
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
             if self._snapshots.is_owed and self._snapshots.may_start(time.monotonic()):
-                self._begin_snapshot("the instance is stopping")
+                self._begin_snapshot("the instance is stopping", purpose)
             if busy := self._turn():
                 self._region.increment(Word.STOP_PROGRESS)
             if busy or self._snapshots.job is not None:
@@ -247,9 +253,23 @@ class Keeper:
             self._snapshots.watch(self._snapshots.job, self._follow_syncs)
         elif self._snapshots.times.is_due(now) and not self._syncs.is_running:
             self._begin_snapshot("scheduled")
+        elif self._needs_compaction(now):
+            self._begin_snapshot("the append-only file has grown", Purpose.COMPACTION)
         if self._archive is not None:
             self._archive.step(now, self._aof, self._snapshots.last_number)
+            if self._archive.has_advanced():
+                self._snapshots.trim_log()
         return busy
+
+    def _needs_compaction(self, now: float) -> bool:
+        """Timed snapshots bound the file by themselves, and their recovery window must stay."""
+        aof = self._aof
+        if aof is None or not (aof.is_based and aof.takes) or self._snapshots.times.is_set:
+            return False
+        return self._snapshots.compaction.is_due(now, aof.file_bytes, partial(self._total, "used_bytes"))
+
+    def _total(self, name: str) -> int:
+        return sum(self._reader.shard_info(shard)[name] for shard in range(self._shards))
 
     def _keep_epoch(self, now: float) -> None:
         """Save the epoch after a promotion; a failure is tried again."""
@@ -358,9 +378,9 @@ class Keeper:
         except OSError as error:
             return self._snapshots.failed(str(error))
         self._region.store(Word.FULL_SYNCS, self._syncs.count)
-        self._start_snapshot(segment, self._based)
+        self._start_snapshot(segment, Purpose.BACKUP, is_base=True)
 
-    def _begin_snapshot(self, reason: str) -> None:
+    def _begin_snapshot(self, reason: str, purpose: Purpose = Purpose.BACKUP) -> None:
         """Does nothing during a full sync."""
         self._catch_up()
         if self._syncs.is_running or self._snapshots.job is not None:
@@ -375,14 +395,17 @@ class Keeper:
                 return self._snapshots.failed(self._aof.last_error or "the append-only file is not writable")
         else:
             self._tailers.open({})
-        self._start_snapshot(segment)
+        self._start_snapshot(segment, purpose, is_base=False)
 
-    def _start_snapshot(self, segment: int, on_finished: Callable[[], None] | None = None) -> None:
+    def _start_snapshot(self, segment: int, purpose: Purpose, *, is_base: bool) -> None:
         fields = {"first_segment": segment, "replication": self._replication(), "libraries": self._libraries.for_manifest()}
-        self._snapshots.start(self._layout, self._reader, fields, on_finished)
+        self._snapshots.start(self._layout, self._reader, fields, purpose, partial(self._on_snapshot, is_base=is_base))
 
-    def _based(self) -> None:
-        if self._aof is not None:
+    def _on_snapshot(self, *, is_base: bool) -> None:
+        if self._aof is None:
+            return
+        self._snapshots.compaction.note_snapshot(self._snapshots.last, self._aof.file_bytes, self._total("used_bytes"))
+        if is_base:
             self._aof.based()
             self._tell_workers()
 
@@ -449,6 +472,9 @@ class Keeper:
 
         match call:
             case "save":
+                if self._snapshots.purpose == Purpose.COMPACTION:
+                    # The next compaction would remove the snapshot that the caller wants to keep.
+                    self._snapshots.close()
                 if self._snapshots.job is None:
                     self._begin_snapshot("asked for")
                     if self._snapshots.job is None:
@@ -467,6 +493,14 @@ class Keeper:
             case "save_points":
                 self._snapshots.times.save_points = arguments["points"]
                 reply({})
+            case "compaction":
+                compaction = self._snapshots.compaction
+                compaction.percentage = int(arguments.get("rewrite_percentage", compaction.percentage))
+                compaction.min_bytes = int(arguments.get("rewrite_min_bytes", compaction.min_bytes))
+                reply({})
+            case "no_save":
+                self._may_save_last = False
+                reply({})
             case "status":
                 reply(self.status())
             case _:
@@ -481,15 +515,16 @@ class Keeper:
 
     def status(self) -> dict[str, Any]:
         """For operators: what is on disk, what is being done."""
-        infos = [self._reader.shard_info(shard) for shard in range(self._shards)]
-        total, used = sum(info["keys"] for info in infos), sum(info["used_bytes"] for info in infos)
+        aof, compaction = None, self._snapshots.compaction
+        if self._aof is not None:
+            aof = self._aof.status() | {"log_bytes": compaction.log_bytes(self._aof.file_bytes), "base_bytes": compaction.base_bytes}
         return {
             "instance": self._settings.instance,
             "data_dir": str(self._folder),
-            "keys": total,
-            "aof": self._aof.status() if self._aof is not None else None,
+            "keys": self._total("keys"),
+            "aof": aof,
             "segment_bytes_max": self._settings.aof_segment_bytes,
-            **self._snapshots.status(used),
+            **self._snapshots.status(self._total("used_bytes")),
             "archive": self._archive.status() if self._archive is not None else None,
             "overtaken": self.overtaken,
             "last_error": self._snapshots.last_error or self._libraries.last_error,

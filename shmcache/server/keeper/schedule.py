@@ -22,6 +22,10 @@ class SnapshotTimes:
         self._has_failed = self._is_stopped = False
         self.made()
 
+    @property
+    def is_set(self) -> bool:
+        return bool(self.save_points) or min(self._every_s, self._after_writes) < inf
+
     def stop(self) -> None:
         """No snapshot is due any more."""
         self._is_stopped = True

@@ -11,10 +11,11 @@ from ...errors import DamagedFile, ShmcacheError
 from ...limits import PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
 from ...persistence.files import OS_FILES
-from ...persistence.retention import retire
+from ...persistence.retention import MayRemove, retire, trim_log
 from ...persistence.snapshot_job import SnapshotJob
 from ...persistence.snapshots import (
     Manifest,
+    Purpose,
     SnapshotWriter,
     read_manifest,
     remove_unfinished,
@@ -29,6 +30,7 @@ from ...protocol.shm.progress import pack_progress
 from ...protocol.shm.streams import stream_threads
 from ..common.progress import LoggedProgress
 from ..common.settings import KeeperSettings
+from .compaction import Compaction
 from .schedule import SnapshotTimes
 
 
@@ -49,15 +51,18 @@ class Snapshots:
         self.times = SnapshotTimes(settings)
         self.job: SnapshotJob | None = None
         self.last: Manifest | None = None
-        self.is_owed = settings.saves_first
+        self.is_owed = False
         """The keeper must not stop before the next snapshot has finished."""
         self.retry_at = 0.0
         self.last_error = ""
         self.waiting: list[Callable[[Any], None]] = []
         """Each gets the result or the error of the running snapshot."""
-        self.may_retire: Callable[[int, list[int]], bool] | None = None
+        self.may_retire: MayRemove | None = None
         """Protects AOF segments that the archive still needs."""
-        self._made = 0
+        self.purpose = Purpose.BACKUP
+        """Of the running snapshot."""
+        self.compaction = Compaction(settings)
+        self._made = self._compactions = self._first_needed_segment = 0
 
     def open(self) -> None:
         """Find the newest snapshot on disk. Raises DamagedFile, OSError."""
@@ -66,6 +71,21 @@ class Snapshots:
         numbers = snapshot_numbers(self._folder)
         self.last = read_manifest(self._folder, numbers[-1]) if numbers else None
         self._region.store(Word.SNAPSHOTTING, 0)
+        self.is_owed = self.is_recovering
+        self.compaction.note_snapshot(self.last, 0, None)
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the result of a point-in-time recovery is yet to be saved."""
+        return self._settings.saves_first and not self._has_lineage()
+
+    def _has_lineage(self) -> bool:
+        return self.last is not None and self.last.lineage == self._region.word(Word.LINEAGE)
+
+    def has_all(self, log_ends: list[int]) -> bool:
+        """Whether nothing has changed since the newest snapshot."""
+        ends = [shard.end for shard in self.last.shards] if self.last else []
+        return self._has_lineage() and ends == log_ends and not self.times.records
 
     @property
     def last_number(self) -> int:
@@ -80,11 +100,14 @@ class Snapshots:
         directory: DirectorySnapshot,
         reader: _engine.Reader,
         fields: dict[str, Any],
-        on_finished: Callable[[], None] | None,
+        purpose: Purpose,
+        on_finished: Callable[[], None],
     ) -> None:
         """`fields` go into the manifest. `on_finished` runs before anybody hears of the snapshot."""
         number = max([*snapshot_numbers(self._folder), self.last_number]) + 1
+        self.purpose = Purpose.RECOVERY if self.is_recovering else purpose
         fields = fields | {
+            "purpose": self.purpose,
             "instance": self._settings.instance,
             "lineage": self._region.word(Word.LINEAGE),
             "is_spread": directory.table.is_spread,
@@ -127,15 +150,24 @@ class Snapshots:
         self._region.store(Word.LAST_SNAPSHOT_MS, manifest.ended_ms)
         self.times.made()
         self._made += 1
-        if self._on_finished is not None:
-            self._on_finished()
+        self._compactions += manifest.purpose == Purpose.COMPACTION
+        self._on_finished()
         result = {"number": manifest.number, "bytes": manifest.bytes, "keys": manifest.keys}
         self._log.info("snapshot finished", **result, seconds=round(time.monotonic() - began, 3))
         try:
-            retire(OS_FILES, self._folder, self._settings.snapshot_keep, self.may_retire)
+            self._first_needed_segment = retire(
+                OS_FILES, self._folder, self._settings.snapshot_keep, self.may_retire
+            )
         except (OSError, DamagedFile) as error:
             self._log.warning("old snapshots and logs could not be removed", reason=str(error))
         self._answer(result)
+
+    def trim_log(self) -> None:
+        """Remove the segments that only waited for their upload."""
+        try:
+            trim_log(OS_FILES, self._folder, self._first_needed_segment, self.may_retire)
+        except OSError as error:
+            self._log.warning("old logs could not be removed", reason=str(error))
 
     def drop(self, reason: str) -> None:
         """End the running snapshot, if there is one, as a failure."""
@@ -151,6 +183,7 @@ class Snapshots:
         self._log.error("snapshot failed", reason=reason)
         self.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
         self.times.failed(self.retry_at)
+        self.compaction.note_failure(time.monotonic())
         self._answer(ShmcacheError(f"snapshot failed: {reason}"))
 
     def _answer(self, result: Any) -> None:
@@ -170,6 +203,7 @@ class Snapshots:
                 "expected_bytes": used_bytes,
                 "seconds": time.monotonic() - self.job.began,
                 "permille": walk.permille,
+                "purpose": str(self.purpose),
             }
         if self.last is not None:
             names = "number", "began_ms", "ended_ms", "bytes", "keys"
@@ -179,6 +213,9 @@ class Snapshots:
             "last_snapshot": last,
             "making": making,
             "made": self._made,
+            "compactions": self._compactions,
+            "rewrite_percentage": self.compaction.percentage,
+            "rewrite_min_bytes": self.compaction.min_bytes,
             "snapshot_overdue": self.times.is_overdue(time.monotonic()),
             "save_points": self.times.save_points,
             "snapshot_every_ms": self._settings.snapshot_every_ms,

@@ -183,6 +183,8 @@ def keeper_settings(config: Config, plan: Plan) -> KeeperSettings:
         aof=options.aof,
         aof_refuses=options.aof_on_error == "refuse",
         aof_segment_bytes=options.aof_segment_size,
+        rewrite_percentage=options.auto_aof_rewrite_percentage,
+        rewrite_min_bytes=options.auto_aof_rewrite_min_size,
         snapshot_every_ms=options.snapshot_every,
         snapshot_after_writes=options.snapshot_after_writes,
         snapshot_keep=options.snapshot_keep,

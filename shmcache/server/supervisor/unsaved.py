@@ -39,7 +39,11 @@ def settle(keeper: Child) -> str:
     except ShmcacheError as error:
         return "" if keeper.exit_code == exit_codes.STOPPED else str(error)
     with contextlib.closing(region):
-        owes = region.state != State.OFF or settings["saves_last"] or region.word(Word.SNAPSHOTTING)
+        saves = any(
+            settings[name]
+            for name in ("saves_last", "snapshot_every_ms", "snapshot_after_writes", "save_points")
+        )
+        owes = region.state != State.OFF or saves or region.word(Word.SNAPSHOTTING)
         if owes and not has_finished(keeper):
             region.store_unsaved(keeper.error or "the keeper process was killed before it had written them")
         cause = region.text(Text.SNAPSHOT_ERROR) if region.word(Word.UNSAVED) else ""

@@ -22,8 +22,6 @@ ACCEPTED: Final = _table("""
     aof-rewrite-incremental-fsync yes
     aof-timestamp-enabled no
     aof-use-rdb-preamble yes
-    auto-aof-rewrite-min-size 67108864
-    auto-aof-rewrite-percentage 100
     close-on-replica-write yes
     cluster-allow-pubsubshard-when-down yes
     cluster-allow-reads-when-down no

@@ -1,5 +1,6 @@
 """Replication and the end of the server: asked of the processes that do it."""
 
+import contextlib
 from typing import Any
 
 from ....client.requests.shards import command_steps
@@ -133,6 +134,10 @@ async def shutdown(client: Connection, args: list[bytes]) -> Any:
         raise CommandFailed("ERR", "No shutdown in progress.")
     if "SAVE" in options:
         await client.gateway.administration.save(wait=True)
+    elif "NOSAVE" in options and client.gateway.administration.has_keeper():
+        # A keeper that hangs must not prevent the stop.
+        with contextlib.suppress(ShmcacheError):
+            await client.gateway.administration.call_keeper("no_save", RESP_TIMEOUT_S)
     await client.gateway.administration.call_supervisor("stop")
     return NO_REPLY
 

@@ -156,7 +156,7 @@ def _memory(client: Connection, shards: list[Any]) -> dict[str, Any]:
 async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
     status = await client.gateway.administration.keeper_status_or_empty()
     last, aof, making = status.get("last_snapshot") or {}, status.get("aof") or {}, status.get("making") or {}
-    is_basing = aof.get("state") == "basing"
+    is_rewriting = aof.get("state") == "basing" or making.get("purpose") == "compaction"
     permille = making.get("permille", 0)
     making_s = int(making.get("seconds", -1))
     fields = {
@@ -180,12 +180,12 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "rdb_last_load_keys_expired": 0,
         "rdb_last_load_keys_loaded": 0,
         "aof_enabled": int(bool(aof)),
-        "aof_rewrite_in_progress": int(is_basing),
+        "aof_rewrite_in_progress": int(is_rewriting),
         "aof_rewrite_scheduled": 0,
         "aof_last_rewrite_time_sec": -1,
-        "aof_current_rewrite_time_sec": making_s if is_basing else -1,
+        "aof_current_rewrite_time_sec": making_s if is_rewriting else -1,
         "aof_last_bgrewrite_status": "ok",
-        "aof_rewrites": 0,
+        "aof_rewrites": status.get("compactions", 0),
         "aof_rewrites_consecutive_failures": 0,
         "aof_last_write_status": "err" if aof.get("state") in ("full", "failed") else "ok",
         "aof_last_cow_size": 0,
@@ -193,8 +193,9 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "module_fork_last_cow_size": 0,
     }
     if aof:
-        size = aof["segment_bytes"]
-        fields |= {"aof_current_size": size, "aof_base_size": 0, "aof_pending_rewrite": 0, "aof_buffer_length": 0, "aof_pending_bio_fsync": 0, "aof_delayed_fsync": 0}
+        base = aof.get("base_bytes", 0)
+        size = base + aof.get("log_bytes", aof["segment_bytes"])
+        fields |= {"aof_current_size": size, "aof_base_size": base, "aof_pending_rewrite": 0, "aof_buffer_length": 0, "aof_pending_bio_fsync": 0, "aof_delayed_fsync": 0}
     return fields
 
 
