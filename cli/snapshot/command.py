@@ -237,10 +237,10 @@ def restore(
 def _explain(folder: Path, until: str) -> None:
     """Nothing has to be moved for a moment: a start with --until finds its snapshot and cuts the log by itself."""
     from shmcache.config import load
-    from shmcache.persistence.recovery import find_restore
+    from shmcache.persistence.point_in_time import find_restore_at
 
     moment = load({"until": until}, environ={}).persistence.until
-    found = find_restore(folder, moment)
+    found = find_restore_at(folder, moment)
     if found is None:
         raise ConfigError(f"no snapshot or AOF in {folder}")
     source = f"snapshot {found.snapshot.number}" if found.snapshot else "the beginning of the AOF"
@@ -248,5 +248,5 @@ def _explain(folder: Path, until: str) -> None:
     print(
         f"recovery to {_moment(moment)} reads {source}{log}. No preparation is needed; run:\n"
         f"  shmcache serve --cold --until {until} --data-dir {folder} ...\n"
-        "This start saves a new snapshot of that state. Later writes stay in the directory until retention removes them, and are never loaded."
+        "This start saves a new snapshot of that state. Later writes stay in the directory until retention removes them, so you can try another time."
     )

@@ -19,6 +19,7 @@ from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
 from .archive import Archive, NoSuchObject, file_crc32
 from .archived_slots import outdated_slots, send_slots
+from .libraries import changes_among, logged_changes
 from .retention import choose_kept
 from .segments import FOLDER as LOG_FOLDER
 from .segments import segment_path
@@ -186,6 +187,8 @@ class Archiver:
     def _send_segment(self, archive: Archive, number: int) -> None:
         try:
             with self._claimed(archive, segment_name(number), segment_path(self._folder, number)):
+                for name in logged_changes(self._folder, [number]):
+                    self._send(archive, name, self._folder / name, may_replace=True)
                 self._send(archive, segment_name(number), segment_path(self._folder, number), may_replace=False)
         except FileNotFoundError:
             # A snapshot has retired it meanwhile.
@@ -286,7 +289,8 @@ class Archiver:
             self._delete(archive, names)
         if kept.first_segment or not segments:
             self._delete(archive, outdated_slots(self._there, kept.snapshots[0].last_ms))
-        self._delete(archive, [segment_name(number) for number in segments if number < kept.first_segment])
+        unneeded = [number for number in segments if number < kept.first_segment]
+        self._delete(archive, [*changes_among(self._there, unneeded), *map(segment_name, unneeded)])
 
     def _delete(self, archive: Archive, names: list[str]) -> None:
         for name in names:

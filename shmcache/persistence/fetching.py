@@ -11,15 +11,17 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES
 from .archive import Archive, NoSuchObject, file_crc32
-from .archiving import numbers_in, segment_name, snapshot_name
+from .archiving import archived_manifest, numbers_in, segment_name, snapshot_name
 from .files import OS_FILES, Files, write_synced
+from .libraries import changes_among
+from .point_in_time import choose_snapshot, find_restore_at
 from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
 from .snapshots import MANIFEST, Manifest, snapshot_numbers
@@ -68,25 +70,24 @@ def _make_plan(archive: Archive, until_ms: int) -> Plan:
     """The newest snapshot (from before `until_ms`) and all log from there. Raises ArchiveError, ConfigError, DamagedFile."""
     names = archive.list()
     finished, _, segments = numbers_in(names)
-    manifest, text, oldest_ms = None, b"", 0
-    for number in reversed(finished):
-        text = archive.read(snapshot_name(number))
-        manifest = Manifest.parse(text, f"{archive.url}/{snapshot_name(number)}")
-        oldest_ms = manifest.last_ms
-        if not until_ms or manifest.last_ms <= until_ms:
-            break
-        manifest = None
-    if manifest is None and segments[:1] != [1]:
-        if not finished:
-            raise ArchiveError(f"{archive.url}: there is no snapshot")
-        raise ConfigError(f"no snapshot in {archive.url} is from before that time: the oldest has data up to {time_text(oldest_ms)}")
+    if not finished and segments[:1] != [1]:
+        raise ArchiveError(f"{archive.url}: there is no snapshot")
+    if until_ms:
+        manifest = choose_snapshot([archived_manifest(archive, number) for number in finished], segments, until_ms, archive.url)
+    else:
+        manifest = archived_manifest(archive, finished[-1]) if finished else None
+    text = archive.read(snapshot_name(manifest.number)) if manifest else b""
+    if manifest and manifest.number != finished[-1] and manifest.first_segment not in (0, *segments):
+        # A compaction has removed its log, and the time is the snapshot's own.
+        manifest = replace(manifest, first_segment=0)
+        text = manifest.dump()
     first = manifest.first_segment if manifest else 1
     wanted = [number for number in segments if number >= first] if first else []
     expected = list(range(first, wanted[-1] + 1)) if wanted else [first] if first else []
     for number in expected:
         if number not in wanted:
             raise ArchiveError(f"{archive.url}/{segment_name(number)}: this segment of the log is missing")
-    needed = {segment_name(number): names[segment_name(number)] for number in wanted}
+    needed = {name: names[name] for name in (*map(segment_name, wanted), *changes_among(names, wanted))}
     if manifest is not None:
         for part in manifest.shards:
             name = snapshot_name(manifest.number, part.file)
@@ -134,6 +135,13 @@ class Fetching:
             plan = fresh
             self._write_plan(plan)
             self._fetch_all(plan)
+        if self._until_ms and is_empty(self._folder):
+            try:
+                find_restore_at(self._into, self._until_ms, where=plan.url)
+            except ConfigError:
+                # The next attempt may need other files, and would not fetch into a directory with data.
+                shutil.rmtree(self._into)
+                raise
         self._move(plan)
         seconds = time.monotonic() - self._began
         self._log.info("restored from the archive", bytes=plan.bytes, seconds=round(seconds, 1), bytes_per_s=int(self._fetched / max(seconds, 1e-3)))
@@ -223,6 +231,9 @@ class Fetching:
         if crc32 is not None:
             if file_crc32(path, self._note_verified) != crc32:
                 raise DamagedFile(where, 0, "its checksum does not match the manifest")
+            return
+        if not name.endswith(".aof"):
+            # Function libraries are checked when they are read, which needs the key.
             return
         try:
             found = scan(path)

@@ -2,6 +2,7 @@
 
     DATA_DIR/libraries            the newest, written whenever they change
     a snapshot's manifest         the same bytes in base64, as they were when it was begun: so they go where the snapshot goes
+    log/SEGMENT.libraries-TIME    each change, by Unix millisecond: it goes where its segment goes
 
 What they say themselves is not looked at here: bytes in, the same bytes out.
 """
@@ -9,13 +10,17 @@ What they say themselves is not looked at here: bytes in, the same bytes out.
 import base64
 import binascii
 import io
+import re
 import secrets
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 from ..errors import DamagedFile
 from .blocks import BlockKind, BlockReader, BlockWriter, Cipher, FileKind, Head
 from .files import Files, replace_durably
+from .segments import FOLDER as LOG_FOLDER
+from .segments import segment_path
 from .snapshots import Manifest
 
 NAME: Final = "libraries"
@@ -68,3 +73,19 @@ def load(folder: Path, cipher: Cipher | None) -> tuple[bytes, str] | None:
     except FileNotFoundError:
         return None
     return unpack(packed, str(folder / NAME), cipher)
+
+
+def log_change(files: Files, folder: Path, segment: int, time_ms: int, data: bytes, cipher: Cipher | None) -> None:
+    """Add them to the append-only file. Raises OSError."""
+    replace_durably(files, segment_path(folder, segment).with_suffix(f".{NAME}-{time_ms:013d}"), pack(data, cipher))
+
+
+def changes_among(names: Iterable[str], segments: Iterable[int], until_ms: int = 0) -> list[str]:
+    """The logged changes of these segments, oldest first. `names` are relative to a data directory or an archive."""
+    wanted, matches = set(segments), (re.fullmatch(rf"{LOG_FOLDER}/(\d+)\.{NAME}-(\d+)", name) for name in names)
+    return sorted(one[0] for one in matches if one and int(one[1]) in wanted and (not until_ms or int(one[2]) <= until_ms))
+
+
+def logged_changes(folder: Path, segments: Iterable[int], until_ms: int = 0) -> list[str]:
+    """As `changes_among`, in a data directory."""
+    return changes_among((f"{LOG_FOLDER}/{path.name}" for path in (folder / LOG_FOLDER).glob(f"*.{NAME}-*")), segments, until_ms)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from .. import _engine
-from ..errors import ConfigError, DamagedFile, WrongKey
+from ..errors import DamagedFile, WrongKey
 from ..limits import RESTORE_AHEAD_ALL_BYTES, RESTORE_AHEAD_BYTES
 from ..protocol.shm.replication import Followed
 from ..protocol.shm.slot_table import SlotTable
@@ -139,16 +139,15 @@ def time_text(unix_ms: int) -> str:
         return f"{unix_ms / 1000:.3f}"
 
 
-def find_restore(folder: Path, until_ms: int = 0, cipher: Cipher | None = None) -> Restore | None:
-    """The newest state (not later than `until_ms`) that the folder holds; None if it holds nothing.
-
-    Raises ConfigError if there is nothing from before `until_ms`, DamagedFile if what there is does not fit together.
-    """
+def find_restore(folder: Path, *, cipher: Cipher | None = None) -> Restore | None:
+    """The newest state that the folder holds; None if it holds nothing. Raises DamagedFile if its files do not fit together."""
     manifests = [read_manifest(folder, number) for number in snapshot_numbers(folder)]
+    return restore_from(folder, manifests[-1] if manifests else None, cipher)
+
+
+def restore_from(folder: Path, snapshot: Manifest | None, cipher: Cipher | None) -> Restore | None:
+    """As `find_restore`, beginning with this snapshot, or with the first segment."""
     numbers = segment_numbers(folder)
-    snapshot = next((m for m in reversed(manifests) if not until_ms or m.last_ms <= until_ms), None)
-    if snapshot is None and manifests and numbers[:1] != [1]:
-        raise ConfigError(f"no snapshot in {folder} is from before that time: the oldest has data up to {time_text(manifests[0].last_ms)}")
     if snapshot is None:
         if numbers and numbers[0] != 1:
             with open_segment(segment_path(folder, numbers[0]), cipher) as (meta, _):
@@ -156,9 +155,9 @@ def find_restore(folder: Path, until_ms: int = 0, cipher: Cipher | None = None) 
                     # The snapshot that was to make sense of it was never finished: nothing was said to be on the disk yet.
                     return None
         segments = _chain(folder, numbers, 1, cipher) if numbers else []
-        return Restore(folder, None, tuple(segments), until_ms) if segments else None
+        return Restore(folder, None, tuple(segments)) if segments else None
     segments = _chain(folder, numbers, snapshot.first_segment, cipher) if snapshot.first_segment else []
-    return Restore(folder, snapshot, tuple(segments), until_ms)
+    return Restore(folder, snapshot, tuple(segments))
 
 
 def _chain(folder: Path, numbers: list[int], first: int, cipher: Cipher | None) -> list[int]:

@@ -321,7 +321,8 @@ def close_torn(files: Files, path: Path, cipher: Cipher | None = None) -> tuple[
     with closing(files.open(path)) as file:
         if found.torn is not None:
             file.truncate(found.end)
-        head = Head(BlockKind.END, 0, 0, 0, 0, 0, time_ms=found.last_ms, synced_to=found.end)
+        # Later writes may be missing, so the marker has the last record's time (point_in_time.py).
+        head = Head(BlockKind.END, 0, 0, 0, 0, 0, time_ms=found.last_stamp >> 16, synced_to=found.end)
         writer = BlockWriter(found.file_id, 0, cipher, found.blocks)
         # What is left of it is synced before a block says so.
         file.sync()

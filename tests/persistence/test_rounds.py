@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from shmcache.persistence.blocks import Codec
+from shmcache.persistence.point_in_time import find_restore_at
 from shmcache.persistence.recovery import find_restore, load
 from shmcache.persistence.segments import open_segment, segment_numbers, segment_path
 from shmcache.persistence.snapshots import snapshot_numbers
@@ -151,7 +152,7 @@ def test_a_moment_in_the_past_leaves_it_out_everywhere_or_nowhere(life: Life) ->
     life.keeper.kill()
     read_back(life.folder, life.shards)
     for until, expected in ((moment - 1, [None, None]), (moment, [b"1", b"1"])):
-        restore = find_restore(life.folder, until)
+        restore = find_restore_at(life.folder, until)
         assert restore is not None
         with contextlib.closing(Shards(2)) as again:
             for shard, owner in enumerate(again.owners):

@@ -70,6 +70,8 @@ class RestoreSettings(Part):
     """0: none."""
     segments: tuple[int, ...]
     until_ms: int
+    rewound_ms: int = 0
+    """Going back to an earlier state counts as a write at this time."""
     forbidden_slots: str = ""
     """The data are refused if they have keys of these slots."""
 

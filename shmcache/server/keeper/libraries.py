@@ -1,5 +1,6 @@
 """Libraries of functions and the disk."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
 class KeptLibraries:
     """Puts them on the disk when they have changed, and into snapshots."""
 
-    def __init__(self, settings: KeeperSettings, cipher: Cipher | None, log: Any) -> None:
+    def __init__(self, settings: KeeperSettings, cipher: Cipher | None, log: Any, on_change: Callable[[bytes], None]) -> None:
+        """`on_change` may raise OSError, and is then called again."""
+        self._on_change = on_change
         self._folder, self._cipher, self._log = Path(settings.data_dir), cipher, log
         self._watched = Watched(LibrariesFile(settings.folder, settings.instance, settings.gid))
         self._due = 0.0
@@ -47,6 +50,7 @@ class KeptLibraries:
             if self._watched.data == self._saved or self._watched.file.version() is None:
                 return
             count = len(check(self._watched.data))
+            self._on_change(self._watched.data)
             save(OS_FILES, self._folder, self._watched.data, self._cipher)
         except (OSError, ValueError) as error:
             self._due = now + PERSISTENCE_RETRY_MS / 1000

@@ -108,7 +108,7 @@ class Keeper:
         self._reader = open_reader(snapshot)
         prepare_folder(self._folder)
         self._snapshots.open()
-        self._libraries = KeptLibraries(self._settings, self._cipher, self._log)
+        self._libraries = KeptLibraries(self._settings, self._cipher, self._log, self._log_libraries)
         folder, name = self._settings.folder, self._settings.instance
         self._worker_bells = [str(bell_path(folder, name, f"w{shard}")) for shard in range(self._shards)]
         self._aof: Appender | None = None
@@ -194,6 +194,7 @@ class Keeper:
     def _finish(self) -> None:
         """The workers have ended: go on until the disk has everything, or does not take it."""
         self._follow_syncs()
+        self._libraries.keep(time.monotonic())
         snapshots = self._snapshots
         purpose = snapshots.purpose if snapshots.job is not None else Purpose.STOP
         if self._aof is None:
@@ -270,6 +271,11 @@ class Keeper:
 
     def _total(self, name: str) -> int:
         return sum(self._reader.shard_info(shard)[name] for shard in range(self._shards))
+
+    def _log_libraries(self, data: bytes) -> None:
+        self._snapshots.times.records += 1
+        if self._aof is not None:
+            self._aof.append_libraries(data)
 
     def _keep_epoch(self, now: float) -> None:
         """Save the epoch after a promotion; a failure is tried again."""

@@ -1,6 +1,7 @@
 """Where the data of a start come from: the regions in /dev/shm, else the disk, else nowhere."""
 
 import contextlib
+import time
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -13,8 +14,9 @@ from ....persistence.epoch import saved_epoch
 from ....persistence.files import OS_FILES
 from ....persistence.libraries import NAME as LIBRARIES
 from ....persistence.libraries import load as load_libraries
-from ....persistence.libraries import of_manifest
+from ....persistence.libraries import logged_changes, of_manifest, unpack
 from ....persistence.origin import is_of, is_restored, join
+from ....persistence.point_in_time import find_restore_at
 from ....persistence.recovery import (
     FETCHING,
     NOWHERE,
@@ -50,6 +52,8 @@ class Found:
     restore: Restore | None = None
     followed: Followed | None = None
     """Of data from an archive: the logs that they are a state of, and at which positions."""
+    rewound_ms: int = 0
+    """When an operator's restore to an earlier state was loaded; 0: this start is none."""
     is_complete: bool = False
     """Every shard of the earlier run is still in /dev/shm."""
 
@@ -61,7 +65,7 @@ class Found:
         """Have a worker begin with these data."""
         restore, found = None, self.restore
         if found is not None:
-            restore = RestoreSettings(snapshot=found.snapshot.number if found.snapshot else 0, segments=tuple(found.segments), until_ms=found.until_ms)
+            restore = RestoreSettings(snapshot=found.snapshot.number if found.snapshot else 0, segments=tuple(found.segments), until_ms=found.until_ms, rewound_ms=self.rewound_ms)
         primary = config.replication.replica_of if self.begins_as_replica(config) else ""
         return replace(worker, create=worker.shard not in self.warm, restore=restore, replica_of=primary)
 
@@ -129,7 +133,7 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
     if _fetch(config, folder, log, steps):
         check_keys(folder, cipher)
     scan = close_open_segments(OS_FILES, folder, cipher, log)
-    restore = find_restore(folder, until_ms, cipher)
+    restore = find_restore_at(folder, until_ms, cipher) if until_ms else find_restore(folder, cipher=cipher)
     if replaces_later and restore is None and any(item.name.endswith(".data") for item in list_objects(plan.instance)):
         raise ConfigError(f"until: {folder} has no snapshot or append-only file to recover from; the data in /dev/shm are kept")
     if trouble is not None:
@@ -145,7 +149,8 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
             "loading data from disk", snapshot=restore.snapshot.number if restore.snapshot else None, segments=len(restore.segments),
             until_ms=until_ms, log_ends_ms=scan.last_ms if scan is not None else None,
         )  # fmt: skip
-    return Found(frozenset(), restore, followed_from(restore, scan) if restore else None)
+    rewound_ms = time.time_ns() // 1_000_000 if until_ms or is_restored(folder) else 0
+    return Found(frozenset(), restore, followed_from(restore, scan) if restore else None, rewound_ms)
 
 
 def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
@@ -161,7 +166,7 @@ def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
         raise ConfigError(f"restore: a restore from {begun} into {folder} is not finished: specify --restore {begun} again, or empty the directory")
     if url and (begun or is_empty(folder)):
         Fetching(url, folder, OS_FILES, log, config.persistence.until, steps.begin("download")).run()
-        # Of whatever was here before; those of the archive are in its snapshot.
+        # Of whatever was here before; those of the archive are in its snapshot and its log.
         (folder / LIBRARIES).unlink(missing_ok=True)
         return True
     if url:
@@ -193,14 +198,15 @@ def _bring_back(folder: Path, file: LibrariesFile, restore: Restore | None, ciph
 
 def _on_disk(folder: Path, restore: Restore | None, cipher: Cipher | None) -> bytes | None:
     """None if the disk knows of none."""
-    snapshot = restore.snapshot if restore is not None else None
-    if restore is not None and restore.until_ms and snapshot is not None:
-        # Those in the folder may be of later.
-        return of_manifest(snapshot, cipher) or NONE
-    found = load_libraries(folder, cipher)
-    if found is not None:
+    restore = restore or Restore(folder, None, ())
+    # An earlier release's append-only file without a snapshot has only the newest.
+    goes_back = bool(restore.until_ms and (restore.snapshot or logged_changes(folder, restore.segments)))
+    if not goes_back and (found := load_libraries(folder, cipher)) is not None:
         return found[0]
-    return of_manifest(snapshot, cipher) if snapshot is not None else None
+    for name in logged_changes(folder, restore.segments, restore.until_ms)[-1:]:
+        return unpack((folder / name).read_bytes(), str(folder / name), cipher)[0]
+    data = of_manifest(restore.snapshot, cipher) if restore.snapshot else None
+    return data or (NONE if goes_back or is_restored(folder) else None)
 
 
 def begin_as_replica(config: Config, plan: Plan, found: Found) -> None:
