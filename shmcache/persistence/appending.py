@@ -52,11 +52,12 @@ class Appender:
         log: Any,
         made_durable: Callable[[], None],
         is_spread: bool = False,
+        instance: str = "",
     ) -> None:
         """`policy`: no, everysec or always. `made_durable` is called when more is on the disk."""
         self._files, self._folder, self._region, self._shards = files, folder, region, shards
         self.policy, self._segment_bytes, self._cipher, self._log = policy, segment_bytes, cipher, log
-        self._made_durable, self._is_spread = made_durable, is_spread
+        self._made_durable, self._is_spread, self._instance = made_durable, is_spread, instance
         self._writer: SegmentWriter | None = None
         self._stuck: Frames = []
         """What could not be written, the rest of a round: it comes first when there is space again."""
@@ -159,7 +160,7 @@ class Appender:
         self._due = 0.0
 
     def _open(self, number: int, continues: bool, starts: dict[int, int], follows: str) -> None:
-        meta = SegmentMeta(number, self._region.word(Word.LINEAGE), continues, starts, follows=follows, is_spread=self._is_spread)
+        meta = SegmentMeta(number, self._region.word(Word.LINEAGE), continues, starts, follows=follows, is_spread=self._is_spread, instance=self._instance)
         self._writer = SegmentWriter.create(self._files, self._folder, meta, BlockWriter(secrets.token_bytes(16), 0, self._cipher))
 
     # --- frames -------------------------------------------------------------------------------------

@@ -13,21 +13,29 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
 from .archive import Archive, NoSuchObject, file_crc32
+from .archive_layout import (
+    HEADER_BYTES,
+    HistoryEnd,
+    archived_manifest,
+    history_at,
+    history_url,
+    last_begun,
+    mark_complete,
+    numbers_in,
+    segment_name,
+    snapshot_name,
+)
 from .archived_slots import outdated_slots, send_slots
 from .libraries import changes_among, logged_changes
+from .origin import SLOTS_FILE
 from .retention import choose_kept
-from .segments import FOLDER as LOG_FOLDER
 from .segments import segment_path
-from .snapshots import FOLDER as SNAPSHOT_FOLDER
 from .snapshots import MANIFEST, Manifest, read_manifest, snapshot_folder
-
-_COMPARED_BYTES: Final = 64 << 10
-"""Of the beginning of two files: more than any header that differs only behind it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,46 +46,25 @@ class Wanted:
     """Ended ones."""
     snapshots: tuple[int, ...] = ()
     """Finished ones."""
-
-
-def segment_name(number: int) -> str:
-    """In the archive."""
-    return f"{LOG_FOLDER}/{segment_path(Path(), number).name}"
-
-
-def snapshot_name(number: int, file: str = MANIFEST) -> str:
-    """In the archive."""
-    return f"{SNAPSHOT_FOLDER}/{number:010d}/{file}"
-
-
-def archived_manifest(archive: Archive, number: int) -> Manifest:
-    """Raises ArchiveError, DamagedFile."""
-    return Manifest.parse(archive.read(snapshot_name(number)), f"{archive.url}/{snapshot_name(number)}")
-
-
-def numbers_in(names: dict[str, int]) -> tuple[list[int], list[int], list[int]]:
-    """Snapshots with a manifest, snapshots with any file, segments: their numbers in order."""
-    manifests, anything, segments = set(), set(), set()
-    for name in names:
-        match name.split("/"):
-            case ["snapshots", number, file] if number.isdigit():
-                anything.add(int(number))
-                if file == MANIFEST:
-                    manifests.add(int(number))
-            case ["log", file] if file.endswith(".aof") and file[:-4].isdigit():
-                segments.add(int(file[:-4]))
-    return sorted(manifests), sorted(anything), sorted(segments)
+    has_keys: bool = True
+    """Whether these files restore any. A new history replaces the newest backup only if so."""
 
 
 class Archiver:
     """The thread, and what it has done. Its errors are in `status`; they stop nothing else."""
 
     def __init__(
-        self, folder: Path, url: str, *, keep: int, verify: bool, log: Any, prepare: Callable[[], None] = lambda: None
+        self, folder: Path, url: str, *, keep: int, verify: bool, log: Any, instance: str = "", prepare: Callable[[], None] = lambda: None
     ) -> None:
         """`keep`: snapshots; `verify`: read everything back; `prepare` is called first, in the thread."""
         self._folder, self._url, self._keep, self._verify, self._log, self._prepare = folder, url, keep, verify, log, prepare
+        self._instance, self._started_ms = instance, time.time_ns() // 1_000_000
+        self._history: int | None = None
         self._archive: Archive | None = None
+        """Of that history."""
+        self._offered_at: float | None = None
+        self._taken_at: float | None = None
+        """Of the oldest offer that the thread has not taken, and of the oldest that it has not finished."""
         self._there: dict[str, int] = {}
         self._segments: frozenset[int] = frozenset()
         self._snapshots: dict[int, Manifest] = {}
@@ -96,6 +83,7 @@ class Archiver:
         """This is what is on disk now."""
         with self._condition:
             self._wanted, self._is_new = wanted, True
+            self._offered_at = self._offered_at or time.monotonic()
             self._condition.notify_all()
 
     def has_segment(self, number: int) -> bool:
@@ -111,8 +99,12 @@ class Archiver:
     def status(self) -> dict[str, Any]:
         wanted = self._wanted
         segments = [number for number in wanted.segments if number not in self._segments]
+        since = self._taken_at or self._offered_at
         return {
             "url": self._url,
+            "history_url": history_url(self._url, self._history or 0),
+            "lag_s": round(time.monotonic() - since, 1) if since else 0,
+            "is_failing": bool(self.last_error),
             "state": "waiting" if self.last_error else "archiving" if self._working or self._is_new else "idle",
             "doing": self._doing,
             "snapshot": max(self._snapshots, default=0),
@@ -136,11 +128,12 @@ class Archiver:
                 if not self._is_new:
                     return
                 wanted, self._is_new, self._working = self._wanted, False, True
+                self._taken_at, self._offered_at = self._taken_at or self._offered_at, None
             try:
                 self._carry_out(wanted)
                 if self.last_error:
                     self._log.info("archive uploads work again", url=self._url)
-                self.last_error, pause = "", ARCHIVE_RETRY_S
+                self.last_error, self._taken_at, pause = "", None, ARCHIVE_RETRY_S
             except Exception as error:
                 # Whatever it is, the data are on disk and the instance serves.
                 if str(error) != self.last_error:
@@ -160,29 +153,46 @@ class Archiver:
 
     def _carry_out(self, wanted: Wanted) -> None:
         if self._archive is None:
-            archive = Archive(self._url, retries=1, create=True)
+            self._root = Archive(self._url, retries=1, create=True)
+            self._history = self._choose_history() if self._history is None else self._history
+            archive = Archive(history_url(self._url, self._history), retries=1, create=True)
             self._there = archive.list()
             self._archive = archive
+        history, newest = self._history or 0, history_at(self._root)
         # First, so that no segment with the drop of moved keys is there without the new owners.
-        has_slots = self._send_slots(self._archive)
+        if history == newest:
+            self._send_slots()
         for number in wanted.segments:
             if number not in self._segments:
                 self._send_segment(self._archive, number)
         for number in wanted.snapshots[-self._keep :]:
             if number > max(self._snapshots, default=0):
                 self._send_snapshot(self._archive, number)
-        if not has_slots:
-            self._send_slots(self._archive)
+        is_restorable = wanted.snapshots[-1] in self._snapshots if wanted.snapshots else 1 in self._segments
+        if history > newest and wanted.has_keys and is_restorable:
+            self._send_slots()
+            mark_complete(self._root, history)
         self._retire(self._archive)
+        if history < newest:
+            raise ArchiveError(f"another instance named {self._instance!r} has begun a newer history in {self._url}: give each instance its own prefix")
 
-    def _send_slots(self, archive: Archive) -> bool:
-        """False if the archive is not known to hold this instance's data, which the file describes."""
-        finished, _, segments = numbers_in(self._there)
-        is_own = max(finished, default=0) in self._snapshots or max(segments, default=0) in self._segments
-        if not is_own and (finished or segments):
-            return False
-        send_slots(archive, self._there, self._folder)
-        return True
+    def _choose_history(self) -> int:
+        """The newest, if the files on disk continue it, else a new one. Raises ArchiveError for another instance's archive."""
+        begun, complete = last_begun(self._root), history_at(self._root)
+        for history in dict.fromkeys([begun, complete]):
+            end = HistoryEnd(Archive(history_url(self._url, history), retries=1, create=True))
+            if end.is_continued_by(self._folder) or (end.is_empty and history == complete):
+                return history
+        if not end.instance or end.instance != self._instance:
+            raise _of_others(self._root, "")
+        history = max(self._started_ms, begun + 1)
+        self._log.warning("the data on disk do not continue the archive: beginning a new history", url=history_url(self._url, history))
+        return history
+
+    def _send_slots(self) -> None:
+        """They are named by their time, so all histories share them."""
+        if (self._folder / SLOTS_FILE).exists():
+            send_slots(self._root, self._root.list(SLOTS_FILE) if self._history else self._there, self._folder)
 
     def _send_segment(self, archive: Archive, number: int) -> None:
         try:
@@ -232,7 +242,7 @@ class Archiver:
             return
         claim = f"{name}.claim"
         with path.open("rb") as file:
-            own = hashlib.sha256(file.read(_COMPARED_BYTES)).hexdigest().encode()
+            own = hashlib.sha256(file.read(HEADER_BYTES)).hexdigest().encode()
 
         def check() -> None:
             if archive.read(claim) != own:
@@ -255,7 +265,7 @@ class Archiver:
         size = path.stat().st_size
         there = self._there.get(name)
         if there is not None:
-            compared = min(there, size, _COMPARED_BYTES)
+            compared = min(there, size, HEADER_BYTES)
             with path.open("rb") as file:
                 is_same = archive.read(name, 0, compared) == file.read(compared) if compared else there == size
             if is_same and there == size:
@@ -304,6 +314,6 @@ def _nothing() -> None:
 
 def _of_others(archive: Archive, name: str) -> ArchiveError:
     return ArchiveError(
-        f"{archive.url}/{name} belongs to other data and is not replaced: another instance, or an earlier "
-        "run of this one, uses this archive. Give each instance its own prefix, or start with --restore"
+        f"{archive.url}/{name} belongs to other data and is not replaced: another instance "
+        "uses this archive. Give each instance its own prefix, or start with --restore"
     )

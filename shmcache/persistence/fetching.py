@@ -18,7 +18,15 @@ from typing import Any, Final
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES
 from .archive import Archive, NoSuchObject, file_crc32
-from .archiving import archived_manifest, numbers_in, segment_name, snapshot_name
+from .archive_layout import (
+    HEADER_BYTES,
+    archived_manifest,
+    history_at,
+    history_url,
+    numbers_in,
+    segment_name,
+    snapshot_name,
+)
 from .files import OS_FILES, Files, write_synced
 from .libraries import changes_among
 from .point_in_time import choose_snapshot, find_restore_at
@@ -28,7 +36,6 @@ from .snapshots import MANIFEST, Manifest, snapshot_numbers
 
 _PLAN: Final = "plan.json"
 _PART: Final = ".part"
-_HEADER_BYTES: Final = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +47,7 @@ class Plan:
     sizes: dict[str, int]
     manifest: str
     """The snapshot's, as it is in the archive; empty: there is none."""
+    history: int = 0
 
     @property
     def bytes(self) -> int:
@@ -107,7 +115,7 @@ class Fetching:
     ) -> None:
         """`progress` gets the bytes fetched, to be fetched, and verified. Raises ArchiveError, ConfigError."""
         self._progress, self._verified = progress, 0
-        self._archive = Archive(url, retries=ARCHIVE_RETRIES)
+        self._root = self._archive = Archive(url, retries=ARCHIVE_RETRIES)
         self._folder, self._into, self._files, self._log, self._until_ms = folder, folder / FETCHING, files, log, until_ms
         self._lock = threading.Lock()
         self._failed = threading.Event()
@@ -117,19 +125,21 @@ class Fetching:
     def run(self) -> Plan:
         """Raises ArchiveError, ConfigError, DamagedFile, OSError; done again, it goes on."""
         plan = _read_plan(self._folder)
-        if plan is not None and (plan.url, plan.until_ms) != (self._archive.url, self._until_ms):
+        if plan is not None and (plan.url, plan.until_ms) != (self._root.url, self._until_ms):
             raise ConfigError(
                 f"restore: a restore from {plan.url} (until {time_text(plan.until_ms) if plan.until_ms else 'the end'}) is not finished: repeat it "
                 f"with the same options, or remove {self._into}"
             )
         is_resumed = plan is not None
+        self._history = plan.history if plan else history_at(self._root, self._until_ms)
+        self._archive = Archive(history_url(self._root.url, self._history), retries=ARCHIVE_RETRIES)
         plan = plan or self._begin()
-        self._log.info("restoring from the archive", url=plan.url, objects=len(plan.sizes), bytes=plan.bytes, resumed=is_resumed)
+        self._log.info("restoring from the archive", url=self._archive.url, objects=len(plan.sizes), bytes=plan.bytes, resumed=is_resumed)
         try:
             self._fetch_all(plan)
         except (NoSuchObject, DamagedFile):
             # The archive may have retired it since the plan was made, or somebody has put a whole one there.
-            fresh = _make_plan(self._archive, self._until_ms)
+            fresh = self._plan()
             if fresh == plan:
                 raise
             plan = fresh
@@ -147,8 +157,11 @@ class Fetching:
         self._log.info("restored from the archive", bytes=plan.bytes, seconds=round(seconds, 1), bytes_per_s=int(self._fetched / max(seconds, 1e-3)))
         return plan
 
+    def _plan(self) -> Plan:
+        return replace(_make_plan(self._archive, self._until_ms), url=self._root.url, history=self._history)
+
     def _begin(self) -> Plan:
-        plan = _make_plan(self._archive, self._until_ms)
+        plan = self._plan()
         shutil.rmtree(self._into, ignore_errors=True)
         self._into.mkdir(mode=0o700)
         self._write_plan(plan)
@@ -252,7 +265,7 @@ class Fetching:
         if following not in sizes:
             return False
         header = self._into / (following + ".header")
-        write_synced(OS_FILES, header, self._archive.read(following, 0, min(_HEADER_BYTES, sizes[following])))
+        write_synced(OS_FILES, header, self._archive.read(following, 0, min(HEADER_BYTES, sizes[following])))
         with open_segment(header) as (meta, _):
             return not meta.continues
 

@@ -57,6 +57,8 @@ class SegmentMeta:
     """Id of the file that it goes on from: a segment of another instance that was put in its place is found out."""
     is_spread: bool = False
     """Of the slot table that the shards had."""
+    instance: str = ""
+    """Its writer's name; earlier releases do not say it."""
 
     def to_json(self) -> dict[str, Any]:
         starts = {str(shard): position for shard, position in self.starts.items()}
@@ -67,7 +69,7 @@ class SegmentMeta:
             "starts": starts,
             "created_ms": self.created_ms or time.time_ns() // 1_000_000,
             "follows": self.follows,
-        } | ({"is_spread": True} if self.is_spread else {})
+        } | ({"is_spread": True} if self.is_spread else {}) | ({"instance": self.instance} if self.instance else {})
 
     @classmethod
     def from_json(cls, data: dict[str, Any], name: str) -> "SegmentMeta":
@@ -75,7 +77,7 @@ class SegmentMeta:
         try:
             starts = {int(shard): int(position) for shard, position in data["starts"].items()}
             number, lineage, created_ms = int(data["number"]), int(data["lineage"]), int(data["created_ms"])
-            return cls(number, lineage, bool(data["continues"]), starts, created_ms, str(data.get("follows", "")), data.get("is_spread") is True)
+            return cls(number, lineage, bool(data["continues"]), starts, created_ms, str(data.get("follows", "")), data.get("is_spread") is True, str(data.get("instance", "")))
         except (KeyError, TypeError, ValueError, AttributeError, OverflowError):
             raise DamagedFile(name, 0, "the header does not describe a log segment") from None
 

@@ -395,7 +395,7 @@ def test_slot_owners_go_only_to_the_archive_of_their_data(copied: Path, tmp_path
         archiver = Archiver(folder, f"file://{archive}", keep=2, verify=False, log=structlog.get_logger())
         archiver.offer(Wanted())
         archiver.stop(60)
-        assert (archiver.last_error, (archive / "slots").exists()) == ("", is_sent)
+        assert (not archiver.last_error, (archive / "slots").exists()) == (is_sent, is_sent)
 
 
 def test_the_slot_owners_of_the_oldest_snapshot_are_kept() -> None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +22,8 @@ _NICE: Final = 10
 class KeeperArchive:
     """What an instance with `--archive` does beside its snapshots and its log."""
 
-    def __init__(self, settings: KeeperSettings, log: Any) -> None:
+    def __init__(self, settings: KeeperSettings, log: Any, has_keys: Callable[[], bool]) -> None:
+        self._has_keys = has_keys
         self._folder = Path(settings.data_dir)
         self._every_s = settings.archive_every_ms / 1000
         self._archiver = Archiver(
@@ -30,6 +32,7 @@ class KeeperArchive:
             keep=settings.archive_keep,
             verify=settings.archive_verify,
             log=log,
+            instance=settings.instance,
             prepare=lambda: os.setpriority(os.PRIO_PROCESS, 0, _NICE),
         )
         self._seen: tuple[int, int] | None = None
@@ -62,7 +65,7 @@ class KeeperArchive:
 
     def _offer(self, open_segment: int) -> None:
         ended = tuple(number for number in segment_numbers(self._folder) if number != open_segment)
-        self._archiver.offer(Wanted(ended, tuple(snapshot_numbers(self._folder))))
+        self._archiver.offer(Wanted(ended, tuple(snapshot_numbers(self._folder)), self._has_keys()))
 
     def has_advanced(self) -> bool:
         """Whether a segment has been archived since the last call."""

@@ -122,7 +122,7 @@ class Keeper:
             # Its library is only loaded where it is needed.
             from .archive import KeeperArchive
 
-            self._archive = KeeperArchive(self._settings, self._log)
+            self._archive = KeeperArchive(self._settings, self._log, self._has_saved_keys)
             self._snapshots.may_retire = self._archive.may_retire
         self._tailers = Tailers(snapshot, self._reader)
         if starts is None or not self._tailers.open(starts):
@@ -142,6 +142,7 @@ class Keeper:
             self._shards,
             policy=policy,
             is_spread=self._layout.table.is_spread,
+            instance=self._settings.instance,
             segment_bytes=self._settings.aof_segment_bytes,
             cipher=self._cipher,
             log=self._log,
@@ -268,6 +269,13 @@ class Keeper:
         if aof is None or not (aof.is_based and aof.takes) or self._snapshots.times.is_set:
             return False
         return self._snapshots.compaction.is_due(now, aof.file_bytes, partial(self._total, "used_bytes"))
+
+    def _has_saved_keys(self) -> bool:
+        """Whether the files on disk are those of the present data, and these are not empty."""
+        if self._aof is not None:
+            return self._aof.is_based and self._total("keys") > 0
+        last = self._snapshots.last
+        return last is not None and last.keys > 0 and not self._snapshots.is_recovering
 
     def _total(self, name: str) -> int:
         return sum(self._reader.shard_info(shard)[name] for shard in range(self._shards))

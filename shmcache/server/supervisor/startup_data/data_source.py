@@ -42,6 +42,7 @@ from ..plan import Plan
 from ..progress import Steps
 from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
 from .resharding import repair, reshard, undo_half_set_aside
+from .restored_slots import has_no_backup_yet
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +166,9 @@ def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
     if begun and not url:
         raise ConfigError(f"restore: a restore from {begun} into {folder} is not finished: specify --restore {begun} again, or empty the directory")
     if url and (begun or is_empty(folder)):
+        if not begun and has_no_backup_yet(config):
+            log.warning("this instance's archive has no backup yet: nothing is restored", restore=url)
+            return False
         Fetching(url, folder, OS_FILES, log, config.persistence.until, steps.begin("download")).run()
         # Of whatever was here before; those of the archive are in its snapshot and its log.
         (folder / LIBRARIES).unlink(missing_ok=True)

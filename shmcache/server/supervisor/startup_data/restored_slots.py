@@ -9,7 +9,7 @@ from ....config import Config
 from ....errors import ArchiveError, DamagedFile
 from ....limits import ARCHIVE_RETRIES
 from ...common.slots_file import Provenance
-from ..node_names import restore_url
+from ..node_names import archive_url, restore_url
 from ..regions import list_objects
 
 
@@ -27,6 +27,8 @@ def restored_provenance(config: Config, log: Any) -> Provenance | None:
     from ....persistence.fetching import is_empty, unfinished
 
     if not is_empty(Path(options.data_dir)) and not unfinished(Path(options.data_dir)):
+        return None
+    if has_no_backup_yet(config):
         return None
     if (data := read_slots(Archive(url, retries=ARCHIVE_RETRIES), options.until)) is None:
         return None
@@ -53,6 +55,24 @@ def restored_provenance(config: Config, log: Any) -> Provenance | None:
             ):
                 own = replace(own, owners=other.owners)
     return own
+
+
+def has_no_backup_yet(config: Config) -> bool:
+    """Whether `--restore` names this instance's own archive, and that can be read and has no data.
+
+    Any other empty archive is probably a wrong URL. Raises ArchiveError, ConfigError.
+    """
+    from ....persistence.archive import Archive
+    from ....persistence.archive_layout import history_at, numbers_in
+
+    url, options = restore_url(config), config.persistence
+    if url != archive_url(config) or options.until:
+        return False
+    # A missing directory may be a disk that is not mounted. Only a node's subdirectory is made.
+    Archive(options.archive, retries=ARCHIVE_RETRIES)
+    archive = Archive(url, retries=ARCHIVE_RETRIES, create=True)
+    finished, _, segments = numbers_in(archive.list())
+    return not (finished or segments or history_at(archive))
 
 
 def _has_warm_data(config: Config) -> bool:
