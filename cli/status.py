@@ -71,7 +71,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         found["cluster"] = cluster
     if found["state"] == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:
         found |= _import(first["endpoints"])
-    return found | _disk(name) | (_use(name) if found["running"] else {})
+    return found | _disk(name) | (_use(name) if found["running"] else {}) | (_backups(name) if found["state"] == "serving" else {})
 
 
 def _stalled_s(region: str, now_s: float) -> int:
@@ -129,6 +129,24 @@ def _disk(name: str) -> dict[str, Any]:
     return {} if state is State.OFF else {"aof": {"state": state.name.lower(), "trouble": trouble}}
 
 
+def _backups(name: str) -> dict[str, Any]:
+    """Nothing if the instance has no keeper."""
+    from shmcache.observation.backups import backup_troubles
+
+    from .common.folder import keeper_call
+
+    try:
+        keeper = keeper_call(name, "status", timeout=1.0)
+    except (InstanceNotFound, LayoutMismatch):
+        return {}
+    except (ShmcacheError, OSError):
+        return {"backup_troubles": ["the keeper, which writes the backups, does not answer"]}
+    troubles = list(backup_troubles(keeper))
+    if keeper.get("snapshot_overdue"):
+        troubles.append(f"a snapshot is overdue: {shown(keeper['last_error']) or 'it is slow'}")
+    return {"backup_troubles": troubles} | ({"archive": keeper["archive"]} if keeper["archive"] else {})
+
+
 def _relay(name: str) -> dict[str, Any]:
     """The relay's status, or only an `error`."""
     from .replication import relay_call
@@ -178,6 +196,8 @@ def as_text(found: dict[str, Any]) -> str:
         *(f"  {progress_line(progress)}" for progress in found.get("progress", ())),
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
+        *([f"  archive {shown(archive['url'])}, {archive.get('lag_s', 0):.0f} s behind the disk"] if (archive := found.get("archive")) else []),
+        *(f"  WARNING {trouble}" for trouble in found.get("backup_troubles", ())),
         f"  router  {shown(' '.join(found['router_endpoints'])) or 'none'}",
     ]
     if "started_by" in found:

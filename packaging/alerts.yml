@@ -50,6 +50,19 @@ groups:
         annotations:
           summary: "The append-only file of {{ $labels.instance }} is in state {{ $labels.state }}, so writes do not reach the disk. Run `shmcache doctor`."
 
+      - alert: ShmcacheAofGap
+        expr: shmcache_aof_gap == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The append-only file of {{ $labels.instance }} has a gap, so new writes are not durable. Run `shmcache doctor`."
+
+      - alert: ShmcacheArchiveBehind
+        expr: shmcache_archive_failing == 1 or shmcache_archive_lag_seconds > 900
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Uploads to the archive of {{ $labels.instance }} fail or are late. Run `shmcache doctor`."
+
       - alert: ShmcacheSnapshotOverdue
         expr: shmcache_snapshot_overdue == 1
         for: 10m

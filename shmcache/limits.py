@@ -718,6 +718,8 @@ ARCHIVE_RETRY_S: Final = 1.0
 ARCHIVE_RETRY_S_MAX: Final = 60.0
 ARCHIVE_SLOTS_LOOK_S: Final = 0.05
 """How often at most a keeper with an archive checks whether the slot owners have changed."""
+ARCHIVE_LATE_S: Final = 900.0
+"""An archive counts as old when a finished file has waited so long for its upload."""
 ARCHIVE_STOP_S: Final = 5.0
 """At an ordered stop: how long the keeper waits for the last segment to be archived."""
 ARCHIVE_HELD_SEGMENTS_MAX: Final = 128

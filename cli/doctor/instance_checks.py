@@ -3,12 +3,13 @@
 import bisect
 import math
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from shmcache._engine import taken_bytes_max
 from shmcache.limits import HISTORY_STALL_S, LOOKUP_STALL_S, REPLICA_BEHIND_S
+from shmcache.observation.backups import backup_troubles
 
 from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
 
@@ -208,6 +209,14 @@ def check_snapshot(instance: str, keeper: Mapping[str, Any]) -> Check:
         finding = f"overdue: {keeper['last_error'] or 'the snapshot is slow'}"
         return Check(name, "warn", finding, "fix the cause, then save a snapshot", command_for(instance, "snapshot save"))
     return Check(name, "ok", f"{len(keeper['snapshots'])} on disk")
+
+
+def check_backups(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
+    name = f"backups of {instance}"
+    if troubles := "; ".join(backup_troubles(keeper)):
+        yield Check(name, "fail", troubles, "check the disk and the archive's store; the keeper retries by itself", command_for(instance, "status"))
+    elif archive := keeper.get("archive"):
+        yield Check(name, "ok", f"the archive is {archive.get('lag_s', 0):.0f} s behind the disk")
 
 
 def check_replication(instance: str, relay: Mapping[str, Any]) -> Check:

@@ -153,6 +153,7 @@ class Running:
             yield from node_checks(self.name, read_status(self.name) or vitals.cluster)
         if self._keeper:
             yield checks.check_snapshot(self.name, self._keeper)
+            yield from checks.check_backups(self.name, self._keeper)
         if not self._processes or not _sees_cgroups_of(self._pid):
             finding = "not visible from here: limits and disk are not checked"
             advice = "run doctor as the instance's user, in its container (podman exec)"

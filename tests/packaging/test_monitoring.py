@@ -63,6 +63,9 @@ CASES = [
     ("NoStandby", 6, 7, {"shmcache_cluster_has_standby": "0x10", "shmcache_cluster_has_lease": "1x10", "shmcache_cluster_nodes": "1x4 2x5"}),
     ("NoEtcd", 6, 7, {"shmcache_cluster_has_etcd": "1 0 0 1 1 0x5", 'shmcache_up{process="agent"}': "1x10"}),
     ("ProcessDown", 0, 9, {"shmcache_cluster_has_etcd": "0x10", 'shmcache_up{process="agent"}': "0x10"}),
+    ("AofGap", 1, 2, {"shmcache_aof_gap": "0 0 1"}),
+    ("ArchiveBehind", 7, 8, {"shmcache_archive_failing": "0 1 0 1x9"}),
+    ("ArchiveBehind", 20, 21, {"shmcache_archive_lag_seconds": "0+60x30"}),
     ("NodeSuperseded", 1, 2, {"shmcache_cluster_superseded": "0 0 1"}),
     # The loss is there at the first scrape, and the alert ends after an hour.
     ("WritesLost", 63, 3, {"shmcache_cluster_last_loss_writes": "_x3 7x70", "shmcache_cluster_last_loss_time_seconds": "_x3 150x70"}),

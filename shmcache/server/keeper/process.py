@@ -86,6 +86,8 @@ class Keeper:
         self._move: MoveSave | None = None
         self.overtaken = 0
         self._may_save_last = True
+        self._has_gap = False
+        """Until the next base: the append-only file has missed writes."""
 
     # --- the beginning ------------------------------------------------------------------------------
     def start(self, stop: StopFlag) -> bool:
@@ -126,6 +128,7 @@ class Keeper:
             self._snapshots.may_retire = self._archive.may_retire
         self._tailers = Tailers(snapshot, self._reader)
         if starts is None or not self._tailers.open(starts):
+            self._has_gap = starts is not None or self._region.state == State.BASING
             self._rebase("the files on disk do not match the data in memory")
         if self._snapshots.is_recovering and self._snapshots.job is None:
             self._begin_snapshot("the data were recovered to a point before the newest on disk")
@@ -340,6 +343,7 @@ class Keeper:
         if self._aof is None:
             self._tailers.open({})
         else:
+            self._has_gap = True
             self._rebase(f"the log of shard {shard} has a gap")
 
     def _ring_workers(self) -> None:
@@ -420,6 +424,7 @@ class Keeper:
             return
         self._snapshots.compaction.note_snapshot(self._snapshots.last, self._aof.file_bytes, self._total("used_bytes"))
         if is_base:
+            self._has_gap = False
             self._aof.based()
             self._tell_workers()
 
@@ -531,7 +536,7 @@ class Keeper:
         """For operators: what is on disk, what is being done."""
         aof, compaction = None, self._snapshots.compaction
         if self._aof is not None:
-            aof = self._aof.status() | {"log_bytes": compaction.log_bytes(self._aof.file_bytes), "base_bytes": compaction.base_bytes}
+            aof = self._aof.status() | {"log_bytes": compaction.log_bytes(self._aof.file_bytes), "base_bytes": compaction.base_bytes, "has_gap": self._has_gap}
         return {
             "instance": self._settings.instance,
             "data_dir": str(self._folder),

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
 from ...observation import cluster_text
+from ...observation.backups import backup_troubles
 from ...observation.cluster_status import move_progress
 from ...observation.shares import total_memory_bytes
 from ...protocol.shown import shown
@@ -182,6 +183,7 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
     yield from troubles.values()
     if disk and disk["aof"] in ("full", "failed"):
         yield f"writes do not reach the disk (aof {disk['aof']}){cause}"
+    yield from backup_troubles(figures.keeper or {})
     if figures.relay and figures.relay.get("paused"):
         yield f"writes wait for a {'planned failover' if figures.cluster else 'switchover'}"
     for who, when in reading.restarts.items():

@@ -173,6 +173,9 @@ def _run(config: Config, launch: Launch | None) -> int:
 
         def announce(keys: int, lacks_data: str) -> None:
             warning = _warn_of_last_stop(config, bool(found.warm), log)
+            if found.has_gap and not warning:
+                log.error("the append-only file has a gap; the writes after it are lost")
+                warning = " (INCOMPLETE: the append-only file has a gap, and the writes after it are lost)"
             source = (found.text(keys) if keys else found.why_empty(config)) + warning
             recorder.begin(f"{source}; {plan.workers} worker(s), {format_size(config.memory.memory)}", not keys)
             if launch:

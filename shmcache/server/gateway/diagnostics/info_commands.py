@@ -187,7 +187,7 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "aof_last_bgrewrite_status": "ok",
         "aof_rewrites": status.get("compactions", 0),
         "aof_rewrites_consecutive_failures": 0,
-        "aof_last_write_status": "err" if aof.get("state") in ("full", "failed") else "ok",
+        "aof_last_write_status": "err" if aof.get("state") in ("full", "failed") or aof.get("has_gap") else "ok",
         "aof_last_cow_size": 0,
         "module_fork_in_progress": 0,
         "module_fork_last_cow_size": 0,

@@ -27,7 +27,7 @@ from ....persistence.recovery import (
     followed_from,
     prepare_folder,
 )
-from ....persistence.segments import segment_numbers
+from ....persistence.segments import Scan, segment_numbers
 from ....persistence.snapshots import snapshot_numbers
 from ....protocol.shm.directory import SHARDS_MAX
 from ....protocol.shm.names import persistence_name
@@ -55,6 +55,8 @@ class Found:
     """Of data from an archive: the logs that they are a state of, and at which positions."""
     rewound_ms: int = 0
     """When an operator's restore to an earlier state was loaded; 0: this start is none."""
+    has_gap: bool = False
+    """The append-only file had restarted, and the snapshot for that never finished."""
     is_complete: bool = False
     """Every shard of the earlier run is still in /dev/shm."""
 
@@ -151,7 +153,16 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
             until_ms=until_ms, log_ends_ms=scan.last_ms if scan is not None else None,
         )  # fmt: skip
     rewound_ms = time.time_ns() // 1_000_000 if until_ms or is_restored(folder) else 0
-    return Found(frozenset(), restore, followed_from(restore, scan) if restore else None, rewound_ms)
+    return Found(frozenset(), restore, followed_from(restore, scan) if restore else None, rewound_ms, not rewound_ms and _has_gap(restore, scan))
+
+
+def _has_gap(restore: Restore | None, last: Scan | None) -> bool:
+    """Whether the last segment is newer than all that is loaded."""
+    if last is None or restore is None:
+        return last is not None
+    if restore.segments:
+        return restore.segments[-1] < last.meta.number
+    return restore.snapshot is not None and restore.snapshot.ended_ms < last.meta.created_ms
 
 
 def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
