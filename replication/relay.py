@@ -149,6 +149,10 @@ class Relay:
                 done = nothing
         elif configured and self.identity.role == "primary":
             self._log.warning("ignoring --replica-of: this instance was promoted and stays the primary", replica_of=configured, epoch=self.identity.epoch)
+        if self.identity.role == "primary" and self.identity.syncing and not self._settings.peers:
+            # An earlier release allowed that start. The keeper saves nothing while the sync counts as running.
+            self.region.store(Word.STALE_MARKS, 1)
+            self.update_identity(syncing=False)
         if self.identity.role == "replica":
             self.follow(self.identity.upstream)
         elif self.identity.followed and not self._settings.peers:

@@ -57,6 +57,7 @@ from .startup_data.data_source import (
     add_region,
     begin_as_replica,
     find_data,
+    refuse_incomplete_primary,
     restore_epoch,
     restore_libraries,
     sign_off,
@@ -144,6 +145,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             # Before the data, so that no interrupted start leaves them without it.
             joined.restored.store(config.persistence.data_dir)
         found = find_data(config, plan, log, steps, forbidden_in_memory(config, joined))
+        refuse_incomplete_primary(config, plan, found)
         settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
         if joined is not None:
             check_partial_data(config, found, joined)

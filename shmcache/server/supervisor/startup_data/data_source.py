@@ -224,6 +224,18 @@ def _on_disk(folder: Path, restore: Restore | None, cipher: Cipher | None) -> by
     return data or (NONE if goes_back or is_restored(folder) else None)
 
 
+def refuse_incomplete_primary(config: Config, plan: Plan, found: Found) -> None:
+    """Omitting `--replica-of` promotes a replica, so the rule of `promote` applies. Raises ConfigError."""
+    if not found.warm or config.replication.replica_of or config.cluster.cluster:
+        return
+    with contextlib.suppress(InstanceNotFound, LayoutMismatch), contextlib.closing(ReplicationRegion.open(plan.instance)) as region:
+        if (identity := region.identity()) and identity.syncing and identity.configured:
+            raise ConfigError(
+                f"replica_of: this replica stopped during a full sync, so its data are incomplete: start it with --replica-of {identity.configured}. "
+                "Then `shmcache promote --accept-loss` keeps these data as they are. With --cold it loads its data directory instead, or starts empty"
+            )
+
+
 def begin_as_replica(config: Config, plan: Plan, found: Found) -> None:
     """A replica that begins with its primary's snapshot asks for the log from there, not for a copy of everything. Before the relay starts."""
     if not found.begins_as_replica(config):
