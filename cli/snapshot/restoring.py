@@ -8,12 +8,12 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from shmcache.errors import ConfigError
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.files import OS_FILES, write_synced
 from shmcache.persistence.libraries import NAME as LIBRARIES
+from shmcache.persistence.locking import ASIDE
 from shmcache.persistence.origin import say_restored
 from shmcache.persistence.segments import FOLDER as LOG
 from shmcache.persistence.segments import segment_numbers, segment_path
@@ -27,8 +27,6 @@ from shmcache.persistence.snapshots import (
     snapshot_numbers,
     verify_shard,
 )
-
-ASIDE: Final = "aside"
 
 
 @dataclass(frozen=True, slots=True)

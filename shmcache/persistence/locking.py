@@ -3,14 +3,21 @@
 import contextlib
 import fcntl
 import os
+import stat
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from ..errors import ConfigError
+from .origin import FILE as ORIGIN_FILE
+from .segments import FOLDER as LOG_FOLDER
+from .snapshots import FOLDER as SNAPSHOT_FOLDER
 
 FILE: Final = "lock"
+ASIDE: Final = "aside"
+"""Where `snapshot restore` moves newer files."""
+_CHANGED_BY_COMMANDS: Final = frozenset({FILE, ASIDE, ORIGIN_FILE, LOG_FOLDER, SNAPSHOT_FOLDER})
 _NAME_BYTES_MAX: Final = 200
 _TRIES: Final = 10
 _PAUSE_S: Final = 0.02
@@ -42,12 +49,31 @@ def hold_folder(folder: Path, who: str) -> int:
 
 @contextlib.contextmanager
 def folder_held(folder: Path, who: str) -> Iterator[None]:
-    """The same for a while. Raises ConfigError, OSError."""
+    """The same for a command that changes a stopped instance's files. Raises ConfigError, OSError."""
     fd = hold_folder(folder, who)
     try:
         yield
     finally:
-        os.close(fd)
+        try:
+            _keep_owner(folder)
+        finally:
+            os.close(fd)
+
+
+def _keep_owner(folder: Path) -> None:
+    """Give the files that root has made to the service's user, who could not read them otherwise."""
+    if os.geteuid() or not (folder / LOG_FOLDER).is_dir() or not (owner := (folder / LOG_FOLDER).stat()).st_uid:
+        return
+    for parent, directories, files, parent_fd in os.fwalk(root := str(folder.resolve())):
+        if parent == root:
+            # The directory may hold other files of root, such as a key or lost+found.
+            directories[:], files[:] = ([name for name in names if name in _CHANGED_BY_COMMANDS] for names in (directories, files))
+        for name in (*directories, *files):
+            # That user could have planted a link to another file of root.
+            with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+                stack.callback(os.close, fd := os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_fd))
+                if not (found := os.fstat(fd)).st_uid and (stat.S_ISDIR(found.st_mode) or found.st_nlink == 1):
+                    os.fchown(fd, owner.st_uid, owner.st_gid)
 
 
 def holder_of(folder: Path) -> str:
