@@ -18,6 +18,7 @@ def register(app: typer.Typer) -> None:
     from .host.host_command import host
     from .host.observing import observing
     from .languages.command import languages
+    from .persistence.flood import flood
     from .report import report
     from .suite import add_suite
     from .traces.eviction_command import eviction
@@ -31,6 +32,7 @@ def register(app: typer.Typer) -> None:
     group.command("control-plane")(control_plane)
     group.command("eviction")(eviction)
     group.command("failover")(failover)
+    group.command("flood")(flood)
     group.command("host")(host)
     group.command("import")(following)
     group.command("languages")(languages)

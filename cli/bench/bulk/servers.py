@@ -6,23 +6,18 @@ import signal
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Self
 
 import psutil
 
 import shmcache
 from shmcache.persistence import segments, snapshots
-from shmcache.protocol.attach import open_tailer
-from shmcache.protocol.shm.persistence import PersistenceRegion, Row
 
 from ...common.connection import ControlChannel, call_process, process_endpoint
 from ..common.dataset import Dataset, WrongData
 from ..common.durable_servers import RedisServer
-from ..common.launcher import HOST, OPERATION_S_MAX, free_port, wait_for
+from ..common.launcher import HOST, OPERATION_S_MAX, free_port
 from ..common.temporary import Instance, snapshot_of, tcp_endpoint
-
-_AOF_LAG_BYTES_MAX: Final = 4 << 20
-"""A quarter of a write log with the default size."""
 
 
 class Ours(Instance):
@@ -42,6 +37,7 @@ class Ours(Instance):
             "log_level": "warning",
         }
         own |= {"data_dir": folder, "aof": "everysec" if aof else "off"} if saves else {}
+        own |= {"auto_aof_rewrite_percentage": 0} if aof else {}
         super().__init__(own | options, f"-{folder.name}", kill=True, own_session=True)
         self.client: Any = shmcache.Client(f"shm://{self.name}", timeout=60)
 
@@ -70,11 +66,9 @@ class Ours(Instance):
         return call_process(self.name, "keeper", call, arguments, OPERATION_S_MAX)
 
     def write_aof(self) -> None:
-        """Fill a server, never so far ahead of its keeper that a log overrun would cause a snapshot."""
         port = free_port()
         with Ours(self.folder, self._data, aof=True, resp=port, **self._options) as server:
-            with _aof_lag(server.name) as lag:
-                self._data.fill(port, lambda: wait_for("the AOF", lambda: lag() < _AOF_LAG_BYTES_MAX, 0.002))
+            self._data.fill(port)
             server.end(signal.SIGTERM)
         for number in snapshots.snapshot_numbers(self.folder):
             if snapshots.read_manifest(self.folder, number).keys:
@@ -105,20 +99,6 @@ class Ours(Instance):
 
     def memory_bytes(self) -> int:
         return int(self.client.info()["used_memory"])
-
-
-@contextlib.contextmanager
-def _aof_lag(name: str) -> Iterator[Callable[[], int]]:
-    """A function that gives the most bytes of one write log that are not in the AOF yet."""
-    with contextlib.ExitStack() as stack:
-        region = stack.enter_context(contextlib.closing(PersistenceRegion.open(name)))
-        logs = [
-            stack.enter_context(contextlib.closing(open_tailer(shard.log_name, "bench", None)))
-            for shard in snapshot_of(name).shards
-        ]
-        yield lambda: max(
-            log.position + log.lag_bytes - region.row(shard, Row.LOGGED) for shard, log in enumerate(logs)
-        )
 
 
 class Peer(RedisServer):

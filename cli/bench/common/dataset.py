@@ -1,7 +1,7 @@
 """Gigabytes of keys and values that are the same for every server, generated a batch at a time."""
 
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, Self
@@ -111,8 +111,8 @@ class Dataset:
             rows[:, -2 - width : -2] = self._values(first)
             yield rows
 
-    def fill(self, port: int, pace: Callable[[], object] = lambda: None) -> None:
-        """Write all keys to a Redis port, and call `pace` before each batch. Raises WrongData, OSError."""
+    def fill(self, port: int) -> None:
+        """Write all keys to a Redis port. Raises WrongData, OSError."""
         with socket.create_connection((HOST, port), WAIT_S_MAX) as server, server.makefile("rb") as replies:
 
             def receive(count: int) -> None:
@@ -123,7 +123,6 @@ class Dataset:
 
             unanswered = 0
             for rows in self.commands():
-                pace()
                 server.sendall(rows.data)
                 unanswered += len(rows)
                 due = max(0, unanswered - _IN_FLIGHT_BYTES // rows.shape[1])
