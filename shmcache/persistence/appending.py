@@ -423,6 +423,7 @@ class Appender:
             "state": self._region.state.name.lower(),
             "segment": self.segment,
             "segment_bytes": self._writer.size if self._writer is not None else 0,
+            "segment_has_records": self.has_records,
             "bytes": self.bytes,
             "syncs": self.syncs,
             "sync_p99_s": round(times[len(times) * 99 // 100], 6) if times else None,

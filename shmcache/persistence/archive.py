@@ -85,7 +85,8 @@ class Archive:
                 raise ArchiveError(f"{self.url}: {found}") from None
             raise NoSuchObject(f"{where}: there is no such object") from None
         except (BaseError, PermissionError) as error:
-            raise ArchiveError(f"{where}: {_text(error)}") from None
+            found = _text(error)
+            raise ArchiveError(f"{self.url if found == _CODES['NoSuchBucket'] else where}: {found}") from None
 
     def list(self, folder: str = "") -> dict[str, int]:
         """Names under a folder, and their sizes."""

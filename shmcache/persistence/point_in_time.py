@@ -71,7 +71,7 @@ def find_restore_at(
 
 
 def _log_end_ms(restore: Restore, cipher: Cipher | None) -> int:
-    """An end marker shows that nothing was written after the last record. Without one, writes may be missing."""
+    """Only an end marker shows that nothing was written after the last record."""
     for number in reversed(restore.segments):
         found = scan(segment_path(restore.folder, number), cipher)
         if end_ms := max(found.last_stamp >> 16, found.last_ms if found.is_whole else 0):

@@ -65,7 +65,7 @@ def wait_saved(node: RunningInstance) -> None:
         status = keeper_call(node, "status")
         aof, archive = status["aof"], status["archive"]
         is_archived = archive["state"] == "idle" and archive["segment"] == aof["segment"] - 1
-        return aof["state"] == "good" and aof["segment_bytes"] < 1000 and is_archived
+        return aof["state"] == "good" and not aof["segment_has_records"] and is_archived
 
     keeper_call(node, "sync")
     wait_until(is_saved, SETTLE_S, "the AOF and the uploads catch up")

@@ -176,7 +176,16 @@ class Lifecycle(BaseLifecycle):
             for packet in workload.packets(self.pick, 10):
                 client.ask(*packet)
         assert self.primary.stop() == 0
-        cli("snapshot", "restore", number, "--data-dir", self.primary.options["data_dir"])
+        key = self.primary.options.get("data_key_file", "")
+        cli(
+            "snapshot",
+            "restore",
+            number,
+            "--data-dir",
+            self.primary.options["data_dir"],
+            "--data-key-file",
+            key,
+        )
         self._start(self.primary)
 
     @event

@@ -4,6 +4,7 @@ import psutil
 import pytest
 
 import shmcache
+from shmcache.errors import Unavailable
 from shmcache.protocol.wire import control
 from tests.persistence.calls import keeper_call
 from tests.replication.pairs import pair, relay_pid, status, wait_caught_up, wait_equal
@@ -72,7 +73,7 @@ def test_a_late_write_names_the_cause_and_is_not_executed(options, process, caus
                 count += client.set(f"{{a}}{count}", VALUE)
 
         with stopped(primary.child_pid(process)):
-            with pytest.raises(shmcache.Unavailable, match=f"{cause} .*keep up .* shard 1; not executed"):
+            with pytest.raises(Unavailable, match=f"{cause} .*keep up .* shard 1; not executed"):
                 write()
             assert client.set("b", 1)
             assert client.execute_command("OBJECT", "ENCODING", "{a}0")

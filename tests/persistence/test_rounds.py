@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import secrets
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -139,7 +140,7 @@ def test_a_snapshot_alone_has_it_whole(life: Life, first: int) -> None:
 
 def test_a_moment_in_the_past_leaves_it_out_everywhere_or_nowhere(life: Life) -> None:
     """One shard's clock is ahead: its own stamps would say later."""
-    ahead = life.shards.reader.shard_info(0)["last_stamp"] + (5_000 << 16)
+    ahead = (time.time_ns() // 1_000_000 + 5_000) << 16
     owner = life.shards.owners[1]
     owner.begin_group()
     owner.prepare_group(99, 1, ahead, [0, 1])

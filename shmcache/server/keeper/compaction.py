@@ -28,7 +28,7 @@ class Compaction:
         self._check_at = 0.0
 
     def note_snapshot(self, manifest: Manifest | None, written: int, used_bytes: int | None) -> None:
-        """`used_bytes`: the memory in use, if it has just finished. Writes during a snapshot inflate its files."""
+        """`used_bytes`: the memory in use, if it has just finished. Writes inflate a running snapshot."""
         first, self._offset, self._check_at = manifest.first_segment if manifest else 0, -written, 0.0
         for number in segment_numbers(self._folder):
             with contextlib.suppress(OSError):

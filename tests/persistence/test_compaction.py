@@ -1,0 +1,114 @@
+"""The snapshots that the keeper makes by itself bound the disk, and displace no backup."""
+
+import json
+import os
+
+import pytest
+import redis
+
+import shmcache
+from shmcache.persistence.retention import choose_kept
+from shmcache.persistence.segments import segment_numbers
+from shmcache.persistence.snapshots import Manifest, Purpose, snapshot_numbers
+from tests.persistence.calls import begin_cold, keeper_call
+from tests.support import words
+from tests.support.instance import STOP_S_MAX, running_instance, wait_until
+from tests.support.small_disk import small_disk
+
+PURPOSES = {purpose[0]: purpose for purpose in Purpose}
+
+
+@pytest.mark.parametrize(
+    ("made", "kept", "first_segment"),
+    [
+        ("bbb", [2, 3], 2),
+        ("bbcc", [1, 2, 4], 4),
+        ("cb", [1, 2], 1),
+        ("cbb", [2, 3], 2),
+        ("bbss", [1, 2, 4], 0),
+        ("bsrs", [1, 2, 3, 4], 0),
+        ("bbrrr", [1, 2, 3, 4, 5], 0),
+        ("bbrb", [2, 3, 4], 2),
+    ],
+)
+def test_retention_with_two_backups(made, kept, first_segment):
+    """A letter is a snapshot's purpose. Snapshot N begins with segment N."""
+    manifests = [Manifest(n, "", 0, 0, 0, (), n, purpose=PURPOSES[one]) for n, one in enumerate(made, 1)]
+    found = choose_kept([Manifest.parse(one.dump(), "") for one in manifests], 2)
+    assert ([one.number for one in found.snapshots], found.first_segment) == (kept, first_segment)
+
+
+def execute(instance, *command):
+    with shmcache.connect(instance.url, timeout=60) as client:
+        return client.execute_command(*command)
+
+
+def overwrite(instance, megabytes):
+    """Returns the last value."""
+    for _ in range(megabytes):
+        for _ in range(8):
+            execute(instance, "SET", "key", value := os.urandom(128 << 10))
+        keeper_call(instance, "sync")
+        wait_until(lambda: not keeper_call(instance, "status")["making"])
+    return value
+
+
+def test_a_manual_snapshot_outlives_its_aof(tmp_path):
+    with running_instance(data_dir=tmp_path, aof="everysec", snapshot_keep=1) as instance:
+        execute(instance, "CONFIG", "SET", "auto-aof-rewrite-min-size", "1mb")
+        saved = overwrite(instance, 1)
+        number = keeper_call(instance, "save")["number"]
+        wait_until(lambda: overwrite(instance, 1) and snapshot_numbers(tmp_path)[-1] > number + 1)
+        last = overwrite(instance, 1)
+        assert instance.stop() == 0
+        assert len(snapshot_numbers(tmp_path)) <= 3
+        assert len(segment_numbers(tmp_path)) <= 2
+        assert words.shmcache("snapshot", "verify", "--data-dir", tmp_path).returncode == 0
+        assert execute(instance.start(), "GET", "key") == last
+        assert instance.stop() == 0
+        assert words.shmcache("snapshot", "restore", number, "--data-dir", tmp_path).returncode == 0
+        assert execute(instance.start(), "GET", "key") == saved
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{"snapshot_every": "1h"}, {"auto_aof_rewrite_percentage": 0}], ids=str)
+def test_the_whole_aof_can_stay(tmp_path, options):
+    with running_instance(data_dir=tmp_path, aof="no", auto_aof_rewrite_min_size=0, **options) as instance:
+        overwrite(instance, 20)
+        assert (snapshot_numbers(tmp_path), segment_numbers(tmp_path)) == ([], [1])
+
+
+@pytest.mark.slow
+def test_a_small_disk_is_compacted_before_it_is_full():
+    with small_disk(60 << 20) as disk, running_instance(data_dir=disk.folder, aof="everysec") as instance:
+        last = overwrite(instance, 100)
+        assert instance.stop() == 0
+        assert execute(instance.start(), "GET", "key") == last
+
+
+@pytest.mark.slow
+def test_a_stop_saves_unless_it_is_told_not_to(tmp_path):
+    options = {"snapshot_every": "1h", "snapshot_keep": 1, "resp": "127.0.0.1:0"}
+    with running_instance(data_dir=tmp_path, **options) as instance:
+        keeper_call(instance, "save")
+        stops = (
+            lambda: words.shmcache("stop", instance.name),
+            lambda: words.shmcache("stop", instance.name, "--no-save"),
+            lambda: redis.Redis(port=instance.resp_port, retry=None).shutdown(nosave=True),
+            lambda: instance.process.terminate(),
+        )
+        for letter, stop in zip("abcd", stops, strict=True):
+            execute(instance, "APPEND", "key", letter)
+            stop()
+            instance.process.wait(STOP_S_MAX)
+            assert instance.stop() == 0
+            begin_cold(instance)
+        assert (execute(instance, "GET", "key"), snapshot_numbers(tmp_path)) == (b"ad", [1, 3])
+
+
+@pytest.mark.slow
+def test_the_flood_benchmark_measures_every_row():
+    done = words.shmcache("bench", "flood", "--seconds", 1, "--workers", 2, "--replica", "--json")
+    assert done.returncode == 0, done.stderr
+    rows = json.loads(done.stdout)["rows"]
+    assert [row["value"] > 0 for row in rows if row["unit"] != "s"] == [True] * 4
