@@ -20,6 +20,7 @@ _REFUSING: Final = {"min-replicas-to-write": "1000", "min-replicas-max-lag": "10
 _NO_CLIENT: Final = (1 << 63) - 1
 _NEEDED_LATER: Final = ("CLIENT UNPAUSE", "SCAN 0", "DUMP key", "PEXPIRETIME key", "MEMORY USAGE key", "TIME")
 _HELD_SENTINEL: Final = re.compile(rb"^id=(\d+) .* name=sentinel-\w+-cmd .* flags=\w*b", re.MULTILINE)
+_HISTORIES: Final = re.compile(rb"^master_replid2?:(?!0+\b)(\w+)", re.MULTILINE)
 Settings = dict[str, dict[str, str]]
 """By node: its settings before the cutover."""
 
@@ -32,6 +33,8 @@ class Fence:
         self._nodes: dict[str, Node] = {}
         self._left_out: set[str] = set()
         self.settings: Settings = {}
+        self.histories: set[str] = set()
+        """The replication ids that the source's primaries have or had."""
 
     def close(self) -> None:
         for node in self._nodes.values():
@@ -55,6 +58,7 @@ class Fence:
 
     def prepare(self) -> None:
         """Check the permissions, and read the settings of the primaries and their replicas."""
+        replicas: list[Address] = []
         for primary in self.primaries():
             status, where = Status.of(primary), primary.address.shown
             if not status.is_primary:
@@ -68,9 +72,29 @@ class Fence:
             except (NotAuthorized, ImportFailed) as error:
                 needs = "the commands that docs/operations/following.md lists"
                 raise ImportFailed(f"the cutover needs {needs} at the source: {error}") from None
-            for host, port in status.replicas:
-                if (replica := primary.address.sibling(host, port)).shown not in self._left_out:
-                    self._tolerating(self._read_settings, self._node(replica))
+            self.histories.add(status.history)
+            replicas += [primary.address.sibling(host, port) for host, port in status.replicas]
+        for replica in replicas:
+            if replica.shown not in self._left_out and replica.shown not in self.settings:
+                self._tolerating(self._admit, self._node(replica))
+
+    def _admit(self, node: Node) -> None:
+        """A detached replica still has the source's id as its former one."""
+        status = Status.of(node)
+        if status.is_primary or status.history not in self.histories:
+            raise _foreign(node)
+        self._read_settings(node)
+
+    def _check_history(self, node: Node) -> None:
+        """Behind NAT, or after its reuse, an address leads to another server. A failover keeps one id."""
+        own = _histories(node)
+        if own & self.histories:
+            return
+        for primary in self.primaries():
+            with contextlib.suppress(Unavailable):
+                if own & _histories(primary):
+                    return
+        raise _foreign(node)
 
     def _read_settings(self, node: Node) -> None:
         if node.address.shown not in self.settings:
@@ -86,6 +110,8 @@ class Fence:
     def _tolerating(self, work: Callable[[Node], object], node: Node) -> None:
         """A failure at a primary is raised. A node that fails otherwise is named once, and then left out."""
         try:
+            if node not in self.primaries():
+                self._check_history(node)
             work(node)
         except ShmcacheError as error:
             if node in self.primaries():
@@ -155,6 +181,18 @@ class Fence:
             self._leave_out(node)
         elif shown in self.settings:
             self._set(node, self.settings[shown])
+
+
+def _histories(node: Node) -> set[str]:
+    """Its replication id, and the one before the latest failover."""
+    return {found.decode() for found in _HISTORIES.findall(node.call("INFO", "replication"))}
+
+
+def _foreign(node: Node) -> ImportFailed:
+    return ImportFailed(
+        f"the source has listed a replica as {node.address.shown}, but the server there is not a replica "
+        "with its replication id (NAT, or an unfinished full sync)"
+    )
 
 
 def _check_permissions(node: Node) -> None:

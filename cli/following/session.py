@@ -58,7 +58,7 @@ def abort(address: Address, sentinel: str, url: str | None, timeout: float, cons
             try:
                 source = stack.enter_context(contextlib.closing(Source(address, sentinel)))
                 fence = stack.enter_context(contextlib.closing(Fence(source, console.say)))
-                fence.settings = settings
+                fence.settings, fence.histories = settings, lock.state.histories
                 fence.restore()
             except ShmcacheError as error:
                 _say_commands(
@@ -100,6 +100,7 @@ class Session:
         lock = self._target.read_lock()
         if any(lock.tokens) or lock.state.settings is not None:
             _check_source(lock.state, self._name)
+            self._fence.histories = lock.state.histories
         if lock.state.settings is not None and (lock.state.is_written or not all(lock.tokens)):
             if lock.state.is_aborted:
                 raise ImportFailed("an --abort has not finished: repeat it")

@@ -85,6 +85,10 @@ class State:
     def needs_pause(self) -> bool:
         return self.settings is not None and not self.is_aborted
 
+    @property
+    def histories(self) -> set[str]:
+        return {position.history for position in (self.positions or {}).values()}
+
     @classmethod
     def parse(cls, note: bytes) -> "State":
         state = cls(**json.loads(note or b"{}"))
