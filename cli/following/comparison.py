@@ -22,7 +22,7 @@ from ..moving.loading import ImportFailed
 from ..moving.rdb import RdbKey
 from ..moving.reading import private_engine
 from ..moving.records import grouped
-from ..moving.redis_node import Node, Words
+from ..moving.redis_node import LENGTH_COMMANDS, Node, Words
 from .follower import Follower, Stream
 from .rewriting import key_text, loading
 from .source import Status, key_counts
@@ -30,14 +30,6 @@ from .target import Target
 
 _SKETCH: Final = b"HYLL"
 _SKETCH_MEMORY_BYTES: Final = 8 << 20
-_LENGTHS: Final = {
-    b"string": b"STRLEN",
-    b"hash": b"HLEN",
-    b"list": b"LLEN",
-    b"set": b"SCARD",
-    b"zset": b"ZCARD",
-    b"stream": b"XLEN",
-}
 _INFO: Final = ("INFO", "replication")
 
 
@@ -176,7 +168,7 @@ class Comparison:
     def _compare_length(self, stream: Stream, node: Node, database: int, key: bytes) -> None:
         """DUMP of this key would block the source for seconds, and might not fit into a reply."""
         self.keys += 1
-        length = _LENGTHS.get(_ask(node, database, [("TYPE", key)])[0], b"EXISTS")
+        length = LENGTH_COMMANDS.get(_ask(node, database, [("TYPE", key)])[0], b"EXISTS")
         reads = [(length, key), (b"PEXPIRETIME", key)]
         *theirs, info = _ask(node, database, [("MULTI",), *reads, _INFO, ("EXEC",)])[-1]
         if not self._follower.reach(stream, Status.parse(node.checked(info))):

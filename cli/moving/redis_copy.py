@@ -21,8 +21,8 @@ from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_
 from ..common.files import naming
 from .arrival import TargetState
 from .loading import Counts, Loader
-from .records import COLLECTIONS, LIBRARY, Record, moved
-from .redis_node import Address, redis
+from .records import COLLECTIONS, LIBRARY, Record, grouped, moved
+from .redis_node import LENGTH_COMMANDS, Address, redis
 from .redis_sentinel import refuse_sentinel
 
 if TYPE_CHECKING:
@@ -34,6 +34,9 @@ _RETRIES: Final = 3
 _PROBED_TOGETHER: Final = 16
 _NO_SUCH_COMMAND: Final = re.compile(r"unknown|unsupported|not (supported|implemented|available)|invalid command", re.IGNORECASE)
 _KINDS: Final = COLLECTIONS | {"string"}
+_GUESSED_ELEMENT_BYTES: Final = 256
+_GUESSED_BYTES_MIN: Final = IMPORT_BATCH_BYTES // 64
+"""A few elements can be large, so a batch has at most 64 values of unknown size."""
 
 
 @dataclass(slots=True)
@@ -225,8 +228,8 @@ class RedisSource:
     def records(self, keys: list[bytes]) -> Iterator[Record]:
         """Those that are still there. How large the values are is asked before the values are, so that an answer is not much larger than a batch."""
         answers = self._ask((("TYPE", key), ("MEMORY", "USAGE", key)) for key in keys)
-        chunk: list[tuple[bytes, str]] = []
-        size = 0
+        kinds: dict[bytes, str] = {}
+        sizes: dict[bytes, int] = {}
         for key, (kind, length) in zip(keys, answers, strict=True):
             if _is_denied(kind):
                 yield Record(key, "key that the Redis user may not read", None, 0)
@@ -239,14 +242,25 @@ class RedisSource:
                 if name != "none":
                     yield from moved(self._database, key, name, None, 0)
                 continue
-            # A Redis before 4.0 does not tell: then each is asked for by itself.
-            length = length if isinstance(length, int) else IMPORT_BATCH_BYTES
-            if chunk and size + length > IMPORT_BATCH_BYTES:
-                yield from self._values(chunk)
-                chunk, size = [], 0
-            chunk.append((key, name))
-            size += length
-        yield from self._values(chunk)
+            kinds[key] = name
+            if isinstance(length, int):
+                sizes[key] = length
+        sizes.update(self._guessed_sizes({key: kind for key, kind in kinds.items() if key not in sizes}))
+        for group in grouped(sizes.items(), IMPORT_BATCH_BYTES):
+            yield from self._values([(key, kinds[key]) for key in group])
+
+    def _guessed_sizes(self, kinds: dict[bytes, str]) -> Iterator[tuple[bytes, int]]:
+        """From the lengths: Redis has MEMORY USAGE only since 4.0, and providers and ACLs may refuse it."""
+        commands = [(LENGTH_COMMANDS[kind.encode()].decode(), key) for key, kind in kinds.items()]
+        with self._asking():
+            lengths = _answers(self._redis, commands)
+        for (key, kind), length in zip(kinds.items(), lengths, strict=True):
+            if not isinstance(length, int):
+                yield key, _GUESSED_BYTES_MIN
+            elif kind == "string":
+                yield key, length
+            else:
+                yield key, max(length * _GUESSED_ELEMENT_BYTES, _GUESSED_BYTES_MIN)
 
     def _ask(self, questions: Iterable[tuple[tuple[Any, ...], tuple[Any, ...]]]) -> list[tuple[Any, Any]]:
         """Two answers, or errors, for each pair of commands."""

@@ -17,6 +17,15 @@ except ImportError:
     raise ConfigError("importing from Redis requires redis-py: pip install 'shmcache[redis]'") from None
 
 _PASSWORD: Final = "REDISCLI_AUTH"
+LENGTH_COMMANDS: Final = {
+    b"string": b"STRLEN",
+    b"hash": b"HLEN",
+    b"list": b"LLEN",
+    b"set": b"SCARD",
+    b"zset": b"ZCARD",
+    b"stream": b"XLEN",
+}
+"""By the reply to TYPE."""
 Words = Sequence[bytes | str | int]
 
 

@@ -1,5 +1,6 @@
 """Exit code 0 of an import means that everything arrived. Whatever did not is counted."""
 
+import contextlib
 import json
 
 import pytest
@@ -9,6 +10,7 @@ import shmcache
 from shmcache.cli.moving.loading import Loader
 from shmcache.cli.moving.records import Record
 from shmcache.cli.moving.redis_copy import RedisSource
+from shmcache.cli.moving.redis_node import Address
 from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
 from tests.support.redis_files import LATER, LIBRARY
@@ -65,6 +67,28 @@ def fill_databases(source, *databases):
     for database in databases:
         with redis.Redis(port=source.port, db=database) as other:
             other.set("key", database)
+
+
+@pytest.mark.parametrize("rules", ["-memory", "-memory -strlen -hlen"])
+def test_keys_are_read_in_batches_without_memory_usage(source, instance, client, capsys, rules):
+    pipeline = source.client.pipeline()
+    for number in range(300):
+        pipeline.set(f"text{number}", 1).hset(f"hash{number}", "field", 1)
+    pipeline.execute()
+    source.client.config_resetstat()
+    done = in_process(capsys, "import", as_user(source, f"~* +@all {rules}"), instance.name, "--json")
+    assert counts(done) == (600, {})
+    assert source.client.info("stats")["total_reads_processed"] < 100
+
+
+def test_large_values_are_read_alone_without_memory_usage(source):
+    source.client.pipeline().setrange("text", 5 << 20, "x").rpush("list", *range(20_000)).execute()
+    source.client.set("small", 1)
+    with contextlib.closing(RedisSource(Address(as_user(source, "~* +@all -memory")))) as origin:
+        for key in (b"text", b"list"):
+            source.client.config_resetstat()
+            next(origin.records([b"small", key]))
+            assert source.client.info("commandstats")["cmdstat_pttl"]["calls"] == 1
 
 
 def test_all_databases_arrive_without_info(source, instance, client, capsys):
