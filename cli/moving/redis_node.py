@@ -58,7 +58,8 @@ class Address:
         # redis-py 8 would send HELLO, which Redis has only since 6.0.
         options |= {"protocol": 2, "socket_timeout": timeout_s}
         options.setdefault("socket_connect_timeout", timeout_s)
-        if (password := os.environ.get(_PASSWORD)) and "@" not in self.url:
+        # Empty credentials ask for no AUTH. redis-py prefers the URL's password to this one.
+        if (password := os.environ.get(_PASSWORD)) and not urlsplit(self.url).netloc.startswith(("@", ":@")):
             options["password"] = password
         return redis.ConnectionPool.from_url(self.url, **options)
 

@@ -7,11 +7,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import shmcache as package
+from shmcache.cli.moving.redis_node import Address, Node
 from tests.support import preloaded
 from tests.support.collections import collections, fill_collections
 from tests.support.instance import RunningInstance, running_instance, wait_until
@@ -190,3 +192,21 @@ def test_wrong_addresses(redis_server_program: str, target: RunningInstance, tmp
             (tmp_path / "state").write_text(text)
             refused(shmcache("import", redis.url, target.name, "--resume", "--state", tmp_path / "state", REDISCLI_AUTH="right"), "state")
     assert os.listdir(tmp_path) == ["state"]
+
+
+def test_the_variable_gives_the_password_that_the_address_lacks(redis: RealRedis, monkeypatch):
+    redis.client.execute_command("ACL", "SETUSER", "kim", "on", ">right", "+@all")
+    redis.client.execute_command("ACL", "SETUSER", "lee", "on", ">own", "+@all")
+    monkeypatch.setenv("REDISCLI_AUTH", "right")
+    place = f"127.0.0.1:{redis.port}"
+    named = Address(f"redis://kim@{place}")
+    for address, user in (
+        (named, b"kim"),
+        (named.sibling("", redis.port), b"kim"),
+        (named.of_sentinel(None), b"kim"),
+        (named.of_sentinel("").sibling("", redis.port), b"default"),
+        (Address(f"redis://{place}?username=kim&client_name=a@b"), b"kim"),
+        (Address(f"redis://lee:own@{place}"), b"lee"),
+    ):
+        with closing(Node(address)) as node:
+            assert node.call("ACL", "WHOAMI") == user
