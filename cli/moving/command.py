@@ -89,8 +89,10 @@ def _output(file: str) -> Iterator[BinaryIO]:
     if path.exists():
         raise ConfigError(f"{path} already exists")
     beside = path.with_name(f"{path.name}.unfinished")
+    # The file of a killed export would keep its mode and its owner.
+    beside.unlink(missing_ok=True)
     try:
-        with naming(path), beside.open("wb") as out:
+        with naming(path), open(os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
             yield out
             out.flush()
             os.fsync(out.fileno())

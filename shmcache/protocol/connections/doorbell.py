@@ -4,11 +4,11 @@ A doorbell is a unix datagram socket. Ringing one costs its caller a system call
 heard in time, the sleeper still wakes up by its own timeout.
 """
 
-import os
 import socket
 from pathlib import Path
 
 from ..._engine import Ringer
+from .socket_files import private_socket
 
 __all__ = ["Doorbell", "Ringer"]
 
@@ -20,10 +20,8 @@ class Doorbell:
         self._path = path
         path.unlink(missing_ok=True)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        self._socket.bind(str(path))
-        if gid >= 0:
-            os.chown(path, -1, gid)
-            path.chmod(0o620)
+        with private_socket(path, gid, 0o620):
+            self._socket.bind(str(path))
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -95,13 +95,6 @@ def ipc_endpoint(folder: str | Path, instance: str, part: str) -> str:
     return f"ipc://{socket_path(folder, instance, part)}"
 
 
-def open_to_group(socket_file: str | Path, gid: int) -> None:
-    """Let the instance's group connect, if it has one."""
-    if gid >= 0:
-        os.chown(socket_file, -1, gid)
-        os.chmod(socket_file, 0o660)
-
-
 def remove_socket(endpoint: str) -> None:
     """Remove the socket file of an ipc endpoint, if there is one; nothing else is touched."""
     path = Path(endpoint.removeprefix("ipc://"))

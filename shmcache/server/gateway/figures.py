@@ -3,11 +3,13 @@
 import asyncio
 import hashlib
 import json
+import socket
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from ...limits import LISTED_CLIENTS_MAX
-from ..common.paths import figures_path, open_to_group
+from ...protocol.connections.socket_files import private_socket
+from ..common.paths import figures_path
 from ..common.stats import process_stats
 from .commands.client_commands import fields_of, with_states
 
@@ -108,9 +110,10 @@ class Figures:
         settings = self._gateway.settings
         path, gid = figures_path(settings.folder, settings.instance, settings.number), settings.gid
         path.unlink(missing_ok=True)
-        self._server = await asyncio.start_unix_server(self._answer, path, limit=_REQUEST_BYTES_MAX)
-        path.chmod(0o600)
-        open_to_group(path, gid)
+        listener = socket.socket(socket.AF_UNIX)
+        with private_socket(path, gid):
+            listener.bind(str(path))
+        self._server = await asyncio.start_unix_server(self._answer, sock=listener, limit=_REQUEST_BYTES_MAX)
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

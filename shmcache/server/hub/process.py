@@ -18,6 +18,7 @@ from ..._engine import HubCore
 from ...errors import ConfigError
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.connections.security import Security
+from ...protocol.connections.socket_files import private_socket
 from ...protocol.shm.cluster import ClusterRegion
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.channels import INVALIDATE_CHANNEL, probed_topic
@@ -27,7 +28,7 @@ from ..common.logs import say_unaccepted
 from ..common.network.connection import Network
 from ..common.network.poller import Selector
 from ..common.network.sockets import send_now
-from ..common.paths import bell_path, open_to_group, remove_socket
+from ..common.paths import bell_path, remove_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import HubSettings
 from ..common.stats import process_stats
@@ -164,8 +165,8 @@ class Hub:
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
         remove_socket(self._stream_path)
         with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(self._stream_path)
-            open_to_group(self._stream_path, self._settings.gid)
+            with private_socket(self._stream_path, self._settings.gid):
+                listener.bind(self._stream_path)
             listener.listen(limits.LISTEN_BACKLOG_CONNECTIONS)
             self.core.listen(listener.fileno(), self._selector.fileno())
         return endpoints

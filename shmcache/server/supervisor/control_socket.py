@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...errors import ConfigError
-from ..common.paths import open_to_group
+from ...protocol.connections.socket_files import private_socket
 
 _REQUEST_BYTES_MAX: Final = 4_096
 _CONNECTIONS_MAX: Final = 16
@@ -31,9 +31,8 @@ class RequestServer:
 
     def _listen(self) -> None:
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        self._listener.bind(str(self._path))
-        self._path.chmod(0o600)
-        open_to_group(self._path, self._gid)
+        with private_socket(self._path, self._gid):
+            self._listener.bind(str(self._path))
         self._listener.listen(_CONNECTIONS_MAX)
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
 

@@ -13,7 +13,8 @@ from ...errors import ConfigError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_SECRET_BYTES_MAX
 from ...protocol.connections.curve import is_loopback
 from ...protocol.connections.secret_files import read_secret
-from ..common.paths import open_to_group, remove_socket
+from ...protocol.connections.socket_files import private_socket
+from ..common.paths import remove_socket
 from ..common.settings import GatewaySettings
 from .early_stop import uninterrupted
 from .plan import Plan
@@ -116,12 +117,8 @@ def listen_at(path: str, gid: int) -> socket.socket:
             if other.connect_ex(path) in (0, errno.EAGAIN):
                 raise OSError(errno.EADDRINUSE, "another process listens there")
         remove_socket(path)
-        before = os.umask(0o177)
-        try:
+        with private_socket(path, gid):
             found.bind(path)
-        finally:
-            os.umask(before)
-        open_to_group(path, gid)
         found.listen(LISTEN_BACKLOG_CONNECTIONS)
     except OSError as error:
         found.close()

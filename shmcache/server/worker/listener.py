@@ -18,6 +18,7 @@ import zmq
 
 from ... import _engine
 from ...limits import LINES_MAX, LISTEN_BACKLOG_CONNECTIONS, TICK_MS_DORMANT, WORKER_WAKEUPS_MIN
+from ...protocol.connections.socket_files import private_socket
 from ...protocol.wire.lines import SCHEME, accept_line, line_endpoint
 from ...protocol.wire.needs import ack_level, parse_ack
 from ..common.network.sockets import ConnectionCounter, limit_router, listen, send_now
@@ -63,10 +64,8 @@ class Doors:
         listen(self._router, endpoint, gid)
         path = Path(line_endpoint(endpoint).removeprefix(SCHEME))
         remove_socket(str(path))
-        self._listener.bind(str(path))
-        if gid >= 0:
-            os.chown(path, -1, gid)
-        path.chmod(0o660 if gid >= 0 else 0o600)
+        with private_socket(path, gid):
+            self._listener.bind(str(path))
         self._listener.listen(LISTEN_BACKLOG_CONNECTIONS)
         self.watch(self._listener.fileno(), self._accept)
         self.watch(self._router.fileno(), self._on_router)

@@ -21,8 +21,9 @@ from ....limits import (
 )
 from ....protocol.connections.families import bind
 from ....protocol.connections.host_addresses import Unresolved
+from ....protocol.connections.socket_files import private_socket
 from ..logs import say_unaccepted
-from ..paths import open_to_group, remove_socket
+from ..paths import remove_socket
 
 _NOW: Final = int(zmq.NOBLOCK)
 _READABLE: Final = int(zmq.POLLIN)
@@ -58,11 +59,10 @@ def listen(socket: "zmq.Socket[bytes]", endpoint: str, gid: int) -> str:
     if is_local:
         remove_socket(endpoint)
     try:
-        bind(socket, endpoint)
+        with private_socket(endpoint.removeprefix("ipc://"), gid) if is_local else contextlib.nullcontext():
+            bind(socket, endpoint)
     except (zmq.ZMQError, Unresolved) as error:
         raise zmq.ZMQError(error.errno or errno.ENODEV, f"cannot listen at {endpoint}: {error.strerror}") from None
-    if is_local:
-        open_to_group(endpoint.removeprefix("ipc://"), gid)
     bound = socket.getsockopt(zmq.LAST_ENDPOINT)
     assert isinstance(bound, bytes)
     return bound.rstrip(b"\0").decode()
