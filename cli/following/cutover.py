@@ -1,7 +1,10 @@
 """The steps of `--cutover`. No step loses an acknowledged write if the process is killed after it."""
 
 import contextlib
+import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import Future, wait
 from typing import Any, Final
 
 from shmcache.errors import NotAuthorized, ShmcacheError, Unavailable
@@ -149,10 +152,11 @@ class Cutover:
         self._renew_pause()
         fence.guard_replicas()
         self._console.report("open", lines, **figures)
-        is_confirmed = self._await_answer()
+        is_confirmed = self._await(self._console.answer)
         self._yield_to_successor()
         if not is_confirmed:
             self._return_to_source()
+        self._save_target()
         fence.close_for_writes()
         self._watch_to_end()
         fence.end_pause()
@@ -167,9 +171,29 @@ class Cutover:
                 f"the source's pause did not hold, and the target may lack writes: {self._stray}"
             )
 
-    def _await_answer(self) -> bool:
+    def _save_target(self) -> None:
+        """In a thread, because the Sentinels fail over unless the pause is tended meanwhile."""
+        saved: Future[None] = Future()
+
+        def save() -> None:
+            try:
+                for primary in self._target.primaries:
+                    primary.save(self._console.say)
+                saved.set_result(None)
+            except Exception as error:
+                saved.set_exception(error)
+
+        # An executor's thread would delay the exit after a signal.
+        threading.Thread(target=save, name="save", daemon=True).start()
+        has_ended = self._await(lambda wait_s: True if wait([saved], wait_s).done else None)
+        self._yield_to_successor()
+        if error := saved.exception() if has_ended else "interrupted":
+            raise ImportFailed(f"the target was not saved: {error}")
+
+    def _await(self, poll: Callable[[float], bool | None]) -> bool:
+        """Keep the source paused until `poll` has an answer. False after a signal."""
         renewed_at = time.monotonic()
-        while (answer := self._console.answer(FOLLOW_POLL_S)) is None and not self._console.is_interrupted:
+        while (answer := poll(FOLLOW_POLL_S)) is None and not self._console.is_interrupted:
             self._watch()
             if time.monotonic() - renewed_at >= _RENEWAL_S:
                 self._renew_pause()

@@ -36,6 +36,7 @@ from ..common.sets import find_cluster
 from ..moving.aof_files import Command
 from ..moving.loading import ImportFailed
 from .rewriting import FLUSH_ALL, ForAllSets, described, split_by_key
+from .saving import Primary
 from .source import key_counts
 
 _NOT_REPEATABLE: Final = [("INCR", b"")]
@@ -127,6 +128,10 @@ class Target:
             self._set_of = struct.pack(f"<{SLOT_COUNT}H", *owners)
         self._clients = [stack.enter_context(open_client(one, timeout)).open() for one in urls]
         self._clients = [client._pinned_to(client._route) for client in self._clients]
+        self.primaries = [
+            Primary(client, parse_target(one).instance)
+            for client, one in zip(self._clients, urls, strict=True)
+        ]
         self._slots = [client._route.slots for client in self._clients]
         self._workers = [(at, shard) for at, slots in enumerate(self._slots) for shard in range(slots.shards)]
         self.batches = self._new_batches()

@@ -4,6 +4,7 @@ import pytest
 import redis
 
 import shmcache
+from shmcache.cli.common.folder import keeper_call
 from shmcache.errors import ResponseError
 from tests.support.etcd import etcd_cluster
 from tests.support.following import WAIT_S, address, importing, writing
@@ -84,6 +85,18 @@ def test_into_a_cluster_by_one_of_its_replicas(source, cluster):
                 found |= values(port)
         assert found == values(source.client)
         assert [client.fcall("kept", 1, cluster.key_in(name)) for name in cluster.sets] == [1, 1]
+
+
+@pytest.mark.slow
+def test_a_cutover_saves_every_set(source, cluster):
+    source.client.mset({cluster.key_in(name): 1 for name in cluster.sets})
+    names = [one.primary().name for one in cluster.sets.values()]
+    for name in names:
+        keeper_call(name, "status", timeout=WAIT_S, start=True)
+    with importing(address(source), names[0], "--cutover") as running:
+        running.confirm()
+    for name in names:
+        assert keeper_call(name, "status", timeout=WAIT_S)["last_snapshot"]["keys"] == 1
 
 
 @pytest.mark.slow
