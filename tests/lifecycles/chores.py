@@ -186,7 +186,10 @@ class ChoreLifecycle(Lifecycle):
 
         with connected(self.primary) as client:
             client.ask(["CONFIG", "SET", "auto-aof-rewrite-min-size", "2mb"])
-            self._flood(20 << 20)
+            # The snapshots after log overruns would bound the file, too.
+            for _ in range(30):
+                self._flood(LOG_BYTES // 2)
+                keeper_call(self.primary, "sync")
             wait_until(lambda: log_bytes() < 10 << 20, SETTLE_S, "a compaction of the AOF")
             client.ask(["CONFIG", "SET", "auto-aof-rewrite-min-size", "64mb"])
 
