@@ -27,6 +27,7 @@ from shmcache.persistence.snapshots import (
     snapshot_numbers,
     verify_shard,
 )
+from shmcache.server.common.slots_file import refuse_time_before_move
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,7 @@ def prepare(folder: Path, number: int, progress: Callable[[float], None], cipher
     The snapshot is checked before anything is touched. Raises ConfigError, DamagedFile, OSError.
     """
     manifest = read_manifest(folder, number)
+    refuse_time_before_move(str(folder), manifest.ended_ms)
     done = 0
 
     def read(size: int) -> None:

@@ -12,6 +12,7 @@ _CAUSES: Final = {
     "leave": "{former} was stopping, leaving or unable to write",
     "silence": "the standby no longer heard {former}",
     "restart": "{former} restarted without its data",
+    "restore": "a node was restored to an earlier state",
     "abandoned": "primary and standby lost their data",
     "timeout": "{former} had no standby and was silent",
     "": "forced by a command",

@@ -181,7 +181,7 @@ def archived_slots(folder, name):
 
 
 @contextlib.contextmanager
-def archived_move(etcd, folder, **options):
+def archived_move(etcd, folder, covers_move=False, **options):
     """A lost cluster whose set s0 had moved its keys to s1, the keys, and a time before that move."""
     archive = f"file://{folder}/archive"
     with with_disks(etcd, folder, ((1,), (1,)), archive=archive, **options) as cluster:
@@ -193,6 +193,11 @@ def archived_move(etcd, folder, **options):
         before = datetime.now(UTC)
         cluster.move(slots, "s1")
         wait_until(lambda: all(len(archived_slots(folder, name)) == 2 for name in cluster.nodes), SETTLE_S)
+        if covers_move:
+            # A restore refuses a time after the end of its archive.
+            source = cluster.nodes["s0a"]
+            number = keeper_call(source, "save")["number"]
+            wait_until(lambda: keeper_call(source, "status")["archive"]["snapshot"] >= number, SETTLE_S)
         lose_all_but_the_archives(cluster)
         yield cluster, keys, before
 
@@ -235,7 +240,7 @@ def test_a_target_with_outdated_owners_keeps_the_keys_until_the_source_returns(e
 
 
 def test_a_restore_to_a_time_before_a_move_has_the_owners_of_that_time(etcd, tmp_path):
-    with archived_move(etcd, tmp_path, aof="everysec") as (cluster, keys, before):
+    with archived_move(etcd, tmp_path, covers_move=True, aof="everysec") as (cluster, keys, before):
         for node in cluster.nodes.values():
             node.start(restore=node.options["archive"], until=before.isoformat())
         assert not cluster.await_moves()

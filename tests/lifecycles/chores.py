@@ -8,6 +8,7 @@ from shmcache.protocol.shm.full_syncs import FullSyncs
 from tests.lifecycles import backups, workload
 from tests.lifecycles.backups import compare, full_state, starts, state_of, troubles, wait_saved
 from tests.lifecycles.lifecycle import LOG_BYTES, SETTLE_S, Lifecycle, cli, connected
+from tests.persistence.calls import keeper_call
 from tests.replication.pairs import wait_caught_up
 from tests.support.instance import RunningInstance, wait_until
 from tests.support.signals import stopped

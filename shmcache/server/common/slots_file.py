@@ -1,6 +1,8 @@
 """The file `slots` in a node's data directory: whose data these are, and the node's latest slots."""
 
+import contextlib
 import json
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -49,9 +51,15 @@ class Provenance:
     def store(self, data_dir: str) -> None:
         """Raises OSError."""
         names = {"cluster": self.cluster, "cluster_id": self.cluster_id, "set": self.set}
-        replace_durably(
-            OS_FILES, Path(data_dir, SLOTS_FILE), canonical(names | self.owners.to_json()).encode()
-        )
+        fields = names | self.owners.to_json()
+        with contextlib.suppress(ConfigError):
+            if former := Provenance.load(data_dir):
+                has_moved = former.owners.mask(former.set) != self.owners.mask(self.set)
+                if moved_ms := time.time_ns() // 1_000_000 if has_moved else _moved_ms(data_dir):
+                    fields["moved_ms"] = moved_ms
+        if self.owners.version > 1:
+            fields.setdefault("moved_ms", 0)
+        replace_durably(OS_FILES, Path(data_dir, SLOTS_FILE), canonical(fields).encode())
 
     def is_in(self, cluster: str, cluster_id: str, set_name: str) -> bool:
         return bool(cluster_id) and (self.cluster, self.cluster_id, self.set) == (
@@ -59,3 +67,24 @@ class Provenance:
             cluster_id,
             set_name,
         )
+
+
+def _moved_ms(data_dir: str) -> int:
+    """When the set last gained or lost slots; 0: never. For an earlier release's file, an upper bound."""
+    path = Path(data_dir, SLOTS_FILE)
+    found = json.loads(path.read_bytes())
+    return int(found.get("moved_ms", path.stat().st_mtime_ns // 1_000_000 if found["version"] > 1 else 0))
+
+
+def refuse_time_before_move(data_dir: str, time_ms: int) -> None:
+    """Raises ConfigError if the set had other slots at that time."""
+    if (stored := Provenance.load(data_dir)) and stored.cluster_id and time_ms < _moved_ms(data_dir):
+        raise moved_since(stored.set)
+
+
+def moved_since(set_name: str) -> ConfigError:
+    return ConfigError(
+        f"slots of set {set_name} have moved since that time, so their keys would be missing. Restore all "
+        "nodes with --restore and --until, into empty data directories and an empty etcd. Or restore a copy "
+        f"of each set's directory, without its file `{SLOTS_FILE}`, in a plain instance, and export the keys"
+    )

@@ -5,6 +5,7 @@ import hashlib
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from ...config import Config
 from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
 from ...limits import CLUSTER_PROBE_S
+from ...persistence.origin import is_restored
 from ...protocol.connections import curve
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings
@@ -28,7 +30,7 @@ from ...protocol.wire.moves import MoveOrders
 from ...protocol.wire.slot_owners import SlotOwners, bitmap_of
 from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings, GatewaySettings
-from ..common.slots_file import Provenance
+from ..common.slots_file import Provenance, moved_since, refuse_time_before_move
 from ..common.versions import OWN_VERSION
 from .early_stop import uninterrupted
 from .node_names import node_name
@@ -211,10 +213,13 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
     # Most instances need neither this nor the HTTP library.
     with uninterrupted():
         from .etcd_wait import read_registry
+        from .startup_data.set_restore import may_claim_set
 
     former = former_memory(config)
     memory = _memory(config, former, replica_id_of(former.node.id) if former else "")
-    etcd, has_role = EtcdSettings.from_json(settings.etcd), bool(memory.state.version)
+    data_dir, until_ms = config.persistence.data_dir, config.persistence.until
+    goes_back = bool(data_dir and (until_ms or is_restored(Path(data_dir))))
+    etcd, has_role = EtcdSettings.from_json(settings.etcd), bool(memory.state.version) and not goes_back
     try:
         registry = read_registry(etcd, memory.cluster, steps, log, waits=not has_role)
     except Unavailable as error:
@@ -231,9 +236,14 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
     memory.cluster_id = registry.cluster_id or memory.cluster_id
     known = [registry.owners, memory.owners]
     restored = restored_provenance(config, log)
-    if restored and config.persistence.until and registry.owners.version > restored.owners.version:
-        # Keys of slots that have moved since then would be dropped. As data from elsewhere they are refused.
-        restored = None
+    if goes_back:
+        may_claim_set(config, memory.node, registry, partial(_is_running, settings))
+    if until_ms and restored is None:
+        refuse_time_before_move(data_dir, until_ms)
+    elif until_ms and restored and registry.owners.version > restored.owners.version:
+        if registry.owners.mask(memory.set) != restored.owners.mask(memory.set):
+            raise moved_since(memory.set)
+        restored = replace(restored, owners=registry.owners)
     stored = restored or Provenance.load(config.persistence.data_dir)
     initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
     if stored and stored.owners.is_sharded and (stored.owners.version > 1 or stored.owners == initial):
@@ -271,13 +281,24 @@ def _check_read_replica(node: NodeRecord, state: SetState) -> None:
         )
 
 
-def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
+def _is_running(settings: AgentSettings, node: NodeRecord, timeout_s: float) -> bool:
     secure = Security(**settings.security).client
     try:
-        answer = control.call(found.agent, "state", {}, CLUSTER_PROBE_S, prepare=secure, is_sealed=True)
+        answer = control.call(node.agent, "state", {}, timeout_s, prepare=secure, is_sealed=True)
     except CacheTimeout:
-        return
-    if answer["report"]["id"] == found.id:
+        return False
+    return bool(answer["report"]["id"] == node.id)
+
+
+def lead_after_restore(config: Config, settings: AgentSettings, log: Any) -> None:
+    """After `take_cluster_region`. Raises ConfigError, Unavailable."""
+    from .startup_data.set_restore import claim_set
+
+    claim_set(config, EtcdSettings.from_json(settings.etcd), partial(_is_running, settings), log)
+
+
+def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:
+    if _is_running(settings, found, CLUSTER_PROBE_S):
         raise ConfigError(
             f"node_name: a node named {found.name!r} is running in cluster {memory.cluster!r} at "
             f"{found.router}: give this one another --node-name"

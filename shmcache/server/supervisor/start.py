@@ -33,7 +33,7 @@ from .auto_start.lifetime import Lifetime
 from .cgroups import Allowance, allowance
 from .children import Child
 from .early_stop import interrupt_at_signals, uninterrupted
-from .joining import check_cluster, ready_text, take_cluster_region, with_redis_ports
+from .joining import check_cluster, lead_after_restore, ready_text, take_cluster_region, with_redis_ports
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
 from .progress import Steps
@@ -154,7 +154,6 @@ def _run(config: Config, launch: Launch | None) -> int:
             disown_data(config.persistence.data_dir)
         privacy.begin(found)
         restore_libraries(config, plan, found, log)
-        take_region(config, plan, found, log)
         # Else what was left out would be the newest on disk.
         settings[KEEPER] = [replace(keeper, saves_first=found.restore is not None and bool(found.restore.until_ms)) for keeper in settings[KEEPER]]
         begins[RELAY] |= had_relay(plan.instance, bool(found.warm))
@@ -165,6 +164,10 @@ def _run(config: Config, launch: Launch | None) -> int:
             begins[ROUTER] = begins[HUB] = False
         begin_as_replica(config, plan, found)
         take_cluster_region(config, plan, is_warm=bool(found.warm), is_complete=found.is_complete, joined=joined)
+        if joined is not None and found.rewound_ms:
+            lead_after_restore(config, settings[AGENT][0], log)
+        # After the last refusal, because it removes the mark of `snapshot restore`.
+        take_region(config, plan, found, log)
         if joined is not None and joined.is_sharded:
             directory.mark_sharded()
         with uninterrupted():

@@ -1,0 +1,75 @@
+"""A set's restore to an earlier state holds, or is refused."""
+
+import pytest
+
+import shmcache
+from tests.cluster.test_move_durability import archived_slots, fill, with_disks
+from tests.lifecycles.chores import moment
+from tests.persistence.calls import keeper_call, refusal
+from tests.replication.pairs import wait_equal
+from tests.support import words
+from tests.support.instance import wait_until
+from tests.support.replica_set import SETTLE_S, replica_set
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def execute(node, *command):
+    with shmcache.connect(node.url, timeout=SETTLE_S) as client:
+        return client.execute_command(*command)
+
+
+@pytest.mark.parametrize("way", ["snapshot", "until", "until on all"])
+def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
+    with replica_set(etcd, (1, 2), starts=False, ephemeral=False, aof="always", failover_after="3s") as nodes:
+        for node in nodes.nodes.values():
+            node.options["data_dir"] = node.folder / "data"
+        nodes.start()
+        first, second = nodes.settle()
+        execute(first, "SET", "key", "wanted")
+        wait_equal(first, second, seconds=SETTLE_S)
+        keeper_call(second, "save")
+        number = keeper_call(first, "save")["number"]
+        options = {} if way == "snapshot" else {"cold": True, "until": moment()}
+        execute(first, "FLUSHALL")
+        assert first.stop() == 0
+        assert nodes.primary() is second
+        if way == "snapshot":
+            assert not words.shmcache(
+                "snapshot", "restore", number, "--data-dir", first.folder / "data"
+            ).returncode
+            assert "start this one first" in refusal(first)
+        assert second.stop() == 0
+        first.options |= options
+        if way == "until on all":
+            second.options |= options
+        else:
+            first.start()
+        nodes.start()
+        wait_equal(*nodes.settle(), seconds=SETTLE_S)
+        assert [execute(node, "GET", "key") for node in (first, second)] == [b"wanted"] * 2
+
+
+def test_a_time_before_a_slot_move_is_refused(etcd, tmp_path):
+    archive = f"file://{tmp_path}/archive"
+    with with_disks(etcd, tmp_path, ((1,), (1,)), aof="everysec", archive=archive) as cluster:
+        slots, keys = fill(cluster)
+        for name, node in cluster.nodes.items():
+            keeper_call(node, "save")
+            wait_until(lambda name=name: archived_slots(tmp_path, name), SETTLE_S)
+        before = moment()
+        cluster.move(slots, "s1")
+        wait_until(lambda: all(len(archived_slots(tmp_path, name)) == 2 for name in cluster.nodes), SETTLE_S)
+        after = moment()
+        for name, node in cluster.nodes.items():
+            assert node.stop() == 0
+            assert "have moved since" in refusal(node, until=before)
+            assert "have moved since" in refusal(
+                node, until=before, restore=archive, data_dir=tmp_path / "new"
+            )
+            words.refused(
+                words.shmcache("snapshot", "restore", 1, "--data-dir", tmp_path / name), "have moved"
+            )
+        for node in cluster.nodes.values():
+            node.start(until=after)
+        assert execute(cluster.sets["s1"].primary(), "EXISTS", *keys) == len(keys)
