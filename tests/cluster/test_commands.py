@@ -163,7 +163,10 @@ def test_a_replica_is_not_ready_before_it_has_the_data(nodes, monkeypatch):
     """Its agent cannot tell: no full sync has begun yet."""
     _, standby = nodes.settle()
     call = control.call
-    for link, cause in (({"state": "greeting"}, "connecting"), ({"lag_bytes": 1 << 30}, "bytes behind")):
+    for link, cause in (
+        ({"state": "greeting"}, "connecting"),
+        ({"lag_bytes": 1 << 30, "lag_ms": 5000}, "bytes behind"),
+    ):
 
         def changed(endpoint, name, *rest, link=link):
             found = call(endpoint, name, *rest)

@@ -21,7 +21,7 @@ class OneLog:
         self.position = 0
 
     def tailer(self, shard: int, name: str, position: int | None) -> Any:
-        return SimpleNamespace(position=0, lag_bytes=8, close=lambda: None, prepare_wait=lambda: True)
+        return SimpleNamespace(position=0, lag_bytes=8, close=lambda: None, prepare_wait=lambda: True, ring_bytes=1 << 20, pace=lambda _: None)
 
     def frame(self, tailer: Any, shard: int, most: int, until: int) -> Any:
         self.position += 8
