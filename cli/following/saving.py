@@ -27,7 +27,7 @@ class Primary(NamedTuple):
         say("saving the target")
         if not self._await_fsync():
             self.client.save()
-            # SAVE joins a running snapshot, which may lack the last writes.
+            # An earlier release's SAVE joins a running snapshot even if that lacks the last writes.
             if self._snapshot_began_ms() < int(now_s * 1000):
                 self.client.save()
 

@@ -105,6 +105,18 @@ def test_a_gap_is_reported_and_no_time_in_it_is_recovered(tmp_path):
         assert (got(instance), "INCOMPLETE" in instance.ready_line) == (b"before", True)
 
 
+def test_a_save_has_the_writes_that_the_running_snapshot_has_missed(tmp_path):
+    work = SlowWork(tmp_path)
+    with running_instance(data_dir=tmp_path / "data", environment=work.environment) as instance:
+        with work.slowed("manifest", 1000):
+            keeper_call(instance, "save", wait=False)
+            time.sleep(0.3)
+            put(instance, "late")
+            keeper_call(instance, "save")
+        instance.stop()
+        assert got(instance.start()) == b"late"
+
+
 def test_a_new_disk_begins_a_history_that_counts_once_it_has_keys(node):
     put(node.start(), "old host")
     then = moment()

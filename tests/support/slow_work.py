@@ -12,7 +12,7 @@ from pathlib import Path
 
 from shmcache import _engine
 
-KINDS = (*_engine.BACKGROUND_WORK, "aof", "snapshot", "full sync", "upload")
+KINDS = (*_engine.BACKGROUND_WORK, "aof", "snapshot", "manifest", "full sync", "upload")
 HELD_MS = 1 << 40
 _WORDS = struct.Struct(f"<{len(KINDS)}Q")
 
@@ -79,6 +79,7 @@ def obey(path: str) -> None:
 
     Walk.copy = copy
     precede(Appender, "append", functools.partial(sleep, "aof"))
+    precede(Walk, "publish", functools.partial(sleep, "manifest"))
     precede(Copy, "_frame", functools.partial(sleep, "full sync"))
     precede(Archive, "put_file", functools.partial(sleep, "upload"))
     # A forked worker has closed the descriptors that it inherited.

@@ -8,6 +8,7 @@ import contextlib
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Mapping, Sequence
+from itertools import count
 from typing import Any, Final
 
 from ..._engine import glob_matches
@@ -63,11 +64,16 @@ class Administration(ABC):
     async def save(self, *, wait: bool) -> None:
         """Start a snapshot. With `wait`, return when it is on disk, however long it makes progress."""
         await self.start("keeper")
-        while True:
+        for attempt in count():
             began = time.monotonic()
             try:
                 # A repeated call waits for the running snapshot.
-                await self.call_keeper("save", PROGRESS_TIMEOUT_S if wait else ADMINISTRATION_S, wait=wait)
+                await self.call_keeper(
+                    "save",
+                    PROGRESS_TIMEOUT_S if wait else ADMINISTRATION_S,
+                    wait=wait,
+                    is_repeated=attempt > 0,
+                )
                 return
             except (CacheTimeout, OutcomeUnknown):
                 progress = read_progress(self._instance)

@@ -10,6 +10,7 @@ Nothing of a full sync is written while it runs: the disk keeps the previous com
 
 import contextlib
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -85,6 +86,8 @@ class Keeper:
         self._archive: KeeperArchive | None = None
         self._move: MoveSave | None = None
         self.overtaken = 0
+        self._late_saves: list[Callable[[Any], None]] = []
+        """They came too late for the running snapshot, and get the next one."""
         self._may_save_last = True
         self._has_gap = False
         """Until the next base: the append-only file has missed writes."""
@@ -256,6 +259,10 @@ class Keeper:
                 self._rebase(self._aof.last_error or "a full sync has ended")
         if self._snapshots.job is not None:
             self._snapshots.watch(self._snapshots.job, self._follow_syncs)
+        elif self._late_saves:
+            late, self._late_saves = self._late_saves, []
+            for reply in late:
+                self._save(reply, waits=True, is_repeated=True)
         elif self._snapshots.times.is_due(now) and not self._syncs.is_running:
             self._begin_snapshot("scheduled")
         elif self._needs_compaction(now):
@@ -491,16 +498,7 @@ class Keeper:
 
         match call:
             case "save":
-                if self._snapshots.purpose == Purpose.COMPACTION:
-                    # The next compaction would remove the snapshot that the caller wants to keep.
-                    self._snapshots.close()
-                if self._snapshots.job is None:
-                    self._begin_snapshot("asked for")
-                    if self._snapshots.job is None:
-                        return reply(ShmcacheError(f"snapshot failed: {INCOMPLETE if self._syncs.is_running else self._snapshots.last_error}"))
-                if arguments.get("wait", True):
-                    return self._snapshots.waiting.append(reply)
-                reply({"number": self._snapshots.job.walk.number})
+                self._save(reply, waits=arguments.get("wait", True), is_repeated=arguments.get("is_repeated", False))
             case "sync":
                 self._sync()
                 reply({})
@@ -524,6 +522,24 @@ class Keeper:
                 reply(self.status())
             case _:
                 reply(ProtocolError(f"unknown control call {call!r}"))
+
+    def _save(self, reply: Callable[[Any], None], *, waits: bool, is_repeated: bool) -> None:
+        """A caller that waits gets a snapshot with all writes before its first call."""
+        snapshots = self._snapshots
+        if snapshots.purpose == Purpose.COMPACTION:
+            # The next compaction would remove the snapshot that the caller wants to keep.
+            snapshots.close()
+        may_have_ended = snapshots.job is not None and snapshots.job.walk.shard < 0
+        if waits and may_have_ended and (self._late_saves or not is_repeated):
+            return self._late_saves.append(reply)
+        if snapshots.job is None:
+            self._begin_snapshot("asked for")
+        if snapshots.job is None:
+            reply(ShmcacheError(f"snapshot failed: {INCOMPLETE if self._syncs.is_running else snapshots.last_error}"))
+        elif waits:
+            snapshots.waiting.append(reply)
+        else:
+            reply({"number": snapshots.job.walk.number})
 
     def _send(self, message: list[bytes]) -> None:
         try:
