@@ -85,7 +85,9 @@ class Snapshots:
     def has_all(self, log_ends: list[int]) -> bool:
         """Whether nothing has changed since the newest snapshot."""
         ends = [shard.end for shard in self.last.shards] if self.last else []
-        return self._has_lineage() and ends == log_ends and not self.times.records
+        is_current = self._has_lineage() and ends == log_ends and not self.times.records
+        # An operator may have deleted it.
+        return is_current and self.last_number in snapshot_numbers(self._folder)
 
     @property
     def last_number(self) -> int:
