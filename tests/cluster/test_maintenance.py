@@ -14,6 +14,8 @@ from tests.support.replica_set import SETTLE_S, replica_set
 from tests.support.tiers import scaled
 
 ELEMENTS = 1000
+WALK = {"seconds": 240, "pause_s_max": 1}
+"""A worker that gets requests walks in shorter slices, so frequent polls would prolong the walk."""
 OPTIONS = {"memory": "2GB", "log_size": "64MB", "ephemeral": False}
 
 
@@ -43,7 +45,7 @@ def is_walking(node):
 
 def assert_complete(node, lengths, expected):
     with shmcache.connect(node.url + "?direct=true", timeout=SETTLE_S) as client:
-        wait_until(lambda: not is_walking(node), SETTLE_S, "the end of the walk")
+        wait_until(lambda: not is_walking(node), what="the end of the walk", **WALK)
         assert {client.execute_command(*command) for command in lengths} == {ELEMENTS}
     assert digests(node) == expected
 
@@ -67,7 +69,7 @@ def test_restart_the_standby_then_stop_the_primary(etcd, counts):
         assert_complete(standby, lengths, expected)
 
         primary.start()
-        wait_until(lambda: readiness(primary) == "ready: replica", SETTLE_S, "`cluster probe ready`")
+        wait_until(lambda: readiness(primary) == "ready: replica", what="`cluster probe ready`", **WALK)
         assert not is_walking(primary)
 
 
