@@ -673,7 +673,7 @@ ROUND_REPLICA_S: Final = 0.5
 """So long a replica's keeper waits for it: its own worker may be about to apply it."""
 AOF_FRAME_BYTES: Final = 256 << 10
 """Log records in one block of the append-only file, a larger group or value excepted."""
-AOF_LAG_BYTES_MAX: Final = 128 << 20
+AOF_LAG_BYTES_MAX: Final = 64 << 20
 AOF_SHARD_LAG_BYTES_MIN: Final = 4 << 20
 """Writes wait while the append-only file lacks a shard's equal part of the former, but at least the latter."""
 COMPACTION_CHECK_S: Final = 0.1
