@@ -120,6 +120,7 @@ def test_a_save_has_the_writes_that_the_running_snapshot_has_missed(tmp_path):
 def test_a_new_disk_begins_a_history_that_counts_once_it_has_keys(node):
     put(node.start(), "old host")
     then = moment()
+    put(node, "old host")
     stop(node)
     shutil.rmtree(node.options["data_dir"])
     keeper_call(node.start(), "save")
