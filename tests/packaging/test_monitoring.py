@@ -106,6 +106,7 @@ def query(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Query]:
     words = [program_or_skip("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]
     folder = tmp_path_factory.mktemp("prometheus")
     options = {"metrics": "0", "resp": "0", "workers": 2, "channels": True, "data_dir": folder / "data", "aof": "no"}
+    options["archive"] = f"file://{folder}/archive"
     with (
         pair(options, {"metrics": "0"}) as instances,
         shmcache.connect(instances[0].url, timeout=60) as client,
