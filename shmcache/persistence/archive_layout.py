@@ -115,11 +115,9 @@ class HistoryEnd:
             # The keeper may remove it meanwhile.
             with contextlib.suppress(ConfigError):
                 own = read_manifest(folder, number)
-                return (
-                    own.shards == last.shards
-                    if number == last.number
-                    else own.lineage == last.lineage or None
-                )
+                if number == last.number:
+                    return own.shards == last.shards
+                return own.lineage == last.lineage or None
         return False
 
     def _compare_segments(self, folder: Path) -> bool | None:
@@ -133,11 +131,7 @@ class HistoryEnd:
                 if number == last.number:
                     return reader.file_id == self._segment_id
                 return own.follows == self._segment_id.hex() or own.lineage == last.lineage or None
-        # Segments from before the AOF was turned off are not fetched.
-        return (
-            None
-            if self._manifest
-            and self._manifest.began_ms > last.created_ms
-            and not self._manifest.first_segment
-            else False
-        )
+        if self._manifest and self._manifest.began_ms > last.created_ms and not self._manifest.first_segment:
+            # Segments from before the AOF was turned off are not fetched.
+            return None
+        return False

@@ -49,10 +49,8 @@ def find_restore_at(
     folder: Path, until_ms: int, cipher: Cipher | None = None, where: str = ""
 ) -> Restore | None:
     """None if the directory holds nothing. Raises ConfigError if it lacks that time, DamagedFile, OSError."""
-    manifests, where = (
-        [read_manifest(folder, number) for number in snapshot_numbers(folder)],
-        where or str(folder),
-    )
+    where = where or str(folder)
+    manifests = [read_manifest(folder, number) for number in snapshot_numbers(folder)]
     snapshot = choose_snapshot(manifests, segment_numbers(folder), until_ms, where)
     if (restore := restore_from(folder, snapshot, cipher)) is None:
         return None

@@ -2,21 +2,15 @@
 
 import pytest
 
-import shmcache
 from tests.cluster.test_move_durability import archived_slots, fill, with_disks
 from tests.lifecycles.chores import moment
-from tests.persistence.calls import keeper_call, refusal
+from tests.persistence.calls import execute, keeper_call, refusal
 from tests.replication.pairs import wait_equal
 from tests.support import words
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, replica_set
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-def execute(node, *command):
-    with shmcache.connect(node.url, timeout=SETTLE_S) as client:
-        return client.execute_command(*command)
 
 
 @pytest.mark.parametrize("way", ["snapshot", "until", "until on all"])

@@ -3,6 +3,7 @@
 import subprocess
 from typing import Any
 
+import shmcache
 from shmcache.cli.common.connection import call_process
 from tests.support.instance import STOP_S_MAX, RunningInstance, remove_objects
 
@@ -10,6 +11,11 @@ from tests.support.instance import STOP_S_MAX, RunningInstance, remove_objects
 def keeper_call(instance: RunningInstance, call: str, **arguments: Any) -> Any:
     """A control call to the keeper."""
     return call_process(instance.name, "keeper", call, arguments, 20)
+
+
+def execute(instance, *command):
+    with shmcache.connect(instance.url, timeout=60) as client:
+        return client.execute_command(*command)
 
 
 def begin_cold(instance: RunningInstance, **options: Any) -> None:

@@ -6,11 +6,10 @@ import os
 import pytest
 import redis
 
-import shmcache
 from shmcache.persistence.retention import choose_kept
 from shmcache.persistence.segments import segment_numbers
 from shmcache.persistence.snapshots import Manifest, Purpose, snapshot_numbers
-from tests.persistence.calls import begin_cold, keeper_call
+from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.support import words
 from tests.support.instance import STOP_S_MAX, running_instance, wait_until
 from tests.support.small_disk import small_disk
@@ -36,11 +35,6 @@ def test_retention_with_two_backups(made, kept, first_segment):
     manifests = [Manifest(n, "", 0, 0, 0, (), n, purpose=PURPOSES[one]) for n, one in enumerate(made, 1)]
     found = choose_kept([Manifest.parse(one.dump(), "") for one in manifests], 2)
     assert ([one.number for one in found.snapshots], found.first_segment) == (kept, first_segment)
-
-
-def execute(instance, *command):
-    with shmcache.connect(instance.url, timeout=60) as client:
-        return client.execute_command(*command)
 
 
 def overwrite(instance, megabytes):

@@ -9,12 +9,11 @@ import psutil
 import pytest
 import redis
 
-import shmcache
 from shmcache.cli.doctor.instance_checks import check_backups
 from shmcache.observation.backups import backup_troubles
 from tests.lifecycles.backups import troubles, wait_saved
 from tests.lifecycles.chores import moment
-from tests.persistence.calls import begin_cold, keeper_call, refusal
+from tests.persistence.calls import begin_cold, execute, keeper_call, refusal
 from tests.support import words
 from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.owners import root_or_skip
@@ -26,13 +25,11 @@ pytestmark = pytest.mark.slow
 
 
 def put(instance, value):
-    with shmcache.connect(instance.url, timeout=60) as client:
-        client.set("key", value)
+    execute(instance, "SET", "key", value)
 
 
 def got(instance):
-    with shmcache.connect(instance.url, timeout=60) as client:
-        return client.get("key")
+    return execute(instance, "GET", "key")
 
 
 def named_times(text):

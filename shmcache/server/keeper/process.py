@@ -324,7 +324,7 @@ class Keeper:
         """As `_drain`, up to the logs' present ends, unless the disk is full or a round is incomplete."""
         ends = self._tailers.ends()
         goes_on = has_read = self._drain()
-        while goes_on and any(at < end for at, end in zip(self._tailers.positions, ends, strict=True)):
+        while goes_on and not self._tailers.has_reached(ends):
             goes_on = self._drain()
         return has_read
 
@@ -362,7 +362,7 @@ class Keeper:
         aof = self._aof
         if policy == "off":
             ends = self._tailers.ends()
-            while aof is not None and aof.takes and any(at < end for at, end in zip(self._tailers.positions, ends, strict=True)):
+            while aof is not None and aof.takes and not self._tailers.has_reached(ends):
                 self._drain()
             self._aof = self._gathering = None
             if aof is not None:

@@ -16,7 +16,7 @@ from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.rounds import Frames, Rounds, WholeRounds
 
 NAME: Final = "keeper"
-"""Of the tailers, by which workers know whom to wake (protocol/doorbell)."""
+"""The tailers' name, from which workers derive the keeper's wake-up socket."""
 
 
 class Overrun(Exception):
@@ -80,6 +80,9 @@ class Tailers:
 
     def ends(self) -> list[int]:
         return [tailer.position + tailer.lag_bytes for tailer in self._tailers]
+
+    def has_reached(self, ends: list[int]) -> bool:
+        return all(at >= end for at, end in zip(self.positions, ends, strict=True))
 
     def lag_bytes(self) -> int:
         return sum(tailer.lag_bytes for tailer in self._tailers)
