@@ -104,7 +104,7 @@ def test_a_replica_waits_for_its_own_disk_and_its_primary_does_not(work, options
 
 
 def test_a_replica_with_a_stopped_worker_queues_only_so_much():
-    with pair({"log_size": "512MB"}) as (primary, replica):
+    with pair({"log_size": "512MB"}, {"worker_timeout": 0}) as (primary, replica):
         wait_caught_up(replica)
         relay = psutil.Process(relay_pid(replica))
         before, syncs = relay.memory_info().rss, status(replica)["links"][0]["copies"]
