@@ -33,9 +33,13 @@ def program(name: str) -> str:
 
 
 def free_port() -> int:
-    """A port that nothing listens at just now. It is also free in a new network namespace."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
+    """A port that nothing listens at just now. It is also free in a new network namespace.
+
+    A closed connection stays on it in TIME_WAIT. So for a minute the kernel does not choose it again, while a
+    server with SO_REUSEADDR can bind it.
+    """
+    with socket.create_server((HOST, 0)) as probe, socket.create_connection(probe.getsockname()):
+        probe.accept()[0].close()
         return int(probe.getsockname()[1])
 
 
