@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from shmcache._engine import CommandError
+from shmcache._engine import CommandError, make_dump
 from shmcache.errors import ConfigError
 from shmcache.limits import IMPORT_BATCH_BYTES, IMPORT_STATE_S, REDIS_DATABASES_MAX
 
@@ -34,6 +34,8 @@ _RETRIES: Final = 3
 _PROBED_TOGETHER: Final = 16
 _NO_SUCH_COMMAND: Final = re.compile(r"unknown|unsupported|not (supported|implemented|available)|invalid command", re.IGNORECASE)
 _KINDS: Final = COLLECTIONS | {"string"}
+_HASH_TEMPLATE_TYPES: Final = (29, 31)
+"""The first byte of DUMP for a hash that shares its field names, since Redis 8.10."""
 _GUESSED_ELEMENT_BYTES: Final = 256
 _GUESSED_BYTES_MIN: Final = IMPORT_BATCH_BYTES // 64
 """A few elements can be large, so a batch has at most 64 values of unknown size."""
@@ -292,10 +294,22 @@ class RedisSource:
             if value is None or left_ms == -2:
                 continue
             expires_ms = now_ms + left_ms if left_ms >= 0 else 0
+            if kind == "hash" and value[0] in _HASH_TEMPLATE_TYPES:
+                yield from self._fields(key, expires_ms)
+                continue
             try:
                 yield from moved(self._database, key, kind, value, expires_ms)
             except CommandError as error:
                 yield Record(key, f"{kind} that cannot be read ({error})", None, 0)
+
+    def _fields(self, key: bytes, expires_ms: int) -> Iterator[Record]:
+        """A hash without field TTLs, in an encoding that the engine does not read."""
+        with self._asking():
+            (fields,) = _answers(self._redis, [("HGETALL", key)])
+        if isinstance(fields, Exception):
+            yield Record(key, f"hash (HGETALL is refused: {fields})", None, 0)
+        elif fields:
+            yield from moved(self._database, key, "hash", make_dump("hash", [*map(list, fields.items())]), expires_ms)
 
     def close(self) -> None:
         self._redis.close()

@@ -81,6 +81,32 @@ def test_keys_are_read_in_batches_without_memory_usage(source, instance, client,
     assert source.client.info("stats")["total_reads_processed"] < 100
 
 
+@pytest.mark.parametrize("code", [29, 30, 31, 32, 242])
+def test_a_file_with_hash_templates_names_them(instance, capsys, tmp_path, code):
+    (path := tmp_path / "dump.rdb").write_bytes(b"REDIS0015" + bytes([code]) + bytes(50))
+    done = in_process(capsys, "import", path, instance.name)
+    assert done.returncode
+    assert "hash templates of Redis 8.10" in done.stderr
+
+
+def test_hash_templates_are_imported_from_a_server(source, instance, client, capsys, monkeypatch):
+    """The tests' Redis is older, so only the type of its payload is that of a template."""
+    source.client.pipeline().hset("user", mapping={"name": "x", "age": 3}).expire("user", 500).execute()
+
+    def ask(self, questions, ask=RedisSource._ask):
+        answers = zip(questions := list(questions), ask(self, questions), strict=True)
+        return [(b"\x1d" if asked[0] == "DUMP" else one, other) for (asked, _), (one, other) in answers]
+
+    monkeypatch.setattr(RedisSource, "_ask", ask)
+    assert counts(in_process(capsys, "import", as_user(source, "~* +@all"), instance.name, "--json")) == (
+        1,
+        {},
+    )
+    assert client.hgetall("user") == {b"name": b"x", b"age": b"3"}
+    assert client.ttl("user") > 0
+    assert "cmdstat_hgetall" in source.client.info("commandstats")
+
+
 def test_large_values_are_read_alone_without_memory_usage(source):
     source.client.pipeline().setrange("text", 5 << 20, "x").rpush("list", *range(20_000)).execute()
     source.client.set("small", 1)

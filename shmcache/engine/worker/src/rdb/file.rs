@@ -134,8 +134,11 @@ impl DumpFile {
             what: match trouble {
                 Trouble::Short => "the file is truncated".into(),
                 Trouble::Bad => "damaged".into(),
+                Trouble::Unknown(code) if types::is_hash_template(code, self.version) => {
+                    format!("RDB type {code}, for the hash templates of Redis 8.10, is not supported: import from the running server, without --follow")
+                }
                 Trouble::Unknown(code) => {
-                    format!("RDB type {code} is unknown and cannot be skipped: import from the running server instead")
+                    format!("RDB type {code} is unknown and cannot be skipped: an import from the running server, without --follow, copies the other keys")
                 }
                 Trouble::Fail(fail) => fail.message.into_owned(),
             },
@@ -152,7 +155,7 @@ impl DumpFile {
         let version = version.ok_or(Trouble::Bad)?;
         if !is_known(version) || (magic == "VALKEY") != (version >= types::VALKEY) {
             return Err(Trouble::Fail(protocol::Fail::err(format!(
-                "unsupported version {version} of {magic}'s RDB format: import from the running server instead"
+                "unsupported version {version} of {magic}'s RDB format: it needs a later release of shmcache"
             ))));
         }
         self.version = version;

@@ -38,6 +38,11 @@ pub const LIBRARY: u8 = 245;
 /// From this version on it is Valkey's own count.
 pub const VALKEY: u16 = 80;
 
+/// Redis 8.10 stores the field names that hashes share once: four types of values, and the record of a template.
+pub fn is_hash_template(code: u8, version: u16) -> bool {
+    matches!(code, 29..=32 | 242) && version < VALKEY
+}
+
 /// What a value of a type is here; None for one that is not known.
 pub fn kind_of(code: u8, version: u16) -> Option<Kind> {
     Some(match code {
