@@ -116,6 +116,8 @@ class Copy:
         """The slices that may not have arrived, by number."""
         self._requests: dict[int, tuple[Request, Reply]] = {}
         self._is_working = self.is_closed = self.done = False
+        self.ships_whole_values = False
+        """Instead of patches, for a receiver of an earlier release that is not a replica."""
         self.permille = 0
         self.used_at = time.monotonic()
 
@@ -234,7 +236,8 @@ class Copy:
             if self._stream is None:
                 self._tailer = self._logs.tailer(self.shard, "copy", self._start)
                 self._stream = ShardStream(self._logs.reader, self.shard, self._tailer, **self._options)
-            frame = (self._stream.read_log if is_log_only else self._stream.read)(size, self._logs.whole)
+            read = self._stream.read_log if is_log_only else self._stream.read
+            frame = read(size, self.ships_whole_values or self._logs.whole)
         except Busy:
             raise ResponseError("BUSY", f"shard {self.shard} is in the middle of a write or repair") from None
         except Overtaken:

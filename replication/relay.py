@@ -11,7 +11,7 @@ from dataclasses import replace
 from math import inf
 from typing import Any, Final, Protocol
 
-from shmcache._engine import LOG_VERSION, EngineError, unpack_acks
+from shmcache._engine import RECORDS_VERSION, EngineError, unpack_acks
 from shmcache.errors import ResponseError
 from shmcache.limits import (
     CLUSTER_LINK_RETRY_MS,
@@ -201,7 +201,7 @@ class Relay:
     def _add_link(self, address: str, *, merge: bool) -> Link:
         hello = {"name": self.snapshot.instance, "router": self._settings.announce, "node": self._settings.node}
         # A peer may have another value than the one that a string changed from, of a time when only one of them took writes.
-        hello["log"] = 1 if merge else LOG_VERSION
+        hello["log"] = 1 if merge else RECORDS_VERSION
         link = Link(
             address,
             self._host.wires(address),
@@ -376,7 +376,7 @@ class Relay:
         log, is_read_replica = int(arguments.get("log", 1)), bool(arguments.get("read_replica"))
         if not self.acks.hello(arguments["replica"], arguments["name"], arguments["router"], route, now, log, is_read_replica=is_read_replica):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
-        self.logs.whole = any(follower.log < LOG_VERSION for follower in self.acks.followers.values())
+        self.logs.whole = any(follower.log < RECORDS_VERSION for follower in self.acks.followers.values())
         # A replica that repeats the handshake begins its copies again.
         self.copies.forget(arguments["replica"])
         fork = self.identity.fork

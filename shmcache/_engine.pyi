@@ -12,6 +12,8 @@ from typing import Any, Final, NamedTuple, final
 LAYOUT_VERSION: Final[int]
 SHORT_LAYOUT_VERSION: Final[int]
 """Of the hints region of a shard that may have short headers."""
+RECORDS_VERSION: Final[int]
+"""What a receiver of log records declares that it can apply."""
 LOG_VERSION: Final[int]
 """Of a log region that has records which version 1 (LAYOUT_VERSION) does not know; both are read."""
 SLOT_COUNT: Final[int]

@@ -12,6 +12,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from shmcache._engine import RECORDS_VERSION
 from shmcache.errors import ConfigError, ResponseError
 from shmcache.limits import (
     COPIES_MAX,
@@ -131,7 +132,7 @@ class Import(Job):
         if self._call == "move_report":
             self._ask(now, report=self.report.to_json(), libraries=self._relay.libraries.digest())
         elif self.is_running and self._call == "move_begin":
-            self._ask(now)
+            self._ask(now, log=RECORDS_VERSION)
         elif self.is_running:
             try:
                 self._questions.asked(self._wires.ask_router(self._call, {}), self._call, now)

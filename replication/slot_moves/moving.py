@@ -133,7 +133,7 @@ class Mover:
                 raise ResponseError("DONE", "the slots have moved")
             raise ResponseError("GONE", "the source has ended this attempt")
         if call == "move_begin":
-            return job.begin()
+            return job.begin(int(arguments.get("log", 0)))
         if call == "move_slice":
             job.slice(int(arguments["shard"]), Request.read(arguments), reply)
             return None

@@ -14,6 +14,12 @@ from tests.support.wheels import BUILD_S_MAX
 KEYS = [f"key{number}" for number in range(200)]
 
 
+def patch(client):
+    """Earlier releases cannot apply patches within a transaction. The key is in slot 3300, which moves."""
+    text = "redis.call('BITFIELD', KEYS[1], 'INCRBY', 'u32', 0, 1, 'INCRBY', 'u32', 80000, 1)"
+    client.eval(text, 1, "b")
+
+
 @pytest.mark.parametrize("release", cases("d4b18a8b", LATEST))
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release):
@@ -35,7 +41,8 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release)
                 for key in KEYS:
                     pipeline.incr(key)
                 assert pipeline.execute() == [rounds] * len(KEYS)
-                assert client.dbsize() == len(KEYS)
+                patch(client)
+                assert client.dbsize() == len(KEYS) + 1
             check_counts()
             for nodes in (first, second):
                 wait_equal(*nodes.running(), seconds=SETTLE_S)

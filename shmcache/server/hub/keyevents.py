@@ -56,6 +56,9 @@ def _names(record: LogRecord) -> list[tuple[str, str]]:
         return [*taken, ("g", "del")]
     if record.kind not in ("set", "set_ref", "changed"):
         return []
+    if record.at is not None and not event:
+        # A command that changes several parts of a string names its event in the last record.
+        return []
     if event in _RENAMES:
         return [*created, ("g", f"{event}_to")]
     if event == "hsetex":

@@ -17,10 +17,19 @@ pub enum Work {
     Eviction,
     Freeing,
     Compaction,
+    IndexGrowth,
 }
 
 /// In the order of `Work`.
-pub const WORK_NAMES: [&str; 6] = ["walk", "expiry", "memory move", "eviction", "freeing", "compaction"];
+pub const WORK_NAMES: [&str; 7] = [
+    "walk",
+    "expiry",
+    "memory move",
+    "eviction",
+    "freeing",
+    "compaction",
+    "index growth",
+];
 
 struct Pauses {
     file: File,

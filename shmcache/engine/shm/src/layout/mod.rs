@@ -55,6 +55,9 @@ pub const LAYOUT_VERSION: u64 = 1;
 pub const SHORT_LAYOUT_VERSION: u64 = 2;
 /// Version of a log region that has records of kinds that version 1 does not know. One without them says 1.
 pub const LOG_VERSION: u64 = 2;
+/// What tailers and replicas declare that they can apply. 3: patches within groups. Their encoding is that of version 2, so the
+/// region keeps that version.
+pub const RECORDS_VERSION: u64 = 3;
 pub const MAGIC_DATA: u64 = u64::from_le_bytes(*b"shmcDATA");
 pub const MAGIC_HINTS: u64 = u64::from_le_bytes(*b"shmcHINT");
 pub const MAGIC_LOG: u64 = u64::from_le_bytes(*b"shmc_LOG");

@@ -3,7 +3,7 @@
 use super::record::{records, Effect, Record, FILLER};
 use super::{annex, pacing, ring, waiting};
 use crate::clock::now_ms;
-use crate::layout::{log, LAYOUT_VERSION, LOG_VERSION, MAGIC_LOG};
+use crate::layout::{log, LAYOUT_VERSION, LOG_VERSION, MAGIC_LOG, RECORDS_VERSION};
 use crate::memory::{object_bytes, SharedMap};
 use crate::presence;
 use crate::sync::Ordering;
@@ -160,7 +160,7 @@ impl LogTailer {
         let length = name.len().min(padded_name.len() - 1);
         padded_name[..length].copy_from_slice(&name.as_bytes()[..length]);
         map.write(place + log::TAILER_NAME, &padded_name);
-        map.store(place + log::TAILER_READS, LOG_VERSION);
+        map.store(place + log::TAILER_READS, RECORDS_VERSION);
         let mut tailer = LogTailer { map, place, position: 0 };
         // A former holder may have died asleep.
         tailer.cancel_wait();

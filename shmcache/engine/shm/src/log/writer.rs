@@ -205,12 +205,12 @@ impl LogWriter {
         self.lengths.push((self.staged.len() - before) as u32);
     }
 
-    /// Whether everybody who reads the log knows records of its newest version.
-    pub fn takes_patches(&self) -> bool {
+    /// Whether every tailer knows the records of this version.
+    pub fn takes(&self, version: u64) -> bool {
         (0..log::TAILERS).all(|index| {
             let place = log::TAILERS_AT + index * log::TAILER_BYTES;
             let pid = self.map.load(place + log::TAILER_PID);
-            pid == 0 || self.map.load(place + log::TAILER_READS) >= LOG_VERSION || !presence::lives(None, &self.map, place)
+            pid == 0 || self.map.load(place + log::TAILER_READS) >= version || !presence::lives(None, &self.map, place)
         })
     }
 

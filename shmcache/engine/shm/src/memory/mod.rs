@@ -16,6 +16,7 @@ mod object;
 mod owner;
 mod pages;
 mod private;
+mod private_copy;
 mod reader;
 mod shared;
 
@@ -23,6 +24,7 @@ pub use object::{commit, format_object, object_bytes, object_inode, release};
 pub use owner::OwnerMap;
 pub use pages::Pages;
 pub use private::PrivateVec;
+pub use private_copy::PrivateCopy;
 pub use reader::ReaderMap;
 pub use shared::SharedMap;
 

@@ -1,7 +1,7 @@
 //! The data region as its only writer maps it.
 
 use super::object::{release, Growing};
-use super::Mapping;
+use super::{Mapping, PrivateCopy};
 use crate::layout::{EXTENT_BYTES, WORD};
 use crate::sync::Ordering;
 use crate::system;
@@ -22,6 +22,12 @@ impl OwnerMap {
             mapping: Mapping::new(fd, bytes, true)?,
             growing: Growing::new(fd)?,
         })
+    }
+
+    /// None if the system cannot map shared memory privately.
+    pub fn copy_on_write(&self, at: u64, bytes: u64) -> Option<PrivateCopy> {
+        self.mapping.check(at, bytes);
+        PrivateCopy::mapped(self.growing.fd.as_fd(), at, bytes)
     }
 
     pub fn commit(&self, at: u64, bytes: u64) -> io::Result<()> {

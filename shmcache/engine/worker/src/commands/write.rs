@@ -170,13 +170,13 @@ pub(super) fn patch(owner: &mut Owner, key: &[u8], old: Option<Entry>, at: usize
     Ok(owner.patch(key, old.as_ref(), at, bytes)?)
 }
 
-/// As `patch`, of bytes that are partly there already: only what differs is written.
-pub(super) fn patch_changed(owner: &mut Owner, key: &[u8], old: Option<Entry>, at: usize, bytes: &[u8]) -> Result<usize, Fail> {
-    let before = old.and_then(|old| owner.value(&old).get(at..)).unwrap_or_default();
+/// The position and the bytes of a write, without its start and end that the value has already.
+pub(super) fn changed_part<'a>(value: &[u8], at: usize, bytes: &'a [u8]) -> (usize, &'a [u8]) {
+    let before = value.get(at..).unwrap_or_default();
     let differs = |number: &usize| before.get(*number) != Some(&bytes[*number]);
     let first = (0..bytes.len()).find(differs).unwrap_or(bytes.len());
     let end = (first..bytes.len()).rfind(differs).map_or(first, |last| last + 1);
-    patch(owner, key, old, at + first, &bytes[first..end])
+    (at + first, &bytes[first..end])
 }
 
 /// A new value under the old one's deadline.

@@ -2,7 +2,7 @@
 
 use super::{Full, Heap};
 use shm::failpoint::{pass, FailPoint};
-use shm::layout::classes::{class_of, entry_footprint};
+use shm::layout::classes::{class_bytes, class_of, entry_footprint};
 use shm::layout::*;
 use shm::memory::OwnerMap;
 
@@ -61,8 +61,16 @@ impl Heap {
         if bytes.max(wanted) <= MAX_SLAB_ENTRY_BYTES {
             return class_of(bytes) == class_of(wanted);
         }
+        wanted <= self.room_of(offset, bytes)
+    }
+
+    /// The size to which an entry can grow where it is.
+    pub fn room_of(&self, offset: Offset, bytes: u64) -> u64 {
+        if bytes <= MAX_SLAB_ENTRY_BYTES {
+            return class_bytes(class_of(bytes));
+        }
         let (first, pages) = self.pages_of(offset, bytes);
-        bytes > MAX_SLAB_ENTRY_BYTES && offset.at() + wanted <= self.base + (first + pages) * PAGE_BYTES
+        self.base + (first + pages) * PAGE_BYTES - offset.at()
     }
 
     /// Whether a large entry can begin at `to` and have `to_bytes`, while its end stays where it is.

@@ -242,7 +242,7 @@ impl Owner {
                 Some(found) if found.meta.kind_code() == Kind::String as u8 => {
                     if found.meta.is_short() || !self.replay_patch(found, record)? {
                         // As a whole value the new one may take the old one's memory.
-                        let (value, deadline) = self.value_with(found, record);
+                        let (value, deadline) = self.value_with(&found.into(), record);
                         return self.replay(&Record {
                             effect: Effect::Set,
                             kind: Kind::String,
@@ -387,29 +387,31 @@ impl Owner {
                 self.pend(record.key, None, origin, record.effect);
                 return Ok(there || self.buries());
             }
-            Effect::Deadline | Effect::Changed => {
-                let offset = match pending {
-                    Some(pending) => pending.offset,
-                    None => found.filter(|found| !found.meta.is_tombstone()).map(|found| found.offset),
+            Effect::Deadline | Effect::Changed | Effect::Patch => {
+                let entry = match pending {
+                    Some(pending) => pending.offset.map(|offset| self.pending_entry(offset)),
+                    None => found.filter(|found| !found.meta.is_tombstone()).map(Entry::from),
                 };
-                let Some(offset) = offset else { return Ok(false) };
-                let entry = Entry {
-                    offset,
-                    meta: self.map.meta(offset),
-                    place: None,
-                };
+                let Some(entry) = entry else { return Ok(false) };
                 self.note_operand(record.key);
                 let kind = entry.meta.kind();
-                let value = self.value(&entry).to_vec();
-                let deadline = match record.effect {
-                    Effect::Changed => self.deadline(&entry),
-                    _ => record.deadline,
+                let (value, deadline) = match record.effect {
+                    Effect::Patch if kind != Kind::String => return Ok(false),
+                    Effect::Patch if entry.meta.is_short() => self.value_with(&entry, record),
+                    Effect::Patch => {
+                        let (at, bytes) = record.patch().expect("it was checked");
+                        self.patch_pending(record.key, &entry, at, bytes, Some(origin))?;
+                        return Ok(true);
+                    }
+                    Effect::Changed => (self.value(&entry).to_vec(), self.deadline(&entry)),
+                    _ if self.draft_deadline(record.key, &entry, record.deadline, Some(origin)) => return Ok(true),
+                    _ => (self.value(&entry).to_vec(), record.deadline),
                 };
                 let offset = self.new_entry(record.key, kind, &value, deadline, origin, None)?;
                 self.map.set_stamp(offset, record.stamp);
                 self.pend(record.key, Some(offset), origin, Effect::Set);
             }
-            Effect::Flush | Effect::SetRef | Effect::Group | Effect::Patch => unreachable!("refused by `check`"),
+            Effect::Flush | Effect::SetRef | Effect::Group => unreachable!("refused by `check`"),
         }
         Ok(true)
     }
@@ -423,7 +425,7 @@ pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), Appl
     }
     match record.effect {
         Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
-        Effect::Patch if !single || record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
+        Effect::Patch if record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
         Effect::Flush if !single => Err(ApplyError::Corrupt(at, "a flush cannot be part of a group")),
         Effect::Flush if !matches!(record.value.len(), 0 | shm::slots::SlotSet::BYTES) => {
             Err(ApplyError::Corrupt(at, "the scope of its flush is no slot bitmap"))

@@ -25,7 +25,7 @@ impl Owner {
     /// Visit one group of due buckets. False if none is due.
     pub(super) fn expire_some(&mut self) -> bool {
         // A replica keeps its bounds until it is promoted.
-        if !self.removes_keys() {
+        if !self.removes_keys() || self.has_drafts() {
             return false;
         }
         let buckets = self.index.state.buckets();

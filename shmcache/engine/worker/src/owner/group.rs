@@ -7,6 +7,7 @@
 use super::budget::admission::GroupAdmission;
 use super::collections::rooted_at;
 use super::overlay::{Overlay, Pending};
+use super::patch::drafts::Drafts;
 use super::prepared::Written;
 use super::Owner;
 use crate::index::{Found, Place, EXPECTED};
@@ -46,6 +47,7 @@ type Undo = SmallVec<[(usize, Option<Pending>); 8]>;
 #[derive(Default)]
 pub struct Group {
     pub(super) overlay: Overlay,
+    pub(super) drafts: Drafts,
     /// While a command of several writes runs inside the group.
     undo: Option<Undo>,
     /// The positions of the writes that the log gets, in the order of their stamps (`stage_group`).
@@ -188,6 +190,10 @@ impl Owner {
         group.undo = Some(SmallVec::new());
         let result = writes(self);
         let Some(mut group) = self.group.take() else { return result };
+        if result.is_err() {
+            let undone = group.undo.iter().flatten().map(|&(at, _)| group.overlay.writes[at].pending);
+            undone.filter(Pending::is_change).for_each(|change| self.undo_changes(&mut group.drafts, &change));
+        }
         for (at, before) in group.undo.take().into_iter().flatten().rev() {
             if result.is_ok() {
                 self.free_pending(before);
@@ -284,10 +290,7 @@ impl Owner {
     }
 
     fn free_pending(&mut self, pending: Option<Pending>) {
-        if let Some(Pending {
-            offset: Some(offset), ..
-        }) = pending
-        {
+        if let Some(offset) = pending.and_then(|pending| pending.own_entry()) {
             self.free_entry(offset);
         }
     }
@@ -313,7 +316,9 @@ impl Owner {
         let latest = overlay.find(hash, key);
         let (at, before) = match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
             Some((at, before))
-                if (at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX)) && !removes_root(&self.map, before, offset) =>
+                if (at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX))
+                    && !before.is_change()
+                    && !removes_root(&self.map, before, offset) =>
             {
                 pending.existed = before.existed;
                 (at, Some(std::mem::replace(before, pending)))
@@ -346,10 +351,8 @@ impl Owner {
     pub fn waiting_keys(&self) -> Vec<(Vec<u8>, u8)> {
         let Some(group) = &self.group else { return Vec::new() };
         let live = group.overlay.latest().filter_map(|(key, write)| {
-            let offset = write.pending.offset?;
-            let meta = self.map.meta(offset);
-            let deadline = self.map.deadline(offset, meta);
-            (!meta.is_part() && (deadline == 0 || deadline > self.expiry_ms())).then(|| (key.to_vec(), meta.kind_code()))
+            let entry = self.pending_entry(write.pending.offset?);
+            (!entry.meta.is_part() && !self.is_expired(&entry)).then(|| (key.to_vec(), entry.meta.kind_code()))
         });
         live.collect()
     }
@@ -428,8 +431,7 @@ impl Owner {
         if self.stage_group(&mut group) {
             self.log.commit();
             pass(FailPoint::GroupLogged);
-            let writes = group.listed();
-            self.link_writes(&writes);
+            self.link_writes(&group.listed(), Some(&group));
         }
         self.close_group(group);
         Ok(())
@@ -446,10 +448,10 @@ impl Owner {
     }
 
     fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
-        self.stage_writes(writes);
+        self.stage_writes(writes, &Drafts::default());
         self.log.commit();
         pass(FailPoint::GroupLogged);
-        self.link_writes(writes);
+        self.link_writes(writes, None);
         self.release_buckets();
     }
 
@@ -463,12 +465,13 @@ impl Owner {
 
     pub(super) fn reserve_for_group(&mut self) -> Result<(), Refused> {
         self.unwrite_group();
+        self.settle_drafts()?;
         // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
         let writes = self.group.as_ref().map_or(&[][..], |group| &group.overlay.writes);
         if writes.is_empty() {
             return Ok(());
         }
-        self.reserve(writes.iter().filter(|write| write.pending.offset.is_some()).count(), Owner::group_bytes)
+        self.reserve(writes.iter().filter(|write| write.pending.own_entry().is_some()).count(), Owner::group_bytes)
     }
 
     /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
@@ -479,6 +482,11 @@ impl Owner {
         }
         let changes = |&at: &usize| {
             let (key, write) = (overlay.key(at), &overlay.writes[at]);
+            if write.pending.is_change() {
+                // After a later write of the whole value, it is only of use as an event.
+                let is_kept = !is_large(&self.map, &write.pending, KEPT_VALUE_BYTES_MAX);
+                return is_kept || overlay.find(write.hash, key).is_some_and(|latest| overlay.writes[latest].pending.is_change());
+            }
             if is_large(&self.map, &write.pending, self.log.max_value_bytes() as u64) {
                 // The record would be a reference, which must not point to an entry that the group itself frees.
                 return overlay.find(write.hash, key) == Some(at);
@@ -488,7 +496,7 @@ impl Owner {
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
         self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
-        self.stage_writes(&group.listed());
+        self.stage_writes(&group.listed(), &group.drafts);
         group.mark.is_some() || !group.listed.is_empty()
     }
 
@@ -506,7 +514,7 @@ impl Owner {
     }
 
     /// Encode the records of a group.
-    fn stage_writes(&mut self, writes: &[(&[u8], Pending)]) {
+    fn stage_writes(&mut self, writes: &[(&[u8], Pending)], drafts: &Drafts) {
         if !self.has_slots() {
             writes.iter().for_each(|(key, _)| self.hold_slot(key));
         }
@@ -515,6 +523,7 @@ impl Owner {
             let more = index + 1 < writes.len();
             self.set_event(pending.event);
             match pending.offset {
+                Some(_) if pending.is_change() => self.stage_drafted(drafts, key, pending, more),
                 Some(offset) => {
                     let meta = self.map.meta(offset);
                     let deadline = self.map.deadline(offset, meta);
@@ -532,14 +541,17 @@ impl Owner {
     }
 
     /// Link what the log has.
-    fn link_writes(&mut self, writes: &[(&[u8], Pending)]) {
-        self.together(writes.iter().map(|(key, _)| *key), |owner| owner.link_all(writes));
+    fn link_writes(&mut self, writes: &[(&[u8], Pending)], group: Option<&Group>) {
+        self.together(writes.iter().map(|(key, _)| *key), |owner| {
+            group.into_iter().for_each(|group| owner.link_drafts(group));
+            owner.link_all(writes);
+        });
         self.applied();
     }
 
     pub(super) fn link_all(&mut self, writes: &[(&[u8], Pending)]) {
         self.set_committing(true);
-        for (key, pending) in writes {
+        for (key, pending) in writes.iter().filter(|(_, pending)| !pending.is_change()) {
             match pending.offset {
                 Some(offset) => {
                     let place = self.reserved_place_for(key);
@@ -587,11 +599,15 @@ impl Owner {
 
     /// What the open group takes in the log.
     fn group_bytes(&self) -> u64 {
-        let marks = self.group.iter().flat_map(|group| &group.mark);
-        let writes = self.group.iter().flat_map(|group| &group.overlay.writes);
+        let Some(group) = &self.group else { return 0 };
+        let logged_bytes = |pending: &Pending| match pending.offset {
+            Some(_) if pending.is_change() => group.drafts.logged_bytes(pending),
+            offset => offset.map_or(0, |offset| self.logged_bytes(offset)),
+        };
+        let writes = group.overlay.writes.iter();
         writes
-            .map(|write| record_bytes(write.key.len(), write.pending.offset.map_or(0, |offset| self.logged_bytes(offset))))
-            .chain(marks.map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
+            .map(|write| record_bytes(write.key.len(), logged_bytes(&write.pending)))
+            .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
             .sum()
     }
 

@@ -63,6 +63,7 @@ use evict::Evictor;
 use execution::Execution;
 use group::Group;
 use marks::FlushMarks;
+use patch::drafts::Draft;
 use prepared::Prepared;
 use recovery::rebuild::Walk;
 use role::Role;
@@ -227,8 +228,7 @@ impl Owner {
     pub fn lookup(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.index.hash(key);
         if let Some(pending) = self.pending_write(hash, key) {
-            let offset = pending.offset?;
-            let entry = Entry { offset, meta: self.map.meta(offset), place: None };
+            let entry = self.pending_entry(pending.offset?);
             return (!self.is_expired(&entry)).then_some(entry);
         }
         let found = self.index.find(&self.map, hash, key)?;
@@ -296,6 +296,9 @@ impl Owner {
 
     #[inline]
     pub fn value(&self, entry: &Entry) -> &[u8] {
+        if let Some(bytes) = self.draft_of(entry).and_then(Draft::bytes) {
+            return &bytes[..entry.meta.value_bytes() as usize];
+        }
         self.map
             .slice(entry.offset.at() + entry.meta.value_at(), entry.meta.value_bytes())
     }
@@ -308,13 +311,13 @@ impl Owner {
 
     #[inline]
     pub fn stamp(&self, entry: &Entry) -> u64 {
-        self.map.stamp(entry.offset)
+        self.draft_of(entry).map_or_else(|| self.map.stamp(entry.offset), Draft::stamp)
     }
 
     /// Unix ms; 0 = none.
     #[inline]
     pub fn deadline(&self, entry: &Entry) -> u64 {
-        self.map.deadline(entry.offset, entry.meta)
+        self.draft_of(entry).map_or_else(|| self.map.deadline(entry.offset, entry.meta), Draft::deadline)
     }
 
     #[inline]

@@ -26,6 +26,20 @@ pub struct Pending {
     pub existed: Option<bool>,
 }
 
+impl Pending {
+    /// Whether it is a change of a draft. Then `offset` is the linked entry.
+    #[inline]
+    pub fn is_change(&self) -> bool {
+        self.effect.keeps_value()
+    }
+
+    /// The entry that the group has allocated for it.
+    #[inline]
+    pub fn own_entry(&self) -> Option<Offset> {
+        self.offset.filter(|_| !self.is_change())
+    }
+}
+
 pub struct Write {
     /// In the arena.
     pub key: Range<usize>,

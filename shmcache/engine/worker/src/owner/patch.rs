@@ -7,6 +7,10 @@
 //! Who copies a long value begins again when it changes meanwhile, and changes of some bytes could go on for ever. Whom that befalls asks for time
 //! (`Hints::ask_for_time`): then the value moves a few times, and the one that is linked stays as it is while its copy is made.
 
+#[cfg(test)]
+mod draft_tests;
+pub(super) mod drafts;
+
 use super::{Entry, Owner};
 use crate::index::{Found, Place};
 use protocol::Refused;
@@ -40,7 +44,7 @@ impl Owner {
         let short =
             old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.node() == 0 && !old.meta.is_stale());
         let is_done = match short {
-            Some(old) if self.in_group() => self.patch_pending(key, old, at, bytes).map(|()| true)?,
+            Some(old) if self.in_group() => self.patch_pending(key, old, at, bytes, None).map(|()| true)?,
             // A full shard takes no writes, whatever their size: the usual way makes room, or refuses.
             Some(old) if self.used_bytes() <= self.memory_limit() => {
                 match self.patch_linked(key, old, at, bytes, None) {
@@ -62,7 +66,28 @@ impl Owner {
         Ok(length)
     }
 
-    /// The same for a record of another host that is newer than the entry. False: there is no room for both values.
+    /// Several writes of one command, in ascending order. They are atomic, and have one keyspace event.
+    pub fn patch_all(&mut self, key: &[u8], old: Option<&Entry>, writes: &[(usize, &[u8])]) -> Result<(), Refused> {
+        let Some((&(last_at, last), earlier)) = writes.split_last() else { return Ok(()) };
+        if earlier.is_empty() {
+            return self.patch(key, old, last_at, last).map(drop);
+        }
+        if let Some(old) = old.filter(|old| self.can_draft(key, old, writes)) {
+            return self.grouped(|owner| {
+                for &(at, bytes) in writes {
+                    let (origin, event) = (owner.next_origin(), if at == last_at { owner.event() } else { 0 });
+                    owner.with_event(event, |owner| owner.draft_patch(key, old, at, bytes, origin));
+                }
+                Ok(())
+            });
+        }
+        let (start, value) = (writes[0].0, old.map_or(&[][..], |old| self.value(old)));
+        let mut span = patched(value.get(start..last_at.min(value.len())).unwrap_or_default(), last_at - start, last);
+        earlier.iter().for_each(|(at, bytes)| span[at - start..][..bytes.len()].copy_from_slice(bytes));
+        self.patch(key, old, start, &span).map(drop)
+    }
+
+    /// As `patch`, for a record of another host that is newer than the entry. False: there is no room for both values.
     pub(super) fn replay_patch(&mut self, found: Found, record: &Record) -> Result<bool, Refused> {
         let (at, bytes) = record.patch().expect("it was checked");
         match self.patch_linked(record.key, &found.into(), at, bytes, Some(record.origin())) {
@@ -72,20 +97,14 @@ impl Owner {
     }
 
     /// The value that a record of another host makes of an entry.
-    pub(super) fn value_with(&self, found: Found, record: &Record) -> (Vec<u8>, u64) {
+    pub(super) fn value_with(&self, old: &Entry, record: &Record) -> (Vec<u8>, u64) {
         let (at, bytes) = record.patch().expect("it was checked");
-        let old = Entry::from(found);
-        (patched(self.value(&old), at, bytes), self.deadline(&old))
+        (patched(self.value(old), at, bytes), self.deadline(old))
     }
 
-    /// The same for a record that our own log has already.
-    pub(super) fn redo_patch(&mut self, found: Found, record: &Record) -> Result<(), Refused> {
-        let (at, bytes) = record.patch().expect("an owner wrote it");
+    /// Redoes a patch that moved the value. `redo_changes` has done the others.
+    pub(super) fn redo_patch(&mut self, record: &Record) -> Result<(), Refused> {
         let offset = Offset(record.patched_entry().expect("an owner wrote it"));
-        if offset == found.offset {
-            self.write_patch(&found.into(), found.place, at, bytes, record.origin());
-            return Ok(());
-        }
         // It was written whole before its record was, and is linked by nothing yet.
         let meta = self.map.meta(offset);
         self.heap.adopt(offset, meta.entry_bytes());
@@ -97,14 +116,14 @@ impl Owner {
     /// `origin` None: of a write that is made here.
     fn patch_linked(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8], origin: Option<Origin>) -> Result<(), Refused> {
         let deadline = self.deadline(old);
-        let goes_alone = bytes.len() <= self.log.max_value_bytes() && self.log.takes_patches();
+        let goes_alone = bytes.len() <= self.log.max_value_bytes() && self.log.takes(LOG_VERSION);
         let place = old.place.filter(|_| goes_alone && self.may_reach(old, at + bytes.len()));
         let place = place.filter(|place| !self.must_leave(old, *place));
         // No view reaches beyond the value's end.
         let appends = at as u64 >= old.meta.value_bytes();
         if let Some(place) = place.filter(|place| appends || self.shut_out_views(place.bucket, old.offset, old.meta)) {
             let origin = origin.unwrap_or_else(|| self.next_origin());
-            self.stage_patch(key, at, bytes, old.offset, deadline, origin);
+            self.stage_patch(Record { deadline, ..self.record(Effect::Patch, origin, key) }, at, bytes, old.offset);
             self.log.commit();
             pass(FailPoint::LogPublished);
             self.write_patch(old, place, at, bytes, origin);
@@ -124,7 +143,7 @@ impl Owner {
         };
         // The old value may have been evicted for the new one: then the log has nothing that a patch could change.
         if goes_alone && place.1.is_some_and(|found| found.offset == old.offset) {
-            self.stage_patch(key, at, bytes, offset, deadline, origin);
+            self.stage_patch(Record { deadline, ..self.record(Effect::Patch, origin, key) }, at, bytes, offset);
         } else {
             let flags = if self.is_there(place.1.as_ref()) { 0 } else { FLAG_CREATED };
             let meta = self.map.meta(offset);
@@ -138,17 +157,21 @@ impl Owner {
         Ok(())
     }
 
-    /// In an open group: what it has written already nobody else sees, and the log gets it whole in the end.
-    fn patch_pending(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8]) -> Result<(), Refused> {
-        let origin = self.next_origin();
-        let is_ours = old.place.is_none() && self.may_reach(old, at + bytes.len());
+    /// In an open group. Without a draft, the group changes an entry of its own, and logs the whole value.
+    pub(super) fn patch_pending(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8], replayed: Option<Origin>) -> Result<(), Refused> {
+        let origin = replayed.unwrap_or_else(|| self.next_origin());
+        if self.can_draft(key, old, &[(at, bytes)]) {
+            self.draft_patch(key, old, at, bytes, origin);
+            return Ok(());
+        }
+        let is_ours = old.place.is_none() && self.draft_of(old).is_none() && self.may_reach(old, at + bytes.len());
         if is_ours && self.renew_pending(key, origin) {
             self.write_bytes(old, at, bytes);
             self.set_origin(old.offset, origin);
             return Ok(());
         }
         let offset = self.roomy_entry(key, old, at, bytes)?;
-        let origin = self.next_origin();
+        let origin = replayed.unwrap_or_else(|| self.next_origin());
         self.set_origin(offset, origin);
         self.pend(key, Some(offset), origin, Effect::Set);
         Ok(())
@@ -191,12 +214,12 @@ impl Owner {
         self.map.set_stamp(offset, origin.stamp);
     }
 
-    fn stage_patch(&mut self, key: &[u8], at: usize, bytes: &[u8], entry: Offset, deadline: u64, origin: Origin) {
-        self.tell_leases(key, Effect::Patch);
+    fn stage_patch(&mut self, record: Record, at: usize, bytes: &[u8], entry: Offset) {
+        self.tell_leases(record.key, Effect::Patch);
         let mut value = SmallVec::<[u8; 256]>::from_slice(&(at as u64).to_le_bytes());
         value.extend_from_slice(&entry.0.to_le_bytes());
         value.extend_from_slice(bytes);
-        self.log.stage_patch(Record { deadline, value: &value, ..self.record(Effect::Patch, origin, key) });
+        self.log.stage_patch(Record { value: &value, ..record });
     }
 
     /// Step 3.

@@ -146,6 +146,7 @@ impl Owner {
         self.map.publish(header::PREPARED_TOKEN, 0);
         tell(self);
         if end.is_some() {
+            self.link_drafts(&group);
             self.link_all(&group.listed());
             self.applied();
         }

@@ -51,6 +51,11 @@ impl Regions {
         Owner::attach(self.data.as_fd(), self.hints.as_fd(), self.log.as_fd())
     }
 
+    /// The decider has committed what the former owner prepared.
+    pub fn attach_committing(&self) -> Result<Owner, OwnError> {
+        Owner::attach_deciding(self.data.as_fd(), self.hints.as_fd(), self.log.as_fd(), true)
+    }
+
     pub fn reader(&self) -> ShardReader {
         ShardReader::open(self.data.as_fd(), self.hints.as_fd()).expect("a region that was created")
     }

@@ -13,6 +13,7 @@ use shm::layout::*;
 use shm::log::record::{FLAG_CREATED, FLAG_MORE};
 use shm::log::{Effect, Record};
 use shm::parts::is_part_key;
+use shm::slowdown::{allows, Work};
 use smallvec::SmallVec;
 
 impl Owner {
@@ -301,7 +302,7 @@ impl Owner {
     #[inline]
     pub(super) fn grow_index(&mut self) {
         for _ in 0..2 {
-            if !self.index.wants_split(self.tally.entries()) || !self.split_bucket() {
+            if !self.index.wants_split(self.tally.entries()) || !allows(Work::IndexGrowth) || !self.split_bucket() {
                 return;
             }
             self.index.reservation = Reservation::None;
@@ -432,6 +433,9 @@ impl Owner {
     }
 
     fn write_deadline(&mut self, key: &[u8], entry: &Entry, deadline: u64) -> Result<(), Refused> {
+        if self.draft_deadline(key, entry, deadline, None) {
+            return Ok(());
+        }
         // Among several writers a deadline travels with its value: another node may have the deadline's record but an older or newer value.
         // (A stale entry is replaced as well, for it is no longer what the full sync will find or miss.)
         let in_place =

@@ -1,10 +1,33 @@
 //! BITFIELD.
 
-use crate::commands::write::{check_length, patch_changed, string_entry};
+use crate::commands::write::{changed_part, check_length, string_entry};
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
 use reads::bitfield::{parse, read_only, Action, Field};
+use smallvec::SmallVec;
+
+/// Fields with a smaller gap between them are written together.
+const GAP_BYTES_MIN: usize = 256;
+
+/// Copies of the parts of a value that have the fields, with their positions, in ascending order. The value grows to `length`.
+fn windows(value: &[u8], length: usize, steps: &[(Field, Action)]) -> SmallVec<[(usize, Vec<u8>); 8]> {
+    // A field that is only read may lie after the end.
+    let span = |(field, _): &(Field, Action)| (length.min((field.offset / 8) as usize), length.min(field.end()));
+    let mut spans: SmallVec<[(usize, usize); 8]> = steps.iter().map(span).collect();
+    spans.sort_unstable();
+    spans.dedup_by(|next, last| {
+        (next.0 < last.1 + GAP_BYTES_MIN)
+            .then(|| last.1 = last.1.max(next.1))
+            .is_some()
+    });
+    let copy = |(start, end): (usize, usize)| {
+        let mut bytes = value.get(start..end.min(value.len())).unwrap_or_default().to_vec();
+        bytes.resize(end - start, 0);
+        (start, bytes)
+    };
+    spans.into_iter().map(copy).collect()
+}
 
 pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let steps = parse(args)?;
@@ -14,19 +37,18 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     };
     let entry = string_entry(owner, args[1])?;
     check_length(bytes)?;
-    // Only the bytes from the first field to the last one.
-    let first = (steps.iter().map(|(field, _)| field.offset / 8).min().unwrap_or(0) as usize).min(bytes);
-    let old = entry.map_or(&b""[..], |entry| owner.value(&entry));
-    let mut changed = old.len() < bytes;
-    let last = steps.iter().map(|(field, _)| field.end()).max().unwrap_or(bytes);
-    let mut value = old.get(first..last.min(old.len())).unwrap_or_default().to_vec();
-    // What is only read may lie behind the end.
-    value.resize(value.len().max(bytes - first), 0);
+    let before = entry.map_or(&b""[..], |entry| owner.value(&entry));
+    let mut windows = windows(before, before.len().max(bytes), &steps);
     let mut answers = Vec::with_capacity(steps.len());
+    let mut changed = before.len() < bytes;
     for (field, action) in steps {
-        let offset = field.offset - first as u64 * 8;
-        let field = Field { offset, ..field };
-        let old = field.read(&value);
+        let number = windows.partition_point(|(start, _)| *start as u64 * 8 <= field.offset) - 1;
+        let (start, value) = &mut windows[number];
+        let field = Field {
+            offset: field.offset - *start as u64 * 8,
+            ..field
+        };
+        let old = field.read(value);
         let (new, answer) = match action {
             Action::Get => (None, Some(old)),
             Action::Set(number, overflow) => {
@@ -41,13 +63,19 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
             }
         };
         if let Some(new) = new.filter(|&new| new != old) {
-            field.write(&mut value, new);
+            field.write(value, new);
             changed = true;
         }
         answers.push(answer);
     }
     if changed {
-        patch_changed(owner, args[1], entry, first, &value)?;
+        let mut writes: SmallVec<[_; 8]> = windows
+            .iter()
+            .map(|(start, value)| changed_part(before, *start, value))
+            .collect();
+        writes.retain(|(_, bytes)| !bytes.is_empty());
+        // A field that has got its old value back still counts as written.
+        owner.patch_all(args[1], entry.as_ref(), if writes.is_empty() { &[(0, &[])] } else { &writes })?;
     }
     out.array(answers.len());
     for answer in answers {

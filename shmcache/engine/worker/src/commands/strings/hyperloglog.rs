@@ -1,11 +1,14 @@
 //! PFADD and PFMERGE. The format is in `reads::hyperloglog`.
 
-use crate::commands::write::{patch_changed, replace, string_entry};
+use crate::commands::write::{changed_part, replace, string_entry};
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use reads::hyperloglog::{pack, Family, Sketch, Unions, REGISTERS};
+
+/// Each part of a sketch that changes is one write.
+const PART_BYTES: usize = 512;
 
 pub fn write(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -30,11 +33,17 @@ pub(crate) fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
         risen = Some(pack(family, &ranks));
     }
     if let Some(value) = &risen {
-        // A dense sketch has 12 KB, and changes in one place.
+        // A dense sketch has 12 KB, and changes in one place for each element.
         if entry.is_some_and(|entry| owner.value(&entry).len() > value.len()) {
             replace(owner, args[1], entry, value)?;
         } else {
-            patch_changed(owner, args[1], entry, 0, value)?;
+            let before = entry.map_or(&[][..], |entry| owner.value(&entry));
+            let parts = value
+                .chunks(PART_BYTES)
+                .enumerate()
+                .map(|(number, part)| changed_part(before, number * PART_BYTES, part));
+            let writes: Vec<_> = parts.filter(|(_, bytes)| !bytes.is_empty()).collect();
+            owner.patch_all(args[1], entry.as_ref(), &writes)?;
         }
     }
     out.flag(risen.is_some());

@@ -197,6 +197,9 @@ impl Owner {
         if found.meta.is_part() && (self.is_committing() || self.is_waiting(self.key_at(found.offset))) {
             return Err(Unmoved::Unlinked);
         }
+        if self.draft_at(found.offset).is_some() {
+            return Err(Unmoved::Unlinked);
+        }
         let bytes = found.meta.entry_bytes();
         let to = self
             .heap

@@ -103,6 +103,7 @@ impl Owner {
         // Of what was linked in part readers are to see nothing before all of it is.
         let intents = owner.intents_of(records(&redo).flatten().map(|(record, _)| record.key));
         owner.set_intents(owner.intents.with(intents));
+        owner.redo_changes(&redo);
         for (record, _) in records(&redo).flatten() {
             owner.without_limit(|owner| owner.redo(&record))?;
             owner.recovery.redone_records += 1;

@@ -75,12 +75,8 @@ impl Owner {
                     self.store_stamp(found.place, found.offset, None, origin);
                 }
             }
-            Effect::Patch => {
-                if let (Some(found), true) = (found, newer) {
-                    self.redo_patch(found, record).map_err(refused)?;
-                }
-            }
-            Effect::Set | Effect::SetRef => {}
+            Effect::Patch if newer && found.is_some() => self.redo_patch(record).map_err(refused)?,
+            Effect::Set | Effect::SetRef | Effect::Patch => {}
             Effect::Group => unreachable!("its records were read instead"),
         }
         Ok(())
