@@ -139,7 +139,7 @@ class Access:
 
     def _security_for(self, node: NodeRecord) -> Security:
         if self._security:
-            return Security(**self._security)
+            return Security(**self._security, nodes=lambda: [node])
         mode = os.environ.get("SHMCACHE_CURVE") or ("on" if self._client_key and node.key else "auto")
         if mode not in ("auto", "on", "off"):
             raise ConfigError(f"SHMCACHE_CURVE must be auto, on or off, not {mode!r}")

@@ -18,6 +18,8 @@ def fail_over(access: Access, survey: Survey, set_name: str, to: str | None) -> 
     if target is not None:
         check_eligible(target)
     primary = survey.answers.get(state.primary)
+    if state.primary in survey.unasked:
+        raise Unavailable(f"cannot ask the primary of set {set_name}: {survey.errors[state.primary]}")
     if primary is None:
         raise Unavailable(
             f"the primary of set {set_name}, {name_of(state.primary) or 'if it has one'}, does not answer "

@@ -87,6 +87,15 @@ def forced_failover(survey: Survey, set_name: str, to: str | None, token: str) -
             "if it reaches etcd: see `shmcache cluster status`"
         )
     _check_unheard(survey, set_name, state)
+    if (
+        state.primary in survey.unasked
+        and running
+        and all(one.node.key != survey.records[state.primary].key for one in running)
+    ):
+        raise ConfigError(
+            f"the primary, {name_of(state.primary)}, accepts connections, and has another CURVE key than "
+            "the nodes that answer: authorize both keys on each node, or stop it first"
+        )
     chosen = survey.choose_node(to, set_name).id if to else None
     if chosen is not None and chosen not in survey.answers:
         raise ConfigError(f"node {to} does not answer ({survey.errors.get(chosen)})")

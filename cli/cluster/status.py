@@ -67,7 +67,10 @@ def _health(survey: Survey, inspection: Inspection, set_name: str) -> tuple[str,
     primary, standby = survey.answers.get(state.primary), survey.answers.get(state.standby)
     if primary is None and any(one.hears_primary for one in survey.running(set_name)):
         return "unknown", "its replicas hear a primary that does not answer this command"
-    if not survey.running(set_name) and state.primary in survey.unasked:
+    if state.primary in survey.unasked and not (
+        standby and standby.node.key == survey.records[state.primary].key
+    ):
+        # A standby with the primary's key would hear it.
         return "unknown", survey.errors[state.primary]
     if primary is None:
         return "no_primary", ""
@@ -194,7 +197,7 @@ def _warnings(survey: Survey, inspection: Inspection) -> Iterator[str]:
     for name in survey.sets():
         state = survey.state(name)
         has_writer = any(one.lease_left_ms for one in survey.running(name))
-        is_any_running = bool(survey.answers.keys() & {state.primary, state.standby})
+        is_any_running = bool((survey.answers.keys() | survey.unasked) & {state.primary, state.standby})
         if survey.is_foreign:
             yield "etcd holds another cluster of this name: check --etcd, or run `shmcache cluster recover`"
         elif survey.has_etcd_lost(name):
@@ -215,6 +218,8 @@ def _warnings(survey: Survey, inspection: Inspection) -> Iterator[str]:
         elif state.version and _health(survey, inspection, name)[0] == "no_primary" and not is_any_running:
             names = " or ".join(filter(None, map(name_of, (state.primary, state.standby))))
             yield f"if {names} cannot return soon: `shmcache cluster failover {name} --accept-loss`"
+    if survey.local and (names := survey.silent_with_other_key(survey.local.node.key)):
+        yield f"this node's CURVE key differs from that of {names}: each node must authorize both keys"
     for answer in survey.answers.values():
         where = f"the server at {answer.node.router} (node {answer.node.name})"
         if not survey.is_member(answer):

@@ -16,7 +16,7 @@ from shmcache.errors import (
 from shmcache.limits import CLUSTER_NODES_MAX
 from shmcache.protocol.progress import Progress
 from shmcache.protocol.shm.cluster import Memory
-from shmcache.protocol.wire.membership import NodeRecord, RelayReport, Report, SetState
+from shmcache.protocol.wire.membership import NodeRecord, RelayReport, Report, SetState, name_of
 from shmcache.protocol.wire.moves import Move, MoveReport, Moves
 from shmcache.protocol.wire.slot_owners import SlotOwners
 
@@ -106,6 +106,10 @@ class Survey:
     """The ids of the nodes whose silence may be due to this command's keys."""
     owners: SlotOwners = field(default_factory=SlotOwners)
     """The newest that etcd or a node has under `cluster_id`."""
+
+    def silent_with_other_key(self, key: str) -> str:
+        """The names of the nodes that accept connections without answering, and have another CURVE key."""
+        return ", ".join(sorted(name_of(one) for one in self.unasked if self.records[one].key != key))
 
     @property
     def is_foreign(self) -> bool:

@@ -103,7 +103,7 @@ def ask_node(node: NodeRecord, memory: Memory, security: dict[str, Any]) -> Peer
 
     def call(endpoint: str, name: str, *, is_sealed: bool = False) -> Any:
         _connect(endpoint)
-        secure = Security(**security).client
+        secure = Security(**security, nodes=lambda: [node]).client
         return control.call(endpoint, name, {}, CLUSTER_DOCTOR_S, prepare=secure, is_sealed=is_sealed)
 
     def ask_agent(endpoint: str) -> None:

@@ -1,14 +1,17 @@
 """CURVE for a process that serves: its keys, its authenticator, and which of its sockets use them."""
 
 import os
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
 
 import zmq
 
 from ...errors import ConfigError
 from . import curve
 from .allowed import AllowList
+
+if TYPE_CHECKING:
+    from ..wire.membership import NodeRecord
 
 
 def _how(endpoint: str, mode: str) -> str:
@@ -27,9 +30,16 @@ class Security:
     """
 
     def __init__(
-        self, mode: str, server_key: str = "", authorized: str = "", peer_keys: str = "", log: Any = None
+        self,
+        mode: str,
+        server_key: str = "",
+        authorized: str = "",
+        peer_keys: str = "",
+        log: Any = None,
+        nodes: "Callable[[], Iterable[NodeRecord]]" = tuple,
     ) -> None:
-        """Reads nothing yet: an instance that only listens on loopback needs no keys."""
+        """Reads nothing yet: an instance that only listens on loopback needs no keys. `nodes`: those of its cluster."""
+        self._nodes = nodes
         self._mode, self._server_key, self._authorized, self._peer_keys = (
             mode,
             server_key,
@@ -74,11 +84,14 @@ class Security:
         curve.secure_server(socket, keys)
         return True
 
-    def client(self, socket: "zmq.Socket[bytes]", endpoint: str) -> bool:
-        """Prepare a socket for `connect(endpoint)` to a peer; returns whether it is secured. Raises ConfigError."""
+    def client(self, socket: "zmq.Socket[bytes]", endpoint: str, router: str = "") -> bool:
+        """Prepare a socket for `connect(endpoint)` to a peer; returns whether it is secured. Raises ConfigError.
+
+        `router`: the peer's key may be known under this endpoint instead.
+        """
         if not self.needs_curve(endpoint):
             return False
-        curve.secure_client(socket, self._own_keys(endpoint), self._peer(endpoint))
+        curve.secure_client(socket, self._own_keys(endpoint), self._peer(endpoint, router))
         return True
 
     @property
@@ -106,8 +119,13 @@ class Security:
             self._allowed = AllowList(self._authorized, self._log)
         return self._allowed
 
-    def _peer(self, endpoint: str) -> bytes:
-        key = curve.peer_key(curve.load_peers(self._peer_keys), endpoint)
+    def _peer(self, endpoint: str, router: str = "") -> bytes:
+        known = curve.load_peers(self._peer_keys)
+        key = curve.peer_key(known, endpoint) or curve.peer_key(known, router or endpoint)
+        registered = {node.key.encode() for node in self._nodes() if (router or endpoint) in (node.router, node.agent)}
+        if registered and key not in registered and self._authorized:
+            # The nodes are changing their key. Write access to etcd is not enough to pose as one.
+            key = next(iter(registered & curve.load_allowed(self._authorized).keys()), key)
         if key is None:
             raise ConfigError(
                 f"peer_keys: no public key for {endpoint}: specify the peer's key, or a directory or file "

@@ -24,6 +24,7 @@ from enum import IntEnum
 from typing import Any, Final, Self
 
 from ..._engine import CUTOVER_AT, LEASE_EPOCH_AT, LEASE_UNTIL_AT, SERVED_SERIAL_AT, SERVED_SLOTS_AT, Pages
+from ...errors import InstanceNotFound, LayoutMismatch
 from ..wire.clocks import own_offsets
 from ..wire.membership import NodeRecord, Orders, SetState, name_of
 from ..wire.moves import MoveOrders, MoveProgress, Moves
@@ -306,6 +307,14 @@ class ClusterRegion:
 
     def close(self) -> None:
         """Nothing to release: the mapping ends with its last reference."""
+
+
+def known_nodes(instance: str) -> list[NodeRecord]:
+    """Empty if the instance is not in a cluster."""
+    try:
+        return list(read_memory(instance).nodes.values())
+    except (InstanceNotFound, LayoutMismatch):
+        return []
 
 
 def read_memory(instance: str) -> Memory:

@@ -30,7 +30,7 @@ from ...limits import (
     SWITCHOVER_S_MAX,
 )
 from ...protocol.connections.security import Security
-from ...protocol.shm.cluster import ClusterRegion, boot_us
+from ...protocol.shm.cluster import ClusterRegion, boot_us, known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
@@ -67,7 +67,7 @@ class Agent:
         self._view = self._node.view
         self._addresses_at = 0.0
         self._context = zmq.Context(io_threads=1)
-        self._security = Security(**settings.security, log=log)
+        self._security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         keys = settings.operator_keys
         self._operators = Operators(keys, settings.security, self._region, log) if keys else None
         self._selector = Selector()

@@ -19,7 +19,7 @@ from ...errors import ConfigError
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.connections.security import Security
 from ...protocol.connections.socket_files import private_socket
-from ...protocol.shm.cluster import ClusterRegion
+from ...protocol.shm.cluster import ClusterRegion, known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.channels import INVALIDATE_CHANNEL, probed_topic
 from ...protocol.wire.streams import split_request, stream_path
@@ -67,7 +67,7 @@ class Hub:
         self.generation = secrets.randbits(63) | 1
         self._context = zmq.Context(io_threads=1)
         self._context.set(zmq.MAX_SOCKETS, limits.SOCKETS_MAX)
-        self._security = Security(**settings.security, log=log)
+        self._security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         listen = settings.listen
         self._sides = [
             Side(self._context, settings, listen[at : at + 2], self._security, log) for at in range(0, len(listen), 2)

@@ -38,7 +38,12 @@ class SocketWires:
     ) -> None:
         self._network, self._link, self._on_request = network, link, on_request
         new = partial(
-            Connection, network, maxmsgsize=2 * MESSAGE_BYTES_MAX, reconnect_ivl=50, reconnect_ivl_max=500
+            Connection,
+            network,
+            router=address,
+            maxmsgsize=2 * MESSAGE_BYTES_MAX,
+            reconnect_ivl=50,
+            reconnect_ivl_max=500,
         )
         self._router = new(address, self._on_reply)
         self._relay = new(
@@ -151,7 +156,14 @@ class SocketWires:
 
     def _answer_late(self, endpoint: str, call: str, fields: dict[str, Any]) -> None:
         """Answer over a new connection, because the role change has just closed the link's."""
-        late = Connection(self._network, endpoint, lambda _: None, has_checksums=True, linger=_LATE_LINGER_MS)
+        late = Connection(
+            self._network,
+            endpoint,
+            lambda _: None,
+            has_checksums=True,
+            router=self._router.endpoint,
+            linger=_LATE_LINGER_MS,
+        )
         _open(late)
         late.call(call, fields)
         late.close()

@@ -42,7 +42,7 @@ from ...limits import (
 from ...protocol.attach import watch_log
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.connections.security import Security
-from ...protocol.shm.cluster import ClusterRegion
+from ...protocol.shm.cluster import ClusterRegion, known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.streams import stream_threads
@@ -100,7 +100,7 @@ class RelayProcess:
         self.selector = Selector()
         self._threads = Threads(self.selector, stream_threads(len(self._directory.snapshot().shards) or 1))
         self.context = zmq.Context(io_threads=self._threads.io_threads)
-        self.security = Security(**settings.security, log=log)
+        self.security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         self._network = Network(self.context, self.selector, self.security)
         self._admin, self._peers = self._router(), self._router(KeyedRouter if settings.operator_keys else None)
         self._operators: Operators | None = None

@@ -27,7 +27,9 @@ class Question:
         self._call, self._arguments, self._take = call, arguments, take
         size = 2 * MESSAGE_BYTES_MAX
         self._router = Connection(network, address, self._on_router, maxmsgsize=size)
-        self._relay = Connection(network, "", self._on_relay, has_checksums=True, maxmsgsize=size)
+        self._relay = Connection(
+            network, "", self._on_relay, has_checksums=True, router=address, maxmsgsize=size
+        )
         # The peer may spend `patience_ms` on asking other instances.
         timeout_ms = int(arguments.get("patience_ms", LINEAGE_MS_MAX)) + LINEAGE_MS_MAX // 4
         self._until = time.monotonic() + timeout_ms / 1000

@@ -19,6 +19,7 @@ from ...limits import (
     SOCKETS_MAX,
 )
 from ...protocol.connections.security import Security
+from ...protocol.shm.cluster import known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common import exit_codes
@@ -46,7 +47,7 @@ class Router:
         self._directory = Directory.open(settings.instance)
         self._context = zmq.Context(io_threads=1)
         self._context.set(zmq.MAX_SOCKETS, SOCKETS_MAX)
-        self._security = Security(**settings.security, log=log)
+        self._security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         self._fronts = Fronts(self._context, settings, self._security, log)
         self._selector = Selector()
         self._reads = MemoryReads(self._directory.snapshot())

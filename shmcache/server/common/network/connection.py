@@ -69,7 +69,7 @@ class Connection:
         try:
             for name, value in self._options.items():
                 setattr(socket, name, value)
-            self._secure(socket)
+            self._network.security.client(socket, self.endpoint, self._router)
             self._connect(socket, dns_timeout_s)
         except OPEN_ERRORS:
             socket.close(linger=0)
@@ -77,13 +77,6 @@ class Connection:
         self.socket = socket
         take = self._verify if self._has_checksums else self._take
         self._network.selector.add(socket, take, has_attachments=self._has_attachments)
-
-    def _secure(self, socket: "zmq.Socket[bytes]") -> None:
-        try:
-            self._network.security.client(socket, self.endpoint)
-        except ConfigError:
-            if not self._router or not self._network.security.client(socket, self._router):
-                raise
 
     def _connect(self, socket: Any, dns_timeout_s: float) -> None:
         connect(socket, self.endpoint, dns_timeout_s)

@@ -36,7 +36,7 @@ class PrimaryAgent:
         if primary is None:
             raise Unavailable("the set has no primary")
         settings = await asking.call_process(self._gateway, "agent", "settings", timeout_s)
-        prepare = Security(**settings["security"]).client
+        prepare = Security(**settings["security"], nodes=lambda: [primary]).client
         try:
             return await asyncio.to_thread(
                 control.call, primary.agent, name, {}, timeout_s, prepare=prepare, is_sealed=True
