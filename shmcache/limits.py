@@ -287,8 +287,6 @@ KEEPER_STOP_FAILED_SNAPSHOTS_MAX: Final = 2
 """It also gives up when so many snapshots have failed."""
 MALLOC_KEPT_BYTES: Final = 16 * 1024 * 1024
 """Free memory that a process of the instance keeps for its next messages."""
-PROCESS_BYTES: Final = 16 << 20
-"""What a process of the instance takes at least for itself: an estimate, to say early that a container is too small."""
 RESHARD_PARTS: Final = 16
 """Data of an earlier run move to another number of workers in so many parts: beside them so much memory is needed for a moment."""
 RESHARD_PART_BYTES_MIN: Final = 8 << 20

@@ -1,20 +1,17 @@
 """The checks of one instance: pure functions of the facts that `instance_facts.py` reads."""
 
-import bisect
 import math
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
-from shmcache._engine import taken_bytes_max
 from shmcache.limits import HISTORY_STALL_S, LOOKUP_STALL_S, REPLICA_BEHIND_S
 from shmcache.observation.backups import backup_troubles
+from shmcache.observation.demand import Demand as Demand
 
 from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
 
-WORKER_BYTES: Final = 40 * MIB
-OTHER_PROCESS_BYTES: Final = 20 * MIB
 SHARD_BYTES_MIN: Final = 8 * MIB
 DESCRIPTORS_SHARE_MAX: Final = 0.8
 SYNC_MS_MAX: Final = {"always": 10, "everysec": 500}
@@ -33,31 +30,6 @@ class Process:
     """Inode of the native module that it has loaded; empty if unknown."""
     is_outdated: bool
     """Whether that file was replaced since."""
-
-
-@dataclass(frozen=True, slots=True)
-class Demand:
-    """What an instance takes when it is full."""
-
-    memory_bytes: int
-    log_bytes: int
-    workers: int
-    other_processes: int
-    uses_reserve: bool = False
-    """Its policy may find nothing to evict, so some commands can exceed the limit."""
-
-    @property
-    def shm_bytes(self) -> int:
-        return self.workers * taken_bytes_max(self.memory_bytes // self.workers, self.uses_reserve) + self.log_bytes
-
-    @property
-    def total_bytes(self) -> int:
-        return self.shm_bytes + self.workers * WORKER_BYTES + self.other_processes * OTHER_PROCESS_BYTES
-
-    def fitting_mib(self, total_bytes: int) -> int:
-        """The largest `--memory` with which it takes at most `total_bytes`; -1 if there is none."""
-        sizes = range(0, self.memory_bytes + 1, MIB)
-        return bisect.bisect(sizes, total_bytes, key=lambda size: replace(self, memory_bytes=size).total_bytes) - 1
 
 
 def _set_property(unit: str, setting: str) -> str:

@@ -16,6 +16,7 @@ FILE: Final = "memory"
 SLOTS_FILE: Final = "slots"
 """Of a cluster node: the replica set that wrote the data, and the latest slot owners."""
 _RESTORED: Final = "restored"
+_REWOUND_FILE: Final = "rewound"
 
 
 def is_restored(folder: Path) -> bool:
@@ -26,6 +27,18 @@ def is_restored(folder: Path) -> bool:
 def say_restored(files: Files, folder: Path) -> None:
     """What is in /dev/shm is not the folder's any more. Raises OSError."""
     replace_durably(files, folder / FILE, _RESTORED.encode())
+
+
+def note_rewind(files: Files, folder: Path, unix_ms: int) -> None:
+    """From now on, a node's data count as at least that new when its set chooses a primary. Raises OSError."""
+    replace_durably(files, folder / _REWOUND_FILE, b"%d" % unix_ms)
+
+
+def last_rewind_ms(folder: Path) -> int:
+    """0 if there was none."""
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        return int((folder / _REWOUND_FILE).read_bytes())
+    return 0
 
 
 def is_of(region: PersistenceRegion, folder: Path) -> bool:

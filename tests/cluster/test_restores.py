@@ -13,7 +13,7 @@ from tests.support.replica_set import SETTLE_S, replica_set
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-@pytest.mark.parametrize("way", ["snapshot", "until", "until on all"])
+@pytest.mark.parametrize("way", ["snapshot", "snapshot and reboot", "until", "until on all"])
 def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
     with replica_set(etcd, (1, 2), starts=False, ephemeral=False, aof="always", failover_after="3s") as nodes:
         for node in nodes.nodes.values():
@@ -24,11 +24,11 @@ def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
         wait_equal(first, second, seconds=SETTLE_S)
         keeper_call(second, "save")
         number = keeper_call(first, "save")["number"]
-        options = {} if way == "snapshot" else {"cold": True, "until": moment()}
+        options = {} if "snapshot" in way else {"cold": True, "until": moment()}
         execute(first, "FLUSHALL")
         assert first.stop() == 0
         assert nodes.primary() is second
-        if way == "snapshot":
+        if "snapshot" in way:
             assert not words.shmcache(
                 "snapshot", "restore", number, "--data-dir", first.folder / "data"
             ).returncode
@@ -39,6 +39,8 @@ def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
             second.options |= options
         else:
             first.start()
+        if "reboot" in way:
+            nodes.kill_host(first)
         nodes.start()
         wait_equal(*nodes.settle(), seconds=SETTLE_S)
         assert [execute(node, "GET", "key") for node in (first, second)] == [b"wanted"] * 2

@@ -1,5 +1,6 @@
 """What a container or unit may use, as the kernel's files of both versions say it."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,8 @@ from cli.doctor.instance_checks import Demand, check_memory
 from shmcache.config import load
 from shmcache.server.supervisor.cgroups import Allowance, allowance
 from shmcache.server.supervisor.plan import make_plan
-from shmcache.server.supervisor.regions import check_limit
+from tests.persistence.calls import refusal
+from tests.support.instance import instance_folder
 
 
 def host(folder: Path, groups: str, mounts: list[tuple[str, str, str, str]], files: dict[str, str]) -> Path:
@@ -83,7 +85,18 @@ def test_what_follows() -> None:
         assert make_plan(options, cores, Path("/tmp/x"), -1, 1, quota_cores=quota).workers == workers
     assert make_plan(load({"workers": "2", "pin": "yes"}, environ={}), cores, Path("/tmp/x"), -1, 1, taken={0, 2}).cores == (1, 3)
     assert make_plan(load({"workers": "2"}, environ={}), cores, Path("/tmp/x"), -1, 1).cores == ()
-    assert "MemoryMax" in check_limit(1 << 30, 1, 1 << 30)
-    assert not check_limit(1 << 30, 1, 2 << 30)
     assert check_allowance(None, 4, 1 << 30, 4 << 30).level == "warn"
     assert check_allowance(None, 4, None, 4 << 30).level == "ok"
+
+
+def test_the_start_refuses_what_doctor_would(tmp_path: Path) -> None:
+    """The kernel killed this instance as it filled."""
+    hook = "from shmcache.server.supervisor import cgroups as c; import dataclasses as d\n"
+    hook += "c.allowance = lambda real=c.allowance: d.replace(real(), memory_bytes=384 << 20)"
+    (tmp_path / "sitecustomize.py").write_text(hook)
+    options = {"workers": 2, "memory": "256MB", "log_size": "16MB", "aof": "everysec", "data_dir": tmp_path / "data"}
+    with instance_folder(environment={"PYTHONPATH": str(tmp_path)}, **options) as instance:
+        fitting = int(re.search(r"lower --memory to (\d+)MB", refusal(instance))[1])
+        others = len(instance.start(memory=f"{fitting}MB").child_pids()) - 1
+        levels = [check_memory("x", Demand(size << 20, 32 << 20, 2, others), 384 << 20, 0, "").level for size in (fitting, fitting + 1)]
+        assert levels == ["ok", "fail"]

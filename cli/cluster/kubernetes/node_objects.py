@@ -10,9 +10,9 @@ from typing import Final
 from shmcache.config import OPTIONS
 from shmcache.errors import ConfigError
 from shmcache.limits import CLIENT_NODES_MAX, PROGRESS_TIMEOUT_S
+from shmcache.observation.demand import Demand
 
 from ...doctor.checks import MIB
-from ...doctor.instance_checks import Demand
 from .deployment import (
     COMMAND_RESOURCES,
     POD_NAME,

@@ -15,7 +15,8 @@ from ...config import Config
 from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
 from ...limits import CLUSTER_PROBE_S
-from ...persistence.origin import is_restored
+from ...persistence.files import OS_FILES
+from ...persistence.origin import is_restored, note_rewind
 from ...protocol.connections import curve
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings
@@ -282,7 +283,7 @@ def _check_read_replica(node: NodeRecord, state: SetState) -> None:
 
 
 def _is_running(settings: AgentSettings, node: NodeRecord, timeout_s: float) -> bool:
-    secure = Security(**settings.security).client
+    secure = Security(**settings.security, nodes=lambda: [node]).client
     try:
         answer = control.call(node.agent, "state", {}, timeout_s, prepare=secure, is_sealed=True)
     except CacheTimeout:
@@ -290,11 +291,13 @@ def _is_running(settings: AgentSettings, node: NodeRecord, timeout_s: float) -> 
     return bool(answer["report"]["id"] == node.id)
 
 
-def lead_after_restore(config: Config, settings: AgentSettings, log: Any) -> None:
+def lead_after_restore(config: Config, settings: AgentSettings, rewound_ms: int, log: Any) -> None:
     """After `take_cluster_region`. Raises ConfigError, Unavailable."""
     from .startup_data.set_restore import claim_set
 
     claim_set(config, EtcdSettings.from_json(settings.etcd), partial(_is_running, settings), log)
+    # The node may lose its memory again before another one has copied it.
+    note_rewind(OS_FILES, Path(config.persistence.data_dir), rewound_ms)
 
 
 def _check_unused(found: NodeRecord, memory: Memory, settings: AgentSettings) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...errors import ConfigError, InstanceExists, InstanceNotFound, LayoutMismatch, NoSpace, ShmcacheError
-from ...limits import PROCESS_BYTES
+from ...observation.demand import Demand
 from ...option_values import format_size
 from ...protocol.shm.directory import SHARDS_MAX, Directory, _retire
 from ...protocol.shm.names import (
@@ -208,15 +208,15 @@ def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | N
     return None
 
 
-def check_limit(needed_bytes: int, workers: int, limit_bytes: int) -> str:
-    """What is wrong if the regions, when they are full, and the processes are more than a control group may have; else empty."""
-    # Router, supervisor and a keeper or gateway beside the workers.
-    total = needed_bytes + (workers + 3) * PROCESS_BYTES
-    if total <= limit_bytes:
+def check_limit(demand: Demand, limit_bytes: int) -> str:
+    """What is wrong if a full instance takes more than its control group may have; else empty."""
+    if demand.total_bytes <= limit_bytes:
         return ""
+    fitting = demand.fitting_mib(limit_bytes)
     return (
-        f"memory: {format_size(needed_bytes)} (with logs) and {workers + 3} processes do not fit into the {format_size(limit_bytes)} that this container "
-        "or unit may use, and the kernel kills or throttles processes that take more: lower --memory, or raise the limit (docker run --memory, MemoryMax=, MemoryHigh=)"
+        f"memory: {format_size(demand.memory_bytes)} take up to {format_size(demand.total_bytes)} with logs and processes, and do not fit into the "
+        f"{format_size(limit_bytes)} that this container or unit may use. The kernel kills or throttles processes that take more: "
+        f"{f'lower --memory to {fitting}MB' if fitting > 0 else 'lower --workers'}, or raise the limit (docker run --memory, MemoryMax=, MemoryHigh=)"
     )
 
 

@@ -13,6 +13,7 @@ from ... import _engine
 from ...config import Config, format_size
 from ...errors import ConfigError, InstanceExists, LayoutMismatch, NoSpace, ShmcacheError
 from ...limits import START_REPLACE_S
+from ...observation.demand import Demand
 from ...persistence.locking import hold_folder
 from ...protocol.connections.security import Security, security_settings
 from ...protocol.shm.directory import DirectoryWriter, Trait, ask_to_end, new_snapshot
@@ -140,7 +141,8 @@ def _run(config: Config, launch: Launch | None) -> int:
         privacy = held.enter_context(contextlib.closing(Privacy(config)))
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
-        _check_space(config, plan, allowed.memory_bytes, log)
+        others = 1 + sum(len(settings[kind]) for kind in KINDS if begins[kind] and kind is not WORKER)
+        _check_space(config, plan, others, allowed.memory_bytes, log)
         if joined is not None and joined.restored is not None:
             # Before the data, so that no interrupted start leaves them without it.
             joined.restored.store(config.persistence.data_dir)
@@ -165,7 +167,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         begin_as_replica(config, plan, found)
         take_cluster_region(config, plan, is_warm=bool(found.warm), is_complete=found.is_complete, joined=joined)
         if joined is not None and found.rewound_ms:
-            lead_after_restore(config, settings[AGENT][0], log)
+            lead_after_restore(config, settings[AGENT][0], found.rewound_ms, log)
         # After the last refusal, because it removes the mark of `snapshot restore`.
         take_region(config, plan, found, log)
         if joined is not None and joined.is_sharded:
@@ -329,7 +331,7 @@ def _http_addresses(settings: Any) -> str:
     return metrics + (f"page at port {settings.page_port} (see `shmcache page`), " if settings.page_port else "")
 
 
-def _check_space(config: Config, plan: Plan, limit_bytes: int | None, log: Any) -> None:
+def _check_space(config: Config, plan: Plan, other_processes: int, limit_bytes: int | None, log: Any) -> None:
     """Say what is to be expected of this host's memory, of which the control group may use `limit_bytes`. Raises NoSpace."""
     needed = needed_bytes(config.memory.memory, plan.log_bytes, plan.workers)
     space = os.statvfs(SHM)
@@ -341,7 +343,8 @@ def _check_space(config: Config, plan: Plan, limit_bytes: int | None, log: Any) 
     )
     if warning:
         log.warning("low free space in /dev/shm", detail=warning)
-    if limit_bytes is not None and (detail := check_limit(needed, plan.workers, limit_bytes)):
+    demand = Demand(config.memory.memory, plan.workers * plan.log_bytes, plan.workers, other_processes, not config.memory.policy.startswith("allkeys"))
+    if limit_bytes is not None and (detail := check_limit(demand, limit_bytes)):
         if "memory" in config.memory.model_fields_set:
             raise NoSpace(detail)
         log.warning("low memory limit in this container", detail=detail)

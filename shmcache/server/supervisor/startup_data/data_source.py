@@ -15,7 +15,7 @@ from ....persistence.files import OS_FILES
 from ....persistence.libraries import NAME as LIBRARIES
 from ....persistence.libraries import load as load_libraries
 from ....persistence.libraries import logged_changes, of_manifest, unpack
-from ....persistence.origin import is_of, is_restored, join
+from ....persistence.origin import is_of, is_restored, join, last_rewind_ms
 from ....persistence.point_in_time import find_restore_at
 from ....persistence.recovery import (
     FETCHING,
@@ -68,7 +68,7 @@ class Found:
         """Have a worker begin with these data."""
         restore, found = None, self.restore
         if found is not None:
-            restore = RestoreSettings(snapshot=found.snapshot.number if found.snapshot else 0, segments=tuple(found.segments), until_ms=found.until_ms, rewound_ms=self.rewound_ms)
+            restore = RestoreSettings(snapshot=found.snapshot.number if found.snapshot else 0, segments=tuple(found.segments), until_ms=found.until_ms, rewound_ms=self.rewound_ms or last_rewind_ms(found.folder))
         primary = config.replication.replica_of if self.begins_as_replica(config) else ""
         return replace(worker, create=worker.shard not in self.warm, restore=restore, replica_of=primary)
 
