@@ -34,7 +34,7 @@ class Cpu:
         return Cpu(*(max(0.0, a - b) for a, b in zip(astuple(self), astuple(other), strict=True)))
 
 
-def _role(process: psutil.Process) -> str:
+def role_of(process: psutil.Process) -> str:
     """From a title such as `shmcache NAME: worker 3`."""
     return " ".join(process.cmdline()).partition(": ")[2].partition(" ")[0]
 
@@ -46,7 +46,7 @@ def cpu_of(server: Process) -> Cpu:
         with contextlib.suppress(psutil.NoSuchProcess):
             times, seconds = process.cpu_times(), cpu_time_ns(process.pid) / 1e9
             serial += times.children_user + times.children_system
-            if _role(process) == "worker":
+            if role_of(process) == "worker":
                 workers += seconds
             else:
                 main = next(one for one in process.threads() if one.id == process.pid)
@@ -55,7 +55,7 @@ def cpu_of(server: Process) -> Cpu:
     return Cpu(serial, threads, workers)
 
 
-def _private_bytes(pid: int) -> int:
+def private_bytes(pid: int) -> int:
     found = re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
     return int(found[1]) << 10 if found else 0
 
@@ -63,15 +63,15 @@ def _private_bytes(pid: int) -> int:
 @contextlib.contextmanager
 def memory_growth(role: str, servers: tuple[Process, ...]) -> Iterator[list[int]]:
     """By how many bytes the private memory of each server's process in that role grew at most."""
-    pids = [one.pid for server in servers for one in server.processes() if _role(one) == role]
-    before, growth, done = [_private_bytes(pid) for pid in pids], [0] * len(pids), threading.Event()
+    pids = [one.pid for server in servers for one in server.processes() if role_of(one) == role]
+    before, growth, done = [private_bytes(pid) for pid in pids], [0] * len(pids), threading.Event()
 
     def watch() -> None:
         # A process that ends makes the operation fail, which has the better message.
         with contextlib.suppress(OSError):
             while pids and not done.wait(_SAMPLE_S):
                 for at, pid in enumerate(pids):
-                    growth[at] = max(growth[at], _private_bytes(pid) - before[at])
+                    growth[at] = max(growth[at], private_bytes(pid) - before[at])
 
     thread = threading.Thread(target=watch)
     thread.start()

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import tempfile
 import time
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
@@ -18,10 +17,10 @@ from shmcache.protocol.shm import persistence
 
 from ...common.folder import keeper_call
 from ...common.options import Json
-from ...replication import relay_call
-from ..common.launcher import HOST, OPERATION_S_MAX
+from ..common.launcher import OPERATION_S_MAX
 from ..common.results import Row, emit
-from ..common.temporary import instance, replica_of, snapshot_of
+from ..common.temporary import snapshot_of
+from . import stalls
 
 _DATA_BYTES: Final = 100 << 20
 _PIPELINE_BYTES: Final = 2 << 20
@@ -34,13 +33,17 @@ def flood(
         float, typer.Option("--seconds", help="Length of each flood.", min=0.1, max=86_400)
     ] = 20,
     workers: Annotated[int, typer.Option("--workers", help="Workers of each instance.", min=1, max=256)] = 16,
-    replica: Annotated[bool, typer.Option("--replica", help="Add a replica.")] = False,
+    replica: Annotated[
+        bool, typer.Option("--replica", help="Add a replica with CURVE, and the rows with stopped processes.")
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Overwrite 100 MB at full speed with --aof everysec, and measure what a power failure would lose."""
     rows = [
         row for kilobytes in (4, 100) for row in _measure(kilobytes, seconds, workers, has_replica=replica)
     ]
+    if replica:
+        rows += stalls.measure(workers, min(1, seconds / 20))
     emit(
         {"benchmark": "flood", "seconds": seconds, "workers": workers},
         f"floods of {seconds:g} s",
@@ -50,14 +53,8 @@ def flood(
 
 
 def _measure(kilobytes: int, seconds: float, workers: int, *, has_replica: bool) -> list[Row]:
-    with contextlib.ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        listen = f"tcp://{HOST}:0"
-        name = stack.enter_context(
-            instance(data_dir=directory, aof="everysec", workers=workers, listen=listen)
-        )
-        replica = stack.enter_context(replica_of(name, workers=workers, listen=listen)) if has_replica else ""
-        syncs, until = _syncs(replica), time.monotonic() + seconds
+    with stalls.logged_instance(has_replica=has_replica, workers=workers) as (name, replica, directory):
+        syncs, until = stalls.shard_syncs(replica), time.monotonic() + seconds
         with ThreadPoolExecutor(_WRITERS) as pool:
             writers = [
                 pool.submit(_write, name, number, kilobytes << 10, until) for number in range(_WRITERS)
@@ -65,7 +62,7 @@ def _measure(kilobytes: int, seconds: float, workers: int, *, has_replica: bool)
             risk_s, disk_bytes = _watch(name, directory, until)
         times = [one for writer in writers for one in writer.result()]
         keeper = keeper_call(name, "status", timeout=OPERATION_S_MAX)
-        syncs_note = f"{_syncs(replica) - syncs} shard syncs of the replica" if replica else ""
+        syncs_note = f"{stalls.shard_syncs(replica) - syncs} shard syncs of the replica" if replica else ""
     work, megabytes = f"{kilobytes} KB values", len(times) * _PIPELINE_BYTES / 2**20
     return [
         Row(f"{work}: written", megabytes / seconds, "MB/s", note=syncs_note),
@@ -78,12 +75,6 @@ def _measure(kilobytes: int, seconds: float, workers: int, *, has_replica: bool)
         ),
         Row(f"{work}: largest data directory", disk_bytes / 2**20, "MB", note=f"{keeper['made']} snapshots"),
     ]
-
-
-def _syncs(replica: str) -> int:
-    return (
-        int(relay_call(replica, "replicas", timeout=OPERATION_S_MAX)["links"][0]["copies"]) if replica else 0
-    )
 
 
 def _write(name: str, writer: int, value_bytes: int, until: float) -> list[float]:
