@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -35,7 +35,7 @@ from .libraries import changes_among, logged_changes
 from .origin import SLOTS_FILE
 from .retention import choose_kept
 from .segments import segment_path
-from .snapshots import MANIFEST, Manifest, read_manifest, snapshot_folder
+from .snapshots import MANIFEST, Manifest, read_manifest, snapshot_folder, snapshot_numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +69,8 @@ class Archiver:
         self._segments: frozenset[int] = frozenset()
         self._snapshots: dict[int, Manifest] = {}
         """Archived, or known to be."""
+        self._orphans: frozenset[int] = frozenset()
+        """Segments after a gap, which are not uploaded."""
         self._wanted, self._is_new, self._stopping = Wanted(), False, False
         self._condition = threading.Condition()
         self._working = False
@@ -87,7 +89,11 @@ class Archiver:
             self._condition.notify_all()
 
     def has_segment(self, number: int) -> bool:
-        return number in self._segments
+        """Whether it needs no upload any more."""
+        return number in self._segments or number in self._orphans
+
+    def awaits_snapshot(self, number: int) -> bool:
+        return number > max(self._snapshots, default=0) and not self.last_error
 
     def stop(self, patience_s: float) -> None:
         """Let it finish what was offered, for a while."""
@@ -98,13 +104,15 @@ class Archiver:
 
     def status(self) -> dict[str, Any]:
         wanted = self._wanted
-        segments = [number for number in wanted.segments if number not in self._segments]
+        segments = [number for number in wanted.segments if not self.has_segment(number)]
+        has_gap = max(self._orphans, default=0) > max((one.first_segment for one in self._snapshots.values()), default=0)
+        error = self.last_error or ("segments were removed before their upload; the next snapshot closes the gap" if has_gap else "")
         since = self._taken_at or self._offered_at
         return {
             "url": self._url,
             "history_url": history_url(self._url, self._history or 0),
             "lag_s": round(time.monotonic() - since, 1) if since else 0,
-            "is_failing": bool(self.last_error),
+            "is_failing": bool(error),
             "state": "waiting" if self.last_error else "archiving" if self._working or self._is_new else "idle",
             "doing": self._doing,
             "snapshot": max(self._snapshots, default=0),
@@ -115,7 +123,7 @@ class Archiver:
             "skipped": self.skipped,
             "failures": self.failures,
             "last_archived_ms": self.last_ms,
-            "last_error": self.last_error,
+            "last_error": error,
         }
 
     # --- the thread ---------------------------------------------------------------------------------
@@ -162,12 +170,7 @@ class Archiver:
         # First, so that no segment with the drop of moved keys is there without the new owners.
         if history == newest:
             self._send_slots()
-        for number in wanted.segments:
-            if number not in self._segments:
-                self._send_segment(self._archive, number)
-        for number in wanted.snapshots[-self._keep :]:
-            if number > max(self._snapshots, default=0):
-                self._send_snapshot(self._archive, number)
+        self._send_files(self._archive, wanted)
         is_restorable = wanted.snapshots[-1] in self._snapshots if wanted.snapshots else 1 in self._segments
         if history > newest and wanted.has_keys and is_restorable:
             self._send_slots()
@@ -175,6 +178,35 @@ class Archiver:
         self._retire(self._archive)
         if history < newest:
             raise ArchiveError(f"another instance named {self._instance!r} has begun a newer history in {self._url}: give each instance its own prefix")
+
+    def _send_files(self, archive: Archive, wanted: Wanted) -> None:
+        """A snapshot goes directly after its first segment, because the next compaction waits for it."""
+        snapshots = wanted.snapshots[-self._keep :]
+        starts = set(self._first_segments(snapshots))
+        for number in [number for number in wanted.segments if not self.has_segment(number)]:
+            if self._is_orphan(number):
+                self._orphans |= {number}
+                continue
+            self._send_segment(archive, number)
+            if number in starts:
+                self._send_snapshots(archive, snapshots)
+        self._send_snapshots(archive, snapshots)
+
+    def _send_snapshots(self, archive: Archive, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            if number > max(self._snapshots, default=0):
+                self._send_snapshot(archive, number)
+
+    def _first_segments(self, snapshots: Iterable[int]) -> Iterator[int]:
+        for number in snapshots:
+            with contextlib.suppress(FileNotFoundError, ConfigError, DamagedFile):
+                yield from filter(None, [read_manifest(self._folder, number).first_segment])
+
+    def _is_orphan(self, segment: int) -> bool:
+        """Whether no restore could use it: the archive lacks its predecessor, and all snapshots on disk are later."""
+        if segment == 1 or any(segment_name(number) in self._there for number in (segment - 1, segment)):
+            return False
+        return segment < min(self._first_segments(snapshot_numbers(self._folder)), default=0)
 
     def _choose_history(self) -> int:
         """The newest, if the files on disk continue it, else a new one. Raises ArchiveError for another instance's archive."""
@@ -299,6 +331,10 @@ class Archiver:
             self._delete(archive, names)
         if kept.first_segment or not segments:
             self._delete(archive, outdated_slots(self._there, kept.snapshots[0].last_ms))
+        # Otherwise these would grow by one number for each segment, for as long as the keeper runs.
+        oldest = min(self._wanted.segments, default=0)
+        self._segments = frozenset(number for number in self._segments if number >= min(oldest, kept.first_segment))
+        self._orphans = frozenset(number for number in self._orphans if number >= min(oldest, kept.first_segment))
         unneeded = [number for number in segments if number < kept.first_segment]
         self._delete(archive, [*changes_among(self._there, unneeded), *map(segment_name, unneeded)])
 

@@ -6,12 +6,15 @@ import os
 import pytest
 import redis
 
+from shmcache.limits import ARCHIVE_HELD_SEGMENTS_MAX
 from shmcache.persistence.retention import choose_kept
 from shmcache.persistence.segments import segment_numbers
 from shmcache.persistence.snapshots import Manifest, Purpose, snapshot_numbers
+from tests.lifecycles.backups import troubles, wait_saved
 from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.support import words
 from tests.support.instance import STOP_S_MAX, running_instance, wait_until
+from tests.support.slow_work import SlowWork
 from tests.support.small_disk import small_disk
 
 PURPOSES = {purpose[0]: purpose for purpose in Purpose}
@@ -101,8 +104,28 @@ def test_a_stop_saves_unless_it_is_told_not_to(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_flood_benchmark_measures_every_row():
+def test_uploads_that_are_slower_than_compactions_still_give_a_backup(tmp_path):
+    work, data, archive = SlowWork(tmp_path), tmp_path / "data", f"file://{tmp_path}/archive"
+    options = {"aof": "everysec", "auto_aof_rewrite_min_size": "1MB", "archive_every": "100ms"}
+    options |= {"aof_segment_size": "64KB", "environment": work.environment}
+    with running_instance(data_dir=data, archive=archive, **options) as instance:
+        with work.slowed("upload"):
+            wait_until(lambda: overwrite(instance, 1) and snapshot_numbers(data), 60)
+            wait_until(lambda: overwrite(instance, 1) and snapshot_numbers(data)[-1] > 1, 150)
+            assert segment_numbers(data)[-1] > ARCHIVE_HELD_SEGMENTS_MAX, "the first one awaits its upload"
+            wait_until(lambda: overwrite(instance, 1) and segment_numbers(data)[0] > 3, 60)
+            last = overwrite(instance, 1)
+        wait_saved(instance)
+        assert not troubles(instance)
+        assert keeper_call(instance, "status")["archive"]["uploaded"] < ARCHIVE_HELD_SEGMENTS_MAX
+    with running_instance(data_dir=tmp_path / "new", restore=archive) as restored:
+        assert execute(restored, "GET", "key") == last
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_flood_benchmark_measures_every_row(redis_server_program):
     done = words.shmcache("bench", "flood", "--seconds", 1, "--workers", 2, "--replica", "--json")
     assert done.returncode == 0, done.stderr
     rows = json.loads(done.stdout)["rows"]
-    assert [row["value"] > 0 for row in rows if row["unit"] != "s"] == [True] * 4
+    assert [row["value"] > 0 for row in rows if row["unit"] in ("MB", "MB/s", "us")] == [True] * 7

@@ -11,7 +11,7 @@ from ...persistence.appending import Appender
 from ...persistence.archiving import Archiver, Wanted
 from ...persistence.origin import SLOTS_FILE
 from ...persistence.segments import segment_numbers
-from ...persistence.snapshots import snapshot_numbers
+from ...persistence.snapshots import Manifest, snapshot_numbers
 from ...protocol.wire.moves import SaveReport
 from ..common.settings import KeeperSettings
 
@@ -75,6 +75,12 @@ class KeeperArchive:
     def may_retire(self, number: int, numbers: list[int]) -> bool:
         """Whether a segment of `numbers` may go from the disk: it is archived, or too many are not."""
         return self._archiver.has_segment(number) or number <= numbers[-1] - ARCHIVE_HELD_SEGMENTS_MAX
+
+    def may_compact(self, newest: Manifest | None, segment: int) -> bool:
+        """A compaction would remove a snapshot before its upload, and free none of the segments that wait after it."""
+        if newest is None or segment - newest.first_segment >= ARCHIVE_HELD_SEGMENTS_MAX:
+            return True
+        return not self._archiver.awaits_snapshot(newest.number)
 
     def report(self, segment: int, snapshot: int) -> SaveReport:
         """Whether the archive has come as far as this segment and this snapshot. 0: none."""

@@ -278,6 +278,8 @@ class Keeper:
         aof = self._aof
         if aof is None or not (aof.is_based and aof.takes) or self._snapshots.times.is_set:
             return False
+        if self._archive is not None and not self._archive.may_compact(self._snapshots.last, aof.segment):
+            return False
         return self._snapshots.compaction.is_due(now, aof.file_bytes, partial(self._total, "used_bytes"))
 
     def _has_saved_keys(self) -> bool:
