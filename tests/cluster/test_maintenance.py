@@ -1,14 +1,22 @@
 """The manual's maintenance keeps every element, also while the restarted node still walks its index."""
 
+import contextlib
+import marshal
+import os
 import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import redis
 
 import shmcache
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.protocol.wire import control
+from tests.lifecycles.backups import wait_saved
+from tests.persistence.calls import execute
 from tests.replication.pairs import digests, pair, wait_equal
-from tests.support.instance import wait_until
+from tests.support.instance import running_instance, wait_until
 from tests.support.large_collections import LENGTH, TYPES, additions
 from tests.support.replica_set import SETTLE_S, replica_set
 from tests.support.tiers import scaled
@@ -19,12 +27,12 @@ WALK = {"seconds": 240, "pause_s_max": 1}
 OPTIONS = {"memory": "2GB", "log_size": "64MB", "ephemeral": False}
 
 
-def fill(node, counts):
+def fill(node, counts, element_bytes=8):
     """Returns the commands that give the collections' lengths."""
     lengths = []
     with shmcache.connect(node.url, timeout=SETTLE_S) as client:
         for kind, count in counts.items():
-            for command in additions(kind, f"{kind}0", range(ELEMENTS), 8):
+            for command in additions(kind, f"{kind}0", range(ELEMENTS), element_bytes):
                 client.execute_command(*command)
             for number in range(1, count):
                 client.copy(f"{kind}0", f"{kind}{number}")
@@ -80,3 +88,72 @@ def test_restart_a_replica_as_a_primary():
         assert replica.stop() == 0
         del replica.options["replica_of"]
         assert_complete(replica.start(), lengths, digests(primary))
+
+
+def contents(node):
+    """A hash of each key's value as commands read it."""
+    reads = {"string": "GET", "hash": "HGETALL", "set": "SMEMBERS", "zset": "ZRANGE 0 -1 WITHSCORES"}
+    reads |= {"list": "LRANGE 0 -1", "stream": "XRANGE - +"}
+    found = {}
+    with redis.Redis(port=node.resp_port, protocol=2, socket_timeout=600) as client:
+        client.response_callbacks.clear()
+        for key in client.keys("*"):
+            name, *rest = reads[client.type(key).decode()].split()
+            value = client.execute_command(name, key, *rest)
+            if name in ("HGETALL", "SMEMBERS"):
+                value = sorted(value if name == "SMEMBERS" else zip(value[::2], value[1::2], strict=True))
+            found[key] = hash(marshal.dumps(value, 2))
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3000)
+def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path):
+    """With --long, on 4 GB."""
+    count, archive = scaled(2, 1200), f"file://{tmp_path}/archive"
+    size = {"memory": scaled("256MB", "6GB"), "resp": "127.0.0.1:0", "policy": "noeviction"}
+    options = OPTIONS | size | {"aof": "everysec", "archive": archive, "archive_every": "1s"}
+    done, written = threading.Event(), []
+
+    def write(url):
+        with shmcache.connect(url, timeout=SETTLE_S) as client:
+            while not done.wait(0.005):
+                with contextlib.suppress(shmcache.OutcomeUnknown, shmcache.CacheTimeout):
+                    client.sadd("written", len(written))
+                    written.append(b"%d" % len(written))
+
+    with replica_set(etcd, (2, 2), starts=False, failover_after="10s", **options) as nodes:
+        for name, node in nodes.nodes.items():
+            node.options["data_dir"] = tmp_path / name
+        nodes.start()
+        fill(first := nodes.settle()[0], dict.fromkeys(TYPES, count), 500)
+        with shmcache.connect(first.url, timeout=SETTLE_S) as client:
+            for number in range(10 * count):
+                client.set(f"string{number}", os.urandom(100) * 600)
+            print("used memory:", client.info()["used_memory"])
+        expected = contents(first)
+        assert len(expected) == 15 * count
+        with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+            stack.callback(done.set)
+            writer = pool.submit(write, first.tcp)
+            for node in reversed(nodes.settle()):
+                assert node.stop() == 0
+                node.start()
+                wait_until(lambda node=node: readiness(node).startswith("ready"), what="readiness", **WALK)
+            primary, standby = nodes.settle()
+            # The failover may lose the writes that the standby has not acknowledged.
+            safe = len(written)
+            assert execute(primary, "WAIT", 1, 0) == 1
+            nodes.kill_host(primary)
+            assert nodes.primary() is standby
+            resumed = len(written) + 1
+            wait_until(lambda: writer.done() or len(written) > resumed + 20, SETTLE_S, "further writes")
+        writer.result()
+        assert set(execute(standby, "SMEMBERS", "written")) >= {*written[:safe], *written[resumed:]}
+        after = contents(standby)
+        assert after == expected | {b"written": after[b"written"]}
+        wait_saved(standby)
+    with running_instance(
+        restore=f"{archive}/{standby.options['node_name']}", data_dir=tmp_path / "new", workers=3, **size
+    ) as new:
+        assert contents(new) == after

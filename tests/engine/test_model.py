@@ -2,8 +2,10 @@
 the model does, through transactions, expiry and new owners of the same regions.
 """
 
+import tempfile
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +18,7 @@ from shmcache import _engine
 from tests.engine.generators import EVERY, KEYS, Command, key, one_of
 from tests.engine.model import ARITY, COMPARED_WITH_REDIS, HANDLERS, OF_LEASES, Failed, Model
 from tests.engine.regions import ErrorReply, execute, new_regions, settle
+from tests.support.slow_work import HELD_MS, SlowWork
 from tests.support.tiers import scaled
 
 TOLERANCE_MS = 5000
@@ -53,6 +56,7 @@ class Comparison(RuleBasedStateMachine):
         """The model's stamp -> the engine's, as GETSTAMP showed it."""
 
     def teardown(self) -> None:
+        _engine.slow_down(None)
         self.reclaim()
         live = self.live()
         assert self.owner.verify()["keys"] == len(live)
@@ -247,6 +251,14 @@ class Comparison(RuleBasedStateMachine):
         """Otherwise the next owner changes to short headers, and small strings have both forms."""
         if at_once:
             self.owner.use_short_headers()
+
+    @initialize(kinds=st.sets(st.sampled_from(_engine.BACKGROUND_WORK)))
+    def hold_work(self, kinds: set[str]) -> None:
+        """No reply may depend on background work."""
+        with tempfile.TemporaryDirectory() as directory:
+            work = SlowWork(Path(directory))
+            work.set(dict.fromkeys(kinds, HELD_MS))
+            _engine.slow_down(str(work.path))
 
     @rule()
     def tick(self) -> None:

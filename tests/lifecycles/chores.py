@@ -4,6 +4,7 @@ import shutil
 import time
 from pathlib import Path
 
+from shmcache.protocol.connections import curve
 from shmcache.protocol.shm.full_syncs import FullSyncs
 from tests.lifecycles import backups, workload
 from tests.lifecycles.backups import compare, full_state, starts, state_of, troubles, wait_saved
@@ -11,6 +12,7 @@ from tests.lifecycles.lifecycle import LOG_BYTES, SETTLE_S, Lifecycle, cli, conn
 from tests.persistence.calls import keeper_call
 from tests.replication.pairs import wait_caught_up
 from tests.support.instance import RunningInstance, wait_until
+from tests.support.releases import LATEST, release_python, served_by
 from tests.support.signals import stopped
 from tests.support.slow_work import SlowWork
 
@@ -32,18 +34,37 @@ def moment() -> str:
 
 
 class ChoreLifecycle(Lifecycle):
+    """The seed decides whether it has CURVE, uses 16 workers, and begins with an upgrade."""
+
     def __init__(self, seed: int, primary: RunningInstance, replica: RunningInstance, redis) -> None:
         self.work = SlowWork(primary.folder)
         self.history: list[tuple[RunningInstance, str, dict]] = []
         """The primary at a time, and its state."""
         for node in (primary, replica):
-            node.environment |= self.work.environment
             key = node.folder / "data.key"
             key.touch(0o600)
             key.write_text("ab" * 32)
             archive = f"file://{node.folder}/archive"
             node.options |= {"archive": archive, "archive_every": "200ms", "data_key_file": key}
+            node.prefix = served_by(release_python(LATEST)) if seed % 3 == 1 else []
+            node.environment = {} if node.prefix else self.work.environment
+            if seed % 2 == 0:
+                node.options |= {"curve": "on", "keys": primary.folder / "keys"}
+            if seed % 4 == 2:
+                self.worker_counts, node.options["memory"] = (2, 3, 16), "192MB"
+        curve.generate(primary.folder / "keys", "node")
         super().__init__(seed, primary, replica, redis)
+        if primary.prefix:
+            self.step("upgrade")
+
+    def upgrade(self) -> None:
+        """Also in the order that the manual does not advise."""
+        for node in self.pick.sample([self.replica, self.primary], 2):
+            assert node.stop() == 0
+            node.prefix, node.environment = [], self.work.environment
+            self._start(node, cold=self.pick.random() < 0.3)
+            self._write()
+            self._check()
 
     def step(self, name: str) -> None:
         self.work.draw(self.pick)
@@ -87,8 +108,9 @@ class ChoreLifecycle(Lifecycle):
         """The replica is promoted while it may still walk its index."""
         self._add_bulk()
         assert self.replica.stop() == 0
-        wait_caught_up(self.replica.start(), SETTLE_S)
-        self.switchover()
+        with self.work.slowed("walk", self.pick.choice([20, 50, 200])):
+            wait_caught_up(self.replica.start(), SETTLE_S)
+            self.switchover()
         assert self.replica.stop() == 0
         self._start(self.replica)
 

@@ -8,9 +8,12 @@ from shmcache._engine import key_slot
 from shmcache.protocol.wire.slot_owners import text_of
 from tests.cluster.move_faults import KILLS, STEPS, MovePoints, random_slots
 from tests.cluster.redis_port import fail_over
+from tests.cluster.test_maintenance import readiness
 from tests.lifecycles import workload
-from tests.lifecycles.lifecycle import SETTLE_S, WORKERS, BaseLifecycle
+from tests.lifecycles.lifecycle import SETTLE_S, WORKERS, BaseLifecycle, cli
+from tests.persistence.calls import keeper_call
 from tests.replication.pairs import wait_equal
+from tests.support.instance import remove_objects, wait_until
 from tests.support.sharded import Sharded
 from tests.support.stories import LIBRARY, Client
 
@@ -18,6 +21,8 @@ CLUSTER_EVENTS = (
     *("slot_move", "interrupted_move", "drained_set"),
     *("planned_failover", "lost_primary", "warm_restart"),
 )
+CLUSTER_CHORES = ("maintenance", "rebooted_set", "restored_set")
+"""They need data directories."""
 TAGS = [f"tag{number}" for number in range(12)]
 
 
@@ -126,3 +131,31 @@ class ClusterLifecycle(BaseLifecycle):
         node = self.pick.choice(nodes.running())
         assert node.stop() == 0
         node.start(workers=self.pick.choice(WORKERS))
+
+    def maintenance(self) -> None:
+        for node in reversed(self._some_set().settle()):
+            assert node.stop() == 0
+            node.start()
+            wait_until(lambda node=node: readiness(node).startswith("ready"), SETTLE_S, "its readiness")
+            self._write(5)
+
+    def _stop_all(self, nodes) -> None:
+        for node in self.pick.sample(nodes.running(), len(nodes.running())):
+            assert node.stop() == 0
+
+    def rebooted_set(self) -> None:
+        self._stop_all(nodes := self._some_set())
+        for node in nodes.nodes.values():
+            remove_objects(node.name)
+        nodes.start()
+
+    def restored_set(self) -> None:
+        """Redis does not get the flush."""
+        self._check()
+        node = self.pick.choice((nodes := self._some_set()).running())
+        number = keeper_call(node, "save")["number"]
+        self._send([["FLUSHALL"]], nodes.primary().resp_port)
+        self._stop_all(nodes)
+        cli("snapshot", "restore", number, "--data-dir", node.options["data_dir"])
+        node.start()
+        nodes.start()

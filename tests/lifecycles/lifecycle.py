@@ -73,6 +73,8 @@ class BaseLifecycle:
 
 
 class Lifecycle(BaseLifecycle):
+    worker_counts = WORKERS
+
     def __init__(self, seed: int, primary: RunningInstance, replica: RunningInstance, redis: Client) -> None:
         super().__init__(seed, redis)
         self.primary, self.replica = primary, replica
@@ -126,7 +128,9 @@ class Lifecycle(BaseLifecycle):
         node.options.pop("replica_of", None)
         if node is self.replica:
             node.options["replica_of"] = self.primary.options["listen"]
-        workers = self.pick.choice([count for count in WORKERS if count != node.options["workers"]])
+        workers = self.pick.choice(
+            [count for count in self.worker_counts if count != node.options["workers"]]
+        )
         what = "primary" if node is self.primary else "replica"
         self.story.append(f"({what} starts {'cold' if cold else 'warm'} with {workers})")
         node.start(workers=workers)

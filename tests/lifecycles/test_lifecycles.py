@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.move_faults import MovePoints
 from tests.lifecycles.chores import CHORES, INHERITED, ChoreLifecycle
-from tests.lifecycles.cluster_lifecycle import CLUSTER_EVENTS, ClusterLifecycle
+from tests.lifecycles.cluster_lifecycle import CLUSTER_CHORES, CLUSTER_EVENTS, ClusterLifecycle
 from tests.lifecycles.lifecycle import EVENTS, OPTIONS, Lifecycle
 from tests.lifecycles.pressure import MEMORY_BYTES, POLICIES, PressureLifecycle, events_under
 from tests.support.etcd import etcd_cluster
@@ -97,8 +97,12 @@ def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_prog
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 10)))))
 def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
-    """Each event occurs once, with --long twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats that of seed S."""
+    """Each event occurs once, with --long twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats that of seed S.
+
+    An odd seed adds chores, and an AOF that is compacted all the time.
+    """
     seed = SEED + number
+    has_disks = seed % 2
     with (
         real_redis(redis_server_program) as reference,
         closing(Client(reference.port)) as redis,
@@ -110,12 +114,15 @@ def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
     ):
         for node in cluster.nodes.values():
             node.options["resp"] = f"127.0.0.1:{free_port()}"
+            if has_disks:
+                node.options |= {"data_dir": node.folder / "data", "aof": "everysec"}
+                node.options |= {"auto_aof_rewrite_min_size": "64KB", "auto_aof_rewrite_percentage": 1}
         etcd.wait_ready()
         cluster.start()
         cluster.settle()
         lifecycle = ClusterLifecycle(seed, cluster, points, redis)
         try:
-            events = scaled(1, 2) * CLUSTER_EVENTS
+            events = scaled(1, 2) * (CLUSTER_EVENTS + has_disks * CLUSTER_CHORES)
             for name in random.Random(seed).sample(events, len(events)):
                 lifecycle.step(name)
         except Exception as error:

@@ -68,10 +68,25 @@ def _shrink(pick: random.Random, kind: str, key: str) -> list[str]:
     }[kind]
 
 
+def _patch(pick: random.Random, key: str) -> list[str]:
+    near, far = str(pick.randrange(2000)), str(pick.randrange(40_000))
+    return pick.choice(
+        [
+            ["SETBIT", key, far, "1"],
+            ["SETRANGE", key, near, far],
+            ["APPEND", key, far],
+            ["BITFIELD", key, "INCRBY", "u7", near, "5", "INCRBY", "u7", far, "5"],
+            ["EXPIREAT", key, str(4_000_000_000 + 1000 * int(near))],
+        ]
+    )
+
+
 def _commands(pick: random.Random, draw: Callable) -> list[list[str]]:
     kind = pick.choice(_KINDS)
     keys = pick.sample(KEYS[kind], pick.randint(1, 4))
-    match pick.choices(["small", "create", "grow", "shrink", "bulk"], [10, 4, 2, 2, 1])[0]:
+    match pick.choices(["small", "create", "grow", "shrink", "bulk", "patch"], [10, 4, 2, 2, 1, 2])[0]:
+        case "patch":
+            return [_patch(pick, key) for key in pick.choices(KEYS["s"], k=6)]
         case "small":
             return [_small(pick, draw) for _ in range(pick.randint(1, 8))]
         case "create":

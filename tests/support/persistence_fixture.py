@@ -2,6 +2,7 @@
 
     log/        two shards: a snapshot, and the append-only file from there on with every kind of record but evictions
     evicting/   one shard: data that were there before persistence, a snapshot of them, then evictions
+    compacted/  a real instance: a compaction, then partial writes within a transaction
 
 Each has an `expected.json` beside: what a start has to find. Only ever run for a new format version: tests/persistence/test_fixtures.py reads all.
 """
@@ -14,7 +15,10 @@ import time
 from pathlib import Path
 from typing import Any
 
+import shmcache
+from shmcache.persistence.snapshots import snapshot_numbers
 from tests.support.disk_lives import Life, Shards
+from tests.support.instance import running_instance, wait_until
 from tests.support.small_keeper import SmallKeeper
 
 _FAR_MS = 4_000_000_000_000
@@ -107,9 +111,21 @@ def write_evicting(folder: Path) -> None:
     _finish(life, folder)
 
 
+def write_compacted(folder: Path) -> None:
+    data = folder.absolute() / "data"
+    with running_instance(data_dir=data, aof="always", auto_aof_rewrite_min_size="64KB") as instance, shmcache.connect(instance.url) as client:
+        client.set("bits", bytes(70_000), pxat=_FAR_MS)
+        wait_until(lambda: snapshot_numbers(data))
+        client.pipeline(transaction=True).setbit("bits", 7, 1).pexpireat("bits", _FAR_MS + 1).setrange("bits", 69_999, "x").execute()
+    for path in filter(Path.is_file, data.iterdir()):
+        path.unlink()
+    digest = hashlib.sha256(b"\1" + bytes(69_998) + b"x").hexdigest()
+    (folder / "expected.json").write_text(json.dumps({"bits": [f"sha256:{digest}", _FAR_MS + 1]}) + "\n")
+
+
 def main() -> None:
     folder = Path(sys.argv[1])
-    for name, write in (("log", write_log), ("evicting", write_evicting)):
+    for name, write in (("log", write_log), ("evicting", write_evicting), ("compacted", write_compacted)):
         shutil.rmtree(folder / name, ignore_errors=True)
         write(folder / name)
 
