@@ -676,6 +676,14 @@ AOF_SHARD_LAG_BYTES_MIN: Final = 4 << 20
 """Writes wait while the append-only file lacks a shard's equal part of the former, but at least the latter."""
 COMPACTION_CHECK_S: Final = 0.1
 """How often the keeper compares the size of the append-only file with its limit and with the free disk space."""
+FILES_CHECK_S: Final = 5.0
+"""How often the keeper checks that the files of a cold start still exist."""
+ARCHIVE_CHECK_S_MIN: Final = 10.0
+"""The keeper lists its archive after so long, or after `--archive-every` if that is longer."""
+SNAPSHOT_SPARE_BYTES: Final = 64 << 20
+"""Writes are throttled while the disk has less free than this, beyond what the running snapshot needs."""
+THROTTLED_LAG_BYTES: Final = 16 << 10
+"""What each shard may then write in one sleep of the keeper."""
 COMPACTION_RETRY_S: Final = 60.0
 """The pause after a failed compaction, which may have filled the disk."""
 COMPACTION_EARLY_BYTES_MIN: Final = 4 << 20

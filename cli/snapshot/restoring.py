@@ -15,6 +15,7 @@ from shmcache.persistence.files import OS_FILES, write_synced
 from shmcache.persistence.libraries import NAME as LIBRARIES
 from shmcache.persistence.locking import ASIDE
 from shmcache.persistence.origin import say_restored
+from shmcache.persistence.point_in_time import RECOVERING
 from shmcache.persistence.segments import FOLDER as LOG
 from shmcache.persistence.segments import segment_numbers, segment_path
 from shmcache.persistence.snapshots import FOLDER as SNAPSHOTS
@@ -56,6 +57,7 @@ def prepare(folder: Path, number: int, progress: Callable[[float], None], cipher
 
     for shard in manifest.shards:
         verify_shard(snapshot_folder(folder, number) / shard.file, shard, cipher, read)
+    (folder / RECOVERING).unlink(missing_ok=True)
     say_restored(OS_FILES, folder)
     newer = [n for n in snapshot_numbers(folder) if n > number]
     firsts = [first for n in (number, *newer) if (first := read_manifest(folder, n).first_segment)]
@@ -64,6 +66,8 @@ def prepare(folder: Path, number: int, progress: Callable[[float], None], cipher
     if not newer and not segments and not manifest.first_segment and not has_libraries:
         return Prepared(manifest, None, (), ())
     aside = _new_aside(folder)
+    # Moving these files back is a restore too, so the data in /dev/shm must not win then.
+    say_restored(OS_FILES, aside)
     for n in reversed(newer):
         _move(snapshot_folder(folder, n), aside / SNAPSHOTS)
     if manifest.first_segment:

@@ -22,7 +22,7 @@ from .files import Files
 from .libraries import log_change
 from .recovery import NOWHERE, Restore, close_open_segments, find_restore
 from .segments import Scan, SegmentMeta, SegmentWriter, is_suspect, mark_suspect, segment_numbers
-from .snapshots import snapshot_numbers
+from .snapshots import read_manifest, snapshot_folder, snapshot_numbers
 
 NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _SYNCS_TIMED: Final = 300
@@ -65,7 +65,7 @@ class Appender:
         """Whether what is written leads from something on the disk; if not, nothing is durable."""
         self._next: tuple[int, dict[int, int], str] | None = None
         """Number, positions and predecessor of the segment that is to be begun when there is space again."""
-        self._libraries_segment = 0
+        self._libraries_segment = self._last_number = self._base_number = 0
         self._dirty = False
         self._due = self._retry_at = 0.0
         self._syncing: Future[tuple[int, dict[int, int]]] | None = None
@@ -126,7 +126,7 @@ class Appender:
         self._lose_base()
         numbers = segment_numbers(self._folder)
         # Number 1 begins with nothing: it needs no snapshot.
-        number = numbers[-1] + 1 if numbers else 2
+        number = max(1, self._last_number, *numbers) + 1
         try:
             self._open(number, False, starts, "")
         except OSError as error:
@@ -159,9 +159,32 @@ class Appender:
         self._dirty = True
         self._due = 0.0
 
+    def note_failed_snapshot(self, error: OSError) -> None:
+        """Without a base, nothing becomes durable while the disk takes no snapshot."""
+        if not self._is_based:
+            self._say_trouble(error)
+
+    def has_lost_files(self) -> bool:
+        """Whether a file that a cold start needs has been deleted. An earlier snapshot with its segments is enough."""
+        if not self._is_based:
+            return False
+        try:
+            first, paths = 1, []
+            for number in snapshot_numbers(self._folder)[-1:]:
+                snapshot = read_manifest(self._folder, number)
+                first, paths = snapshot.first_segment, [snapshot_folder(self._folder, number) / one.file for one in snapshot.shards]
+            has_segments = set(segment_numbers(self._folder)).issuperset(range(first, self._last_number + 1))
+            return not (first >= self._base_number and has_segments and all(map(Path.exists, paths)))
+        except (ConfigError, DamagedFile):
+            return True
+        except OSError:
+            # A failing disk shows at the next write.
+            return False
+
     def _open(self, number: int, continues: bool, starts: dict[int, int], follows: str) -> None:
         meta = SegmentMeta(number, self._region.word(Word.LINEAGE), continues, starts, follows=follows, is_spread=self._is_spread, instance=self._instance)
         self._writer = SegmentWriter.create(self._files, self._folder, meta, BlockWriter(secrets.token_bytes(16), 0, self._cipher))
+        self._last_number, self._base_number = number, self._base_number if continues else number
 
     # --- frames -------------------------------------------------------------------------------------
     @property

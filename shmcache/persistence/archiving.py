@@ -54,9 +54,11 @@ class Archiver:
     """The thread, and what it has done. Its errors are in `status`; they stop nothing else."""
 
     def __init__(
-        self, folder: Path, url: str, *, keep: int, verify: bool, log: Any, instance: str = "", prepare: Callable[[], None] = lambda: None
+        self, folder: Path, url: str, *, keep: int, verify: bool, log: Any, instance: str = "", prepare: Callable[[], None] = lambda: None,
+        check_s: float | None = None,
     ) -> None:
-        """`keep`: snapshots; `verify`: read everything back; `prepare` is called first, in the thread."""
+        """`keep`: snapshots; `verify`: read everything back; `prepare` is called first, in the thread; `check_s`: between listings."""
+        self._check_s, self._listed_at = check_s, 0.0
         self._folder, self._url, self._keep, self._verify, self._log, self._prepare = folder, url, keep, verify, log, prepare
         self._instance, self._started_ms = instance, time.time_ns() // 1_000_000
         self._history: int | None = None
@@ -131,8 +133,12 @@ class Archiver:
         self._prepare()
         pause = ARCHIVE_RETRY_S
         while True:
+            needs_listing = self._may_have_lost_files()
             with self._condition:
-                self._condition.wait_for(lambda: self._is_new or self._stopping)
+                if needs_listing:
+                    self._archive, self._is_new = None, True
+                if not self._condition.wait_for(lambda: self._is_new or self._stopping, self._check_s):
+                    continue
                 if not self._is_new:
                     return
                 wanted, self._is_new, self._working = self._wanted, False, True
@@ -159,12 +165,28 @@ class Archiver:
             finally:
                 self._working, self._doing = False, ""
 
+    def _may_have_lost_files(self) -> bool:
+        """A replaced volume or a bucket's expiry rule makes no upload fail."""
+        if self._archive is None or self._check_s is None or time.monotonic() < self._listed_at + self._check_s or self._stopping:
+            return False
+        self._listed_at = time.monotonic()
+        with contextlib.suppress(Exception):
+            return bool(self._missing_from(self._archive.list()))
+        return True
+
+    def _missing_from(self, listing: dict[str, int]) -> list[str]:
+        own = (name for name in self._there if name.startswith(("log/", "snapshots/")) and not name.endswith(".claim"))
+        return [name for name in own if name not in listing]
+
     def _carry_out(self, wanted: Wanted) -> None:
         if self._archive is None:
             self._root = Archive(self._url, retries=1, create=True)
             self._history = self._choose_history() if self._history is None else self._history
             archive = Archive(history_url(self._url, self._history), retries=1, create=True)
-            self._there = archive.list()
+            if missing := self._missing_from(listing := archive.list()):
+                self._log.warning("files were deleted from the archive; uploading those on disk again", count=len(missing), first=missing[0])
+                self._segments, self._snapshots = frozenset(), {}
+            self._there, self._listed_at = listing, time.monotonic()
             self._archive = archive
         history, newest = self._history or 0, history_at(self._root)
         # First, so that no segment with the drop of moved keys is there without the new owners.

@@ -169,7 +169,7 @@ class ShardWriter:
     def __init__(self, files: Files, path: Path, shard: int, meta: dict[str, Any], blocks: BlockWriter) -> None:
         self._file: File = files.create(path)
         self._path, self._shard, self._blocks = path, shard, blocks
-        self._crc = self._bytes = self._flushed = 0
+        self._crc = self.file_bytes = self._flushed = 0
         self.raw_bytes = self.last_stamp = 0
         try:
             self._put(blocks.header(FileKind.SNAPSHOT, meta | {"shard": shard}))
@@ -179,7 +179,7 @@ class ShardWriter:
 
     def _put(self, data: bytes) -> None:
         self._file.write(data)
-        self._bytes += len(data)
+        self.file_bytes += len(data)
         self._crc = crc32(data, self._crc)
 
     def write(self, records: bytes, last_stamp: int) -> None:
@@ -190,8 +190,8 @@ class ShardWriter:
         for part in self._blocks.parts(Head(BlockKind.SLICE, 0, 0, 0, 0, self._shard), records):
             self._put(part)
         self.raw_bytes += len(records)
-        if self._bytes - self._flushed >= SNAPSHOT_FLUSH_BYTES:
-            self._flushed = self._bytes
+        if self.file_bytes - self._flushed >= SNAPSHOT_FLUSH_BYTES:
+            self._flushed = self.file_bytes
             self._file.start_flush()
 
     def finish(self, end: int, last_stamp: int, keys: int) -> ShardFile:
@@ -201,7 +201,7 @@ class ShardWriter:
         self._file.sync()
         self._file.close()
         return ShardFile(
-            self._shard, self._path.name, self._bytes, self._crc, self._blocks.number, keys, self.raw_bytes, end, stamp,
+            self._shard, self._path.name, self.file_bytes, self._crc, self._blocks.number, keys, self.raw_bytes, end, stamp,
             self._blocks.file_id.hex(),
         )
 

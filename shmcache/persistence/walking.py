@@ -137,6 +137,10 @@ class Walk:
         return sum(shard.writer.raw_bytes for shard in self._shards if shard)
 
     @property
+    def file_bytes(self) -> int:
+        return sum(shard.writer.file_bytes for shard in self._shards if shard)
+
+    @property
     def permille(self) -> int:
         done = sum(shard.permille * self._weights[shard.number] for shard in self._shards if shard)
         return int(done // sum(self._weights))

@@ -84,9 +84,9 @@ def test_keys_are_read_in_batches_without_memory_usage(source, instance, client,
 @pytest.mark.parametrize("code", [29, 30, 31, 32, 242])
 def test_a_file_with_hash_templates_names_them(instance, capsys, tmp_path, code):
     (path := tmp_path / "dump.rdb").write_bytes(b"REDIS0015" + bytes([code]) + bytes(50))
-    done = in_process(capsys, "import", path, instance.name)
+    done = in_process(capsys, "snapshot", "import", path, instance.name)
     assert done.returncode
-    assert "hash templates of Redis 8.10" in done.stderr
+    assert b"hash templates of Redis 8.10" in done.stderr
 
 
 def test_hash_templates_are_imported_from_a_server(source, instance, client, capsys, monkeypatch):

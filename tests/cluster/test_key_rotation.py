@@ -103,9 +103,9 @@ def test_a_node_with_an_unauthorized_key_does_not_advise_a_takeover(nodes, tmp_p
     restart_with_new_key(node, tmp_path)
     status = words.shmcache("cluster", "status", "--name", node.name)
     assert status.returncode == 2
-    assert "authorize both keys" in status.stdout + status.stderr
+    assert b"authorize both keys" in status.stdout + status.stderr
     for done in (status, words.shmcache("cluster", "failover", "--name", node.name)):
-        assert "--accept-loss" not in done.stdout + done.stderr
+        assert b"--accept-loss" not in done.stdout + done.stderr
     forced = words.shmcache("cluster", "failover", "--name", node.name, "--accept-loss", "--yes")
     words.refused(forced, "authorize both keys")
     authorize_both(nodes, tmp_path)

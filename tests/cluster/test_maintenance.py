@@ -12,6 +12,7 @@ import redis
 
 import shmcache
 from shmcache.cli.cluster.probes import check_ready
+from shmcache.errors import CacheTimeout, OutcomeUnknown
 from shmcache.protocol.wire import control
 from tests.lifecycles.backups import wait_saved
 from tests.persistence.calls import execute
@@ -118,11 +119,11 @@ def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path):
     def write(url):
         with shmcache.connect(url, timeout=SETTLE_S) as client:
             while not done.wait(0.005):
-                with contextlib.suppress(shmcache.OutcomeUnknown, shmcache.CacheTimeout):
+                with contextlib.suppress(OutcomeUnknown, CacheTimeout):
                     client.sadd("written", len(written))
                     written.append(b"%d" % len(written))
 
-    with replica_set(etcd, (2, 2), starts=False, failover_after="10s", **options) as nodes:
+    with replica_set(etcd, (2, 2), starts=False, failover_after=scaled("5s", "10s"), **options) as nodes:
         for name, node in nodes.nodes.items():
             node.options["data_dir"] = tmp_path / name
         nodes.start()

@@ -11,6 +11,7 @@ from tests.replication.pairs import pair, relay_pid, status, wait_caught_up, wai
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import stopped
 from tests.support.slow_work import SlowWork
+from tests.support.small_disk import small_disk
 
 VALUE = bytes(16 << 10)
 RING = 64
@@ -115,3 +116,11 @@ def test_a_replica_with_a_stopped_worker_queues_only_so_much():
             assert relay.memory_info().rss - before < 400 << 20
         wait_equal(primary, replica, seconds=60)
         assert status(replica)["links"][0]["copies"] == syncs
+
+
+def test_writes_leave_a_small_disk_to_the_running_snapshot(work, options):
+    with small_disk(30 << 20) as disk, running_instance(**options | {"data_dir": disk.folder}) as instance:
+        with work.slowed("snapshot"):
+            keeper_call(instance, "save", wait=False)
+            wait_until(lambda: flood(instance, rings=1) or total(instance, "paced_ms") > 2000)
+            assert keeper_call(instance, "status")["aof"]["bytes"] < 15 << 20

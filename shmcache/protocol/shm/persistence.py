@@ -81,6 +81,8 @@ class Word(IntEnum):
     """Of the snapshot that is being made, packed as in progress.py; 0: not said."""
     FULL_SYNCS = 16
     """The replication region's word of this name when the append-only file last restarted."""
+    RECOVERED_TO_MS = 17
+    """The time of a point-in-time recovery whose snapshot has not finished; 0: none."""
     TEXT_SERIAL = 23
     """Grows by 1 before and after each change of a text."""
 

@@ -92,20 +92,23 @@ def unlink_region(name: str) -> None:
 
 
 def remove_region(name: str) -> None:
-    """Retire, empty and unlink a region. Its memory is free at once, also beside a client that still maps it. Raises FileNotFoundError."""
+    """Retire, unlink and empty a region. Its memory is free at once, also beside a client that still maps it. Raises FileNotFoundError."""
     with opened(name, writable=True) as fd, contextlib.suppress(EngineError), contextlib.ExitStack() as held:
         hints_fd = None
-        if name.endswith(".data"):
-            retire_region(fd)
-            # The pins there tell which pages views still need.
-            with contextlib.suppress(FileNotFoundError):
-                hints_fd = held.enter_context(opened(name.removesuffix("data") + "hints", writable=True))
-        elif name.endswith(".private") and os.fstat(fd).st_size:
-            os.pwrite(fd, b"\0", 0)
+        try:
+            if name.endswith(".data"):
+                retire_region(fd)
+                # The pins there tell which pages views still need.
+                with contextlib.suppress(FileNotFoundError):
+                    hints_fd = held.enter_context(opened(name.removesuffix("data") + "hints", writable=True))
+            elif name.endswith(".private") and os.fstat(fd).st_size:
+                os.pwrite(fd, b"\0", 0)
+        finally:
+            # Before it is emptied: after an interruption, the next start would take it for a complete shard.
+            unlink_region(name)
         # Clients of a drained node that was switched off still read the new owners of its slots there.
         if not name.endswith(".cluster"):
             give_back(fd, hints_fd)
-    unlink_region(name)
 
 
 def is_locked(fd: int) -> bool:

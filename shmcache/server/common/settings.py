@@ -224,7 +224,7 @@ class KeeperSettings(Settings):
     saves_last: bool = False
     """Make a snapshot at a stop also without timed ones, unless there is an append-only file."""
     saves_first: bool = False
-    """Whether a snapshot is due at once."""
+    """A supervisor of an earlier release sets it instead of `Word.RECOVERED_TO_MS`."""
     snapshot_keep: int
     snapshot_level: int
     data_key_file: str

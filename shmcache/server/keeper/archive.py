@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from ...limits import ARCHIVE_HELD_SEGMENTS_MAX, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
+from ...limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_HELD_SEGMENTS_MAX, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
 from ...persistence.appending import Appender
 from ...persistence.archiving import Archiver, Wanted
 from ...persistence.origin import SLOTS_FILE
@@ -23,7 +23,7 @@ class KeeperArchive:
     """What an instance with `--archive` does beside its snapshots and its log."""
 
     def __init__(self, settings: KeeperSettings, log: Any, has_keys: Callable[[], bool]) -> None:
-        self._has_keys = has_keys
+        self._has_keys, self._log = has_keys, log
         self._folder = Path(settings.data_dir)
         self._every_s = settings.archive_every_ms / 1000
         self._archiver = Archiver(
@@ -32,6 +32,7 @@ class KeeperArchive:
             keep=settings.archive_keep,
             verify=settings.archive_verify,
             log=log,
+            check_s=max(self._every_s, ARCHIVE_CHECK_S_MIN),
             instance=settings.instance,
             prepare=lambda: os.setpriority(os.PRIO_PROCESS, 0, _NICE),
         )
@@ -93,6 +94,8 @@ class KeeperArchive:
         """At an ordered stop, when the last segment has ended."""
         self._offer(0)
         self._archiver.stop(ARCHIVE_STOP_S)
+        if (status := self._archiver.status())["state"] != "idle":
+            self._log.error("the archive lacks the newest files until the next start", reason=status["last_error"] or "uploads are too slow")
 
     def status(self) -> dict[str, Any]:
         return self._archiver.status()

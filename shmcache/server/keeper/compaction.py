@@ -6,9 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from ...limits import COMPACTION_CHECK_S, COMPACTION_EARLY_BYTES_MIN, COMPACTION_RETRY_S
+from ...limits import COMPACTION_CHECK_S, COMPACTION_EARLY_BYTES_MIN, COMPACTION_RETRY_S, SNAPSHOT_SPARE_BYTES
 from ...persistence.segments import segment_numbers, segment_path
 from ...persistence.snapshots import Manifest
+from ...persistence.walking import Walk
 from ..common.settings import KeeperSettings
 
 _SIZE_MIN: Final = 64 << 10
@@ -24,7 +25,7 @@ class Compaction:
         self.base_bytes = 0
         """The size of the data at the newest snapshot."""
         self._compression = 1.0
-        self._offset = 0
+        self._offset = self.written_at_snapshot = 0
         self._check_at = 0.0
 
     def note_snapshot(self, manifest: Manifest | None, written: int, used_bytes: int | None) -> None:
@@ -44,6 +45,17 @@ class Compaction:
     def log_bytes(self, written: int) -> int:
         """What a cold start would replay."""
         return self._offset + written
+
+    def lacks_room(self, walk: Walk, written: int, used_bytes: int) -> bool:
+        """Whether further writes could take the disk space that a running snapshot needs."""
+        # Writes during the snapshot may compress better than the data. They are half of it at most.
+        compression = min(1, 2 * walk.file_bytes / max(1, walk.walked_bytes))
+        needed = used_bytes * compression * (1000 - walk.permille) / 1000
+        with contextlib.suppress(OSError):
+            free = shutil.disk_usage(self._folder).free
+            # The estimate is high, so it does not slow writes that take little of the disk.
+            return free < min(needed + SNAPSHOT_SPARE_BYTES, 8 * (written - self.written_at_snapshot))
+        return False
 
     def is_due(self, now: float, written: int, used_bytes: Callable[[], int]) -> bool:
         if not self.percentage or now < self._check_at:

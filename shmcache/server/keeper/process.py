@@ -21,6 +21,7 @@ import zmq
 from ... import _engine
 from ...errors import ProtocolError, ResponseError, ShmcacheError
 from ...limits import (
+    FILES_CHECK_S,
     KEEPER_POLL_MS,
     KEEPER_STOP_FAILED_SNAPSHOTS_MAX,
     KEEPER_STOP_IDLE_S,
@@ -33,6 +34,7 @@ from ...persistence.blocks import open_cipher
 from ...persistence.epoch import save_epoch
 from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
+from ...persistence.origin import join
 from ...persistence.recovery import prepare_folder
 from ...persistence.snapshots import Purpose
 from ...protocol.attach import open_reader
@@ -81,7 +83,9 @@ class Keeper:
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, NAME), settings.gid)
         self._ringer = Ringer()
         self._snapshots = Snapshots(settings, self._region, self._cipher, log)
-        self._epoch_due = 0.0
+        self._snapshots.on_disk_error = lambda error: self._aof.note_failed_snapshot(error) if self._aof else None
+        self._is_throttling = False
+        self._epoch_due = self._files_due = self._room_due = 0.0
         self._epoch = 1
         self._archive: KeeperArchive | None = None
         self._move: MoveSave | None = None
@@ -131,7 +135,7 @@ class Keeper:
             self._snapshots.may_retire = self._archive.may_retire
         self._tailers = Tailers(snapshot, self._reader)
         if starts is None or not self._tailers.open(starts):
-            self._has_gap = starts is not None or self._region.state == State.BASING
+            self._has_gap = starts is not None or self._region.state == State.BASING or self._snapshots.is_recovering
             self._rebase("the files on disk do not match the data in memory")
         if self._snapshots.is_recovering and self._snapshots.job is None:
             self._begin_snapshot("the data were recovered to a point before the newest on disk")
@@ -184,6 +188,8 @@ class Keeper:
 
     def _sleep_ms(self, *, has_read: bool) -> float:
         aof = self._aof
+        if self._is_throttling:
+            return KEEPER_POLL_MS
         if has_read:
             return 0 if aof is not None and aof.policy == "always" else self._tailers.pause_ms()
         if self._is_disk_full:
@@ -202,6 +208,7 @@ class Keeper:
         """The workers have ended: go on until the disk has everything, or does not take it."""
         self._follow_syncs()
         self._libraries.keep(time.monotonic())
+        self._check_files(time.monotonic())
         snapshots = self._snapshots
         purpose = snapshots.purpose if snapshots.job is not None else Purpose.STOP
         if self._aof is None:
@@ -246,11 +253,16 @@ class Keeper:
         if self._gathering is not None:
             self._gathering.wait(self._tailers.lag_bytes)
         # With `always`, each turn ends with an fsync.
-        busy = self._drain() if self._gathering is None else self._catch_up()
+        busy = self._drain() if self._gathering is None and not self._is_throttling else self._catch_up()
         records = self._snapshots.times.records - before
         self._libraries.step(now)
         if now >= self._epoch_due:
             self._keep_epoch(now)
+        if now >= self._files_due:
+            self._check_files(now)
+        if now >= self._room_due:
+            self._room_due, job, aof = now + KEEPER_POLL_MS / 1000, self._snapshots.job, self._aof
+            self._is_throttling = bool(job and aof and self._snapshots.compaction.lacks_room(job.walk, aof.file_bytes, self._total("used_bytes")))
         if self._aof is not None:
             self._aof.step(now)
             if self._gathering is not None:
@@ -263,6 +275,8 @@ class Keeper:
             late, self._late_saves = self._late_saves, []
             for reply in late:
                 self._save(reply, waits=True, is_repeated=True)
+        elif self._snapshots.is_recovering and self._aof is None and self._snapshots.may_start(now):
+            self._begin_snapshot("the recovered data are not saved yet")
         elif self._snapshots.times.is_due(now) and not self._syncs.is_running:
             self._begin_snapshot("scheduled")
         elif self._needs_compaction(now):
@@ -272,6 +286,18 @@ class Keeper:
             if self._archive.has_advanced():
                 self._snapshots.trim_log()
         return busy
+
+    def _check_files(self, now: float) -> None:
+        """Writes to a deleted segment succeed, so no error would show the loss."""
+        self._files_due = now + FILES_CHECK_S
+        if self._aof is None or not self._aof.has_lost_files():
+            return
+        self._log.error("files were deleted from the data directory; saving all data again")
+        with contextlib.suppress(OSError):
+            prepare_folder(self._folder)
+            join(OS_FILES, self._folder, self._region)
+        self._has_gap = True
+        self._rebase("files were deleted")
 
     def _needs_compaction(self, now: float) -> bool:
         """Timed snapshots bound the file by themselves, and their recovery window must stay."""
@@ -309,7 +335,7 @@ class Keeper:
     def _drain(self) -> bool:
         """Hand on what is new in the logs, a round. True if there was something."""
         aof = self._aof
-        self._tailers.pace(aof is not None and aof.takes)
+        self._tailers.pace(aof is not None and aof.takes, is_throttled=self._is_throttling)
         try:
             frames = [] if self._is_disk_full else self._tailers.next_round()
         except Overrun as lost:
@@ -426,6 +452,7 @@ class Keeper:
 
     def _start_snapshot(self, segment: int, purpose: Purpose, *, is_base: bool) -> None:
         fields = {"first_segment": segment, "replication": self._replication(), "libraries": self._libraries.for_manifest()}
+        self._snapshots.compaction.written_at_snapshot = self._aof.file_bytes if self._aof else 0
         self._snapshots.start(self._layout, self._reader, fields, purpose, partial(self._on_snapshot, is_base=is_base))
 
     def _on_snapshot(self, *, is_base: bool) -> None:

@@ -11,6 +11,7 @@ from ...errors import DamagedFile, ShmcacheError
 from ...limits import PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
 from ...persistence.files import OS_FILES
+from ...persistence.point_in_time import RECOVERING, note_recovery, unfinished_recovery_ms
 from ...persistence.retention import MayRemove, retire, trim_log
 from ...persistence.snapshot_job import SnapshotJob
 from ...persistence.snapshots import (
@@ -59,6 +60,7 @@ class Snapshots:
         """Each gets the result or the error of the running snapshot."""
         self.may_retire: MayRemove | None = None
         """Protects AOF segments that the archive still needs."""
+        self.on_disk_error: Callable[[OSError], None] = lambda _: None
         self.purpose = Purpose.BACKUP
         """Of the running snapshot."""
         self.compaction = Compaction(settings)
@@ -72,12 +74,23 @@ class Snapshots:
         self.last = read_manifest(self._folder, numbers[-1]) if numbers else None
         self._region.store(Word.SNAPSHOTTING, 0)
         self.is_owed = self.is_recovering
+        self._note_recovery()
         self.compaction.note_snapshot(self.last, 0, None)
 
     @property
     def is_recovering(self) -> bool:
         """Whether the result of a point-in-time recovery is yet to be saved."""
-        return self._settings.saves_first and not self._has_lineage()
+        is_recovered = self._settings.saves_first or self._region.word(Word.RECOVERED_TO_MS) > 0
+        return is_recovered and not self._has_lineage()
+
+    def _note_recovery(self) -> None:
+        """Raises OSError."""
+        if not self.is_recovering:
+            self._region.store(Word.RECOVERED_TO_MS, 0)
+            if (self._folder / RECOVERING).exists():
+                OS_FILES.unlink(self._folder / RECOVERING)
+        elif (until_ms := self._region.word(Word.RECOVERED_TO_MS)) != unfinished_recovery_ms(self._folder):
+            note_recovery(OS_FILES, self._folder, until_ms)
 
     def _has_lineage(self) -> bool:
         return self.last is not None and self.last.lineage == self._region.word(Word.LINEAGE)
@@ -120,6 +133,7 @@ class Snapshots:
             level = self._settings.snapshot_level
             writer = SnapshotWriter(OS_FILES, self._folder, number, level=level, cipher=self._cipher)
         except OSError as error:
+            self.on_disk_error(error)
             return self.failed(str(error))
         logs = [record.log_name for record in directory.shards]
         walk = Walk(writer, reader, len(logs), lambda shard: _pacing_tailer(logs[shard]), fields)
@@ -138,6 +152,8 @@ class Snapshots:
         """`validate` is the last chance to `drop` a snapshot whose files are written."""
         self._progress.note(job.walk.permille, 1000, (job.walk.walked_bytes, job.walk.synced_files))
         if job.error is not None:
+            if isinstance(job.error, OSError):
+                self.on_disk_error(job.error)
             self.drop(str(job.error))
         elif job.walk.manifest is not None:
             self._finish(job.walk.manifest, job.began)
@@ -157,6 +173,7 @@ class Snapshots:
         result = {"number": manifest.number, "bytes": manifest.bytes, "keys": manifest.keys}
         self._log.info("snapshot finished", **result, seconds=round(time.monotonic() - began, 3))
         try:
+            self._note_recovery()
             self._first_needed_segment = retire(
                 OS_FILES, self._folder, self._settings.snapshot_keep, self.may_retire
             )

@@ -10,6 +10,7 @@ from ...limits import (
     AOF_SHARD_LAG_BYTES_MIN,
     KEEPER_POLL_MS,
     ROUND_BYTES_MAX,
+    THROTTLED_LAG_BYTES,
 )
 from ...protocol.attach import open_tailer
 from ...protocol.shm.directory import DirectorySnapshot
@@ -31,7 +32,7 @@ class Tailers:
     def __init__(self, directory: DirectorySnapshot, reader: _engine.Reader) -> None:
         self._names, self._reader = [record.log_name for record in directory.shards], reader
         self._tailers: list[_engine.LogTailer] = []
-        self._is_pacing = False
+        self._paced_bytes = 0
         self._paused_at = 0.0
 
     def open(self, starts: dict[int, int]) -> bool:
@@ -44,7 +45,7 @@ class Tailers:
         except (_engine.Overtaken, _engine.EngineError):
             return False
         share = max(AOF_SHARD_LAG_BYTES_MIN, AOF_LAG_BYTES_MAX // len(self._names))
-        self._lag_bytes_max, self._is_pacing = min(share, self._tailers[0].ring_bytes // 2), False
+        self._lag_bytes_max, self._paced_bytes = min(share, self._tailers[0].ring_bytes // 2), 0
         self._paused_positions = [tailer.position for tailer in self._tailers]
         rounds = Rounds(self._reader, self._tailers, self._read, is_whole=bool(starts))
         self._rounds = WholeRounds(rounds, list(self._paused_positions), ROUND_BYTES_MAX)
@@ -62,11 +63,12 @@ class Tailers:
         """Empty if there is none yet. Raises Overrun."""
         return self._rounds.next()
 
-    def pace(self, is_wanted: bool) -> None:
-        if is_wanted != self._is_pacing:
-            self._is_pacing = is_wanted
+    def pace(self, is_wanted: bool, *, is_throttled: bool) -> None:
+        lag_bytes = min(THROTTLED_LAG_BYTES, self._lag_bytes_max) if is_throttled else self._lag_bytes_max
+        if (lag_bytes := lag_bytes if is_wanted else 0) != self._paced_bytes:
+            self._paced_bytes = lag_bytes
             for tailer in self._tailers:
-                tailer.pace(self._lag_bytes_max if is_wanted else 0)
+                tailer.pace(lag_bytes)
 
     @property
     def positions(self) -> list[int]:

@@ -156,8 +156,6 @@ def _run(config: Config, launch: Launch | None) -> int:
             disown_data(config.persistence.data_dir)
         privacy.begin(found)
         restore_libraries(config, plan, found, log)
-        # Else what was left out would be the newest on disk.
-        settings[KEEPER] = [replace(keeper, saves_first=found.restore is not None and bool(found.restore.until_ms)) for keeper in settings[KEEPER]]
         begins[RELAY] |= had_relay(plan.instance, bool(found.warm))
         begins[RELAY] |= restore_epoch(config, plan, found)
         if config.persistence.data_dir and (launch or config.instance.idle_timeout):

@@ -16,7 +16,7 @@ from ....persistence.libraries import NAME as LIBRARIES
 from ....persistence.libraries import load as load_libraries
 from ....persistence.libraries import logged_changes, of_manifest, unpack
 from ....persistence.origin import is_of, is_restored, join, last_rewind_ms
-from ....persistence.point_in_time import find_restore_at
+from ....persistence.point_in_time import find_restore_at, unfinished_recovery_ms
 from ....persistence.recovery import (
     FETCHING,
     NOWHERE,
@@ -26,6 +26,7 @@ from ....persistence.recovery import (
     find_restore,
     followed_from,
     prepare_folder,
+    time_text,
 )
 from ....persistence.segments import Scan, segment_numbers
 from ....persistence.snapshots import snapshot_numbers
@@ -133,10 +134,17 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
         return Found(_fitted(config, plan, left, warm, forbidden, log, steps), is_complete=True)
-    if _fetch(config, folder, log, steps):
+    if is_fetched := _fetch(config, folder, log, steps):
         check_keys(folder, cipher)
+    if resumed_ms := 0 if until_ms or is_fetched else unfinished_recovery_ms(folder):
+        log.warning("repeating a point-in-time recovery whose snapshot had not finished", until=time_text(resumed_ms))
     scan = close_open_segments(OS_FILES, folder, cipher, log)
-    restore = find_restore_at(folder, until_ms, cipher) if until_ms else find_restore(folder, cipher=cipher)
+    try:
+        restore = find_restore_at(folder, until_ms or resumed_ms, cipher) if until_ms or resumed_ms else find_restore(folder, cipher=cipher)
+    except ConfigError as error:
+        if is_fetched or not restore_url(config):
+            raise
+        raise ConfigError(f"{error}. The archive is read only into an empty --data-dir") from None
     if replaces_later and restore is None and any(item.name.endswith(".data") for item in list_objects(plan.instance)):
         raise ConfigError(f"until: {folder} has no snapshot or append-only file to recover from; the data in /dev/shm are kept")
     if trouble is not None:
@@ -185,7 +193,7 @@ def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
         (folder / LIBRARIES).unlink(missing_ok=True)
         return True
     if url:
-        log.info("the data directory has data: nothing is fetched from the archive", data_dir=str(folder), restore=url)
+        log.info("the data directory has data: nothing is fetched from the archive; that needs an empty one, and --cold", data_dir=str(folder), restore=url)
     return False
 
 
@@ -364,6 +372,9 @@ def take_region(config: Config, plan: Plan, found: Found, log: Any) -> None:
                 region.store_row(shard, Row.BASE, NOWHERE)
         if not found.warm:
             region.store(Word.CONTINUES, found.restore.last_segment if found.restore else 0)
+        # The disk knows of a recovery only once its keeper has started, and another --workers gives a new region.
+        if until_ms := found.restore.until_ms if found.restore else unfinished_recovery_ms(Path(config.persistence.data_dir)):
+            region.store(Word.RECOVERED_TO_MS, until_ms)
         region.store(Word.UNSAVED, 0)
         region.store(Word.ALWAYS, int(aof == "always"))
         region.store(Word.REFUSES, int(aof != "off" and config.persistence.aof_on_error == "refuse"))
