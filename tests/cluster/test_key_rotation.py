@@ -106,7 +106,7 @@ def test_a_node_with_an_unauthorized_key_does_not_advise_a_takeover(nodes, tmp_p
     assert b"authorize both keys" in status.stdout + status.stderr
     for done in (status, words.shmcache("cluster", "failover", "--name", node.name)):
         assert b"--accept-loss" not in done.stdout + done.stderr
-    forced = words.shmcache("cluster", "failover", "--name", node.name, "--accept-loss", "--yes")
+    forced = words.shmcache("cluster", "failover", "--name", node.name, "--accept-loss")
     words.refused(forced, "authorize both keys")
     authorize_both(nodes, tmp_path)
     wait_ready(node)
