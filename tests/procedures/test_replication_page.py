@@ -1,0 +1,45 @@
+"""The role changes of replication.md, by their commands, with a comparison of all data."""
+
+import pytest
+
+from tests.procedures.data import WAIT_S, fill, state
+from tests.replication.pairs import pair, role, wait_caught_up, wait_equal
+from tests.support.instance import running_instance, wait_until
+from tests.support.words import in_process
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_each_role_change_keeps_all_data(capsys):
+    def run(*words):
+        done = in_process(capsys, *words, "--timeout", WAIT_S)
+        assert done.returncode == 0, done
+
+    def check(label, primary, *replicas):
+        nonlocal expected
+        assert state(primary) == expected
+        expected = fill(primary, label)
+        for node in replicas:
+            wait_until(lambda node=node: role(node) == "replica", WAIT_S)
+            wait_equal(primary, node, seconds=WAIT_S)
+            wait_caught_up(node, WAIT_S)
+            assert state(node) == expected
+
+    with pair({"workers": 2}) as (a, b), running_instance() as c, running_instance() as d:
+        expected = fill(a, databases=(0, 9))
+        fill(c, "discarded")
+        run("replicate", a.tcp, "--name", c.name)
+        check("added", a, b, c)
+
+        run("switchover", b.name, "--name", a.name)
+        run("replicate", b.tcp, "--name", c.name)
+        check("switched", b, a, c)
+
+        assert b.stop() == 0
+        run("promote", c.name)
+        run("replicate", c.tcp, "--name", a.name)
+        check("promoted", c, a)
+
+        fill(d, "discarded")
+        run("demote", c.tcp, "--name", d.name)
+        check("demoted", c, a, d)
