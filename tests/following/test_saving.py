@@ -8,9 +8,11 @@ import pytest
 
 import shmcache
 from shmcache.cli.common.folder import keeper_call
+from shmcache.cli.following.saving import Primary
+from tests.procedures import data
 from tests.support.following import WAIT_S, address, importing, is_paused
 from tests.support.instance import running_instance
-from tests.support.signals import suspend
+from tests.support.signals import stopped, suspend
 
 pytestmark = pytest.mark.slow
 
@@ -49,6 +51,28 @@ def test_the_source_is_paused_until_the_aof_is_synced(source, tmp_path):
         running.ends(0)
         assert client.waitaof(0, 0, 1) == [1, 0]
         assert keeper_call(instance.name, "status", timeout=WAIT_S)["made"] == before
+
+
+@pytest.mark.parametrize("transport", ["url", "tcp"])
+def test_a_snapshot_replaces_an_fsync_that_takes_too_long(tmp_path, monkeypatch, transport):
+    # WAITAOF gives up after 0.1 s, while all other calls keep their long timeout.
+    monkeypatch.setattr("shmcache.client.requests.shards.WAIT_MARGIN_MS", WAIT_S * 1000 - 100)
+    with (
+        running_instance(data_dir=tmp_path, ephemeral=False, aof="everysec") as instance,
+        shmcache.connect(getattr(instance, transport), timeout=WAIT_S) as client,
+    ):
+        waitaof, expected = client.waitaof, {}
+
+        def with_stalled_disk(_, *arguments):
+            with stopped(instance.child_pid("keeper")):
+                expected.update(data.fill(instance))
+                return waitaof(*arguments)
+
+        monkeypatch.setattr(type(client), "waitaof", with_stalled_disk)
+        Primary(client, instance.name if transport == "url" else None).save(print)
+        assert keeper_call(instance.name, "status", timeout=WAIT_S)["last_snapshot"]["keys"] == len(expected)
+        assert instance.stop() == 0
+        assert data.state(instance.start(cold=True)) == expected
 
 
 def test_a_failed_save_leaves_the_cutover_unfinished(source, tmp_path):
