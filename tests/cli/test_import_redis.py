@@ -131,6 +131,10 @@ def test_interrupted_and_gone_on_with(redis: RealRedis, target: RunningInstance,
     assert found["kept"] < 60_000
     assert found["written"] + found["kept"] >= KEYS
     assert keys_there(target) == KEYS
+    with package.connect(target.url, timeout=60) as client:
+        for first in range(0, KEYS, 10_000):
+            names = [f"key{n}" for n in range(first, first + 10_000)]
+            assert client.mget(names) == redis.client.mget(names)
     assert list(tmp_path.iterdir()) == []
 
 

@@ -16,6 +16,7 @@ from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import canonical
 from tests.cluster.test_failover import fill, has_keys
+from tests.procedures import data
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
@@ -102,9 +103,11 @@ def test_the_node_of_this_host_is_found(monkeypatch):
 
 def test_failover_returns_when_the_new_primary_takes_writes(cluster, nodes, etcd):
     primary, standby = nodes.settle()
+    expected = data.fill(primary, "failover")
     fill(primary, ack=0)
     done = cluster("failover", "--cluster", nodes.name, "--etcd", etcd.option)
     assert (done.returncode, has_lease(standby), has_lease(primary)) == (0, True, False), done
+    assert data.state(standby).items() >= expected.items()
     assert has_keys(standby)
     assert b"already" in cluster("failover", "s0", "--to", letter(standby), "--name", primary.name).stdout
 
@@ -113,6 +116,7 @@ def test_failover_returns_when_the_new_primary_takes_writes(cluster, nodes, etcd
 def test_a_node_that_has_left_takes_no_role_until_that_is_cancelled(cluster, nodes):
     primary, standby = nodes.settle()
     here = "--name", primary.name
+    expected = data.fill(primary, "leave")
     assert cluster("leave", *here).returncode == 0
     assert memory_of(primary).role == "replica"
     refused(cluster("probe", "ready", *here), "leaving")
@@ -128,6 +132,7 @@ def test_a_node_that_has_left_takes_no_role_until_that_is_cancelled(cluster, nod
     assert not agent_call(standby, "state")["is_leaving"]
     assert cluster("leave", "--cancel", *here).returncode == 0
     assert nodes.settle() == [standby, primary]
+    assert data.state(standby) == expected
     wait_until(lambda: cluster("probe", "ready", *here).stdout == b"ready: replica\n", SETTLE_S)
     wait_until(lambda: cluster("probe", "ready", "--name", standby.name).returncode == 0, SETTLE_S)
 

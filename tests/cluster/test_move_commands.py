@@ -16,6 +16,7 @@ from shmcache.cli.common import reply
 from shmcache.cli.moving import cluster_reading
 from shmcache.observation.cluster_status import read_status
 from shmcache.protocol.wire.slot_owners import text_of
+from tests.procedures import data
 from tests.support import preloaded
 from tests.support.instance import wait_until
 from tests.support.markdown import shell_lines
@@ -69,24 +70,30 @@ def test_the_page_grows_rebalances_and_shrinks(cluster, node, run, capsys):
     lines = [line for line in shell_lines(PAGE) if line.startswith("shmcache cluster")]
     first = lines.index("shmcache cluster add-set s3")
     steps = zip(lines[first : first + 5], (8192, 10923, None, 8192, None), strict=True)
+    expected = data.fill(node)
     for line, count in steps:
         found = printed(run(*shlex.split(line.replace("s3", "s1"))[2:], "--json"))
         assert found["moves"], line
         assert count is None or abs(found["slots"]["s1"] - count) <= 1
+        cluster.await_moves()
+        assert data.state(node) == expected
         with shmcache.connect(node.url, timeout=30) as client:
             assert client.mget(list(KEYS)) == list(KEYS.values())
             assert client.fcall("answer", 1, b"key1") == client.fcall("answer", 1, b"key2") == 42
     assert found["slots"] == {"s0": 16384}
+    with shmcache.connect(node.url, timeout=30) as client:
+        client.delete(*(key for _, key in expected if key not in KEYS))
     assert printed(in_process(capsys, "stats", node.name, "--json"))["cluster_total"]["keys"] == len(KEYS)
     assert {"slots_gained", "slots_lost"} <= {event["kind"] for event in read_status(node.name)["events"]}
 
 
 @pytest.mark.timeout(180)
-def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, run, monkeypatch):
+def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, node, run, monkeypatch):
     def interrupt(_):
         raise KeyboardInterrupt
 
     ranges = text_of(grown.owners.mask("s1")).partition(",")[0]
+    expected = data.state(node)
     with monkeypatch.context() as patch:
         patch.setattr(MoveRun, "wait", interrupt)
         done = run("move-slots", ranges, "--to", "s0", "--json")
@@ -95,6 +102,8 @@ def test_ctrl_c_cancels_and_a_repeated_command_continues(grown, run, monkeypatch
     assert not registry.moves.queue
     assert json.loads(done.stdout)["slots"]["s0"] == registry.owners.count("s0")
     assert printed(run("move-slots", ranges, "--to", "s0", "--json"))["slots"]["s0"] > 8192
+    grown.await_moves()
+    assert data.state(node) == expected
 
 
 @pytest.mark.timeout(180)
@@ -121,14 +130,17 @@ def test_an_export_or_a_scan_fails_if_slots_move(grown, node, capsys, monkeypatc
 
 @pytest.mark.timeout(300)
 def test_a_killed_drain_is_repeated_and_the_nodes_are_forgotten(grown, node, run):
+    expected = data.state(node)
     version = grown.registry().moves.version
     command = [sys.executable, "-m", "shmcache.cli", "cluster", "drain", "s1", "--name", node.name]
     with preloaded.Popen([*command, "--timeout=30"], env=environment()) as process:
         wait_until(lambda: grown.registry().moves.version > version, SETTLE_S, "a queued move")
         process.send_signal(signal.SIGKILL)
     assert b"set s1 is removed: stop s1a" in run("drain", "s1").stdout
+    grown.await_moves()
     grown.sets["s1"].kill_host(grown.sets["s1"].primary())
     assert run("forget", "s1a").returncode == 0
+    assert data.state(node) == expected
     status = json.loads(run("status", "--json").stdout)
     assert ([one["name"] for one in status["sets"]], status["warnings"]) == (["s0"], [])
     # As in regenerated Kubernetes manifests.

@@ -15,6 +15,7 @@ from shmcache.protocol.wire.membership import NO_STANDBY
 from shmcache.protocol.wire.slot_owners import text_of
 from shmcache.server.common.paths import ipc_endpoint
 from tests.cluster.test_move_transfer import keys_in, relay_call, stored_keys
+from tests.procedures import data
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import sharded_cluster
@@ -182,10 +183,10 @@ def archived_slots(folder, name):
 
 @contextlib.contextmanager
 def archived_move(etcd, folder, covers_move=False, **options):
-    """A lost cluster whose set s0 had moved its keys to s1, the keys, and a time before that move."""
+    """A lost cluster whose set s0 had moved its keys to s1, its state, and a time before that move."""
     archive = f"file://{folder}/archive"
     with with_disks(etcd, folder, ((1,), (1,)), archive=archive, **options) as cluster:
-        slots, keys = fill(cluster)
+        slots, expected = text_of(cluster.owners.mask("s0")), data.fill(cluster.nodes["s0a"])
         for name, node in cluster.nodes.items():
             keeper_call(node, "save")
             wait_until(lambda node=node: keeper_call(node, "status")["archive"]["snapshot"], SETTLE_S)
@@ -199,16 +200,16 @@ def archived_move(etcd, folder, covers_move=False, **options):
             number = keeper_call(source, "save")["number"]
             wait_until(lambda: keeper_call(source, "status")["archive"]["snapshot"] >= number, SETTLE_S)
         lose_all_but_the_archives(cluster)
-        yield cluster, keys, before
+        yield cluster, expected, before
 
 
 @pytest.mark.parametrize("aof", ["off", "everysec"])
 def test_archives_alone_restore_a_cluster_after_a_move(etcd, tmp_path, aof):
-    with archived_move(etcd, tmp_path, aof=aof) as (cluster, keys, _):
+    with archived_move(etcd, tmp_path, aof=aof) as (cluster, expected, _):
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda node: node.start(restore=node.options["archive"]), cluster.nodes.values()))
         assert not cluster.await_moves()
-        assert (cluster.owners.count("s0"), existing(cluster, keys)) == (0, COUNT)
+        assert (cluster.owners.count("s0"), data.state(cluster.nodes["s1a"])) == (0, expected)
 
 
 def test_a_node_starts_with_the_newest_owners_under_the_shared_prefix(etcd, tmp_path):
@@ -240,8 +241,8 @@ def test_a_target_with_outdated_owners_keeps_the_keys_until_the_source_returns(e
 
 
 def test_a_restore_to_a_time_before_a_move_has_the_owners_of_that_time(etcd, tmp_path):
-    with archived_move(etcd, tmp_path, covers_move=True, aof="everysec") as (cluster, keys, before):
+    with archived_move(etcd, tmp_path, covers_move=True, aof="everysec") as (cluster, expected, before):
         for node in cluster.nodes.values():
             node.start(restore=node.options["archive"], until=before.isoformat())
         assert not cluster.await_moves()
-        assert (cluster.owners.version, existing(cluster, keys)) == (1, COUNT)
+        assert (cluster.owners.version, data.state(cluster.nodes["s0a"])) == (1, expected)

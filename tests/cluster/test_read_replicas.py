@@ -15,6 +15,7 @@ from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import ALONE
 from tests.cluster.redis_port import RESP, Raw
 from tests.cluster.test_failover import fill, has_keys
+from tests.procedures import data
 from tests.support import netns
 from tests.support.etcd import etcd_cluster
 from tests.support.hosts import hosts
@@ -167,8 +168,7 @@ def test_a_read_replica_takes_over_only_after_a_restart_without_the_option(
         reader.options["read_replica"] = True
         nodes.start()
         follows(reader, primary)
-        fill(primary)
-        eventually(lambda: has_keys(reader))
+        expected = data.fill_all(primary, reader)
         nodes.kill_host(primary)
         with pytest.raises(AssertionError, match="node a is the primary of set s0"):
             primary.start(read_replica=True)
@@ -188,10 +188,10 @@ def test_a_read_replica_takes_over_only_after_a_restart_without_the_option(
 
         eventually(is_forced)
         assert has_lease(reader)
-        assert has_keys(reader)
+        assert data.state(reader) == expected
         primary.start(etcd=reader.options["etcd"])
         follows(primary, reader)
-        assert has_keys(primary)
+        assert data.state(primary) == expected
 
 
 @pytest.mark.slow

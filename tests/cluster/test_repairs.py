@@ -19,8 +19,8 @@ from shmcache.cluster.view import View
 from shmcache.errors import ConfigError
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.wire.membership import NodeRecord, Report, SetState, canonical
-from tests.cluster.test_failover import fill, has_keys
 from tests.cluster.test_joining import refusal
+from tests.procedures import data
 from tests.support import preloaded, words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, wait_until
@@ -140,7 +140,7 @@ def takes_writes(node):
 def test_primary_and_standby_both_die(etcd):
     with replica_set(etcd, failover_after="3s") as nodes:
         primary, standby, third = nodes.settle()
-        fill(primary, ack="all")
+        expected = data.fill_all(primary, standby, third)
         for node in (standby, primary):
             node.options["ephemeral"] = False
         nodes.kill_processes(standby)
@@ -157,8 +157,8 @@ def test_primary_and_standby_both_die(etcd):
         assert memory_of(third).state == before
         done = cluster("failover", "--accept-loss", *here, typed="s0")
         assert (done.returncode, done.stderr.count(b"Connection refused")) == (0, 2), done
+        assert data.state(third) == expected
         assert takes_writes(third)
-        assert has_keys(third)
         assert cluster("forget", standby.options["node_name"], *here).returncode == 0
         assert len(json.loads(cluster("status", "--json", *here).stdout)["sets"][0]["nodes"]) == 2
         # Both return with their memory and their former roles.
@@ -219,7 +219,7 @@ def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path
             etcd.start()
             wait_until(lambda: cluster("failover", "--name", first.name).returncode == 0, SETTLE_S)
             primary, standby, third = nodes.settle()
-            fill(primary)
+            expected = data.fill_all(primary, standby, third)
             here, epoch = ("--name", third.name), memory_of(primary).state.epoch
 
             replace_data(etcd, backup)
@@ -238,8 +238,8 @@ def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path
             words.refused(cluster("failover", "--accept-loss", *here, typed="s0"), "cluster recover")
             done = cluster("recover", *here, typed=nodes.name)
             assert done.returncode == 0, done
+            assert data.state(standby) == expected
             assert takes_writes(standby)
-            assert has_keys(standby)
             primary.start()
             assert nodes.settle()[0] is standby
 
@@ -253,7 +253,7 @@ def test_etcd_holds_another_cluster_of_the_name(etcd, are_running):
         instance_folder(cluster=nodes.name, replica_set="s0", etcd=etcd.option, node_name="z") as other,
     ):
         primary, standby = nodes.settle()
-        fill(primary)
+        expected = data.fill_all(primary, standby)
         here = "--name", primary.name, "--etcd", etcd.option
         for node in () if are_running else (standby, primary):
             nodes.kill_processes(node)
@@ -269,8 +269,8 @@ def test_etcd_holds_another_cluster_of_the_name(etcd, are_running):
         assert done.returncode == 0, done
         nodes.start()
         assert nodes.settle() == [primary, standby]
+        assert data.state(primary) == expected
         assert takes_writes(primary)
-        assert has_keys(primary)
         wait_until(lambda: cluster("status", *here).returncode == 0, SETTLE_S)
         own = {"cluster", "slots", "moves", "set/s0", "node/a", "node/b"}
         wait_until(lambda: stored.read(20).keys() == own, SETTLE_S, "all keys, and none of the other cluster")

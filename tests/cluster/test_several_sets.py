@@ -18,6 +18,7 @@ from shmcache.observation.cluster_status import read_status
 from shmcache.protocol.shm.names import cluster_name
 from tests.cluster.test_joining import refusal
 from tests.cluster.test_repairs import await_stamp, cluster, replace_data
+from tests.procedures import data
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, remove_objects, wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_set
@@ -175,6 +176,7 @@ def test_one_set_is_recovered_and_the_other_heals_by_itself():
             (primary, standby), other = sets.sets["s0"].settle(), sets.sets["s1"].primary()
             key, epoch = sets.key_in("s0"), memory_of(other).state.epoch
             write(primary, key)
+            expected = data.fill_all(primary, standby)
             etcd.kill()
             sets.sets["s0"].kill_processes(primary)
             replace_data(etcd)
@@ -184,3 +186,4 @@ def test_one_set_is_recovered_and_the_other_heals_by_itself():
             assert write(standby, key) == 2
             sets.settle()
             assert (stored(etcd, sets.name).owners, memory_of(other).state.epoch) == (sets.owners, epoch)
+            assert data.state(standby) == expected | {(0, key.encode()): (b"2", -1, [])}

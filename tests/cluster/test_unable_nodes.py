@@ -13,6 +13,7 @@ from shmcache.errors import ConfigError, OutOfMemory, ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.protocol.connections import curve
 from tests.cluster.redis_port import RESP, Raw
+from tests.procedures import data
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
@@ -67,6 +68,7 @@ def test_a_full_etcd_is_reported_and_stops_no_writes(status):
         etcd.wait_ready()
         with replica_set(etcd, (1, 1), failover_after="3s", **RESP) as nodes:
             primary, standby = nodes.settle()
+            expected = data.fill(primary)
             fill_etcd(etcd)
             # Usually before the agent knows of the alarm, so that its put is refused.
             with contextlib.suppress(ShmcacheError):
@@ -90,6 +92,7 @@ def test_a_full_etcd_is_reported_and_stops_no_writes(status):
             for words in (["compact", "--physical", str(revision)], ["defrag"], ["alarm", "disarm"]):
                 etcdctl(etcd, *words)
             wait_until(lambda: status("--name", primary.name)["code"] == 0, SETTLE_S)
+            assert data.state(nodes.primary()).items() >= expected.items()
 
 
 @pytest.mark.slow

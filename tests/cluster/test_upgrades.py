@@ -11,7 +11,7 @@ from shmcache.errors import NotReplicated
 from shmcache.protocol.wire.membership import NO_STANDBY
 from shmcache.protocol.wire.supervisor_requests import ask_supervisor
 from shmcache.server.supervisor.processes import KINDS
-from tests.cluster.load import Load, assert_same, syncs
+from tests.cluster.load import Load, assert_same, contents, syncs
 from tests.replication.pairs import pair, replica, status
 from tests.support.collections import fill_collections
 from tests.support.instance import role_of, wait_until
@@ -20,6 +20,8 @@ from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_s
 from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.slow
+FILLED = b"-small", b"-large"
+"""The endings of the keys that the load does not change."""
 
 
 @pytest.fixture(scope="module")
@@ -33,9 +35,11 @@ def nodes(etcd):
 @pytest.fixture
 def load(nodes):
     before = syncs(*nodes.nodes.values())
+    expected = {key: value for key, value in contents(nodes.primary()).items() if key.endswith(FILLED)}
     with Load(nodes) as found:
         yield found
-    assert b"hash-large" in found.check()
+    assert b"hash-large" in expected
+    assert found.check().items() >= expected.items()
     assert syncs(*nodes.nodes.values()) == before
 
 
@@ -112,6 +116,7 @@ def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd, release):
         with shmcache.connect(one.url, timeout=30, ack=1, ack_timeout=30) as client:
             fill_collections(client)
         copies = [status(two)["links"][0]["copies"]]
+        expected = contents(one)
         for name, node in (("a", one), ("b", two)):
             assert node.stop() == 0
             node.prefix = []
@@ -119,7 +124,8 @@ def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd, release):
             node.start(cluster=one.name, replica_set="s0", etcd=etcd.option, node_name=name)
             with shmcache.connect(one.url, timeout=30) as client:
                 client.rpush("list-large", name)
-            assert assert_same(one, two)[b"list-large"][1][-1] == name.encode()
+            expected[b"list-large"][1].append(name.encode())
+            assert assert_same(one, two) == expected
             copies.append(status(two)["links"][0]["copies"])
         wait_until(lambda: memory_of(one).state.has_standby, SETTLE_S, "a standby")
         # The old relay has counted its first full sync; the new one starts at 0.

@@ -11,6 +11,7 @@ import pytest
 import shmcache
 from shmcache import _engine
 from tests.engine.regions import regions
+from tests.procedures import data
 from tests.replication.pairs import primary, replica, wait_caught_up
 from tests.support.instance import instance_folder, running_instance
 from tests.support.releases import EARLY_RELEASES, output, served_by
@@ -181,11 +182,13 @@ def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, t
     with instance_folder(workers=1, prefix=prefix, ephemeral=False) as instance:
         instance.start()
         long = usage_of_new("old")
+        expected = data.fill(instance, databases=(0, 9))
         install(sys.executable)
         subprocess.run(
             [sys.executable, "-m", "shmcache.cli", "restart", "--rolling", instance.name], check=True
         )
         assert _engine.__file__ in Path(f"/proc/{instance.worker_pid()}/maps").read_text()
+        assert data.state(instance) == expected
         assert usage_of_new("rolled") == long
         assert instance.stop() == 0
         instance.prefix = []
@@ -198,6 +201,8 @@ def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, t
         instance.prefix = []
         with shmcache.connect(instance.start().url) as client:
             assert client.mget("old", "rolled", "new") == [b"value"] * 3
+            client.delete("rolled", "new")
+        assert data.state(instance) == expected
 
 
 @pytest.mark.slow
@@ -208,10 +213,9 @@ def test_a_start_with_layout_1_lets_the_old_server_take_over(old: str):
         with shmcache.connect(instance.start().url, timeout=60) as client:
             client.mset(values)
             client.hset("hash", mapping=values)
+        expected = data.fill(instance, databases=(0, 9))
         assert instance.stop() == 0
         assert instance.start(layout=1).stop() == 0
         del instance.options["layout"]
         instance.prefix = served_by(old)
-        with shmcache.connect(instance.start().url, timeout=60) as client:
-            assert client.mget(list(values)) == list(values.values())
-            assert client.hgetall("hash") == values
+        assert data.state(instance.start()) == expected

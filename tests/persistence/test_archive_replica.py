@@ -8,7 +8,8 @@ import pytest
 
 from shmcache.protocol.attach import open_tailer
 from tests.persistence.calls import keeper_call
-from tests.persistence.test_archive import fill, has, wait_archived
+from tests.persistence.test_archive import fill, wait_archived
+from tests.procedures import data
 from tests.replication.pairs import primary, replica, status, wait_equal
 from tests.support.instance import RunningInstance, wait_until
 from tests.support.signals import stopped
@@ -36,6 +37,7 @@ def test_no_copy(tmp_path: Path) -> None:
         fill(one)
         snapshot(one)
         fill(one, "archived")
+        data.fill(one, "mixed", databases=(0, 9))
         # Its first segment ends with the snapshot; this one ends it and the next.
         snapshot(one)
         (tmp_path / "store/snapshots/0000000002/manifest.json").unlink()
@@ -44,7 +46,7 @@ def test_no_copy(tmp_path: Path) -> None:
             assert "read from snapshot 1" in two.ready_line
             wait_equal(one, two)
             assert copies(two) == 0
-            assert has(two, "ring")
+            assert data.state(two) == data.state(one)
             fill(one, "live")
             wait_equal(one, two)
             assert copies(two) == 0

@@ -11,6 +11,7 @@ from tests.resp.test_table import ask, mapped
 from tests.support.instance import RunningInstance, wait_until
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
+from tests.support.redis_files import contents
 
 
 def test_keyspace_counts_each_database(instance: RunningInstance, client: redis.Redis) -> None:
@@ -91,13 +92,7 @@ def test_redis_loads_the_file_of_redis_cli_rdb(
         with real_redis(redis_server_program, "--dir", str(tmp_path), "--dbfilename", "copy.rdb") as real:
             assert (real.client.dbsize(), real.client.fcall("one", 0)) == (keys, 1)
             if keys:
-                for words in (
-                    ["GET", "long" * 20],
-                    ["PEXPIRETIME", "long" * 20],
-                    ["ZCARD", "z"],
-                    ["XLEN", "s"],
-                ):
-                    assert ask(real.client, *words) == ask(client, *words)
+                assert contents(real.port) == contents(instance.resp_port)
                 assert real.client.info("keyspace")["db3"]["keys"] == 1
 
 
