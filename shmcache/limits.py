@@ -674,6 +674,8 @@ AOF_FRAME_BYTES: Final = 256 << 10
 AOF_LAG_BYTES_MAX: Final = 64 << 20
 AOF_SHARD_LAG_BYTES_MIN: Final = 4 << 20
 """Writes wait while the append-only file lacks a shard's equal part of the former, but at least the latter."""
+AOF_LAG_S_MAX: Final = 0.3
+"""That permitted lag is halved whenever the keeper has not caught up within this time."""
 COMPACTION_CHECK_S: Final = 0.1
 """How often the keeper compares the size of the append-only file with its limit and with the free disk space."""
 FILES_CHECK_S: Final = 5.0
