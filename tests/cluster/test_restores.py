@@ -5,6 +5,7 @@ import pytest
 from tests.cluster.test_move_durability import archived_slots, fill, with_disks
 from tests.lifecycles.chores import moment
 from tests.persistence.calls import execute, keeper_call, refusal
+from tests.procedures.data import fill_all, state
 from tests.replication.pairs import wait_equal
 from tests.support import words
 from tests.support.instance import wait_until
@@ -20,8 +21,7 @@ def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
             node.options["data_dir"] = node.folder / "data"
         nodes.start()
         first, second = nodes.settle()
-        execute(first, "SET", "key", "wanted")
-        wait_equal(first, second, seconds=SETTLE_S)
+        expected = fill_all(first, second)
         keeper_call(second, "save")
         number = keeper_call(first, "save")["number"]
         options = {} if "snapshot" in way else {"cold": True, "until": moment()}
@@ -43,7 +43,7 @@ def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
             nodes.kill_host(first)
         nodes.start()
         wait_equal(*nodes.settle(), seconds=SETTLE_S)
-        assert [execute(node, "GET", "key") for node in (first, second)] == [b"wanted"] * 2
+        assert state(first) == state(second) == expected
 
 
 def test_a_time_before_a_slot_move_is_refused(etcd, tmp_path):

@@ -1,10 +1,14 @@
 """The role changes of replication.md, by their commands, with a comparison of all data."""
 
+import contextlib
+
 import pytest
 
+from shmcache.protocol.shm.full_syncs import FullSyncs
 from tests.procedures.data import WAIT_S, fill, state
 from tests.replication.pairs import pair, role, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
+from tests.support.slow_work import SlowWork
 from tests.support.words import in_process
 
 
@@ -43,3 +47,25 @@ def test_each_role_change_keeps_all_data(capsys):
         fill(d, "discarded")
         run("demote", c.tcp, "--name", d.name)
         check("demoted", c, a, d)
+
+
+@pytest.mark.slow
+def test_a_replica_that_is_promoted_during_a_full_sync_saves_its_data(capsys, tmp_path):
+    work = SlowWork(tmp_path)
+    with (
+        running_instance(environment=work.environment) as primary,
+        running_instance(data_dir=tmp_path / "data", aof="everysec") as node,
+        work.slowed("full sync"),
+    ):
+        fill(primary)
+        fill(node, "earlier")
+        assert not in_process(
+            capsys, "replicate", primary.tcp, "--name", node.name, "--timeout", WAIT_S
+        ).returncode
+        with contextlib.closing(FullSyncs(node.name)) as syncs:
+            wait_until(lambda: syncs.poll() and syncs.is_running, WAIT_S)
+        assert b"--accept-loss" in in_process(capsys, "promote", node.name, "--timeout", WAIT_S).stderr
+        assert not in_process(capsys, "promote", node.name, "--accept-loss", "--timeout", WAIT_S).returncode
+        expected = fill(node, "later")
+        assert node.stop() == 0
+        assert state(node.start()) == expected

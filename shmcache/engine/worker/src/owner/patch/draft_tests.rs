@@ -171,3 +171,30 @@ fn a_view_keeps_its_bytes_whenever_it_begins() {
         owner.verify().unwrap();
     }
 }
+
+#[test]
+fn a_draft_outlives_the_evictions_and_moves_of_its_group() {
+    let (regions, mut random, mut commits) = (Regions::new(), Random(3), 0);
+    let mut owner = regions.create(4 << 20, 1 << 20, Policy::AllKeysLru);
+    for round in 0..400 {
+        let mut model = vec![b'.'; [2000, 40_000, 300_000][round % 3]];
+        run(&mut owner, &[b"SET", b"a", &model]);
+        owner.open_group();
+        for at in 0..4 {
+            if !call(&mut owner, &format!("SETRANGE a {at} x"))
+                .windows(3)
+                .any(|word| word == b"OOM")
+            {
+                model[at] = b'x';
+            }
+            let bytes = random.below([3000, 50_000, 1_200_000][(round + at) % 3]) as usize;
+            run(&mut owner, &[b"SET", &random.below(300).to_le_bytes(), &vec![0; bytes]]);
+        }
+        if owner.commit_group().is_ok() {
+            commits += 1;
+            assert!(state(&mut owner)[0] == Some((model, 0)), "{round}");
+        }
+        owner.verify().unwrap();
+    }
+    assert!(commits > 300 && owner.counters.evicted > 300, "{commits}");
+}
