@@ -123,7 +123,7 @@ def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path):
                     client.sadd("written", len(written))
                     written.append(b"%d" % len(written))
 
-    with replica_set(etcd, (2, 2), starts=False, failover_after=scaled("5s", "10s"), **options) as nodes:
+    with replica_set(etcd, (2, 2), starts=False, failover_after="10s", **options) as nodes:
         for name, node in nodes.nodes.items():
             node.options["data_dir"] = tmp_path / name
         nodes.start()

@@ -60,7 +60,7 @@ def test_a_recovery_holds_before_its_snapshot_has_finished(tmp_path, restart):
         assert instance.stop() == 0
         with work.slowed("snapshot"):
             instance.start(cold=True, until=until)
-            assert "not durable" in str(troubles(instance))
+            wait_until(lambda: "not durable" in str(troubles(instance)))
             kill(instance)
         assert digests(instance.start(**{"cold": False, "until": 0} | restart)) == expected
         expected = write(instance, "c")

@@ -48,12 +48,12 @@ def test_the_aof_grows_with_the_change(tmp_path):
                 keeper_call(node, "sync") or keeper_call(node, "status")["aof"]["bytes"] for node in nodes
             ]
 
+        wait_until(lambda: keeper_call(nodes[1], "status")["aof"]["state"] == "good")
         client.set("a", bytes(3 << 20), ex=5000)
         client.pfadd("{a}count", *range(5000))
         logged()
         # The first one gives the value room to grow.
         client.append("a", "x")
-        wait_until(lambda: keeper_call(nodes[1], "status")["aof"]["state"] == "good")
         ways = ["pipeline", "transaction", "script", "script in a transaction"]
         for turn, way in enumerate([*ways, "cross-shard transaction", "cross-shard script"]):
             before = logged()

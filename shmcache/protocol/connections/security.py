@@ -135,7 +135,7 @@ class Security:
         return key
 
 
-def security_settings(config: Any) -> dict[str, str]:
+def security_settings(config: Any) -> dict[str, Any]:
     """The group [security] of a configuration as children get it, paths made absolute."""
     group = config.security
     peers = group.peer_keys

@@ -77,7 +77,7 @@ def agent_settings(config: Config, plan: Plan) -> list[AgentSettings]:
         security=security_settings(config),
         operator_keys=_absolute(config.security.operator_keys),
     )
-    Security(**settings.security).check([settings.listen])
+    Security(**security_settings(config)).check([settings.listen])
     node_name(config)
     return [settings]
 
