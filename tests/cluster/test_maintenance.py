@@ -109,8 +109,9 @@ def contents(node):
 
 @pytest.mark.slow
 @pytest.mark.timeout(3000)
-def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path):
+def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path, monkeypatch):
     """With --long, on 4 GB."""
+    monkeypatch.setattr("tests.support.instance.START_S_MAX", 600)
     count, archive = scaled(2, 1200), f"file://{tmp_path}/archive"
     size = {"memory": scaled("256MB", "6GB"), "resp": "127.0.0.1:0", "policy": "noeviction"}
     options = OPTIONS | size | {"aof": "everysec", "archive": archive, "archive_every": "1s"}
