@@ -11,6 +11,7 @@
 mod draft_tests;
 pub(super) mod drafts;
 
+use super::budget::room::Replaced;
 use super::{Entry, Owner};
 use crate::index::{Found, Place};
 use protocol::Refused;
@@ -24,6 +25,8 @@ use smallvec::SmallVec;
 /// Shorter values are written whole, and so are those of which more than half changes.
 const WHOLE_BYTES: usize = 1024;
 const _: () = assert!(WHOLE_BYTES as u64 > SHORT_ENTRY_BYTES_MAX, "a short entry cannot change its length");
+/// A value that moves gets the first of these parts of its size as room that fits.
+const ROOM_DIVISORS: [u64; 2] = [4, 32];
 
 /// A value with `bytes` in it at `at`, and zeros before them if it was shorter.
 fn patched(old: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
@@ -61,7 +64,10 @@ impl Owner {
                 Some(old) => (patched(self.value(old), at, bytes), self.deadline(old)),
                 None => (patched(&[], at, bytes), 0),
             };
-            self.put_over(old.as_ref(), key, Kind::String, &value, deadline)?;
+            match old {
+                Some(old) if short.is_some() && length > old_bytes => self.replace_with_room(key, &old, &value, deadline)?,
+                _ => _ = self.put_over(old.as_ref(), key, Kind::String, &value, deadline)?,
+            }
         }
         Ok(length)
     }
@@ -191,22 +197,38 @@ impl Owner {
 
     /// A copy of the entry with the change in it, and with room to grow; its stamp is missing.
     fn roomy_entry(&mut self, key: &[u8], old: &Entry, at: usize, bytes: &[u8]) -> Result<Offset, Refused> {
-        let (value, deadline) = (patched(self.value(old), at, bytes), self.deadline(old));
-        let meta = old.meta.with_value_bytes(value.len() as u64);
-        let (needed, room) = (meta.entry_bytes(), meta.entry_bytes() / 32 * 8);
+        let meta = old.meta.with_value_bytes(old.meta.value_bytes().max((at + bytes.len()) as u64));
         // The old one must not go for the new one: if there is no room for both, another way is found.
-        let offset = self.keeping(Some(key), |owner| {
-            if needed <= MAX_SLAB_ENTRY_BYTES {
-                return owner.allocate(needed, None);
-            }
-            // It begins where all of it does: the room is behind it.
-            match owner.allocate(needed + room, None) {
-                Err(_) if !owner.is_deferred() => owner.allocate(needed, None),
-                roomy => roomy,
-            }
-        })?;
-        self.fill_entry(offset, meta, key, &value, deadline);
+        let offset = self.keeping(Some(key), |owner| owner.allocate_with_room(meta.entry_bytes(), None))?;
+        // The copy comes after that, because a refused transaction still runs all its commands. A linked entry may have moved.
+        let linked = || self.index.find(&self.map, self.index.hash(key), key).map(Entry::from);
+        let Some(old) = old.place.map_or(Some(*old), |_| linked()) else {
+            self.heap.free(&mut self.map, offset, meta.entry_bytes());
+            return Err(Refused::OutOfMemory);
+        };
+        self.fill_entry(offset, meta, key, &patched(self.value(&old), at, bytes), self.deadline(&old));
         Ok(offset)
+    }
+
+    /// The room lies after the entry. It is smaller if memory is short.
+    fn allocate_with_room(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
+        for divisor in ROOM_DIVISORS.into_iter().filter(|_| bytes > MAX_SLAB_ENTRY_BYTES) {
+            match self.allocate(bytes + padded(bytes / divisor), replaced) {
+                Err(_) if !self.is_deferred() => {}
+                result => return result,
+            }
+        }
+        self.allocate(bytes, replaced)
+    }
+
+    /// A growing value that does not fit twice takes the old one's memory. Without room, it would be rewritten each time.
+    fn replace_with_room(&mut self, key: &[u8], old: &Entry, value: &[u8], deadline: u64) -> Result<(), Refused> {
+        let meta = old.meta.with_value_bytes(value.len() as u64);
+        let offset = self.allocate_with_room(meta.entry_bytes(), Some(Replaced { key, deletion: None }))?;
+        self.fill_entry(offset, meta, key, value, deadline);
+        let origin = self.next_origin();
+        self.set_origin(offset, origin);
+        self.put_entry(key, value, offset, origin, deadline, true)
     }
 
     fn set_origin(&mut self, offset: Offset, origin: Origin) {
@@ -285,6 +307,23 @@ mod tests {
         run(&mut owner, &[b"DEL", b"k"]);
         assert!(owner.used_bytes() < 100_000, "its room is free, too");
         owner.verify().unwrap();
+    }
+
+    #[test]
+    fn a_value_that_does_not_fit_twice_still_gets_room() {
+        for (policy, megabytes) in [(Policy::NoEviction, 9), (Policy::AllKeysLru, 14)] {
+            let regions = Regions::new();
+            let mut owner = regions.create(16 << 20, 1 << 20, policy);
+            run(&mut owner, &[b"SET", b"k", &vec![1; megabytes << 20], b"EX", b"1000"]);
+            let mut places = std::collections::HashSet::new();
+            for _ in 0..40 {
+                run(&mut owner, &[b"APPEND", b"k", &[2; 5000]]);
+                places.insert(owner.lookup(b"k").filter(|entry| owner.deadline(entry) != 0).unwrap().offset.0);
+            }
+            assert_eq!(places.len(), 1);
+            assert!(value(&mut owner, b"k") == [vec![1; megabytes << 20], vec![2; 200_000]].concat());
+            owner.verify().unwrap();
+        }
     }
 
     #[test]

@@ -257,9 +257,11 @@ impl Owner {
             let overwrites = self
                 .draft_at(found.offset)
                 .is_some_and(|draft| overwrites(&found, &draft.changes));
-            if overwrites && self.heap.is_viewed(found.offset, found.meta.entry_bytes())
-                || self.must_leave(&found.into(), found.place)
-            {
+            let is_viewed = overwrites && self.heap.is_viewed(found.offset, found.meta.entry_bytes());
+            // A slow reader is no reason to refuse the group.
+            let bytes = found.meta.entry_bytes();
+            let fits_twice = bytes + if self.evicts() { bytes } else { self.used_bytes() } < self.memory_limit();
+            if is_viewed || fits_twice && self.must_leave(&found.into(), found.place) {
                 let key = self.key_at(found.offset).to_vec();
                 let offset = self.roomy_entry(&key, &self.pending_entry(found.offset), 0, &[])?;
                 self.set_origin(offset, latest.origin);
