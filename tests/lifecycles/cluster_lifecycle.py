@@ -10,7 +10,7 @@ from tests.cluster.move_faults import KILLS, STEPS, MovePoints, random_slots
 from tests.cluster.redis_port import fail_over
 from tests.cluster.test_maintenance import readiness
 from tests.lifecycles import workload
-from tests.lifecycles.lifecycle import SETTLE_S, WORKERS, BaseLifecycle, cli
+from tests.lifecycles.lifecycle import SETTLE_S, WORKERS, BaseLifecycle, cli, connected
 from tests.persistence.calls import keeper_call
 from tests.replication.pairs import wait_equal
 from tests.support.instance import remove_objects, wait_until
@@ -47,17 +47,21 @@ class ClusterLifecycle(BaseLifecycle):
 
     def _write(self, count: int = 20) -> None:
         for _ in range(count):
-            packet = workload.slot_packet(self.pick, self.pick.choice(TAGS))
-            self._send(packet, self.pick.choice(self._ports()))
+            packet = workload.slot_packet(self.pick, tag := self.pick.choice(TAGS))
+            self._send(packet, tag, self.pick.choice(self._ports()))
             self.redis.ask(*packet)
             self.counts["commands"] += len(packet)
 
-    def _send(self, packet: list[list[str]], port: int) -> None:
-        """Follows redirects. A move may end in the middle of a pipeline."""
+    def _send(self, packet: list[list[str]], tag: str, port: int) -> None:
+        """Follows redirects. A move may end in the middle of a pipeline.
+
+        That keeps its order only at a node that already owns the slot (docs/reference/guarantees.md).
+        """
         until = time.monotonic() + SETTLE_S
         while True:
             with contextlib.closing(Client(port)) as client:
-                replies = client.ask(*packet)
+                (probe,) = client.ask(["EXISTS", tag])
+                replies = [probe] * len(packet) if is_moved(probe) else client.ask(*packet)
             if not (moved := [at for at, reply in enumerate(replies) if is_moved(reply)]):
                 return
             assert time.monotonic() < until, replies[moved[0]]
@@ -154,7 +158,8 @@ class ClusterLifecycle(BaseLifecycle):
         self._check()
         node = self.pick.choice((nodes := self._some_set()).running())
         number = keeper_call(node, "save")["number"]
-        self._send([["FLUSHALL"]], nodes.primary().resp_port)
+        with connected(nodes.primary()) as client:
+            assert client.ask(["FLUSHALL"]) == ["+OK"]
         self._stop_all(nodes)
         cli("snapshot", "restore", number, "--data-dir", node.options["data_dir"])
         node.start()
