@@ -165,17 +165,17 @@ class Appender:
             self._say_trouble(error)
 
     def has_lost_files(self) -> bool:
-        """Whether a file that a cold start needs has been deleted. An earlier snapshot with its segments is enough."""
+        """Whether a file that a cold start needs has been deleted, or its snapshot truncated. An earlier snapshot with its segments is enough."""
         if not self._is_based:
             return False
         try:
-            first, paths = 1, []
+            first, sizes = 1, {}
             for number in snapshot_numbers(self._folder)[-1:]:
                 snapshot = read_manifest(self._folder, number)
-                first, paths = snapshot.first_segment, [snapshot_folder(self._folder, number) / one.file for one in snapshot.shards]
+                first, sizes = snapshot.first_segment, {snapshot_folder(self._folder, number) / one.file: one.bytes for one in snapshot.shards}
             has_segments = set(segment_numbers(self._folder)).issuperset(range(first, self._last_number + 1))
-            return not (first >= self._base_number and has_segments and all(map(Path.exists, paths)))
-        except (ConfigError, DamagedFile):
+            return not (first >= self._base_number and has_segments and all(path.stat().st_size == size for path, size in sizes.items()))
+        except (ConfigError, DamagedFile, FileNotFoundError):
             return True
         except OSError:
             # A failing disk shows at the next write.

@@ -75,6 +75,8 @@ class Archiver:
         """Segments after a gap, which are not uploaded."""
         self._wanted, self._is_new, self._stopping = Wanted(), False, False
         self._condition = threading.Condition()
+        self.is_superseding = False
+        """It uploads a new history, and a restore would still read the previous one."""
         self._working = False
         self._doing = ""
         self.uploaded = self.uploaded_bytes = self.skipped = self.failures = self.last_ms = 0
@@ -189,6 +191,7 @@ class Archiver:
             self._there, self._listed_at = listing, time.monotonic()
             self._archive = archive
         history, newest = self._history or 0, history_at(self._root)
+        self.is_superseding = history > newest
         # First, so that no segment with the drop of moved keys is there without the new owners.
         if history == newest:
             self._send_slots()
@@ -197,6 +200,7 @@ class Archiver:
         if history > newest and wanted.has_keys and is_restorable:
             self._send_slots()
             mark_complete(self._root, history)
+            self.is_superseding = False
         self._retire(self._archive)
         if history < newest:
             raise ArchiveError(f"another instance named {self._instance!r} has begun a newer history in {self._url}: give each instance its own prefix")

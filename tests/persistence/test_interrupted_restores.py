@@ -105,7 +105,10 @@ def test_deleted_data_files_are_replaced(tmp_path, pattern, stops):
         expected = write(instance, "b")
         with stopped(instance.child_pid("keeper")):
             for path in list(tmp_path.glob(pattern)):
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
+                if path.suffix == ".snap":
+                    os.truncate(path, 100)
+                else:
+                    shutil.rmtree(path) if path.is_dir() else path.unlink()
         if stops:
             assert instance.stop() == 0
         else:

@@ -94,6 +94,8 @@ class KeeperArchive:
         """At an ordered stop, when the last segment has ended."""
         self._offer(0)
         self._archiver.stop(ARCHIVE_STOP_S)
+        if self._archiver.is_superseding:
+            self._archiver.stop(3 * ARCHIVE_STOP_S)
         if (status := self._archiver.status())["state"] != "idle":
             self._log.error("the archive lacks the newest files until the next start", reason=status["last_error"] or "uploads are too slow")
 

@@ -151,7 +151,7 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
         if restore is None:
             # Nothing else has what may be in there.
             raise trouble
-        log.warning("the data in /dev/shm cannot be used; loading from disk instead", reason=str(trouble))
+        log.warning("the data in /dev/shm cannot be used; loading from disk instead", reason=str(trouble).partition(": start with --cold")[0])
     remove_regions(plan.instance, keep_history=True, progress=steps.begin("cleanup"))
     if restore is None:
         log.info("nothing on disk: starting empty", data_dir=str(folder))
@@ -161,7 +161,8 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
             until_ms=until_ms, log_ends_ms=scan.last_ms if scan is not None else None,
         )  # fmt: skip
     rewound_ms = time.time_ns() // 1_000_000 if until_ms or is_restored(folder) else 0
-    return Found(frozenset(), restore, followed_from(restore, scan) if restore else None, rewound_ms, not rewound_ms and _has_gap(restore, scan))
+    has_gap = not rewound_ms and _has_gap(restore, scan) and not (resumed_ms and scan and not scan.last_stamp)
+    return Found(frozenset(), restore, followed_from(restore, scan) if restore else None, rewound_ms, has_gap)
 
 
 def _has_gap(restore: Restore | None, last: Scan | None) -> bool:
