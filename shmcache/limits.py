@@ -476,8 +476,8 @@ the last answer took, if that is more.
 ANSWER_S_MAX: Final = 8.0
 RECONNECTS_MAX: Final = 10
 """Connections to a relay that bring no answer, after which the link is given up and begins anew."""
-LOG_SILENCE_MS_MAX: Final = 1_000
-"""Without a heartbeat for this long the log is subscribed to anew, once."""
+LOG_SILENCE_MS_MAX: Final = 2_000
+"""Without a heartbeat for this long, a replica subscribes again, once. That loses frames, so it waits as long as writers do for a stalled relay."""
 AWAY_MS: Final = 500
 """A relay that did not run for longer does not count that time as the others' silence."""
 ASKED_MAX: Final = 1_000
