@@ -208,14 +208,14 @@ class Archiver:
     def _send_files(self, archive: Archive, wanted: Wanted) -> None:
         """A snapshot goes directly after its first segment, because the next compaction waits for it."""
         snapshots = wanted.snapshots[-self._keep :]
-        starts = set(self._first_segments(snapshots))
+        starts = {first: at for at, number in enumerate(snapshots) for first in self._first_segments([number])}
         for number in [number for number in wanted.segments if not self.has_segment(number)]:
             if self._is_orphan(number):
                 self._orphans |= {number}
                 continue
             self._send_segment(archive, number)
             if number in starts:
-                self._send_snapshots(archive, snapshots)
+                self._send_snapshots(archive, snapshots[: starts[number] + 1])
         self._send_snapshots(archive, snapshots)
 
     def _send_snapshots(self, archive: Archive, numbers: Iterable[int]) -> None:
