@@ -121,7 +121,7 @@ def test_while_a_tailer_of_before_reads_there_are_only_whole_values(writers: Wri
     primary, replica = writers(), writers(replica=True)
     for writer in (primary, replica):
         with mmap.mmap(writer.regions.log, 4096) as page:
-            assert page[READS_AT] == 2
+            assert page[READS_AT] == 3
             page[READS_AT] = 0
     other = writers()
     other.command("SET", "k", LONG)
@@ -131,6 +131,16 @@ def test_while_a_tailer_of_before_reads_there_are_only_whole_values(writers: Wri
     primary.command("APPEND", "k", "more")
     for writer in (primary, replica):
         assert [(record.kind, record.value) for record in writer.records()] == [("set", LONG), ("set", LONG + b"more")]
+
+
+@pytest.mark.parametrize(("version", "kinds"), [(2, ["set"]), (3, ["changed", "changed"])])
+def test_a_group_has_patches_only_for_tailers_that_know_them(writers: Writers, version: int, kinds: list[str]):
+    writer = writers()
+    with mmap.mmap(writer.regions.log, 4096) as page:
+        page[READS_AT] = version
+    writer.command("SET", "k", LONG)
+    writer.command("BITFIELD", "k", "INCRBY", "u8", "#0", 1, "INCRBY", "u8", "#4000", 1)
+    assert [record.kind for record in writer.records()] == ["set", *kinds]
 
 
 def test_a_change_for_which_there_is_no_room_beside_the_old_value(writers: Writers):
