@@ -172,7 +172,9 @@ mod tests {
                 owner.prepare(payload, 0, 7, 1, &mut Latencies::default()).expect("a batch");
                 let reader = regions.reader();
                 assert_eq!(read(&reader, b"a"), Err(Unread::Busy));
-                assert_eq!(read(&reader, b"b"), Ok(Some(b"old".to_vec())));
+                // With one hash seed in 512, both keys have the same intent.
+                let is_shared = owner.intents_of([&b"b"[..]].into_iter()) == owner.intents;
+                assert_eq!(read(&reader, b"b"), if is_shared { Err(Unread::Busy) } else { Ok(Some(b"old".to_vec())) });
                 if is_killed {
                     drop(owner);
                     assert_eq!(read(&reader, b"a"), Err(Unread::Busy));
