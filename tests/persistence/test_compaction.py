@@ -129,3 +129,4 @@ def test_the_flood_benchmark_measures_every_row(redis_server_program):
     assert done.returncode == 0, done.stderr
     rows = json.loads(done.stdout)["rows"]
     assert [row["value"] > 0 for row in rows if row["unit"] in ("MB/s", "us")] == [True] * 4
+    assert [row["value"] > 0 for row in rows if "data directory" in row["work"]] == [True] * 2

@@ -96,7 +96,9 @@ def test_the_start_refuses_what_doctor_would(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(hook)
     options = {"workers": 2, "memory": "256MB", "log_size": "16MB", "aof": "everysec", "data_dir": tmp_path / "data"}
     with instance_folder(environment={"PYTHONPATH": str(tmp_path)}, **options) as instance:
-        fitting = int(re.search(r"lower --memory to (\d+)MB", refusal(instance))[1])
+        message = refusal(instance)
+        assert "MemoryMax" in message
+        fitting = int(re.search(r"lower --memory to (\d+)MB", message)[1])
         others = len(instance.start(memory=f"{fitting}MB").child_pids()) - 1
         levels = [check_memory("x", Demand(size << 20, 32 << 20, 2, others), 384 << 20, 0, "").level for size in (fitting, fitting + 1)]
         assert levels == ["ok", "fail"]
