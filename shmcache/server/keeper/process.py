@@ -261,8 +261,7 @@ class Keeper:
         if now >= self._files_due:
             self._check_files(now)
         if now >= self._room_due:
-            self._room_due, job, aof = now + KEEPER_POLL_MS / 1000, self._snapshots.job, self._aof
-            self._is_throttling = bool(job and aof and self._snapshots.compaction.lacks_room(job.walk, aof.file_bytes, self._total("used_bytes")))
+            self._check_room(now)
         if self._aof is not None:
             self._aof.step(now)
             if self._gathering is not None:
@@ -286,6 +285,14 @@ class Keeper:
             if self._archive.has_advanced():
                 self._snapshots.trim_log()
         return busy
+
+    def _check_room(self, now: float) -> None:
+        """Throttle writes while the AOF could take the disk space of the running snapshot."""
+        self._room_due = now + KEEPER_POLL_MS / 1000
+        if self._aof is None or (job := self._snapshots.job) is None:
+            self._is_throttling = False
+        else:
+            self._is_throttling = self._snapshots.compaction.lacks_room(job.walk, self._aof.file_bytes, self._total("used_bytes"))
 
     def _check_files(self, now: float) -> None:
         """Writes to a deleted segment succeed, so no error would show the loss."""

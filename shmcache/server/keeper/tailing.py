@@ -46,12 +46,9 @@ class Tailers:
         except (_engine.Overtaken, _engine.EngineError):
             return False
         share = max(AOF_SHARD_LAG_BYTES_MIN, AOF_LAG_BYTES_MAX // len(self._names))
-        self._lag_bytes_max, self._paced_bytes = min(share, self._tailers[0].ring_bytes // 2), 0
-        self._bound_bytes, self._sampled_at, self._sampled_ends = (
-            self._lag_bytes_max,
-            time.monotonic(),
-            self.ends(),
-        )
+        self._lag_bytes_max = self._bound_bytes = min(share, self._tailers[0].ring_bytes // 2)
+        self._paced_bytes = 0
+        self._sampled_at, self._sampled_ends = time.monotonic(), self.ends()
         self._paused_positions = [tailer.position for tailer in self._tailers]
         rounds = Rounds(self._reader, self._tailers, self._read, is_whole=bool(starts))
         self._rounds = WholeRounds(rounds, list(self._paused_positions), ROUND_BYTES_MAX)
@@ -69,15 +66,15 @@ class Tailers:
         """Empty if there is none yet. Raises Overrun."""
         frames = self._rounds.next()
         if (now := time.monotonic()) >= self._sampled_at + AOF_LAG_S_MAX:
-            # On a slow disk, the same bytes are more seconds of writes.
-            wanted = (
-                self._lag_bytes_max * 5 // 4
-                if self.has_reached(self._sampled_ends)
-                else self._lag_bytes_max // 2
-            )
-            self._lag_bytes_max = min(max(wanted, AOF_FRAME_BYTES), self._bound_bytes)
-            self._sampled_at, self._sampled_ends = now, self.ends()
+            self._adapt_lag(now)
         return frames
+
+    def _adapt_lag(self, now: float) -> None:
+        """On a slow disk, the same bytes are more seconds of writes."""
+        keeps_up = self.has_reached(self._sampled_ends)
+        wanted = self._lag_bytes_max * 5 // 4 if keeps_up else self._lag_bytes_max // 2
+        self._lag_bytes_max = min(max(wanted, AOF_FRAME_BYTES), self._bound_bytes)
+        self._sampled_at, self._sampled_ends = now, self.ends()
 
     def pace(self, is_wanted: bool, *, is_throttled: bool) -> None:
         lag_bytes = min(THROTTLED_LAG_BYTES, self._lag_bytes_max) if is_throttled else self._lag_bytes_max
