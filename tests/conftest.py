@@ -43,6 +43,8 @@ def _kill_one(pid: int, number: int) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     os.kill = _kill_one
+    # While other tests flood the disk, an fsync of etcd takes longer than a primary's lease. No test cuts etcd's power.
+    os.environ["ETCD_UNSAFE_NO_FSYNC"] = "true"
     if config.getoption("--long"):
         os.environ[LONG_VARIABLE] = "1"
         os.environ.setdefault(SEED_VARIABLE, str(random.randrange(1 << 30)))

@@ -189,6 +189,7 @@ def test_a_move_succeeds_when_the_source_agent_dies_after_the_commit(etcd, tmp_p
         rounds.run(1, "committed", "source agent")
 
 
+@pytest.mark.alone  # A dead standby must be dropped before the lease ends.
 @pytest.mark.timeout(240 + MOVES * 90)
 def test_a_fault_at_each_step(tmp_path):
     """CLUSTER_MOVES sets the length: 100 have each fault at each step. CLUSTER_FAULT selects by name."""

@@ -98,7 +98,7 @@ class FaultRounds(Rounds):
             yield RedisApplication("redis", client, *common)
 
 
-@pytest.mark.slow
+@pytest.mark.alone  # The set without a fault must keep its lease.
 @pytest.mark.timeout(240 + ROUNDS * 90)
 def test_random_rounds(etcd, tmp_path):
     """CLUSTER_ROUNDS sets the length. Four rounds have every kind of fault."""
