@@ -16,6 +16,8 @@ RECORDS_VERSION: Final[int]
 """What a receiver of log records declares that it can apply."""
 LOG_VERSION: Final[int]
 """Of a log region that has records which version 1 (LAYOUT_VERSION) does not know; both are read."""
+LONG_NAMES_LOG_VERSION: Final[int]
+"""Of the log region of a shard that has had a field or member of over 65,522 bytes."""
 SLOT_COUNT: Final[int]
 MAX_KEY_BYTES: Final[int]
 MAX_VALUE_BYTES: Final[int]

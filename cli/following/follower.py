@@ -327,5 +327,5 @@ def read(commands: CommandStream, batches: Batches | None, until: int = _NO_END)
     except EngineError as error:
         raise ImportFailed(
             f"cannot read the source's command at offset {commands.offset} ({error}): it has over "
-            "1,048,576 arguments or one of over 512 MB, or the stream is corrupt"
+            "8,388,608 arguments or one of over 512 MB, or the stream is corrupt"
         ) from None

@@ -41,7 +41,6 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "SETBIT, BITFIELD, PFADD",
-        "A change rewrites the whole value, also in the write log; Redis changes it in place. "
         "A command that changes nothing writes nothing.",
     ),
     (
@@ -111,8 +110,6 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (_FIELD_TTL, "Once a field has had a TTL, its hash stays in the large encoding."),
     (_FIELD_TTL, "The notification `hexpired` is emitted only for the last field of a hash, before `del`."),
     ("HSETEX", "NX and XX, which test the key, are Valkey's options."),
-    ("HSET", "A field name in a large hash can have at most 65,522 bytes."),
-    ("SADD", "A member of a large set can have at most 65,522 bytes."),
     # Lists
     (
         "LPUSH, RPUSH, LPOP, LREM, LTRIM",

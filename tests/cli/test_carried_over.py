@@ -128,16 +128,17 @@ def test_what_has_no_place_is_named(instances: tuple[RunningInstance, RunningIns
     lines = [
         {"key": "a", "value": "1"},
         {"key": "b", "db": 99, "value": "1"},
-        {"key": "c", "type": "set", "value": ["m" * 70_000]},
+        {"key": "c" * 70_000, "type": "set", "value": ["m"]},
         {"key": "d", "type": "vectors", "value": 1},
-        {"key": "e", "type": "set", "value": ["m"]},
-        {"key": "e", "type": "set", "value": ["m" * 70_000], "append": True},
-        {"key": "e", "type": "set", "value": ["n"], "append": True},
+        {"key": "e", "type": "stream", "value": [["1-1", "f", "v"]]},
+        {"key": "e", "type": "stream", "value": [], "groups": [{"name": "m" * 70_000, "last_id": "0-0"}], "append": True},
+        {"key": "e", "type": "stream", "value": [["2-1", "f", "v"]], "append": True},
     ]
     with emptied(instances[1]) as client:
         ended: subprocess.CompletedProcess[bytes] = shmcache(
             "snapshot", "import", "-", instances[1].name, "--json", stdin="\n".join(map(json.dumps, lines)).encode()
         )
         assert ended.returncode == 1
-        assert json.loads(ended.stdout)["other_types"] == {"string of database 99": 1, "set over the limits": 2, "vectors": 1}
+        reasons = ("string of database 99", "set over the limits", "stream over the limits", "vectors")
+        assert json.loads(ended.stdout)["other_types"] == dict.fromkeys(reasons, 1)
         assert client.keys() == [b"a"]

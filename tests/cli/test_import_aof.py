@@ -158,7 +158,7 @@ def test_keys_that_cannot_be_reproduced_are_named_not_outdated(client, load, tmp
         *("MSET a old b old c old d 1", "BITOP NAND a c d", "APPEND a x", "BITOP OR b a d"),
         *("JSON.SET json $ 1", "JSON.SET expired $ 1", "PEXPIREAT expired 5"),
         *("EVAL return 1 c", "SELECT 16", "SET far 1", "SET moved 1", "MOVE moved 0"),
-        "SADD fields " + "m" * 70_000,
+        f"XGROUP CREATE fields {'m' * 70_000} 0 MKSTREAM",
     )
     (tmp_path / "a.aof").write_bytes(commands)
     done = load(tmp_path / "a.aof", "--json")

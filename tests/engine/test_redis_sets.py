@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.engine.test_redis_hashes import scanned
-from tests.support.differential import Differential, Refusal, unordered
+from tests.support.differential import Differential, unordered
 from tests.support.timing import Countdown
 
 LIMITS = {"large": (0, 64), "two": (2, 8), "usual": (128, 64)}
@@ -184,6 +184,3 @@ def test_encodings(both: Differential):
     assert owner.command("OBJECT", "ENCODING", "few") == b"listpack"
     owner.command("SADD", "few", "x" * 65)
     assert owner.command("OBJECT", "ENCODING", "few") == b"hashtable"
-    refused = both.engine_answer("SADD", "new", "x" * 65523)
-    assert isinstance(refused, Refusal) and refused.code == "LIMIT"
-    assert owner.command("EXISTS", "new") == 0

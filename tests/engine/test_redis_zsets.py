@@ -282,12 +282,12 @@ def test_rank_with_score(both: Differential):
     assert ask("ZRANK", "a", "m3", "FOO") == Refusal("ERR", "syntax error")
 
 
-def test_a_name_that_is_too_long_changes_nothing(both: Differential):
+def test_a_member_that_does_not_fit_changes_nothing(both: Differential):
     for key, size in (("a", 5), ("b", LARGE)):
         both.engine_answer("ZADD", key, *(word for number in range(size) for word in (number, f"m{number}")))
         before = both.engine_answer("ZRANGE", key, 0, -1, "WITHSCORES")
-        answer = both.engine_answer("ZADD", key, 1, "new", 1, b"x" * 70_000)
+        answer = both.engine_answer("ZADD", key, 1, "new", 1, bytes(80 << 20))
         assert isinstance(answer, Refusal)
-        assert answer.code == "LIMIT"
+        assert answer.code == "OOM"
         assert both.engine_answer("ZRANGE", key, 0, -1, "WITHSCORES") == before
     both.owner.verify()

@@ -27,7 +27,7 @@ def install(answer: dict[str, int], folder: Path, patch: pytest.MonkeyPatch) -> 
 def test_the_answer_has_what_earlier_releases_compare() -> None:
     answer = subprocess.run([sys.executable, "-P", "-m", "shmcache.server.layouts"], capture_output=True, check=True).stdout
     assert json.loads(answer) == layouts()
-    assert set(layouts()) == OF_THE_FIRST_RELEASE | {"entries", "processes"}
+    assert set(layouts()) == OF_THE_FIRST_RELEASE | {"entries", "log", "processes"}
     check_installed()
 
 
@@ -68,3 +68,10 @@ def test_a_start_with_layout_1_converts_the_data_once() -> None:
         with shmcache.connect(instance.start().url, timeout=60) as client:
             client.mset(values)
         assert [restart(1), restart(2)] == [(40, 1), (24, 1)]
+
+
+def test_a_release_without_long_names_is_refused_only_once_there_are_some(tmp_path, monkeypatch):
+    install({name: version for name, version in layouts().items() if name != "log"}, tmp_path, monkeypatch)
+    check_installed(2)
+    with pytest.raises(ConfigError, match="log 3 -> 2"):
+        check_installed(3)

@@ -1,4 +1,4 @@
-"""Regions that are kept for ever: `python -m tests.support.region_fixture layout|release FILE` writes what a killed owner left.
+"""Regions that are kept for ever: `python -m tests.support.region_fixture layout|release|long-names FILE` writes what a killed owner left.
 
 `tests/engine/test_old_regions.py` opens them. Run it only with the engine of the release that the file stands for.
 """
@@ -66,6 +66,19 @@ def write_layout(path: Path) -> None:
     _save(regions, path)
 
 
+def write_long_names(path: Path) -> None:
+    """Log version 3."""
+    regions = Regions.anonymous()
+    if os.fork() == 0:
+        owner = regions.create(4 << 20, log_bytes=1 << 20)
+        owner.command("HSET", "hash", LARGE[:70_000], "value")
+        owner.command("SADD", "set", LARGE[:70_000])
+        owner.command("ZADD", "zset", 1.5, LARGE[:70_000])
+        os._exit(0)
+    os.wait()
+    _save(regions, path)
+
+
 def _write_every_kind(owner: _engine.Owner) -> None:
     for number in range(CHAINED_KEYS):
         owner.command("SET", f"key:{number}", f"value {number}", *("PXAT", FAR_MS) * (number % 5 == 0))
@@ -104,4 +117,4 @@ def write_release(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    {"layout": write_layout, "release": write_release}[sys.argv[1]](Path(sys.argv[2]))
+    {"layout": write_layout, "release": write_release, "long-names": write_long_names}[sys.argv[1]](Path(sys.argv[2]))

@@ -166,10 +166,15 @@ def _look_at(fd: int, kind: RegionKind) -> dict[str, Any] | None:
         return None
     if kind == "data":
         return dict(_engine.region_info(fd))
-    newest = _engine.LOG_VERSION if kind == "log" else _engine.SHORT_LAYOUT_VERSION
+    newest = _engine.LONG_NAMES_LOG_VERSION if kind == "log" else _engine.SHORT_LAYOUT_VERSION
     if not _engine.LAYOUT_VERSION <= layout <= newest:
         raise _engine.LayoutMismatch(f"layout version {layout}, this release needs {newest}")
     return None
+
+
+def log_version(instance: str, shard: int) -> int:
+    with opened(region_name(instance, shard, "log")) as fd:
+        return int(_BEGINNING.unpack(os.pread(fd, _BEGINNING.size, 0))[1])
 
 
 def adoptable(found: list[Leftover]) -> frozenset[int]:

@@ -35,6 +35,7 @@ from .control_socket import RequestServer
 from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .progress import Steps
 from .recorder import Recorder
+from .regions import log_version
 from .restarting.prefork import Prefork
 from .restarting.restarts import has_failed, recent, restart_delay_s
 from .restarting.roll import Rolling
@@ -263,7 +264,8 @@ class Supervisor:
         absent = [child.role for child in self._children if not child.ready]
         if not self._serving or self._signals or absent:
             raise ConfigError(f"the instance is not ready: {', '.join(absent) or 'it is stopping'}; try again when all its processes are running")
-        check_installed()
+        instance = self._directory.current.instance
+        check_installed(max(log_version(instance, shard) for shard in range(len(self._workers))))
         turns = [(child, kind.stop_s_max) for kind in KINDS for child in self._children if child.kind is kind]
         self._log.info("rolling restart", processes=len(turns))
         self._recorder.report("restart_begin")

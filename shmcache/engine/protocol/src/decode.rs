@@ -9,7 +9,7 @@ use std::ops::Range;
 use Unfit::Malformed;
 
 /// Of one command. Each takes 24 bytes while it runs, however short it is.
-const MAX_ARGUMENTS: usize = 1 << 23;
+pub(crate) const MAX_ARGUMENTS: usize = 1 << 23;
 
 /// The map behind a command's last argument: on whose behalf the command runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -90,7 +90,7 @@ impl From<Refused> for Fail {
             Refused::NoSpace => Fail::new("NOSPACE", "the host has no memory left for the region (/dev/shm is full)"),
             Refused::NameTooLong => Fail::new(
                 "LIMIT",
-                "a field or member of a large collection can have at most 65522 bytes",
+                "the names of a stream's group and consumer can have about 65500 bytes together",
             ),
             Refused::KeyTooLong => Fail::new("LIMIT", "the key is longer than 65536 bytes"),
             Refused::ValueTooLong => Fail::new("LIMIT", "the value is longer than 512 MB"),
@@ -120,7 +120,7 @@ pub enum Refused {
     /// The system has no memory for the region (/dev/shm or the cgroup is full).
     NoSpace,
     KeyTooLong,
-    /// A field or member of a large collection.
+    /// Of a stream's group or consumer.
     NameTooLong,
     ValueTooLong,
     /// A transaction's records would take more than the log has room for (`log/annex.rs`).

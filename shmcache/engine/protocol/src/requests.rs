@@ -1,10 +1,10 @@
 //! Requests as Redis clients send them: arrays of bulk strings, and inline commands.
 
+use crate::decode::MAX_ARGUMENTS;
 use crate::number::parse_int;
 use crate::Args;
 use smallvec::SmallVec;
 
-pub const ARGUMENTS_MAX: usize = 1 << 20;
 pub const BULK_BYTES_MAX: usize = 512 << 20;
 /// Of an inline command, and of a line with a length.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
@@ -40,10 +40,15 @@ impl Parser {
             let Some((count, end)) = length(data, 0, "mbulk")? else {
                 return Ok(None);
             };
-            let count = count.filter(|&count| count <= ARGUMENTS_MAX as i64);
+            let count = count.filter(|&count| count <= i32::MAX.into());
             self.missing = count.ok_or("invalid multibulk length")?.max(0) as usize;
             if needs_login && self.missing > LOGIN_ARGUMENTS_MAX {
                 return Err("unauthenticated multibulk length".into());
+            }
+            if self.missing > MAX_ARGUMENTS {
+                return Err(format!(
+                    "invalid multibulk length: a command can have at most {MAX_ARGUMENTS} arguments"
+                ));
             }
             self.scanned = end;
         }

@@ -114,6 +114,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LAYOUT_VERSION", layout::LAYOUT_VERSION)?;
     module.add("SHORT_LAYOUT_VERSION", layout::SHORT_LAYOUT_VERSION)?;
     module.add("LOG_VERSION", layout::LOG_VERSION)?;
+    module.add("LONG_NAMES_LOG_VERSION", layout::LONG_NAMES_LOG_VERSION)?;
     module.add("RECORDS_VERSION", layout::RECORDS_VERSION)?;
     module.add("BOOT_CLOCK", shm::system::CLOCK_BOOTTIME)?;
     module.add("SLOT_COUNT", layout::SLOT_COUNT)?;

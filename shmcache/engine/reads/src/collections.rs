@@ -5,7 +5,7 @@ use protocol::Fail;
 use shm::compact::Compact;
 use shm::layout::roots::root_id;
 use shm::layout::Kind;
-use shm::parts::{part_key, MAX_NAME_BYTES};
+use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use shm::slots::slot_of;
 
 /// A root may be replaced under a concurrent reader's hands this often before it asks the owner.
@@ -44,7 +44,7 @@ pub fn look_for<V: View, T>(
         let mut found = Vec::with_capacity(names.len());
         for name in names {
             found.push(if name.len() > MAX_NAME_BYTES {
-                None
+                view.long_part(CollectionId { slot, id }, name)?
             } else {
                 view.look(&part_key(slot, id, name), Part::All, |seen| {
                     seen.map(|seen| seen.value.to_vec())

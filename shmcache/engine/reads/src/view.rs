@@ -5,6 +5,7 @@ use crate::random::{Dice, Wanted};
 use crate::zset_view::Scored;
 use protocol::{Fail, ASK_OWNER};
 use shm::layout::Kind;
+use shm::parts::CollectionId;
 use std::convert::Infallible;
 use std::iter::empty;
 use std::ops::Range;
@@ -86,6 +87,11 @@ pub trait View {
     /// A member's rank and score in such a sorted set, and the size of the set.
     fn large_rank(&mut self, _key: &[u8], _member: &[u8]) -> Result<Option<(usize, f64, usize)>, Fail> {
         Err(Busy.into())
+    }
+
+    /// The value of a large collection's part whose name is longer than `MAX_NAME_BYTES`. A reader answers `Busy`.
+    fn long_part(&mut self, _collection: CollectionId, _name: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
+        Err(Busy)
     }
 
     /// Something random.

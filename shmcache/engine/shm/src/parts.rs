@@ -8,6 +8,8 @@
 //! ```
 //! The slot is that of the collection's key, so parts go wherever their root goes. The id is the collection's own: a key that is deleted and
 //! made anew has another one, and what is left of the former is garbage that no lookup meets.
+//!
+//! A name that is too long for such a key continues in the entry's value (`worker/src/owner/collections/long_names.rs`).
 
 use crate::layout::MAX_KEY_BYTES;
 use smallvec::SmallVec;
@@ -18,8 +20,10 @@ pub const PREFIX: [u8; 4] = [0xff, b'P', 0x00, 0xff];
 const SLOT_AT: usize = 4;
 const ID_AT: usize = 6;
 pub const NAME_AT: usize = 14;
-/// Longest field or member of a collection.
+/// Longest field or member that fits into a key.
 pub const MAX_NAME_BYTES: usize = MAX_KEY_BYTES - NAME_AT;
+/// The key of a part with a longer name has exactly this length. No other key is as long.
+pub const LONG_KEY_BYTES: usize = MAX_KEY_BYTES + 8;
 
 /// Keys up to here need no memory of their own.
 const SHORT_BYTES: usize = 64;
@@ -42,6 +46,12 @@ impl Hash for CollectionId {
 #[inline]
 pub fn is_part_key(key: &[u8]) -> bool {
     key.len() >= NAME_AT && key[..SLOT_AT] == PREFIX
+}
+
+/// Whether an entry can have this key.
+#[inline]
+pub fn is_storable(key: &[u8]) -> bool {
+    key.len() <= MAX_KEY_BYTES || key.len() == LONG_KEY_BYTES && is_part_key(key)
 }
 
 /// True for a key that is kept for the parts.

@@ -53,11 +53,12 @@ fn find(shard: Route, key: &[u8], kind: Kind, name: &[u8], copy: &mut Copy) -> R
         let Some(id) = root_id(copy) else {
             return Ok(Found::Compact);
         };
-        let mut there = false;
-        if name.len() <= MAX_NAME_BYTES {
-            let part = part_key(shard.slot.unwrap_or_else(|| slot_of(key)), id, name);
-            there = shard.read(&part, copy_into(copy))?.is_some();
+        if name.len() > MAX_NAME_BYTES {
+            // Only the owner computes the key of a long name.
+            break;
         }
+        let part = part_key(shard.slot.unwrap_or_else(|| slot_of(key)), id, name);
+        let there = shard.read(&part, copy_into(copy))?.is_some();
         // The part is of the collection that the key has only if it still has it.
         let mut root = Copy::new();
         shard.reread(hash, key, copy_into(&mut root))?;

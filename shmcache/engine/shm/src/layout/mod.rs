@@ -31,10 +31,11 @@
 //! A long or short header (`layout/entry.rs`), an optional deadline, key and value. The second word of a long header:
 //! ```text
 //! meta:
-//!  63       55  54 53 52    49 48            32 31                             0
-//! +-----------+---+--+--------+----------------+--------------------------------+
-//! | node (9)  | s |v |kind (4)| key bytes (17) | value bytes (32)               |
-//! +-----------+---+--+--------+----------------+--------------------------------+
+//!  63       55  54 53 52    49 48            32 31 30 29                       0
+//! +-----------+---+--+--------+----------------+--+--+--------------------------+
+//! | node (9)  | s |v |kind (4)| key bytes (17) |0 |n | value bytes (30)         |
+//! +-----------+---+--+--------+----------------+--+--+--------------------------+
+//! n: the root of a collection with long names (`Meta::with_long_names`)
 //! v: has a deadline   s: stale, a full sync has not confirmed it yet   node: who wrote it, 0 = the only writer
 //! ```
 //!
@@ -58,6 +59,8 @@ pub const LOG_VERSION: u64 = 2;
 /// What tailers and replicas declare that they can apply. 3: patches within groups. Their encoding is that of version 2, so the
 /// region keeps that version.
 pub const RECORDS_VERSION: u64 = 3;
+/// Version of the log region of a shard that has had long names (`parts.rs`). Workers and supervisors of earlier releases refuse it.
+pub const LONG_NAMES_LOG_VERSION: u64 = 3;
 pub const MAGIC_DATA: u64 = u64::from_le_bytes(*b"shmcDATA");
 pub const MAGIC_HINTS: u64 = u64::from_le_bytes(*b"shmcHINT");
 pub const MAGIC_LOG: u64 = u64::from_le_bytes(*b"shmc_LOG");
@@ -273,6 +276,7 @@ impl Meta {
     const STALE: u64 = 1 << 54;
     /// Decoded from a short header. The bit is never stored.
     const SHORT: u64 = 1 << 31;
+    const LONG_NAMES: u64 = 1 << 30;
     const NODE_SHIFT: u32 = 55;
     const KEY_SHIFT: u32 = 32;
     const KEY_MASK: u64 = (1 << 17) - 1;
@@ -281,7 +285,7 @@ impl Meta {
 
     #[inline]
     pub fn new(kind: Kind, key_bytes: usize, value_bytes: usize, has_deadline: bool) -> Meta {
-        debug_assert!(key_bytes <= MAX_KEY_BYTES && value_bytes <= MAX_VALUE_BYTES);
+        debug_assert!(key_bytes <= crate::parts::LONG_KEY_BYTES && value_bytes <= MAX_VALUE_BYTES);
         Meta(
             value_bytes as u64
                 | (key_bytes as u64) << Self::KEY_SHIFT
@@ -294,6 +298,11 @@ impl Meta {
     pub fn with_node(self, node: u16) -> Meta {
         debug_assert!(node <= MAX_NODE);
         Meta(self.0 & ((1 << Self::NODE_SHIFT) - 1) | (node as u64) << Self::NODE_SHIFT)
+    }
+
+    /// Readers of earlier releases would report a long name as missing. They take this bit for an impossible length, and ask the owner.
+    pub fn with_long_names(self) -> Meta {
+        Meta(self.0 | Self::LONG_NAMES)
     }
 
     #[inline]
@@ -348,7 +357,7 @@ impl Meta {
 
     #[inline]
     pub fn value_bytes(self) -> u64 {
-        self.0 & (Self::SHORT - 1)
+        self.0 & (Self::LONG_NAMES - 1)
     }
 
     #[inline]
@@ -502,7 +511,7 @@ const _: () = {
     assert!(header::DECISIONS + header::DECISION_COUNT * 8 == header::EXPIRES);
     assert!(header::END <= header::BYTES);
     assert!(BUCKET_BYTES == WORD * (PLACES as u64 + 1));
-    assert!(MAX_VALUE_BYTES < 1 << 31 && MAX_KEY_BYTES < 1 << 17);
+    assert!(MAX_VALUE_BYTES < 1 << 30 && crate::parts::LONG_KEY_BYTES < 1 << 17);
     assert!(log::TAILERS_AT + log::TAILERS * log::TAILER_BYTES <= log::RING_AT);
     assert!(log::PACING_AT + log::TAILERS * WORD <= log::TAILERS_AT);
     assert!(log::TAILERS <= 64, "a bit each in the word WAITING");

@@ -216,14 +216,14 @@ impl LogWriter {
 
     /// As `stage`, of a record that version 1 of the log does not have.
     pub fn stage_patch(&mut self, record: Record) {
-        self.use_newest();
+        self.require(LOG_VERSION);
         self.stage(record);
     }
 
-    /// Tools of before would stop at what follows: they shall know beforehand.
-    fn use_newest(&self) {
-        if self.map.load(log::LAYOUT_VERSION) != LOG_VERSION {
-            self.map.store(log::LAYOUT_VERSION, LOG_VERSION);
+    /// Raise the region's version, so that releases that cannot read what follows refuse it.
+    pub fn require(&self, version: u64) {
+        if self.map.load(log::LAYOUT_VERSION) < version {
+            self.map.store(log::LAYOUT_VERSION, version);
         }
     }
 
@@ -290,7 +290,7 @@ impl LogWriter {
         };
         record.encode(&mut self.staged);
         self.lengths = vec![self.staged.len() as u32];
-        self.use_newest();
+        self.require(LOG_VERSION);
         let end = self.write_to_ring();
         self.annex.keep(end);
         end

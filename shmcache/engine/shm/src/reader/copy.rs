@@ -84,12 +84,12 @@ impl Visitor for Copy<'_> {
             // The root goes first, as in the log: alone, the tombstone would delete an older root and its subkeys.
             let mut value = [0; HIDDEN_ROOT_BYTES];
             sight.value(0, &mut value);
-            if let Some(HiddenRoot { id, deadline, kind }) = HiddenRoot::parse(&value) {
+            if let Some(hidden) = HiddenRoot::parse(&value) {
                 let root = Record {
                     effect: Effect::Set,
-                    kind,
-                    deadline,
-                    value: &root_value(id),
+                    kind: hidden.kind,
+                    deadline: hidden.deadline,
+                    value: &root_value(hidden.id, hidden.has_long_names),
                     ..record
                 };
                 root.encode(self.records);

@@ -10,6 +10,7 @@ use crate::grace::registration::Guard;
 use crate::layout::chain::MAX_CHAIN;
 use crate::layout::*;
 use crate::memory::ReaderMap;
+use crate::parts::LONG_KEY_BYTES;
 use crate::sync::Ordering;
 use std::ops::Deref;
 use std::sync::atomic::AtomicU64;
@@ -195,11 +196,11 @@ impl Reading<'_> {
         }
     }
 
-    /// As `search`, to the chain's end. No visited key is longer than `MAX_KEY_BYTES`.
+    /// As `search`, to the chain's end. No visited key is longer than `LONG_KEY_BYTES`.
     #[inline(always)]
     pub fn visit_all(self, wants: impl Fn(IndexWord) -> bool, mut visit: impl FnMut(Glimpse, u64)) -> Result<(), ()> {
         let damaged = self.search(wants, |glimpse, word_at| {
-            let is_damaged = glimpse.meta.key_bytes() > MAX_KEY_BYTES as u64;
+            let is_damaged = glimpse.meta.key_bytes() > LONG_KEY_BYTES as u64;
             if !is_damaged {
                 visit(glimpse, word_at);
             }

@@ -72,7 +72,7 @@ pub struct KeyBuffer(Box<[u8]>);
 
 impl Default for KeyBuffer {
     fn default() -> KeyBuffer {
-        KeyBuffer(vec![0; MAX_KEY_BYTES].into())
+        KeyBuffer(vec![0; crate::parts::LONG_KEY_BYTES].into())
     }
 }
 

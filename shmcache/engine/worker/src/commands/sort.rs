@@ -241,7 +241,7 @@ fn look_up(owner: &mut Owner, pattern: &[u8], element: &[u8]) -> Result<Option<V
             let part = owner.part(&large, field);
             // One of very many hashes, perhaps, and done with.
             owner.unpin();
-            part.map(|part| owner.value(&part).to_vec())
+            part.map(|part| owner.element_value(&part).to_vec())
         }
     })
 }

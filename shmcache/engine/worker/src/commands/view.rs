@@ -3,6 +3,7 @@
 use super::hashes::live_items;
 use super::picks::random_items;
 use crate::owner::collections::large::{Large, Opened};
+use crate::owner::collections::long_names::key_of;
 use crate::owner::collections::order::{Item, Order};
 use crate::owner::collections::{score_sort, sort_score};
 use crate::owner::{Entry, Owner};
@@ -14,6 +15,7 @@ use reads::view::{Busy, Elements, Part, Seen, View};
 use reads::zset_view::Scored;
 use shm::layout::roots::score_of;
 use shm::layout::{IndexState, Kind};
+use shm::parts::CollectionId;
 use std::ops::Range;
 
 impl View for Owner {
@@ -54,12 +56,18 @@ impl View for Owner {
 
     fn large_rank(&mut self, key: &[u8], member: &[u8]) -> Result<Option<(usize, f64, usize)>, Fail> {
         let large = open_large(self, key, Kind::Zset)?;
-        let score = self.part(&large, member).map(|entry| score_of(self.value(&entry)));
+        let score = self.part(&large, member).map(|entry| score_of(self.element_value(&entry)));
         let length = self.length(&large);
         Ok(score.and_then(|score| {
             let (position, there) = self.find_in_order(&large, score_sort(score), member);
             there.then(|| (self.known_order(&large).rank(position), score, length))
         }))
+    }
+
+    fn long_part(&mut self, collection: CollectionId, name: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
+        Ok(self
+            .lookup(&key_of(collection, name))
+            .map(|part| self.element_value(&part).to_vec()))
     }
 
     fn draw(&mut self) -> u64 {

@@ -12,7 +12,7 @@ use shm::intents::Intents;
 use shm::layout::*;
 use shm::log::record::{FLAG_CREATED, FLAG_MORE};
 use shm::log::{Effect, Record};
-use shm::parts::is_part_key;
+use shm::parts::{is_part_key, is_storable};
 use shm::slowdown::{allows, Work};
 use smallvec::SmallVec;
 
@@ -137,7 +137,7 @@ impl Owner {
         origin: Origin,
         replaces: Option<Option<Origin>>,
     ) -> Result<Offset, Refused> {
-        if key.len() > MAX_KEY_BYTES {
+        if !is_storable(key) {
             return Err(Refused::KeyTooLong);
         }
         if value.len() > MAX_VALUE_BYTES {
@@ -155,7 +155,7 @@ impl Owner {
     /// Write all of an entry but its stamp.
     #[inline]
     pub(super) fn fill_entry(&mut self, offset: Offset, meta: Meta, key: &[u8], value: &[u8], deadline: u64) {
-        self.map.write_header(offset, meta, deadline);
+        self.map.write_header(offset, self.fence_long_names(meta, value), deadline);
         self.map.write(offset.at() + meta.key_at(), key);
         self.map.write(offset.at() + meta.value_at(), value);
         pass(FailPoint::EntryWritten);
@@ -364,7 +364,7 @@ impl Owner {
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.tell_leases(key, Effect::Delete);
         let is_there = self.lookup(key).is_some();
-        if !is_there && !self.buries() {
+        if !(is_there || self.buries() && is_storable(key)) {
             return false;
         }
         if self.group.is_some() {

@@ -122,7 +122,7 @@ fn write_values(owner: &mut Owner, key: &[u8], fields: &[&[u8]], out: &mut impl 
             Opened::Compact(entry) => write_value(owner.small(entry).field(field), out),
             Opened::Large(large) => {
                 let entry = owner.part(large, field);
-                write_value(entry.as_ref().map(|entry| owner.value(entry)), out);
+                write_value(entry.as_ref().map(|entry| owner.element_value(entry)), out);
             }
         }
     }
@@ -240,7 +240,7 @@ fn change_parts(
                     DELETED
                 }
                 Change::Deadline(deadline) => {
-                    let value = owner.value(&entry).to_vec();
+                    let value = owner.element_value(&entry).to_vec();
                     owner.put_part(large, field, &value, deadline)?;
                     changed = true;
                     DONE

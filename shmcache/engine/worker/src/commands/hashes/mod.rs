@@ -96,7 +96,7 @@ fn field_of(owner: &mut Owner, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>
     Ok(match owner.open(key, Kind::Hash)? {
         Opened::Missing => None,
         Opened::Compact(entry) => owner.small(&entry).field(name).map(<[u8]>::to_vec),
-        Opened::Large(large) => owner.part(&large, name).map(|entry| owner.value(&entry).to_vec()),
+        Opened::Large(large) => owner.part(&large, name).map(|entry| owner.element_value(&entry).to_vec()),
     })
 }
 

@@ -133,7 +133,7 @@ fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Scored], rul
         for some in pairs.chunks(EXPECTED) {
             owner.prefetch_parts(large, some.iter().map(|&(_, member)| member));
             for &(given, member) in some {
-                let old = owner.part(large, member).map(|entry| score_of(owner.value(&entry)));
+                let old = owner.part(large, member).map(|entry| score_of(owner.element_value(&entry)));
                 let new = rules.decide(old, given)?;
                 if let Some(new) = outcome.count(old, new) {
                     owner.put_part(large, member, &new.to_le_bytes(), 0)?;

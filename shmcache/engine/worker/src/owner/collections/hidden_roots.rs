@@ -13,7 +13,7 @@ use crate::index::Found;
 use crate::owner::Owner;
 use shm::events::event;
 use shm::failpoint::{pass, FailPoint};
-use shm::layout::roots::{root_id, root_value, HiddenRoot, HIDDEN_ROOT_BYTES};
+use shm::layout::roots::{has_long_names, root_id, root_value, HiddenRoot, HIDDEN_ROOT_BYTES};
 use shm::layout::*;
 use shm::log::{Effect, Record};
 use shm::parts::CollectionId;
@@ -67,6 +67,7 @@ impl Owner {
             id: collection.id,
             deadline: self.map.deadline(root, found.meta),
             kind: found.meta.kind(),
+            has_long_names: has_long_names(value_at(&self.map, root.0)),
         };
         let meta = Meta::new(Kind::Tombstone, key.len(), HIDDEN_ROOT_BYTES, true).with_node(origin.node);
         // It takes about as much as the root frees, so the memory limit does not apply.
@@ -93,7 +94,7 @@ impl Owner {
         let Some((origin, root)) = self.hidden_root(&key, collection) else {
             return;
         };
-        let value = root_value(root.id);
+        let value = root_value(root.id, root.has_long_names);
         let meta = Meta::new(root.kind, key.len(), value.len(), root.deadline != 0).with_node(origin.node);
         let Ok(offset) = self.heap.allocate(&mut self.map, meta.entry_bytes()) else {
             // The next subkey causes another attempt.

@@ -4,13 +4,14 @@
 //! is what WATCH and last-write-wins look at. One part may be changed without a group, for a kill between the two records leaves a change that
 //! nobody was told of; several belong in one (`grouped`), up to what the log takes.
 
+use super::long_names::key_of;
 use super::order::{Item, Order, Position};
 use super::{name_at, value_at};
 use crate::index::{Found, EXPECTED};
 use crate::owner::{Entry, Owner};
 use protocol::Refused;
 use shm::compact::{Builder, Compact};
-use shm::layout::roots::{root_id, root_value, score_of, FORM_COMPACT};
+use shm::layout::roots::{has_long_names, root_id, root_value, score_of, FORM_COMPACT, ROOT_BYTES};
 use shm::layout::*;
 use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use shm::slots::slot_of;
@@ -134,6 +135,8 @@ pub struct Large {
     pub slot: u16,
     /// Of the key, unix ms; 0 = none.
     pub deadline: u64,
+    /// As its root said when it was opened.
+    pub has_long_names: bool,
 }
 
 impl Large {
@@ -185,13 +188,15 @@ impl Owner {
 
     /// As `open`, of an entry that was looked up.
     pub fn opened(&mut self, key: &[u8], kind: Kind, entry: Entry) -> Opened {
-        match root_id(self.value(&entry)) {
+        let value = self.value(&entry);
+        match root_id(value) {
             Some(id) => {
                 let large = Large {
                     kind,
                     id,
                     slot: slot_of(key),
                     deadline: self.deadline(&entry),
+                    has_long_names: has_long_names(value),
                 };
                 self.pin(large.collection());
                 self.note_large(key, &large);
@@ -209,13 +214,9 @@ impl Owner {
 
     // ------------------------------------------------------------ parts
 
-    /// A live part by its name.
+    /// A live part by its name. `element_value` gives its value.
     pub fn part(&mut self, large: &Large, name: &[u8]) -> Option<Entry> {
-        if name.len() > MAX_NAME_BYTES {
-            return None;
-        }
-        let key = part_key(large.slot, large.id, name);
-        let entry = self.lookup(&key);
+        let entry = self.lookup(&key_of(large.collection(), name));
         if entry.is_none() {
             // It may have just expired, and been the last.
             self.drop_if_emptied(large.collection());
@@ -225,17 +226,14 @@ impl Owner {
 
     /// The value of a part that has no deadline, without more ado: it counts as no access.
     pub fn part_value(&self, large: &Large, name: &[u8]) -> Option<&[u8]> {
-        if name.len() > MAX_NAME_BYTES {
-            return None;
-        }
-        let offset = self.visible(&part_key(large.slot, large.id, name))?;
+        let offset = self.visible(&key_of(large.collection(), name))?;
         // On a peer a deleted part leaves a tombstone under its name.
         (!self.meta_of(offset).is_tombstone()).then(|| value_at(&self.map, offset.0))
     }
 
     pub fn put_part(&mut self, large: &Large, name: &[u8], value: &[u8], deadline: u64) -> Result<(), Refused> {
         if name.len() > MAX_NAME_BYTES {
-            return Err(Refused::NameTooLong);
+            return self.put_long_part(large, name, value, deadline);
         }
         let key = part_key(large.slot, large.id, name);
         self.put(&key, large.kind.part(), value, deadline).map(|_| ())
@@ -251,7 +249,7 @@ impl Owner {
         deadline: u64,
     ) -> Result<(), Refused> {
         if name.len() > MAX_NAME_BYTES {
-            return Err(Refused::NameTooLong);
+            return self.put_long_part(large, name, value, deadline);
         }
         let key = part_key(large.slot, large.id, name);
         self.put_over(old, &key, large.kind.part(), value, deadline).map(|_| ())
@@ -259,7 +257,7 @@ impl Owner {
 
     /// False if there is none.
     pub fn remove_part(&mut self, large: &Large, name: &[u8]) -> bool {
-        name.len() <= MAX_NAME_BYTES && self.remove(&part_key(large.slot, large.id, name))
+        self.remove(&key_of(large.collection(), name))
     }
 
     /// The parts in order. (After a restart the first look at any order waits until all parts are found.)
@@ -336,6 +334,7 @@ impl Owner {
             id,
             slot: slot_of(key),
             deadline,
+            has_long_names: false,
         };
         self.pin(large.collection());
         large
@@ -343,16 +342,17 @@ impl Owner {
 
     /// Write a large collection's root: make it visible, or say that it changed.
     pub fn put_root(&mut self, key: &[u8], large: &Large) -> Result<(), Refused> {
+        let value = root_value(large.id, self.has_long_names(large));
         // In place where nobody else writes, as a deadline (`set_deadline`): what may be another node's root must come with its value.
         if self.node() == 0 && !self.in_group() {
             let found = self.index.find(&self.map, self.index.hash(key), key);
-            if let Some(found) = found.filter(|found| self.is_root_of(found, large)) {
+            if let Some(found) = found.filter(|found| self.is_root_of(found, large, &value)) {
                 let origin = self.next_origin();
                 self.change_root(key, &found, origin);
                 return Ok(());
             }
         }
-        self.put(key, large.kind, &root_value(large.id), large.deadline).map(|_| ())
+        self.put(key, large.kind, &value, large.deadline).map(|_| ())
     }
 
     /// A large collection that was just written has changed so many times more: a stamp and a record for each, published together. Not in a group,
@@ -373,11 +373,11 @@ impl Owner {
     }
 
     /// Whether the entry is this collection's root as it is to be, but for its stamp. (Not a stale one: a sync may find it or miss it.)
-    fn is_root_of(&self, found: &Found, large: &Large) -> bool {
+    fn is_root_of(&self, found: &Found, large: &Large, value: &[u8; ROOT_BYTES]) -> bool {
         found.meta.kind_code() == large.kind as u8
             && !found.meta.is_stale()
             && self.map.deadline(found.offset, found.meta) == large.deadline
-            && root_id(value_at(&self.map, found.offset.0)) == Some(large.id)
+            && value_at(&self.map, found.offset.0) == value
     }
 
     pub(in crate::owner) fn is_large_root(&self, found: &Found) -> bool {
@@ -479,7 +479,10 @@ impl Owner {
                 owner.prefetch_parts(large, some.iter().map(|&(name, value, ..)| cut(&mut left, name, value).0));
                 for &(name, value, kind, deadline) in some {
                     let (name, value) = cut(&mut rest, name, value);
-                    owner.put(&part_key(large.slot, large.id, name), kind, value, deadline)?;
+                    match kind {
+                        Kind::ListChunk => _ = owner.put(&part_key(large.slot, large.id, name), kind, value, deadline)?,
+                        _ => owner.put_part(large, name, value, deadline)?,
+                    }
                 }
             }
             Ok(())

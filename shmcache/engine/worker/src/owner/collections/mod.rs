@@ -11,6 +11,7 @@ mod garbage;
 pub mod hidden_roots;
 pub mod large;
 pub mod list;
+pub mod long_names;
 pub mod order;
 mod positions;
 pub mod scan_places;
@@ -51,6 +52,8 @@ pub struct Collection {
     is_imported: bool,
     /// `learn` has added parts out of order.
     is_unsorted: bool,
+    /// A command of this worker has added a long name.
+    has_long_names: bool,
 }
 
 #[cfg(test)]
@@ -79,6 +82,8 @@ pub struct Collections {
     syncing: HashSet<u16>,
     /// Dying collections of slots that the node does not serve. An import may yet bring their roots.
     foreign: HashSet<CollectionId>,
+    /// Some collection may have `has_long_names`.
+    has_long_names: bool,
 }
 
 /// A score as a number that sorts as the scores do (IEEE 754 totalOrder; minus zero counts as zero).
@@ -118,11 +123,17 @@ fn meta_at(map: &OwnerMap, offset: u64) -> Meta {
 
 pub fn name_at(map: &OwnerMap, offset: u64) -> &[u8] {
     let meta = meta_at(map, offset);
+    if long_names::has_long_key(meta) {
+        return long_names::split(map, offset, meta).0;
+    }
     name_in(map.slice(Offset(offset).at() + meta.key_at(), meta.key_bytes()))
 }
 
 pub fn value_at(map: &OwnerMap, offset: u64) -> &[u8] {
     let meta = meta_at(map, offset);
+    if long_names::has_long_key(meta) {
+        return long_names::split(map, offset, meta).1;
+    }
     map.slice(Offset(offset).at() + meta.value_at(), meta.value_bytes())
 }
 

@@ -5,7 +5,7 @@ use crate::index::EXPECTED;
 use crate::owner::collections::large::Large;
 use crate::owner::Owner;
 use shm::layout::Kind;
-use shm::parts::part_key;
+use shm::parts::{part_key, MAX_NAME_BYTES};
 use smallvec::SmallVec;
 
 /// The first arguments of a command, its name among them; empty where there are none.
@@ -51,6 +51,7 @@ impl Owner {
         }
         self.expect(
             names
+                .filter(|name| name.len() <= MAX_NAME_BYTES)
                 .map(|name| self.index.hash(&part_key(large.slot, large.id, name)))
                 .collect(),
         );
@@ -79,7 +80,7 @@ impl Owner {
 
     /// Of the part that a command on this collection is about.
     fn part_hash(&self, large: &Large, [_, _, second, third]: &Head) -> Option<u64> {
-        let hash = |part: &[u8]| Some(self.index.hash(&part_key(large.slot, large.id, part)));
+        let hash = |part: &[u8]| (part.len() <= MAX_NAME_BYTES).then(|| self.index.hash(&part_key(large.slot, large.id, part)));
         match large.kind {
             Kind::Zset => hash(third),
             // The ends of a list lie at hand.
