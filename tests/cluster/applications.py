@@ -14,7 +14,7 @@ import shmcache
 import shmcache.aio
 from shmcache.errors import NotReplicated, OutcomeUnknown
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call
+from tests.support.replica_set import SETTLE_S, request_failover
 from tests.support.signals import stopped
 
 PAUSE_S = 0.02
@@ -27,7 +27,7 @@ def url_of(nodes):
 
 def hand_over(nodes):
     primary, standby, *_ = nodes.settle()
-    agent_call(primary, "hand_over")
+    request_failover(primary)
     assert nodes.primary(other_than=primary) is standby
     nodes.settle()
 

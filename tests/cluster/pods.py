@@ -55,6 +55,7 @@ class Pod:
             "SHMCACHE_RUNTIME_DIR": "/dev/shm/shmcache-run",
             "XDG_STATE_HOME": "/var/lib",
         }
+        self._variables["ETCD_UNSAFE_NO_FSYNC"] = "true"
         for source in self.container.get("envFrom", ()):
             files = self._files(source["secretRef"]["name"])
             self._variables |= {name: content.decode() for name, content in files.items()}

@@ -8,7 +8,7 @@ import ssl
 from tests.resp.replies import read_reply
 from tests.resp.test_tls import Authority
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, memory_of
+from tests.support.replica_set import SETTLE_S, memory_of, request_failover
 
 RESP = {"resp": "127.0.0.1:0"}
 
@@ -89,6 +89,6 @@ def settle(nodes):
 def fail_over(nodes):
     """A planned failover; the nodes in their new roles."""
     primary = nodes.settle()[0]
-    agent_call(primary, "hand_over")
+    request_failover(primary)
     nodes.primary(other_than=primary)
     return nodes.settle()

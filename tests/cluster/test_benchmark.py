@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -62,7 +63,9 @@ def test_a_move_is_measured_and_a_missing_peer_is_named():
 
 
 @pytest.mark.slow
-def test_acknowledged_writes_are_measured_for_a_pair_and_a_cluster(redis_server_program):
+def test_acknowledged_writes_are_measured_for_a_pair_and_a_cluster(redis_server_program, monkeypatch):
+    patient_cluster = partial(acknowledged.shmcache_cluster, failover_after="6s")
+    monkeypatch.setattr(acknowledged, "shmcache_cluster", patient_cluster)
     rows = [row for row in acknowledged.run(5) if row.peer == "redis-server"]
     assert [row.ratio > 0 and row.p99_us >= row.value for row in rows] == [True] * 6
     assert {row.group for row in rows} <= report.GROUPS.keys()

@@ -45,7 +45,7 @@ def pair(etcd):
 
 @pytest.fixture(scope="module")
 def trio(etcd):
-    with replica_set(etcd, workers=(2, 1, 3), failover_after="2s", channels=True) as nodes:
+    with replica_set(etcd, workers=(2, 1, 3), failover_after="4s", channels=True) as nodes:
         yield nodes
 
 
@@ -149,7 +149,7 @@ def test_a_frozen_primary_is_a_pause(trio, calls):
 
 
 def test_staleness_counts_from_the_end_of_the_lease(etcd):
-    with replica_set(etcd, workers=(1, 2, 1), failover_after="3s") as nodes, contextlib.ExitStack() as stack:
+    with replica_set(etcd, workers=(1, 2, 1), failover_after="4s") as nodes, contextlib.ExitStack() as stack:
         nodes.settle()
         clients = {
             node: stack.enter_context(shmcache.connect(node.url, **OPTIONS)) for node in nodes.running()
@@ -163,7 +163,7 @@ def test_staleness_counts_from_the_end_of_the_lease(etcd):
                 time.sleep(0.002)
             handing_over.result()
         primary, standby, third = nodes.settle()
-        with frozen(standby), stopped(primary.child_pid("agent")):
+        with stopped(primary.child_pid("agent")), frozen(standby):
             wait_until(lambda: not has_lease(primary), SETTLE_S, "the end of the lease")
             time.sleep(1.1)
             # GET reads shared memory, DUMP asks the worker.
@@ -242,10 +242,10 @@ WRITE = "client.set(f'forked:{os.getpid()}', 1)"
     ids=["plain", "gevent"],
 )
 def test_a_forked_child_and_its_parent_find_the_new_primary(trio, patch, run):
-    primary = trio.settle()[0]
+    trio.settle()
     program = [sys.executable, "-c", FORKED.format(patch=patch, run=run), url_of(trio)]
     with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout.readline() == "ready\n"
-        with frozen(primary):
+        with frozen(trio.settle()[0]):
             process.communicate("go", timeout=2 * SETTLE_S)
     assert process.returncode == 0

@@ -209,7 +209,7 @@ def test_replicas_take_turns_at_reads_and_their_clients_follow_moves(etcd):
             shmcache.connect(near.url, read_from_replicas=True)
         options = {"timeout": TIMEOUT_S, "ack": "standby", "max_staleness": 30, "read_from_replicas": True}
         with shmcache.connect(near.url, **options) as local, shmcache.connect(near.tcp, **options) as remote:
-            local.set(key, 1)
+            local.with_options(ack_timeout=TIMEOUT_S).set(key, 1)
             for client in (local, remote):
                 for node in (primary, replica):
                     least = gets(node) + 3

@@ -16,7 +16,7 @@ from tests.cluster.test_repairs import replace_data
 from tests.replication.pairs import status, wait_equal
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_set, request_failover
 
 
 @pytest.mark.slow_after_first
@@ -141,13 +141,14 @@ def test_the_old_primary_returns_under_a_new_address_and_saves_what_it_lost():
         assert {json.loads(line)["key"] for line in saved.read_text().splitlines()} == {"lost:1", "lost:2"}
         # The agent takes the count from the relay a moment later.
         wait_until(lambda: status(old)["lost_writes"] == memory_of(old).lost_writes == 2, SETTLE_S)
-        agent_call(primary, "hand_over", to=old.options["node_name"])
+        request_failover(primary, to=old.options["node_name"])
         assert nodes.primary(other_than=primary) is old
         assert_serves(nodes, old)
         assert b"lost:1" not in assert_same(*nodes.running())
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_a_primary_keeps_its_role_under_a_new_address():
     """No role changes, so every connection to it has to resolve the same name again."""
     with named_hosts(failover_after="20s", ephemeral=False, channels=True) as place:

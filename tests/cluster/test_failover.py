@@ -8,7 +8,7 @@ import pytest
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.errors import ConfigError, NotReplicated, ResponseError, Unavailable
+from shmcache.errors import CacheTimeout, ConfigError, NotReplicated, ResponseError, Unavailable
 from tests.replication.pairs import pair, status, wait_equal
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
@@ -70,6 +70,16 @@ def test_planned_failovers_need_no_full_sync(etcd):
         assert [full_syncs(node) for node in nodes.nodes.values()] == syncs
 
 
+def assert_fenced(client, write):
+    """The client repeats a refused write until its timeout. A busy worker may not answer a short one."""
+    for timeout in (0.2, 5):
+        with pytest.raises((Unavailable, CacheTimeout)) as raised:
+            client.execute_command(*write, timeout=timeout)
+        if isinstance(raised.value, Unavailable) and "no primary lease" in str(raised.value):
+            return
+    raise AssertionError(raised.value)
+
+
 def test_a_paused_primary_is_fenced_and_saves_what_it_lost(etcd):
     with replica_set(etcd, (2, 1), failover_after="3s") as nodes:
         primary, standby = nodes.settle()
@@ -83,8 +93,7 @@ def test_a_paused_primary_is_fenced_and_saves_what_it_lost(etcd):
                 assert nodes.primary(other_than=primary) is standby
                 assert not has_lease(primary)
                 for write in (["SET", "late", 1], ["MSET", "a", 1, "b", 2], ["EVAL", "return 1", 0]):
-                    with pytest.raises(Unavailable, match="no primary lease"):
-                        client.execute_command(*write, timeout=0.2)
+                    assert_fenced(client, write)
                 os.kill(stopped[1], signal.SIGCONT)
                 wait_until(lambda: memory_of(primary).role == "replica", SETTLE_S)
             finally:

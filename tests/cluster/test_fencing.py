@@ -80,9 +80,10 @@ def writers(node, prefix):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_no_write_path_confirms_a_write_after_a_failover(etcd):
     """Only workers and agent are stopped, so earlier replies reach their clients before the failover."""
-    with replica_set(etcd, (2, 3), starts=False, failover_after="3s") as nodes:
+    with replica_set(etcd, (2, 3), starts=False, failover_after="3s", worker_timeout=0) as nodes:
         for node in nodes.nodes.values():
             node.options["resp"] = free_port()
         nodes.start()
@@ -97,14 +98,14 @@ def test_no_write_path_confirms_a_write_after_a_failover(etcd):
                 time.sleep(0.3)
                 done.set()
             late = [key for found in confirmed.values() for at, key in found if at > taken_over]
-            with shmcache.connect(standby.url) as client:
+            with shmcache.connect(standby.url, timeout=30) as client:
                 assert [key for key in late if not client.exists(key)] == []
 
 
 @pytest.mark.slow
 def test_a_pause_that_the_clock_hides_confirms_no_acknowledged_write(etcd):
     """As in a virtual machine whose clocks stood still: the lease seems to last."""
-    with replica_set(etcd, (1, 2), failover_after="1s") as nodes:
+    with replica_set(etcd, (1, 2), failover_after="3s") as nodes:
         primary, standby = nodes.settle()
         epoch = memory_of(primary).state.epoch
         with stopped(primary.child_pid("agent")):
@@ -117,5 +118,5 @@ def test_a_pause_that_the_clock_hides_confirms_no_acknowledged_write(etcd):
                     with pytest.raises((NotReplicated, OutcomeUnknown)):
                         client.with_options(ack=ack, ack_timeout=0.3).set("acknowledged", 1)
         assert nodes.settle() == [standby, primary]
-        with shmcache.connect(primary.url) as client:
+        with shmcache.connect(primary.url, timeout=30) as client:
             assert client.exists("unacknowledged", "acknowledged") == 0

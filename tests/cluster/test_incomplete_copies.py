@@ -42,7 +42,10 @@ def is_syncing(instance):
 
 
 def stall_sync(source, target, begin):
-    """Stop the source's relay while the target has a part of the keys and the newest write."""
+    """Stop the source's relay while the target has a part of the keys and the newest write.
+
+    This races with the sync, and an agent replaces a stopped relay after 5 s, so its tests run alone.
+    """
     relay, router = source.child_pid("relay"), source.router_pid()
     # A replica asks the router for the relay's address.
     suspend(router)
@@ -83,7 +86,7 @@ def keys_on_disk(folder):
     return {record.key for record in FolderSource(folder)}
 
 
-@pytest.mark.slow
+@pytest.mark.alone
 @pytest.mark.parametrize("ending", ["reboot", "graceful stop"])
 def test_a_node_that_was_syncing_does_not_win_after_a_restart_of_all(etcd, ending):
     with replica_set(etcd, (1, 1), starts=False, aof="always") as nodes:
@@ -127,7 +130,7 @@ def test_a_primary_that_leaves_waits_for_a_full_sync_but_not_for_a_node_that_lea
         assert (nodes.primary(), size(b)) == (b, KEYS)
 
 
-@pytest.mark.slow
+@pytest.mark.alone
 def test_a_replica_keeps_its_previous_state_on_disk_until_it_has_the_new_one(tmp_path):
     folder = tmp_path / "data"
     with primary() as source, running_instance(data_dir=folder, aof="always") as target:

@@ -85,7 +85,7 @@ def shorten_the_wait(node, folder):
 @pytest.mark.parametrize("ack", [0, 1])
 def test_a_move_waits_for_the_targets_replica(etcd, ack):
     """With `--ack 0`, a client may still have asked for an acknowledgement."""
-    with sharded_cluster(etcd, ((1, 1), (1, 1)), ack=ack) as cluster:
+    with sharded_cluster(etcd, ((1, 1), (1, 1)), ack=ack, failover_after="4s") as cluster:
         slots, keys = fill(cluster)
         primary, replica = cluster.sets["s1"].settle()
         cluster.sets["s1"].kill_host(replica)
@@ -95,12 +95,12 @@ def test_a_move_waits_for_the_targets_replica(etcd, ack):
         assert cluster.registry().owners.version == 1
         replica.start()
         assert not cluster.await_moves()
-        cluster.sets["s1"].kill_host(cluster.sets["s1"].primary())
+        cluster.sets["s1"].kill_host(cluster.sets["s1"].settle()[0])
         assert existing(cluster, keys) == COUNT
 
 
 def test_a_move_fails_if_the_target_lacks_the_replicas_of_ack(etcd, tmp_path, capsys):
-    with sharded_cluster(etcd, ((1,), (1, 1)), starts=False, failover_after="3s") as cluster:
+    with sharded_cluster(etcd, ((1,), (1, 1)), starts=False, failover_after="5s") as cluster:
         for node in cluster.sets["s1"].nodes.values():
             node.options["ack"] = 2
             shorten_the_wait(node, tmp_path)
@@ -116,7 +116,7 @@ def test_a_move_fails_if_the_target_lacks_the_replicas_of_ack(etcd, tmp_path, ca
 
 
 def test_every_node_of_the_target_has_the_keys_in_a_snapshot(etcd, tmp_path):
-    with with_disks(etcd, tmp_path, ((1,), (1, 2))) as cluster:
+    with with_disks(etcd, tmp_path, ((1,), (1, 2)), failover_after="4s") as cluster:
         slots, keys = fill(cluster)
         for node in cluster.running():
             keeper_call(node, "save")
@@ -226,6 +226,7 @@ def test_a_target_with_outdated_owners_keeps_the_keys_until_the_source_returns(e
         # With version 1 of the owners, no node looks for keys to drop.
         cluster.move("16383", "s0")
         keeper_call(cluster.nodes["s0a"], "save")
+        wait_until(lambda: all(archived_slots(tmp_path, name) for name in cluster.nodes), SETTLE_S)
         wait_until(lambda: b'"version":2' in archived_slots(tmp_path, "s1a")[-1].read_bytes(), SETTLE_S)
         before = archived_slots(tmp_path, "s1a")
         cluster.move(slots, "s1")

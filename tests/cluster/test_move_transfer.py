@@ -30,7 +30,8 @@ LIBRARY = "#!lua name=one\nredis.register_function('one', function() return 1 en
 
 @pytest.fixture(scope="module")
 def cluster(etcd):
-    with sharded_cluster(etcd, ((2, 1), (3, 2)), failover_after="20s", log_size="1mb") as found:
+    options = {"failover_after": "20s", "log_size": "1mb", "worker_timeout": 0}
+    with sharded_cluster(etcd, ((2, 1), (3, 2)), **options) as found:
         yield found
 
 
@@ -115,7 +116,7 @@ def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, clie
 
 def test_a_replica_whose_agent_misses_a_move_and_its_return_reports_no_miss(cluster, client, slots):
     keys = keys_in(slots, 500)
-    client.with_options(ack=1).mset(dict.fromkeys(keys, 1))
+    client.with_options(ack=1, ack_timeout=SETTLE_S).mset(dict.fromkeys(keys, 1))
     primary, replica = cluster.sets["s0"].settle()
     with direct(replica) as reader:
         others = [node for node in cluster.running() if node is not replica]
@@ -203,7 +204,8 @@ def test_a_value_above_the_targets_message_size_fails_the_move(etcd):
 
 
 def test_a_string_larger_than_every_buffer_moves(etcd):
-    with sharded_cluster(etcd, ((1,), (1, 1)), memory="1200mb", log_size="1mb") as cluster:
+    options = {"failover_after": "5s", "memory": "1200mb", "log_size": "1mb"}
+    with sharded_cluster(etcd, ((1,), (1, 1)), **options) as cluster:
         key, size = cluster.key_in("s0"), scaled(MOVE_QUEUE_BYTES_MAX + 1, 500 << 20)
         with shmcache.connect(cluster.sets["s0"].primary().url, timeout=SETTLE_S) as client:
             client.setrange(key, size - 3, "end")

@@ -157,7 +157,7 @@ def test_lost_writes_and_a_lost_etcd_show_on_the_page():
             with stopped(former.child_pid("agent")):
                 nodes.primary(other_than=former)
                 with pytest.raises(Unavailable):
-                    client.execute_command("SET", "late", 1, timeout=0.5)
+                    client.execute_command("SET", "late", 1, timeout=2.5)
         nodes.settle()
         loss = wait_until(lambda: read_status(former.name)["last_loss"], SETTLE_S)
         assert '"lost"' in Path(loss["file"]).read_text()

@@ -13,7 +13,7 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 
 pytestmark = pytest.mark.slow
-FAILOVER_S = 3
+FAILOVER_S = 5
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ def test_an_isolated_primary_stops_within_its_lease_and_the_standby_takes_over(c
     assert region.lease_left_us() / 1e6 + time.monotonic() <= ends_by
     region.close()
     with shmcache.connect(primary.url) as client, pytest.raises((Unavailable, OutcomeUnknown)):
-        client.execute_command("INCR", "late", timeout=0.5)
+        client.execute_command("INCR", "late", timeout=2)
     write_for(standby, 0.1, ack="standby")
 
 

@@ -61,7 +61,7 @@ def connect():
 
 @pytest.mark.slow
 def test_a_primary_without_a_lease_serves_no_stale_reads(etcd, connect):
-    with replica_set(etcd, (2, 1), failover_after="2s", **RESP) as nodes:
+    with replica_set(etcd, (2, 1), failover_after="4s", **RESP) as nodes:
         primary, standby = settle(nodes)
         sentinel = connect(primary, "SENTINEL MYID", "SET k old", "WAIT 1 0")
         reads = "GET k", "MGET k a b", "EVAL_RO return(redis.call('get','k')) 0", "KEYS *"
@@ -99,7 +99,7 @@ def test_a_primary_without_a_lease_serves_no_stale_reads(etcd, connect):
 
 @pytest.mark.slow
 def test_a_write_whose_outcome_is_unknown_is_not_sent_again(etcd, connect):
-    options = {"failover_after": "2s", "ack": "1", "ack_timeout": 60_000}
+    options = {"failover_after": "4s", "ack": "1", "ack_timeout": 60_000}
     with replica_set(etcd, (1, 1), **options, **RESP) as nodes:
         primary, standby = settle(nodes)
         stale = connect(primary, "READONLY")

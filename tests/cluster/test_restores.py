@@ -26,6 +26,8 @@ def test_a_restore_undoes_a_flush_on_all_nodes(etcd, way):
         number = keeper_call(first, "save")["number"]
         options = {} if "snapshot" in way else {"cold": True, "until": moment()}
         execute(first, "FLUSHALL")
+        # A busy machine may have dropped the standby meanwhile.
+        nodes.settle()
         assert first.stop() == 0
         assert nodes.primary() is second
         if "snapshot" in way:

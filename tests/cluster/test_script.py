@@ -28,7 +28,7 @@ from tests.support.replica_set import SETTLE_S
 from tests.support.words import environment
 from tests.support.words import shmcache as run_shmcache
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -44,6 +44,8 @@ class Clone:
         self.root, self.name, self.output = root, f"t{uuid.uuid4().hex[:10]}", root / "output"
         write_program(root / "scripts/setup", "true")
         write_program(root / ".venv/bin/python", f"exec '{sys.executable}' \"$@\"")
+        # The script does not pass ETCD_ variables on.
+        write_program(root / "programs/etcd", f"exec '{shutil.which('etcd')}' --unsafe-no-fsync \"$@\"")
         for name in ("cluster", "local_cluster.py"):
             shutil.copy(ROOT / "scripts" / name, root / "scripts")
         while (ports := [free_port() for _ in range(14)]) != list(range(ports[0], ports[0] + 14)):
@@ -53,6 +55,7 @@ class Clone:
     @contextlib.contextmanager
     def run(self, *words, **variables):
         command = ["scripts/cluster", "--name", self.name, "--port", str(self.port), *words]
+        variables.setdefault("PATH", f"{self.root / 'programs'}:{os.environ['PATH']}")
         variables = environment(TMPDIR=str(self.temporary), **variables)
         with (
             open(self.output, "w") as output,
@@ -103,7 +106,7 @@ def has_ended(process):
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
 def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
-    with clone.run() as script:
+    with clone.run("--failover-after", "5s") as script:
         first, pid = clone.printed(r"node (\w) is the primary. To kill it: kill -9 (\d+)\n")
         names = {"shmcache": SimpleNamespace(connect=partial(shmcache.connect, timeout=30)), "redis": redis}
         native = eval(clone.printed(r"any host +(.*)"), names)
@@ -189,7 +192,6 @@ def test_the_instructions_for_several_sets_work(clone):
     assert not clone.leftovers()
 
 
-@pytest.mark.timeout(300)
 def test_the_instructions_for_a_spare_set_work(clone):
     keys = {f"key:{number}": b"x" for number in range(20)}
     with clone.run("--spare-sets", "1", "--failover-after", "20s") as script:

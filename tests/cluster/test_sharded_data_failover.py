@@ -62,7 +62,7 @@ def test_the_commands_follow_a_failover(cluster, tmp_path, capsys, monkeypatch):
         client.mset(KEYS)
     wait_until(lambda: run("verify", remote).returncode == 0, SETTLE_S)
     assert export("remote", remote) == len(KEYS)
-    without_key = run("stats", given.name, "--timeout", 1)
+    without_key = run("stats", given.name, "--timeout", 3)
     assert (without_key.returncode != 0, b"set s1" in without_key.stderr) == (True, True)
     monkeypatch.setenv("SHMCACHE_CLIENT_KEY", key)
     assert run("verify", standby.name).returncode == 0
@@ -76,5 +76,5 @@ def test_the_commands_follow_a_failover(cluster, tmp_path, capsys, monkeypatch):
             assert found["sets"][1]["primary"] == memory_of(standby).node.name
             assert found["cluster_total"]["keys"] == len(KEYS)
     assert export("local", given.name) == len(KEYS)
-    done = run("verify", given.name, "--timeout", 3)
+    done = run("verify", given.name, "--timeout", 5)
     assert (done.returncode, b"set s1, node" in done.stderr) == (2, True)

@@ -42,9 +42,9 @@ def connection_to(server: Host, client: Host, timeout_s: float = 5.0) -> socket.
         return socket.create_connection((server.address, echo.PORT), timeout_s)
 
 
-def datagrams(pair: Hosts, count: int, gap_s: float = 0.0) -> list[int]:
+def datagrams(pair: Hosts, count: int, gap_s: float = 0.0, silence_s: float = 1.0) -> list[int]:
     """Send numbered datagrams from host 0 to host 1; returns what arrived, in order."""
-    receiver = program(pair[1], echo.COUNT, "1.0")
+    receiver = program(pair[1], echo.COUNT, str(silence_s))
     with pair[0].inside():
         sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     with sender:
@@ -134,7 +134,7 @@ def test_delay_is_what_was_asked(user_pair: Hosts):
 def test_loss_is_counted(user_pair: Hosts):
     """Half of 1000 datagrams are lost, those that the counter says; TCP gets through a tenth."""
     user_pair.wire().set("ab", loss=0.5)
-    arrived = datagrams(user_pair, 1000)
+    arrived = datagrams(user_pair, 1000, silence_s=3)
     assert 400 < len(arrived) < 600
     assert len(arrived) == 1000 - user_pair.wire().counts("ab")["lost"]
     assert arrived == sorted(arrived)

@@ -126,7 +126,7 @@ class ClusterLifecycle(BaseLifecycle):
     def lost_primary(self) -> None:
         self._check()
         nodes = self._some_set()
-        nodes.kill_host(node := nodes.primary())
+        nodes.kill_host(node := nodes.settle()[0])
         nodes.primary()
         node.start(workers=self.pick.choice(WORKERS))
 

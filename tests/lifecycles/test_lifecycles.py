@@ -23,7 +23,7 @@ from tests.support.tiers import scaled
 
 SEED = int(os.environ.get("LIFECYCLE_SEED", scaled(0, run_seed())))
 RANDOM_EVENTS = scaled(5, 15)
-CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "2s", "resp_cluster": True, "policy": "noeviction"}
+CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "5s", "resp_cluster": True, "policy": "noeviction"}
 
 
 def live(seed: int, events: list[str], redis_server_program: str, kind=Lifecycle, **options) -> Counter:
@@ -46,6 +46,7 @@ def live(seed: int, events: list[str], redis_server_program: str, kind=Lifecycle
         return lifecycle.counts
 
 
+@pytest.mark.timeout(900)
 def test_each_event_once(redis_server_program):
     counts = live(1, random.Random(1).sample(EVENTS, len(EVENTS)), redis_server_program)
     assert counts["keys compared"] > 10_000

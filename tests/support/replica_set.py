@@ -8,6 +8,7 @@ from typing import Any
 
 import psutil
 
+from shmcache.errors import ShmcacheError
 from shmcache.protocol.shm.cluster import ClusterRegion, Memory
 from shmcache.protocol.wire import control
 from shmcache.protocol.wire.membership import name_of
@@ -30,6 +31,21 @@ def has_lease(node: RunningInstance) -> bool:
 
 def agent_call(node: RunningInstance, name: str, **arguments: Any) -> Any:
     return control.call(ipc_endpoint(node.folder, node.name, "agent"), name, arguments, 10)
+
+
+def request_failover(primary: RunningInstance, to: str = "") -> None:
+    """An agent refuses a planned failover for a moment after one slow answer from etcd."""
+
+    def is_accepted() -> bool:
+        try:
+            agent_call(primary, "hand_over", to=to)
+        except ShmcacheError as error:
+            if "a failover needs etcd" not in str(error):
+                raise
+            return False
+        return True
+
+    wait_until(is_accepted, SETTLE_S, "the primary reaches etcd")
 
 
 class ReplicaSet:

@@ -17,7 +17,7 @@ from tests.cluster.rounds.machine import MEMORY_BYTES
 from tests.cluster.rounds.oracles import SETTLE_S, Finding
 from tests.cluster.rounds.plans import plan
 from tests.cluster.rounds.site import FAILOVER_S, Site
-from tests.cluster.rounds.traffic import CALL_TIMEOUT_S, LocalWriter, LockHolder, Traffic, Writer
+from tests.cluster.rounds.traffic import LocalWriter, LockHolder, Traffic, Writer
 
 _BATCHES_KEPT = 2
 _READS_JUDGED = 30
@@ -51,7 +51,7 @@ class Rounds:
             sum(key.bytes for key in keys if key.slot == slot) > MEMORY_BYTES // 2
             for slot in moving & {key.slot for key in keys if key.size == "ballast"}
         )
-        with site.connect(CALL_TIMEOUT_S) as client:
+        with site.connect(SETTLE_S) as client:
             traffic = Traffic(site, writers := list(self._writers(number, sets_of, pick)))
             copied = (key for key in keys if plan.phase and sets_of(key.slot)[-1] == plan.phase.set)
             copied_bytes = sum(key.bytes for key in copied if key.slot in moving or not moving)
@@ -74,7 +74,7 @@ class Rounds:
         return f"{safe} of {len(keys)} keys safe, {len(missing)} gone, {acknowledged} writes, {reads}"
 
     def _owners(self):
-        owners, (first, *others) = self._site.survey().owners, self._site.layout.sets
+        owners, (first, *others) = self._site.survey(SETTLE_S).owners, self._site.layout.sets
         return list(owners.by_slot) if others else [first] * SLOT_COUNT
 
     def _moving_slots(self, plan, owners, pick):

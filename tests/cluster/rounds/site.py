@@ -24,8 +24,10 @@ from tests.support.dns import NameServer
 from tests.support.etcd import etcd_cluster
 from tests.support.etcd_admin import PASSWORD, USER, EtcdAdmin
 from tests.support.hosts import hosts
+from tests.support.tiers import scaled
 
-FAILOVER_S = 1.5
+FAILOVER_S = scaled(3.0, 1.5)
+"""At the default of 1.5 s, a busy machine causes failovers that the oracles do not know of."""
 SLACK_S = float(os.environ.get("CLUSTER_SLACK_S", 20))
 """Added to each documented time, for busy machines. The sum stays below the heartbeat timeout of 60 s."""
 _CLUSTER = "rounds"
@@ -102,9 +104,9 @@ class Site:
         timeouts = {"socket_timeout": timeout_s, "socket_connect_timeout": timeout_s}
         return redis.Redis(machine.host.address, REDIS_PORT, retry=Retry(NoBackoff(), 0), **timeouts)
 
-    def survey(self):
+    def survey(self, timeout_s=_ANSWER_S):
         """Raises ShmcacheError."""
-        with contextlib.closing(Access(None, self._access, _ANSWER_S)) as access:
+        with contextlib.closing(Access(None, self._access, timeout_s)) as access:
             return take_survey(access)
 
     def status(self):
