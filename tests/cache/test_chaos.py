@@ -25,5 +25,6 @@ def stampede(instance, processes, seconds):
 @pytest.mark.slow
 @pytest.mark.timeout(SECONDS + 300)
 @pytest.mark.needs_server
+@pytest.mark.alone
 def test_kills(instance):
     stampede(instance, scaled(16, 1000), SECONDS)

@@ -33,6 +33,7 @@ def keys_of(client, shard, prefix):
     return (key for key in map(str, count()) if shard_of[slot_of_key(prefix + key)] == shard)
 
 
+@pytest.mark.alone
 def test_a_stopped_worker_costs_only_its_own_writes(make, instance, client, prefix):
     cache = make(when_down="load", timeout=TIMEOUT_S)
     healthy, down = keys_of(client, 0, prefix), keys_of(client, 1, prefix)

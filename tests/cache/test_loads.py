@@ -45,7 +45,13 @@ def threads():
 
 
 @pytest.fixture
-def crowd(make, threads):
+def long_leases(monkeypatch):
+    """Otherwise a remote loader that stalls for a second loses its lease, and a waiter loads too."""
+    monkeypatch.setattr("shmcache.cache.loading.leases.LEASE_REMOTE_MS", 20_000)
+
+
+@pytest.fixture
+def crowd(make, threads, long_leases):
     """A loader at its gate, and waiters in its own process and in another one."""
 
     def gather(gate, load=never, **how):
@@ -134,7 +140,7 @@ def test_a_load_that_asks_for_its_own_key(local):
         local.get_or_compute("a", lambda: local.get_or_compute("b", lambda: local.get_or_compute("a", never)))
 
 
-def test_a_stale_value_is_served_while_one_refreshes(make):
+def test_a_stale_value_is_served_while_one_refreshes(make, long_leases):
     first, other = make(), make()
     first.get_or_compute("k", lambda: "old", 0.001, stale=600)
     wait_until(lambda: first.get("k") is None)
@@ -176,7 +182,7 @@ def test_many_are_loaded_by_one_call(cache):
 
 
 @pytest.mark.parametrize("is_void", [False, True])
-def test_many_load_their_own_part_before_they_wait(make, threads, local, is_void):
+def test_many_load_their_own_part_before_they_wait(make, threads, local, is_void, long_leases):
     asked = []
     first = threads.submit(make().get_or_compute_many, range(50), gate := Gate(range(50)), key="{:d}")
     assert gate.entered.wait(30)
@@ -239,7 +245,7 @@ def test_many_keys_go_in_parts(cache, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_more_keys_than_the_server_has_leases_are_all_stored(instance, prefix, way):
-    with shmcache.Cache(getattr(instance, way), prefix=f"{{{prefix}}}") as cache:
+    with shmcache.Cache(getattr(instance, way), prefix=f"{{{prefix}}}", timeout=60) as cache:
         cache.get_or_compute_many(range(100_000), list)
         assert cache.delete_many(range(100_000)) == 100_000
 
@@ -270,7 +276,7 @@ def test_a_none_is_not_handed_over_after_its_tag_was_deleted(local, instance, pr
 
 
 @pytest.mark.slow
-def test_three_hosts_load_once_and_a_read_only_one_for_itself(threads):
+def test_three_hosts_load_once_and_a_read_only_one_for_itself(threads, long_leases):
     with contextlib.ExitStack() as stack:
         hosts = [stack.enter_context(primary(workers=1))]
         hosts += [stack.enter_context(replica(hosts[0], workers=1, forward_writes=on)) for on in (True, True, False)]

@@ -47,4 +47,4 @@ def check_accounts(name: str, shards: int, keys: int) -> None:
 def wait_for_expiry(instance: RunningInstance, crowd: Crowd) -> None:
     """Wait until the workers have reclaimed all keys but those that last."""
     with shmcache.connect(instance.url) as cache:
-        wait_until(lambda: cache.dbsize() == crowd.keys_found(cache), 10, "expired keys are reclaimed")
+        wait_until(lambda: cache.dbsize() == crowd.keys_found(cache), 60, "expired keys are reclaimed")

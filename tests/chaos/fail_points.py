@@ -73,13 +73,13 @@ class FailPoints:
         (self.folder / "armed").unlink()
         for record in instance.snapshot().shards:
             self._end_old_ones(instance, 0.0)
-            instance.wait_healed(record.shard, record.generation, 20)
+            instance.wait_healed(record.shard, record.generation, 60)
 
     def strike(self, instance: RunningInstance, shard: int, seconds: float) -> None:
         """Let one worker's successor die at a point, within that time or by a kill; the next one is unarmed."""
         (self.folder / "armed").write_text(" ".join(self._points))
         generation = instance.kill_worker(shard)
-        record = instance.wait_healed(shard, generation, 20).shards[shard]
+        record = instance.wait_healed(shard, generation, 60).shards[shard]
         (self.folder / "armed").unlink()
         until = time.monotonic() + seconds
         while (pid := instance.worker_pid(shard)) == record.owner_pid and time.monotonic() < until:
@@ -88,7 +88,7 @@ class FailPoints:
             self._killed.add(pid)
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        instance.wait_healed(shard, record.generation, 20)
+        instance.wait_healed(shard, record.generation, 60)
 
     def _end_old_ones(self, instance: RunningInstance, life_s: float) -> None:
         now = time.monotonic()

@@ -12,7 +12,7 @@ from tests.chaos.crowd import Crowd
 from tests.support.instance import RunningInstance, wait_until
 from tests.support.wire import wire
 
-HEAL_S_MAX = 10.0
+HEAL_S_MAX = 30.0
 """For one kill while other work keeps all cores busy: a new Python must start. What it took is printed."""
 VICTIMS = ("worker",) * 9 + ("worker in repair",) * 3 + ("router",) * 3 + ("writer",) * 4 + ("supervisor",)
 

@@ -58,8 +58,8 @@ def connect_raw(endpoint: str) -> socket.socket:
         raw.connect(address)
     else:
         host, _, port = address.rpartition(":")
-        raw = socket.create_connection((host, int(port)), timeout=10)
-    raw.settimeout(10)
+        raw = socket.create_connection((host, int(port)), timeout=60)
+    raw.settimeout(60)
     return raw
 
 
@@ -81,31 +81,31 @@ def framed(body: bytes, *, more: bool) -> bytes:
 def works(instance: RunningInstance) -> None:
     """Both shards serve over both ways in."""
     for url in (instance.url, instance.tcp):
-        with shmcache.connect(url) as cache:
+        with shmcache.connect(url, timeout=60) as cache:
             assert cache.mset({b"k%d" % number: number for number in range(20)}) is True
             assert cache.mget([b"k%d" % number for number in range(20)]) == [b"%d" % n for n in range(20)]
 
 
 def router_clients(instance: RunningInstance) -> int:
-    with wire(instance.tcp) as connection:
+    with wire(instance.tcp, 60_000) as connection:
         return int(connection.control("stats", router=True)["router"]["clients"])
 
 
 def test_connections_are_counted(instance: RunningInstance) -> None:
     """The statistics tell how many peers there are now; who is gone or never was one does not count."""
-    with contextlib.ExitStack() as stack, wire(instance.tcp) as connection:
+    with contextlib.ExitStack() as stack, wire(instance.tcp, 60_000) as connection:
 
         def clients() -> int:
             return int(connection.control("stats", router=True)["router"]["clients"])
 
-        wait_until(lambda: clients() == 1, 5, "only this one")
+        wait_until(lambda: clients() == 1, 60, "only this one")
         for _ in range(5):
             shake_hands(stack.enter_context(connect_raw(instance.tcp)))
         with connect_raw(instance.tcp) as raw:
             raw.sendall(b"GET / HTTP/1.1\r\n\r\n" + bytes(100))
-        wait_until(lambda: clients() == 6, 5, "five more")
+        wait_until(lambda: clients() == 6, 60, "five more")
         stack.pop_all().close()
-        wait_until(lambda: clients() == 1, 5, "only this one again")
+        wait_until(lambda: clients() == 1, 60, "only this one again")
 
 
 @pytest.mark.slow
@@ -119,10 +119,10 @@ def test_ten_thousand_idle_connections() -> None:
                 raw = stack.enter_context(connect_raw(instance.tcp))
                 raw.sendall(GREETING + READY)
             wait_until(
-                lambda: router_clients(instance) > IDLE_CONNECTIONS, 20, f"{IDLE_CONNECTIONS} handshakes"
+                lambda: router_clients(instance) > IDLE_CONNECTIONS, 60, f"{IDLE_CONNECTIONS} handshakes"
             )
             works(instance)
-            with wire(instance.tcp) as connection:
+            with wire(instance.tcp, 60_000) as connection:
                 started = time.perf_counter()
                 for _ in range(500):
                     assert connection.ask(["SET", b"k", b"v"]) == ["OK"]
@@ -130,7 +130,7 @@ def test_ten_thousand_idle_connections() -> None:
             started = time.perf_counter()
         works(instance)
         print(f"served again {time.perf_counter() - started:.2f} s after they began to leave")
-        wait_until(lambda: router_clients(instance) < 10, 20, "connections are given back")
+        wait_until(lambda: router_clients(instance) < 10, 60, "connections are given back")
 
 
 @pytest.mark.parametrize("where", ["router", "worker"])

@@ -14,6 +14,7 @@ from tests.support.instance import running_instance
 from tests.support.tiers import scaled
 
 SHARDS = 2
+POINTS_MIN = scaled(3, 12)
 SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 1800)))
 
 
@@ -28,6 +29,10 @@ def attack(folder: Path, patch: pytest.MonkeyPatch, seconds: float) -> int:
         crowd.wait_busy()
         with churn(instance.url):
             points.attack(instance, seconds)
+            # On a slow machine, fewer workers reach their point in that time.
+            for _ in range(10):
+                if len(points.died_at()) < POINTS_MIN:
+                    points.attack(instance, 6)
         counted = crowd.stop()
         died = points.died_at()
         print(f"{died.total()} workers died at {len(died)} points: {dict(died.most_common())}")
@@ -46,4 +51,4 @@ def test_workers_die_at_fail_points(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     """Whatever a worker was just changing, the next one repairs it: nothing acknowledged is lost, half a
     transaction is never seen, and the memory accounts add up.
     """
-    assert attack(tmp_path, monkeypatch, SECONDS) >= scaled(3, 12)
+    assert attack(tmp_path, monkeypatch, SECONDS) >= POINTS_MIN

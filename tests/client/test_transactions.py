@@ -162,7 +162,7 @@ def test_replicas_refuse() -> None:
 def test_written_to_disk(tmp_path: Path) -> None:
     """With `aof always` a transaction is on the disk, in all shards, when it returns."""
     with running_instance(workers=3, memory="96MB", data_dir=str(tmp_path), aof="always", ephemeral=False) as instance:
-        with shmcache.connect(instance.url) as cache:
+        with shmcache.connect(instance.url, timeout=60) as cache:
             for number in range(5):
                 assert cache.pipeline(transaction=True).mset({f"k{n}": number for n in range(9)}).execute() == [True]
         instance.kill()

@@ -56,9 +56,11 @@ def test_kills() -> None:
     """Nor is half of a command seen when a worker is killed in the middle of it: before its successor is there, while it begins, and afterwards."""
     keys = [f"whole{number}" for number in range(40)]
     with running_instance(workers=2) as instance, writing(TOGETHER, instance, keys), shmcache.connect(instance.url, timeout=30) as cache:
-        found = []
+        found, killed = [], [-1, -1]
         for number in range(KILLS):
-            instance.kill_worker(number % 2)
+            shard = number % 2
+            instance.wait_healed(shard, killed[shard])
+            killed[shard] = instance.kill_worker(shard)
             found.append(halves(lambda: cache.mget(keys), together=True, seconds=0.2))
             found.append(halves(lambda: [cache.get(keys[0]), *map(cache.get, keys[-5:])], together=False, seconds=0.2))
     print(found)

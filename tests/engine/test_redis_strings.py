@@ -47,7 +47,8 @@ PICKED = {
 def test_picked(both: Differential, name: str):
     for line in PICKED[name].split("|"):
         words = line.split()
-        both.same(*words, by={"TTL": near(1), "PTTL": near(1500)}.get(words[0], exact))
+        # `object idletime`: the clock of Redis may tick between the two commands.
+        both.same(*words, by={"TTL": near(1), "PTTL": near(1500), "object": near(1)}.get(words[0], exact))
     both.same_state(*KEYS)
 
 

@@ -11,6 +11,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.flag import Flag
 from tests.engine.regions import Regions, execute, regions, settle, walk
+from tests.support.instance import wait_until
 
 MEMORY_BYTES = 256 << 20
 LOG_BYTES = 16 << 20
@@ -194,8 +195,11 @@ def test_a_stream_beside_a_writer_is_the_state(max_bytes: int, seed: int):
                 )
                 while not [step(*copy) for copy in copies][-1]:
                     pass
-            between = replica.digest()
+            between, reader = replica.digest(), made.reader()
+            stamp = reader.shard_info(0)["last_stamp"]
             time.sleep(0.1)
+            # The writer may have had no core, or may have just flushed.
+            wait_until(lambda: (info := reader.shard_info(0))["last_stamp"] > stamp and info["keys"] > 500)
         finally:
             stop.set()
             writer.join()

@@ -10,7 +10,7 @@ from tests.support.instance import STOP_S_MAX, RunningInstance, remove_objects
 
 def keeper_call(instance: RunningInstance, call: str, **arguments: Any) -> Any:
     """A control call to the keeper."""
-    return call_process(instance.name, "keeper", call, arguments, 20)
+    return call_process(instance.name, "keeper", call, arguments, 90 if call == "save" else 20)
 
 
 def execute(instance, *command):

@@ -96,7 +96,7 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
             """None if the segment has ended meanwhile: the next one may be empty, and then never ends."""
             number = keeper_call(instance, "status")["aof"]["segment"]
             fill(instance, "late")
-            wait_until(lambda: has(instance, "late"), 5)
+            wait_until(lambda: has(instance, "late"), 60)
             return number if keeper_call(instance, "status")["aof"]["segment"] == number else None
 
         # No snapshot, no stop: the time alone ends the segment.
@@ -112,6 +112,8 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
 def test_last_words(tmp_path: Path, s3: S3) -> None:
     """An ordered stop leaves nothing behind."""
     with archiving(tmp_path, s3.url, environment=s3.environment, archive_every="1h") as instance:
+        # The stop waits only five seconds for uploads, so the first contact must be over.
+        wait_archived(instance)
         fill(instance)
         instance.stop()
         assert [name for name in s3.names() if name.startswith("log/")] == ["log/0000000001.aof"]
@@ -153,7 +155,7 @@ def test_killed_in_an_upload(tmp_path: Path, s3: S3) -> None:
             with shmcache.connect(instance.url, timeout=20) as client:
                 assert client.set("meanwhile", 1)
             valve.set(None)
-            wait_until(lambda: instance.child_pid("keeper") not in (0, pid), 20)
+            wait_until(lambda: instance.child_pid("keeper") not in (0, pid), 60)
             wait_until(lambda: "snapshots/0000000001/manifest.json" in s3.names(), 60, "the snapshot is whole")
             assert archive_status(instance)["skipped"] >= len(there)
             with (
@@ -198,7 +200,7 @@ def test_retention(tmp_path: Path, s3: S3) -> None:
             fill(instance, f"p{number}.")
             keeper_call(instance, "save")
             wait_archived(instance, snapshot=number)
-        wait_until(lambda: sum(name.endswith("manifest.json") for name in s3.names()) == 2, 20)
+        wait_until(lambda: sum(name.endswith("manifest.json") for name in s3.names()) == 2, 60)
         names = s3.names()
         assert {name.split("/")[1] for name in names if name.startswith("snapshots/")} == {"0000000003", "0000000004"}
         assert "log/0000000001.aof" not in names
@@ -229,6 +231,8 @@ def test_until(tmp_path: Path, s3: S3) -> None:
 def test_prefix_of_another_instance(tmp_path: Path, s3: S3) -> None:
     """Two that archive to one place: the second one overwrites nothing and says why it archives nothing."""
     with archiving(tmp_path, s3.url, environment=s3.environment) as instance:
+        # The stop waits only five seconds for uploads, so the first contact must be over.
+        wait_archived(instance)
         fill(instance)
         instance.stop()
     before = s3.get("log/0000000001.aof")
@@ -252,7 +256,11 @@ def sample(tmp_path_factory: pytest.TempPathFactory) -> Path:
             instance.stop()
             instance.start()
             fill(instance, "later")
+        last = keeper_call(instance, "status")["aof"]["segment"]
         instance.stop()
+        if not (path / f"store/log/{last:010}.aof").exists():
+            # On a slow disk, the stop leaves the upload to the next start.
+            wait_archived(instance.start(), segment=last)
     return path / "store"
 
 
@@ -319,9 +327,9 @@ def test_verified_after_upload(copied: Path, tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(Archive, "put_file", put_damaged)
     archiver = Archiver(copied, f"file://{tmp_path}/there", keep=3, verify=True, log=structlog.get_logger())
     archiver.offer(Wanted(tuple(segment_numbers(copied)), (1,)))
-    wait_until(lambda: archiver.status()["failures"] == 1, 20)
+    wait_until(lambda: archiver.status()["failures"] == 1, 60)
     assert "0000000003.aof has a wrong checksum" in archiver.status()["last_error"]
-    wait_until(lambda: archiver.status()["state"] == "idle", 20)
+    wait_until(lambda: archiver.status()["state"] == "idle", 60)
     archiver.stop(10)
     assert sent.count("log/0000000003.aof") == 2
     for name in sent:

@@ -22,7 +22,7 @@ def archived_primary(tmp_path: Path, **options: Any) -> Any:
 
 def snapshot(instance: RunningInstance) -> None:
     # A snapshot says whose log it belongs to as soon as there is a relay that knows.
-    wait_until(lambda: status(instance)["role"] == "primary", 20)
+    wait_until(lambda: status(instance)["role"] == "primary", 60)
     wait_archived(instance, snapshot=keeper_call(instance, "save")["number"])
 
 

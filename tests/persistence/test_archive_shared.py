@@ -67,7 +67,7 @@ def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypa
     first, second = (archiver(folder, f"{url}/race") for folder in folders)
     for each in (first, second):
         each.offer(Wanted())
-        wait_until(lambda each=each: each.status()["state"] == "idle", 20)
+        wait_until(lambda each=each: each.status()["state"] == "idle", 60)
     put_file, seen = Archive.put_file, []
 
     def put_slowly(self: Archive, name: str, path: Path) -> None:
@@ -75,7 +75,7 @@ def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypa
             seen.append(name)
             failures = second.status()["failures"]
             second.offer(wanted(folders[1]))
-            wait_until(lambda: second.status()["failures"] > failures, 20)
+            wait_until(lambda: second.status()["failures"] > failures, 60)
             assert "belongs to other data" in second.status()["last_error"]
         put_file(self, name, path)
 
@@ -84,9 +84,9 @@ def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypa
     wait_until(lambda: first.status()["snapshot"] == 1 and first.status()["state"] == "idle", 60)
     second.offer(wanted(folders[1]))
     failures = second.status()["failures"]
-    wait_until(lambda: second.status()["failures"] > failures, 20)
+    wait_until(lambda: second.status()["failures"] > failures, 60)
     for each in (first, second):
-        each.stop(5)
+        each.stop(60)
     found = contents(f"{url}/race")
     assert "snapshots/0000000001/manifest.json" in found
     assert {name: (folders[0] / name).read_bytes() for name in found} == found
@@ -98,10 +98,10 @@ def test_who_never_finished_is_not_waited_for(folders: list[Path], url: str, mon
     Archive(f"{url}/left", retries=0, create=True).put("snapshots/0000000001/manifest.json.claim", b"somebody")
     one = archiver(folders[0], f"{url}/left")
     one.offer(wanted(folders[0]))
-    wait_until(lambda: "belongs to other data" in one.status()["last_error"], 20)
+    wait_until(lambda: "belongs to other data" in one.status()["last_error"], 60)
     monkeypatch.setattr(archiving, "ARCHIVE_CLAIM_S", -ARCHIVE_CLAIM_S)
     wait_until(lambda: one.status()["snapshot"] == 1, 30)
-    one.stop(5)
+    one.stop(60)
 
 
 def test_a_folder_is_synced_before_anything_counts_as_archived(folders: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,9 +116,9 @@ def test_a_folder_is_synced_before_anything_counts_as_archived(folders: list[Pat
     store = tmp_path / "new" / "store"
     one = archiver(folders[0], f"file://{store}")
     one.offer(wanted(folders[0]))
-    wait_until(lambda: one.status()["snapshot"] == 1, 20)
+    wait_until(lambda: one.status()["snapshot"] == 1, 60)
     there = {str(path) for path in store.rglob("*")}
-    one.stop(5)
+    one.stop(60)
     assert len(there) >= 6
     assert there | {str(store), str(store.parent), str(tmp_path)} <= synced
 

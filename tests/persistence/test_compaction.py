@@ -104,6 +104,7 @@ def test_a_stop_saves_unless_it_is_told_not_to(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_uploads_that_are_slower_than_compactions_still_give_a_backup(tmp_path):
     work, data, archive = SlowWork(tmp_path), tmp_path / "data", f"file://{tmp_path}/archive"
     options = {"aof": "everysec", "auto_aof_rewrite_min_size": "1MB", "archive_every": "100ms"}
@@ -124,6 +125,7 @@ def test_uploads_that_are_slower_than_compactions_still_give_a_backup(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.alone
 def test_the_flood_benchmark_measures_every_row(redis_server_program):
     done = words.shmcache("bench", "flood", "--seconds", 0.3, "--workers", 2, "--replica", "--json")
     assert done.returncode == 0, done.stderr

@@ -134,6 +134,7 @@ def attack(folder: Path, allowed: list[dict[str, Any]], rounds: int, seed: int) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, scaled(2, 150)))
+@pytest.mark.timeout(600)
 def test_mutations(tmp_path: Path, allowed: list[dict[str, Any]], seed: int) -> None:
     tracemalloc.start()
     counts = attack(tmp_path / "data", allowed, 400, seed)

@@ -149,7 +149,7 @@ def test_end_to_end(tmp_path: Path, key_file: Path, workers: int) -> None:
     """Snapshot and log of an instance hold no value to be read; it begins again from them, and not without the key."""
     folder = tmp_path / "data"
     with running_instance(workers=2, data_dir=str(folder), aof="always", data_key_file=str(key_file), ephemeral=False) as instance:
-        with shmcache.connect(instance.url) as client:
+        with shmcache.connect(instance.url, timeout=60) as client:
             for n in range(50):
                 client.set(f"key{n}", SECRET + str(n).encode())
             keeper_call(instance, "save")
@@ -163,7 +163,7 @@ def test_end_to_end(tmp_path: Path, key_file: Path, workers: int) -> None:
         generate_key_file(tmp_path / "other")
         assert "that key is not in" in refusal(instance, data_key_file=str(tmp_path / "other"))
         begin_cold(instance, workers=workers)
-        with shmcache.connect(instance.url) as client:
+        with shmcache.connect(instance.url, timeout=60) as client:
             assert client.get("key49") == SECRET + b"49"
             assert client.get("after") == SECRET
 
@@ -172,15 +172,15 @@ def test_end_to_end(tmp_path: Path, key_file: Path, workers: int) -> None:
 def test_encryption_turned_on_later(tmp_path: Path, key_file: Path) -> None:
     """Older files are not encrypted, newer ones are; both are read."""
     with running_instance(workers=1, data_dir=str(tmp_path / "data"), aof="always", ephemeral=False) as instance:
-        with shmcache.connect(instance.url) as client:
+        with shmcache.connect(instance.url, timeout=60) as client:
             client.set("old", 1)
             keeper_call(instance, "save")
             client.set("older", 1)
         instance.stop()
         instance.start(data_key_file=str(key_file))
-        with shmcache.connect(instance.url) as client:
+        with shmcache.connect(instance.url, timeout=60) as client:
             client.set("new", SECRET)
         instance.stop()
         begin_cold(instance)
-        with shmcache.connect(instance.url) as client:
+        with shmcache.connect(instance.url, timeout=60) as client:
             assert client.mget("old", "older", "new") == [b"1", b"1", SECRET]

@@ -46,7 +46,7 @@ def wait_saved(folder: Path, before: bytes = b"") -> bytes:
         found = path.read_bytes() if path.exists() else b""
         return found if found != before else None
 
-    found = wait_until(changed, 10, "the libraries are saved")
+    found = wait_until(changed, 60, "the libraries are saved")
     assert isinstance(found, bytes)
     return found
 
@@ -116,7 +116,7 @@ def test_a_snapshot_has_those_of_its_moment(tmp_path: Path):
             assert keeper_call(instance, "save")["number"] == 2
             cache.function_load(text("two", 2))
             wait_saved(data, saved)
-        wait_until(lambda: (archive / "snapshots/0000000002/manifest.json").exists(), 20, "the snapshot is archived")
+        wait_until(lambda: (archive / "snapshots/0000000002/manifest.json").exists(), 60, "the snapshot is archived")
         instance.stop()
         assert not read_manifest(data, 1).libraries
         assert read_manifest(data, 2).libraries

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import shmcache
+from tests.persistence.calls import keeper_call
 from tests.support.disk_lives import Shards, read_back
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.movers import Movers
@@ -36,6 +37,8 @@ def test_what_is_moved_between_shards_is_on_the_disk_once(tmp_path: Path, aof: s
     chance = random.Random(aof)
     options = {"data_dir": str(tmp_path / "data"), "aof": aof, "aof_segment_size": "256KB", "snapshot_every": "500ms", "snapshot_keep": 2}
     with running_instance(workers=3, policy="noeviction", ephemeral=False, **options) as instance, Movers(instance.url) as movers:
+        # With `everysec`, a kill may lose even the initial elements.
+        keeper_call(instance, "sync")
         for workers in (3, 2, 3):
             before = movers.moves
             time.sleep(chance.uniform(0.8, 1.6))

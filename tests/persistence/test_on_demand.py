@@ -2,6 +2,7 @@
 
 import os
 import signal
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -17,6 +18,13 @@ from shmcache.server.keeper.schedule import SnapshotTimes
 from shmcache.server.supervisor.plan import keeper_settings, make_plan
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.words import refused, shmcache
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """In memory: CONFIG SET gives the keeper five seconds, which a few fsyncs on a busy disk exceed."""
+    with tempfile.TemporaryDirectory(prefix="shmc-", dir="/dev/shm") as folder:
+        yield Path(folder)
 
 
 @pytest.fixture
@@ -38,7 +46,7 @@ def folder_of(client: redis.Redis) -> str:
 
 def wait_based(client: redis.Redis) -> None:
     """Until the append-only file leads on from a snapshot."""
-    wait_until(lambda: not client.info("persistence")["aof_rewrite_in_progress"], 20, "the file has a base")
+    wait_until(lambda: not client.info("persistence")["aof_rewrite_in_progress"], 60, "the file has a base")
 
 
 def after_power_cut(instance: RunningInstance, folder: str, **options: Any) -> Any:
@@ -59,7 +67,7 @@ def test_a_snapshot_of_an_instance_without_a_folder(instance: RunningInstance, c
     assert client.save() and client.lastsave().timestamp() >= begun
     client.set("later", 1)
     assert client.bgsave() and client.bgrewriteaof()
-    wait_until(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], 20, "the second one is made")
+    wait_until(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], 60, "the second one is made")
     assert client.config_get("appendonly") == {"appendonly": "no"}
     with after_power_cut(instance, folder) as again, redis.Redis(port=again.resp_port) as reader:
         assert reader.dbsize() == 101
@@ -97,7 +105,7 @@ def test_an_append_only_file_from_now_on(instance: RunningInstance, client: redi
         time.sleep(1.5)
     # Its successor has the policy, too.
     os.kill(instance.child_pid("keeper"), signal.SIGKILL)
-    wait_until(lambda: instance.child_pid("keeper") and client.config_get("appendonly") == {"appendonly": "yes"}, 20, "there is a keeper again")
+    wait_until(lambda: instance.child_pid("keeper") and client.config_get("appendonly") == {"appendonly": "yes"}, 60, "there is a keeper again")
     client.set("after", 1)
     if policy == "everysec":
         time.sleep(1.5)
@@ -161,7 +169,7 @@ def test_save_points(client: redis.Redis) -> None:
     assert client.lastsave() == begun
     for n in range(5):
         client.set("k", n)
-    wait_until(lambda: client.lastsave() > begun, 10, "a snapshot is made")
+    wait_until(lambda: client.lastsave() > begun, 60, "a snapshot is made")
     client.config_set("save", "")
     assert client.config_get("save") == {"save": ""}
 

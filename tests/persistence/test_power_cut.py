@@ -82,6 +82,7 @@ def lives(base: Path, policy: str, seed: int, steps: int, each: int) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
+@pytest.mark.timeout(600)
 def test_cuts(base: Path, policy: str) -> None:
     checked = sum(lives(base, policy, seed, 16, 3) for seed in range(scaled(2, 4)))
     assert checked > scaled(400, 1000)
@@ -89,6 +90,7 @@ def test_cuts(base: Path, policy: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
+@pytest.mark.timeout(600)
 def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Path, policy: str) -> None:
     """Cuts, ends of the keeper and snapshots between the commits of their parts; two or three shards, read into any number."""
     for seed in scaled((1, 2), range(4)):
@@ -104,6 +106,7 @@ def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Pa
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", _POLICIES)
 @pytest.mark.parametrize("block", range(scaled(1, 50)))
+@pytest.mark.timeout(600)
 def test_many_cuts(base: Path, policy: str, block: int) -> None:
     """Longer lives. With --long, each case has about a thousand cuts."""
     for seed in range(100 + 4 * block, 100 + 4 * block + scaled(1, 4)):
@@ -132,6 +135,7 @@ def _ends_its_files_apart(rule: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("forget", [_says_no_round, _reads_no_further, _ends_its_files_apart])
+@pytest.mark.timeout(600)
 def test_a_forgotten_rule_of_rounds_is_found_out(base: Path, forget: Callable[[pytest.MonkeyPatch], None]) -> None:
     """The proof that each rule is needed, and its absence seen."""
     for seed in range(60):

@@ -1,5 +1,6 @@
 """Signals that reach more than the supervisor, or more than once, as from systemd, `timeout` and terminals: what was acknowledged is on the disk."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -36,15 +37,16 @@ def children_first(instance: RunningInstance) -> None:
 
 def supervisor_first(instance: RunningInstance) -> None:
     for pid in [instance.pid, *instance.child_pids()]:
-        os.kill(pid, TERM)
+        # The supervisor may have ended this child already.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, TERM)
 
 
 def twice(instance: RunningInstance) -> None:
     """`timeout` signals its child, then the whole group."""
     os.kill(instance.pid, TERM)
     wait_until(lambda: instance.snapshot().state == "stopping", what="stopping")
-    for pid in [instance.pid, *instance.child_pids()]:
-        os.kill(pid, TERM)
+    supervisor_first(instance)
 
 
 def terminal_closed(instance: RunningInstance) -> None:
@@ -60,26 +62,32 @@ def interrupted(instance: RunningInstance) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("aof", "signals"),
-    [("everysec", children_first), ("everysec", supervisor_first), ("no", twice), ("always", children_first), ("no", terminal_closed), ("everysec", interrupted)],
+    [("everysec", children_first), ("everysec", supervisor_first), pytest.param("no", twice, marks=pytest.mark.alone), ("always", children_first), ("no", terminal_closed), ("everysec", interrupted)],
 )
 def test_all_processes_hear_the_signal(aof: str, signals: Callable[[RunningInstance], None], tmp_path: Path) -> None:
     """Workers and keeper go on until the supervisor tells them to end, in its order: a cold start has every acknowledged write."""
     with running_instance(workers=2, data_dir=str(tmp_path), aof=aof, ephemeral=False, resp="127.0.0.1:0") as instance:
-        written = 0
+        written, is_signalled = 0, threading.Event()
 
         def write() -> None:
             nonlocal written
             with shmcache.connect(instance.url, timeout=1) as client:
-                try:
-                    while True:
+                while True:
+                    try:
                         client.set(f"key{written}", "x")
                         written += 1
-                except ShmcacheError:
-                    pass
+                    except ShmcacheError as error:
+                        # Before the signal, a timeout means a slow fsync.
+                        if is_signalled.is_set():
+                            return
+                        print(repr(error))
 
         writer = threading.Thread(target=write)
         writer.start()
-        wait_until(lambda: written > 500, what="writes")
+        try:
+            wait_until(lambda: written > 500, 90, "writes")
+        finally:
+            is_signalled.set()
         assert instance.process is not None
         signals(instance)
         assert instance.process.wait(30) == exit_codes.STOPPED

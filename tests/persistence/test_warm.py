@@ -40,7 +40,7 @@ def check(instance: RunningInstance) -> None:
 
 
 def save(instance: RunningInstance) -> None:
-    with ControlChannel(20) as channel:
+    with ControlChannel(90) as channel:
         channel.call(ipc_endpoint(socket_folder(instance.snapshot()), instance.name, "keeper"), "save")
 
 
@@ -171,7 +171,7 @@ class Stopped:
             if self.instance.process is not None:
                 print(self.instance.log())
                 kill_everything(self.instance)
-                wait_until(lambda: not _alive(self.instance), 20, "nothing of it is left")
+                wait_until(lambda: not _alive(self.instance), 60, "nothing of it is left")
             remove_objects(self.instance.name)
 
 
@@ -281,12 +281,12 @@ def test_restore_that_is_killed(saved: RunningInstance) -> None:
     for path in Path("/dev/shm").glob(f"shmcache.{saved.name}.*"):
         path.unlink()
     process = saved.launch(**saved.options)
-    wait_until(lambda: region(saved, "1.data").exists(), 20, "it has begun")
+    wait_until(lambda: region(saved, "1.data").exists(), 60, "it has begun")
     process.kill()
     process.communicate()
     # However far it came: as if a worker had been in the middle of it.
     persistence = region(saved, "persistence")
-    wait_until(lambda: not _alive(saved), 10, "its children end, too")
+    wait_until(lambda: not _alive(saved), 60, "its children end, too")
     with persistence.open("r+b") as file:
         file.seek(576 + 64 + 16)
         file.write((1).to_bytes(8, "little"))

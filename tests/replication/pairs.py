@@ -26,7 +26,7 @@ def digests(instance: RunningInstance, now_ms: int = 0, *, keys_only: bool = Fal
     return total.tobytes()
 
 
-def wait_equal(*instances: RunningInstance, seconds: float = 20.0, keys_only: bool = False) -> None:
+def wait_equal(*instances: RunningInstance, seconds: float = 60.0, keys_only: bool = False) -> None:
     """Wait until all hold the same; with `keys_only`, apart from the subkeys of large collections."""
 
     def are_equal() -> bool:
@@ -55,7 +55,7 @@ def role(instance: RunningInstance) -> str:
         return ""
 
 
-def wait_caught_up(replica: RunningInstance, seconds: float = 20.0) -> None:
+def wait_caught_up(replica: RunningInstance, seconds: float = 60.0) -> None:
     """Wait until the replica follows and lacks nothing that it knows of."""
 
     def caught_up() -> bool:

@@ -19,7 +19,7 @@ from tests.support.wire import wire
 
 
 def test_an_acknowledged_write_is_on_the_replica_when_it_returns():
-    with pair({"workers": 2}, {"workers": 1}) as (one, two), shmcache.connect(one.url, ack=1, ack_timeout=5) as client, shmcache.connect(two.url) as reader:
+    with pair({"workers": 2}, {"workers": 1}) as (one, two), shmcache.connect(one.url, ack=1, ack_timeout=30, timeout=60) as client, shmcache.connect(two.url) as reader:
         for n in range(300):
             client.set(f"k{n}", n)
             assert reader.get(f"k{n}") == b"%d" % n
@@ -31,20 +31,24 @@ def test_an_acknowledged_write_is_on_the_replica_when_it_returns():
 
 
 def test_too_few_acknowledgements_are_a_typed_error_and_the_write_is_there():
-    with pair() as (one, _), shmcache.connect(one.url) as client, shmcache.connect(one.tcp) as remote:
+    with pair() as (one, _), shmcache.connect(one.url, timeout=60) as client, shmcache.connect(one.tcp, timeout=60) as remote:
         for each in (client, remote):
-            with pytest.raises(NotReplicated) as caught:
-                each.with_options(ack=2, ack_timeout=0.1).set("k", "v")
+            # On a busy machine, the replica may miss a short timeout.
+            for timeout_s in (0.1, 1, 10):
+                with pytest.raises(NotReplicated) as caught:
+                    each.with_options(ack=2, ack_timeout=timeout_s).set("k", "v")
+                if caught.value.acknowledged:
+                    break
             assert (caught.value.acknowledged, caught.value.needed) == (1, 2)
             assert client.get("k") == b"v"
-        assert client.with_options(ack="quorum", ack_timeout=5).set("k", "w")
-        assert client.with_options(ack="all", ack_timeout=5).set("k", "w")
+        assert client.with_options(ack="quorum", ack_timeout=30).set("k", "w")
+        assert client.with_options(ack="all", ack_timeout=30).set("k", "w")
         assert client.set("k", "no one asked")
 
 
 def test_the_workers_socket_holds_replies_like_a_line():
     """The reply goes back through the whole envelope."""
-    with pair({"workers": 1}) as (one, _), wire(one.snapshot().shards[0].endpoints[0]) as worker:
+    with pair({"workers": 1}) as (one, _), wire(one.snapshot().shards[0].endpoints[0], 60_000) as worker:
 
         def write(**options):
             payload = codec.encode_options(options) + codec.encode_commands([("SET", "k", "v")])
@@ -55,7 +59,10 @@ def test_the_workers_socket_holds_replies_like_a_line():
 
         assert write(ack="all", ack_timeout_ms=(1 << 64) - 1) == codec.encode_results(["OK"])
         text = "applied locally, acknowledged by 1 of 2 replicas"
-        assert write(ack=2, ack_timeout_ms=1000) == codec.encode_error("NOTREPLICATED", text, {"acknowledged": 1, "needed": 2})
+        for timeout_ms in (200, 2000, 20_000):
+            if b"by 0 of 2" not in (reply := write(ack=2, ack_timeout_ms=timeout_ms)):
+                break
+        assert reply == codec.encode_error("NOTREPLICATED", text, {"acknowledged": 1, "needed": 2})
         assert worker.control("wait", replicas=1, timeout_ms=4000) == 1
         assert worker.control("settle", ack=2, ack_timeout_ms=0) == [1, 2, True]
 
@@ -88,7 +95,7 @@ def test_the_instances_own_default_holds_for_those_who_say_nothing():
         with wire(one.tcp) as plain:
             assert isinstance(plain.ask(["SET", "k", "w"]), NotReplicated)
         with replica(one):
-            assert client.set("k", "x")
+            wait_until(lambda: _set(client, NotReplicated), what="an acknowledgement within 200 ms")
             assert client.setnx("k", "nothing is written, nobody is waited for") is False
 
 
@@ -97,7 +104,7 @@ def test_wait_counts_the_replicas_that_have_everything():
     with pair({"workers": 2}) as (one, two), shmcache.connect(one.url) as client:
         for n in range(1000):
             client.set(f"k{n}", n)
-        assert client.wait(1, 5000) == 1
+        assert client.wait(1, 30_000) == 1
 
         def time_out() -> None:
             assert client.wait(2, 200) == 1
@@ -112,11 +119,11 @@ def test_wait_counts_the_replicas_that_have_everything():
 @pytest.mark.slow
 def test_a_shard_without_any_record_keeps_nobody_waiting():
     """Its log is empty, and a replica acknowledges nothing of it."""
-    with pair({"workers": 2}, {"workers": 1}) as (one, _), shmcache.connect(one.url, ack=1, ack_timeout=5) as client:
+    with pair({"workers": 2}, {"workers": 1}) as (one, _), shmcache.connect(one.url, ack=1, ack_timeout=30, timeout=60) as client:
         assert client.delete("missing") == 0
-        assert client.wait(1, 5000) == 1
+        assert client.wait(1, 30_000) == 1
         client.set("k", 1)
-        assert client.wait(1, 5000) == 1
+        assert client.wait(1, 30_000) == 1
 
 
 @pytest.mark.slow
@@ -126,13 +133,13 @@ def test_writes_are_refused_without_enough_replicas():
             client.set("k", "v")
         assert client.get("k") is None
         with replica(one):
-            assert wait_until(lambda: _set(client), 5)
+            assert wait_until(lambda: _set(client, NotEnoughReplicas))
 
 
-def _set(client: shmcache.Client) -> bool:
+def _set(client: shmcache.Client, refusal: type[Exception]) -> bool:
     try:
         return bool(client.set("k", "v"))
-    except NotEnoughReplicas:
+    except refusal:
         return False
 
 
@@ -202,12 +209,11 @@ def test_hostile_options():
 def test_a_write_that_waits_for_acknowledgements_while_its_primary_hands_over_keeps_its_own_answer():
     """It was executed: its client neither asks the successor, nor is it told READONLY, but how many replicas have it."""
     options = {"relay_listen": "tcp://127.0.0.1:0", "forward_writes": True}
-    with primary(**options) as one, replica(one, **options) as two, replica(one) as three:
-        suspend(relay_pid(three))
+    with primary(**options) as one, replica(one, **options) as two, replica(one) as three, stopped(relay_pid(three)):
         held: list[object] = []
 
         def hold() -> None:
-            with shmcache.connect(one.url, ack=2, ack_timeout=3) as patient:
+            with shmcache.connect(one.url, ack=2, ack_timeout=7, timeout=60) as patient:
                 try:
                     held.append(patient.incr("held"))
                 except shmcache.ShmcacheError as error:

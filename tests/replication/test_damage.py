@@ -107,7 +107,7 @@ def test_a_full_disk_costs_the_file_of_lost_writes_and_nothing_else() -> None:
         options = {"ephemeral": False, "lost_writes_folder": str(disk.folder)}
         with pair(options, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two):
             disk.fill()
-            with shmcache.connect(one.url, ack=1, ack_timeout=5) as client:
+            with shmcache.connect(one.url, ack=1, ack_timeout=30, timeout=60) as client:
                 client.set("kept", 1)
             suspend(relay_pid(one))
             with shmcache.connect(one.url) as client:

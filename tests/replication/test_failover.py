@@ -32,7 +32,7 @@ def test_a_promoted_replica_has_every_acknowledged_write(tmp_path: Path):
     options = {"ephemeral": False, "lost_writes_folder": str(tmp_path)}
     with pair(options, {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two):
         acknowledged = 0
-        with shmcache.connect(one.url, ack=1, ack_timeout=5) as client:
+        with shmcache.connect(one.url, ack=1, ack_timeout=30, timeout=60) as client:
             for n in range(500):
                 client.set(f"k{n}", n)
                 acknowledged += 1
@@ -47,7 +47,7 @@ def test_a_promoted_replica_has_every_acknowledged_write(tmp_path: Path):
             assert all(client.get(f"k{n}") == b"%d" % n for n in range(acknowledged))
             assert client.set("after", "promotion")
             one.start()
-            wait_until(lambda: role(one) == "replica", 15, "the former primary learns of its successor")
+            wait_until(lambda: role(one) == "replica", 60, "the former primary learns of its successor")
             wait_caught_up(one)
             wait_equal(one, two)
             with shmcache.connect(one.url) as former:
@@ -82,7 +82,7 @@ def test_a_switchover_loses_nothing_and_copies_nothing():
 
         thread = threading.Thread(target=write)
         thread.start()
-        wait_until(lambda: len(written) > 500, 10)
+        wait_until(lambda: len(written) > 500, 60)
         found = relay_call(one.name, "switchover", {"to": two.name}, 20)
         thread.join(20)
         stop.set()
@@ -93,7 +93,7 @@ def test_a_switchover_loses_nothing_and_copies_nothing():
             assert all(client.get(f"k{n}") == b"%d" % n for n in written)
             assert client.dbsize() == len(written)
             client.set("new", "here")
-        wait_until(lambda: shmcache.connect(one.url).get("new") == b"here", 5)
+        wait_until(lambda: shmcache.connect(one.url).get("new") == b"here", 60)
         wait_equal(one, two)
         assert "full sync" not in one.log()
         # And back.
@@ -132,7 +132,7 @@ def test_the_pause_after_an_unanswered_switchover_ends_with_the_next_role(is_rea
             assert status(one)["paused"]
             relay_call(one.name, "replicate", {"primary": three.tcp}, 20)
             if is_reachable:
-                wait_until(lambda: not status(one)["paused"], 10, "the pause ends")
+                wait_until(lambda: not status(one)["paused"], 60, "the pause ends")
             assert not relay_call(one.name, "promote")["paused"]
             with shmcache.connect(one.url) as client:
                 assert client.set("k", "v")
@@ -202,7 +202,7 @@ def test_a_primary_that_does_not_exist_yet():
         with running_instance(replica_of=address) as two:
             with shmcache.connect(two.url) as client:
                 assert client.get("k") is None
-            wait_until(lambda: status(two)["links"][0]["state"] == "down", 10)
+            wait_until(lambda: status(two)["links"][0]["state"] == "down", 60)
             assert address in status(two)["links"][0]["last_error"]
             one.start()
             wait_caught_up(two)

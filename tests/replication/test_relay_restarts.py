@@ -35,7 +35,7 @@ def test_a_former_primary_that_lost_nothing_does_not_count_losses_when_its_relay
         wait_caught_up(two)
         relay_call(one.name, "switchover", {"to": two.name}, 20)
         wait_caught_up(one)
-        with shmcache.connect(two.url, ack=1, ack_timeout=5) as at_primary:
+        with shmcache.connect(two.url, ack=1, ack_timeout=30, timeout=60) as at_primary:
             for n in range(50):
                 at_primary.set(f"k{n}", n)
             # At once: the relay notes now and then only how far it has come.

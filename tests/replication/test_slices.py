@@ -263,6 +263,7 @@ def private_bytes(pid):
 @pytest.mark.parametrize(
     ("theirs", "own", "is_remote"), scaled([(3, 2, True)], [(3, 2, True), (2, 5, False)])
 )
+@pytest.mark.alone
 def test_stalls_and_kills_during_a_sync_lose_nothing(theirs, own, is_remote, tmp_path):
     """The replica's first worker is stopped in the middle of each attempt, and then a process is killed."""
     options = {"memory": "256MB", "worker_timeout": "60s"}

@@ -123,6 +123,7 @@ def test_a_replica_counts_its_own_replicas(shared, connect):
     assert client.ask("WAIT 0 0").startswith("-ERR WAIT cannot be used with replica instances")
 
 
+@pytest.mark.alone
 def test_wait_in_a_transaction_waits_for_its_writes(shared, connect):
     """redis-py's pipelines are transactions by default."""
     admin, client = connect(shared[0]), connect(shared[0], "WAIT 1 0", "MULTI")

@@ -15,6 +15,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 import shmcache
+from shmcache.cli.bench.common.timing import cpu_time_ns
 from shmcache.server.gateway.figures import figures_path
 from tests.resp.conftest import Wire, stopped_disk
 from tests.resp.replies import read_reply
@@ -361,11 +362,13 @@ def test_a_transaction_whose_worker_dies_in_it_is_told_as_unknown():
         with redis.Redis(port=server.resp_port) as client:
             client.sadd("large", *range(200_000))
         wire = used(Wire(server.resp_port))
-        steps = [("MULTI",), *[("SORT", "large", "LIMIT", 0, 1)] * 20, ("INCR", "n"), ("EXEC",)]
+        steps = [("MULTI",), *[("SORT", "large", "LIMIT", 0, 1)] * 100, ("INCR", "n"), ("EXEC",)]
+        worker = server.worker_pid()
+        before_ns = cpu_time_ns(worker)
         wire.send(b"".join(request(*step) for step in steps))
-        time.sleep(0.1)
+        wait_until(lambda: cpu_time_ns(worker) > before_ns + 200_000_000, what="the worker sorts")
         server.kill_worker(0)
-        expected = b"+OK\r\n" + b"+QUEUED\r\n" * 21 + b"-OUTCOMEUNKNOWN"
+        expected = b"+OK\r\n" + b"+QUEUED\r\n" * 101 + b"-OUTCOMEUNKNOWN"
         assert wire.read(len(expected)) == expected
         wire.close()
 

@@ -12,7 +12,7 @@ import redis
 import shmcache
 from shmcache._engine import is_repeatable
 from shmcache.protocol.commands import SlotMap, plan
-from tests.support.instance import RunningInstance, remove_objects, running_instance
+from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 
 KEYS = [f"k{number}" for number in range(1500)]
 
@@ -73,6 +73,7 @@ def test_nobody_sees_half_a_swap(served: RunningInstance) -> None:
         with repeating(lambda: seen.update(frozenset(client.mget(KEYS[::50])) for client in (native, one))):
             for _ in range(5):
                 resp.swapdb(0, 1)
+            wait_until(lambda: len(seen) > 1, what="the reader runs")
         assert seen == {frozenset([b"0"]), frozenset([b"1"])}
         assert set(resp.mget(KEYS)) == {b"1"}
 
@@ -96,6 +97,7 @@ def test_a_swap_is_never_sent_again() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_an_acknowledged_swap_larger_than_the_log_is_on_disk(tmp_path: Path) -> None:
     with running_instance(workers=2, resp="127.0.0.1:0", data_dir=str(tmp_path / "data"), aof="always", log_size="64KB") as instance:
         with redis.Redis(port=instance.resp_port) as client:

@@ -169,6 +169,7 @@ def test_noloop(tracked, client, mode):
 
 
 @pytest.mark.parametrize("mode", ["", "bcast"])
+@pytest.mark.alone
 def test_noloop_in_a_transaction(tracked, client, mode):
     """A key that expires afterwards is no change of its own."""
     tracked(f"client tracking on {mode} noloop", OK)

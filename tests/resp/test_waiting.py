@@ -29,6 +29,7 @@ def rounds(client: redis.Redis, seconds: float) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_a_message_that_takes_longer_than_a_lost_worker_is_waited_for(instance):
     """A write that cannot be repeated, and others' commands behind it."""
     with redis.Redis(port=instance.resp_port) as client, redis.Redis(port=instance.resp_port) as other:

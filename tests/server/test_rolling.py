@@ -131,6 +131,7 @@ def test_the_log_goes_on(whole: RunningInstance) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 def test_refused_when_not_whole(whole: RunningInstance) -> None:
     """With a process missing, or another rolling restart under way, it is refused with the reason, and nothing is ended."""
     folder = whole.folder

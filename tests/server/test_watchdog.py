@@ -106,6 +106,7 @@ def test_a_coordinator_is_replaced_when_stopped_but_not_when_busy(instance, clie
     wait_until(lambda: "without progress" in str(read_history(instance.name)["events"]), 30)
 
 
+@pytest.mark.alone
 def test_workers_stay_after_a_pause_of_the_whole_instance(instance, client):
     """The supervisor resumes first, and finds the workers still stopped."""
     pids = worker_pids(instance)

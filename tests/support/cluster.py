@@ -280,7 +280,7 @@ class RunningCluster:
         node = self.nodes[self.primary]
         node.ask("mark", key="mark", value=f"round {faults.number}", ack=len(self.nodes) - 1)
         wait_until(self.digests_equal, CONVERGE_S_MAX, "the mark is everywhere")
-        roles = [each.status().get("role") for each in self.nodes]
+        roles = [wait_until(each.status, what="the relay answers")["role"] for each in self.nodes]
         expected = ["primary" if each is node else "replica" for each in self.nodes]
         assert roles == expected, f"{roles} instead of {expected}"
         self._check(faults.number, faults.number)
@@ -341,5 +341,5 @@ def running_cluster(replicas: int, seed: int, folder: Path) -> Iterator[RunningC
             node.start()
             node.ask("stop")
         cluster = RunningCluster(nodes, members, folder)
-        wait_until(lambda: all(link["caught_up"] for n in nodes[1:] for link in n.status()["links"]), CONVERGE_S_MAX, "links")
+        wait_until(lambda: all(link["caught_up"] for n in nodes[1:] for link in wait_until(n.status)["links"]), CONVERGE_S_MAX, "links")
         yield cluster

@@ -113,11 +113,14 @@ def source_server(program, *words, **options):
 
 
 def is_paused(source):
-    with redis.Redis(port=source.port, socket_timeout=0.3, retry=None) as client:
-        try:
-            client.publish("probe", "")
-        except redis.TimeoutError:
+    with redis.Redis(port=source.port, socket_timeout=WAIT_S, retry=None) as client:
+        probe = client.connection_pool.get_connection()
+        probe.send_command("PUBLISH", "probe", "")
+        # The reply on a second connection tells a paused server from a slow one.
+        client.ping()
+        if not probe.can_read(0.3):
             return True
+        probe.read_response()
     return False
 
 

@@ -13,7 +13,7 @@ READS_S = 1.0
 
 TOGETHER = """
 import sys, shmcache
-cache = shmcache.connect(sys.argv[1])
+cache = shmcache.connect(sys.argv[1], timeout=60)
 keys = sys.argv[2].split()
 number = 0
 while True:

@@ -84,7 +84,7 @@ class Movers:
     def __init__(self, url: str, **options: Any) -> None:
         """`options` of the clients."""
         self.movers = [Mover(number, url, options) for number in range(_MOVERS)]
-        with shmcache.connect(url) as client:
+        with shmcache.connect(url, timeout=60) as client:
             client.rpush(LISTS[0], *range(ELEMENTS))
             for mover in self.movers:
                 client.sadd(SETS[0], mover.member)
