@@ -85,5 +85,13 @@ func main() {
 	conn.Close()
 	_, err := conn.Write([]byte("*2\r\n$3\r\nGET\r\n$1\r\na\r\n"))
 	check(errors.Is(err, net.ErrClosed), true)
+
+	// Like tls.Conn, this one hides its socket. go-redis must not think that it can probe for invalidations.
+	socket, _ := net.Dial(network, address)
+	conn, err = shmcache.Wrap(context.Background(), struct{ net.Conn }{socket})
+	check(err, nil)
+	_, canProbe := conn.(syscall.Conn)
+	check(canProbe, false)
+	conn.Close()
 	fmt.Println(shmcache.Stats().Local, shmcache.Stats().Reason)
 }

@@ -47,6 +47,9 @@ func Wrap(ctx context.Context, socket net.Conn) (net.Conn, error) {
 	all.Lock()
 	defer all.Unlock()
 	all.open[c] = struct{}{}
+	if c.raw != nil {
+		return plainConn{c}, nil
+	}
 	return c, nil
 }
 
@@ -153,20 +156,24 @@ func (c *conn) inSocket(d *direction, call func([]byte) (int, error), data []byt
 	return call(data)
 }
 
+// plainConn is a conn with a descriptor. Others, such as those with TLS, must not offer SyscallConn:
+// go-redis would trust the probe, and miss the invalidations of its client-side cache.
+type plainConn struct{ *conn }
+
 // SyscallConn lets go-redis probe an idle connection before each command.
-func (c *conn) SyscallConn() (syscall.RawConn, error) {
-	return (*probe)(c), nil
+func (c plainConn) SyscallConn() (syscall.RawConn, error) {
+	return (*probe)(c.conn), nil
 }
 
 type probe conn
 
 // Read returns at once, as for a live socket without data, if the library knows that the connection is alive.
-// That saves a system call. It also does so for TLS, which go-redis never probes.
+// That saves a system call.
 func (p *probe) Read(call func(uintptr) bool) error {
 	c := (*conn)(p)
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	if c.raw == nil || C.shmcache_is_alive(c.handle) != 0 {
+	if C.shmcache_is_alive(c.handle) != 0 {
 		return nil
 	}
 	_, err := c.inSocket(&c.reading, func([]byte) (int, error) { return 0, c.raw.Read(call) }, nil)
@@ -178,9 +185,6 @@ func (p *probe) Write(func(uintptr) bool) error {
 }
 
 func (p *probe) Control(call func(uintptr)) error {
-	if p.raw == nil {
-		return errors.New("shmcache: the connection has no descriptor")
-	}
 	return p.raw.Control(call)
 }
 
