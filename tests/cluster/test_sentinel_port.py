@@ -180,7 +180,15 @@ def test_a_planned_failover_announces_the_former_primary_as_a_replica(nodes, con
         for tls in (False, True)
     }
     application = connect(new, "RESP", "PSUBSCRIBE *")
+    greetings = (
+        "CLIENT SETINFO lib-name Lettuce",
+        "CLIENT SETINFO lib-name Lettuce(spring)",
+        "SENTINEL MASTERS",
+    )
+    watchers = [connect(new, "RESP", greeting, "PSUBSCRIBE *") for greeting in greetings]
     fail_over(nodes)
+    for wire in watchers:
+        assert events_until(wire, "+slave")[-1].startswith(f"+slave slave 127.0.0.1:{old.resp_port} ")
     for (_, kind, tls), wire in wires.items():
         former, current = (f"127.0.0.1 {port_of(node, tls=tls)}" for node in (old, new))
         expected = [f"+switch-master s0 {former} {current}"] * (kind == "Sentinel")

@@ -125,10 +125,13 @@ class Sentinel:
         listeners = (id_ for id_ in gateway.port.subscribers(CHANNELS) if id_ in gateway.clients)
         for state in gateway.states(listeners).values():
             client = gateway.clients[state.id]
+            # At the data port, `*` may be an application's, which expects its own messages.
+            # Lettuce listens with it, on a connection that never sends SENTINEL.
+            is_lettuce = state.library[0].startswith(b"Lettuce")
+            wants_all = client.is_sentinel or client.id in self._clients or is_lettuce
             for channel, text in events(before, view, _port_of(client)):
                 for kind, name in state.matching(channel):
-                    # At the data port, `*` may be an application's, which expects its own messages.
-                    if name != b"*" or client.is_sentinel or channel == SWITCH_MASTER:
+                    if name != b"*" or wants_all or channel == SWITCH_MASTER:
                         head = [b"pmessage", name] if kind == PATTERN else [b"message"]
                         client.push(Push([*head, channel, text.encode()]))
 
