@@ -21,6 +21,7 @@ from shmcache.errors import (
 )
 from shmcache.protocol.commands import SlotMap, slot_of_key
 from shmcache.protocol.wire import codec, frames
+from shmcache.server.gateway.replies import error_line
 from tests.client.test_doubt import Replaced
 
 HALVES = [slot // 8192 for slot in range(16384)]
@@ -133,6 +134,7 @@ def test_a_shard_that_stays_busy_ends_the_pipeline_at_its_deadline():
     shards = Shards({0: [1]} | {number: [error("UNAVAILABLE")] for number in range(1, 99)})
     results = shards.run(pipeline_steps, [("INCR", "b"), ("RENAME", "a", "b"), ("INCR", "b")], 0.05)
     assert [type(result) for result in results] == [int, Unavailable, Unavailable]
+    assert error_line(results[1]).count("UNAVAILABLE") == 1
     assert [frame[1] for frame in shards.frames].count(["INCR b"]) == 1
 
 

@@ -133,7 +133,7 @@ class ShardPlanner:
         if what is Refresh.SLOT_MAP:
             self.route.forget()
         elif what is Refresh.PAUSE and attempt > 1:
-            yield from pause(attempt - 1, self.deadline, Unavailable(str(error)))
+            yield from pause(attempt - 1, self.deadline, Unavailable(error.message))
         elif what is Refresh.NEW_SLOT_MAP and not (yield from self.is_outdated()):
             # A replica learns the map of its primary only with the next handshake. The unit is sent again
             # in any case: after a failover, the new primary's map can equal the one that was refused.
