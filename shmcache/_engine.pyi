@@ -47,6 +47,8 @@ DATABASE_PREFIXES: Final[tuple[bytes, ...]]
 """What stands before the keys of each database of the Redis port, as they are stored; nothing for database 0."""
 PART_PREFIX: Final[bytes]
 """Begins the names of the parts of large collections in the log; no key of a user does."""
+EVENTS_TAILER_NAME: Final[str]
+"""While a tailer has this name, the log has an event for each command of a transaction."""
 MARK_KEY: Final[bytes]
 """The key of a log record that only ties the parts of a transaction together."""
 CHANGE_OTHER: Final[int]
@@ -1335,8 +1337,11 @@ class LogRecord(NamedTuple):
     at: int | None = None
     """Of a string's `changed`: where `value` begins in it, behind zeros if it was shorter."""
 
-def decode_records(records: bytes) -> list[LogRecord]:
-    """Decode and checksum what `LogTailer.poll` returned. Raises `EngineError` with the offset of a corrupt record."""
+def decode_records(records: bytes, notices: bool = False) -> list[LogRecord]:
+    """Decode and checksum what `LogTailer.poll` returned. Raises `EngineError` with the offset of a corrupt record.
+
+    `notices`: include the writes that their group has replaced, without their values.
+    """
 
 def decode_changes(records: bytes) -> list[tuple[int, bytes, int]]:
     """(what, key, stamp) of each record that `LogTailer.poll` returned, without its value: what is 1 for a written key, 2 for a flush (its key is

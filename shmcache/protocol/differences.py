@@ -55,11 +55,13 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "estimator) can differ within the standard error of 0.81 %. PFCOUNT never writes to the key.",
     ),
     ("PFADD", "If the client retries it after a lost reply, it may return 0 although it changed the key."),
+    ("PFMERGE", "If it changes nothing, it may emit no keyspace notification."),
     # Keys
     ("DEL", "If the client retries it after a lost reply, it may return 0 although it deleted the key."),
     (
         "SCAN",
-        "The cursor also encodes the shard. A step that reaches a shard's end continues in the next shard.",
+        "The cursor also encodes the shard. A step that reaches a shard's end continues in the next shard. "
+        "All databases share a shard's index, and a step passes over up to 20,000 keys of the others.",
     ),
     ("RANDOMKEY", "Over TCP, the Python client picks a shard first, so keys are not equally likely."),
     (
@@ -137,10 +139,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "ZSCAN",
-        "NOSCORES is Valkey's option. "
-        "It may miss a member whose score changes during the iteration. A batch has about COUNT members, or "
-        "all of a compact sorted set. A worker remembers its latest 256 cursors; an older cursor, or one "
-        "from before a restart, starts the iteration again.",
+        "NOSCORES is Valkey's option. A batch has about COUNT members, "
+        "up to 1/64 of the sorted set if that is more, or all of a compact one.",
     ),
     (
         _LEXICOGRAPHIC,

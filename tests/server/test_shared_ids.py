@@ -87,7 +87,8 @@ def test_a_removed_collection_frees_its_own_subkeys_only(one_shard, removal):
 def test_a_cursor_of_one_sorted_set_does_not_continue_another(one_shard):
     first, second, _ = keys_of("saved", "zset")
     cursor, _ = one_shard.command("ZSCAN", second, 0, "COUNT", 3)
-    assert elements_of(first)[0] in one_shard.command("ZSCAN", first, cursor, "COUNT", 1)[1]
+    assert elements_of(first)[0] in (batch := one_shard.command("ZSCAN", first, cursor, "COUNT", 10_000)[1])
+    assert len(batch) == 2 * len(elements_of(first))
 
 
 @pytest.mark.slow

@@ -172,7 +172,7 @@ class ZsetMethods(Methods):
     def zscan(self, name: Key, cursor: int = 0, match: Key | None = None, count: int | None = None, *, timeout: Timeout = None) -> Result[tuple[int, list[tuple[Data, float]]]]:
         """Return `(next cursor, [(member, score), ...])`.
 
-        A member whose score stays is returned at least once.
+        A member that stays in the set is returned at least once.
         """
         return self._run_scan(("ZSCAN", name, cursor, *scan_options(match, count)), timeout)
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ..._engine import (
     EVENTS,
+    EVENTS_TAILER_NAME,
     PART_PREFIX,
     EngineError,
     LogRecord,
@@ -23,7 +24,7 @@ from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.regions import opened
 from ...protocol.wire.channels import END, INVALIDATE_CHANNEL
 
-TAILER_NAME: Final = "hub"
+TAILER_NAME: Final = EVENTS_TAILER_NAME
 POLL_BYTES_MAX: Final = 1 << 18
 """Of one shard's log in one turn, so that messages do not wait for a flood of writes."""
 _OF_EFFECTS: Final = {
@@ -33,12 +34,14 @@ _OF_EFFECTS: Final = {
     "evicted": ("e", "evicted"),
 }
 """Kinds of records that mean one event, whichever command wrote them: class letter and name."""
-_OF_MOVES: Final = frozenset({"imported", "dropping", "dropped"})
+_SILENT: Final = frozenset({"imported", "dropping", "dropped", "enlarged"})
 _REMOVALS: Final = frozenset(
     ["hdel", "lpop", "rpop", "lrem", "ltrim", "srem", "spop", "zrem", "zpopmin", "zpopmax", "zremrangebyrank", "zremrangebyscore", "zremrangebylex"]
 )
 """Events of commands that take elements; when it was the last one, the key's deletion is an event of its own."""
 _RENAMES: Final = ("rename", "move")
+_REPLACEMENTS: Final = ("rename", "copy_to", "restore")
+"""Redis deletes the target of these first, so it is always new."""
 
 
 def _names(record: LogRecord) -> list[tuple[str, str]]:
@@ -48,7 +51,7 @@ def _names(record: LogRecord) -> list[tuple[str, str]]:
     if record.kind in _OF_EFFECTS:
         return [_OF_EFFECTS[record.kind]]
     event = record.event
-    created = [("n", "new")] if record.created else []
+    created = [("n", "new")] if record.created or event in _REPLACEMENTS else []
     if record.kind == "delete":
         if event in _RENAMES:
             return [("g", f"{event}_from")]
@@ -73,7 +76,7 @@ def events_of(record: LogRecord, letters: str) -> list[tuple[bytes, bytes]]:
     A flush concerns all keys: its payload, where a key's name would stand, is empty. Of a large collection the root tells, not its parts.
     """
     key = record.key
-    if key.startswith(PART_PREFIX) or record.event in _OF_MOVES:
+    if key.startswith(PART_PREFIX) or record.event in _SILENT:
         return []
     messages = []
     names = _names(record)
@@ -93,18 +96,17 @@ def events_of(record: LogRecord, letters: str) -> list[tuple[bytes, bytes]]:
 
 def messages_of(records: list[LogRecord], letters: str) -> list[tuple[bytes, bytes]]:
     """Those of whole groups, in order. A renamed key is written before the old one is deleted, but told of after it."""
-    messages: list[tuple[bytes, bytes]] = []
-    renamed: list[tuple[bytes, bytes]] = []
+    ordered: list[LogRecord] = []
+    target = None
     for record in records:
-        found = events_of(record, letters)
-        if record.event in _RENAMES and record.kind != "delete" and found:
-            renamed = found
+        if record.key.startswith(PART_PREFIX):
             continue
-        messages += found
-        if renamed and record.kind == "delete" and not record.key.startswith(PART_PREFIX):
-            messages += renamed
-            renamed = []
-    return messages + renamed
+        is_rename, is_deletion = record.event in _RENAMES, record.kind == "delete"
+        # If the source is in another shard, the next deletion can be that of a later rename of the target.
+        is_source = is_rename and is_deletion and target not in (None, record.key)
+        ordered.insert(len(ordered) - is_source, record)
+        target = record.key if is_rename and not is_deletion else None
+    return [message for record in ordered for message in events_of(record, letters)]
 
 
 _KEY: Final = itemgetter(0)
@@ -168,7 +170,7 @@ class LogEvents:
                 continue
             if data:
                 stamp = self._stamps.get(shard, 0)
-                for record in decode_records(data):
+                for record in decode_records(data, notices=True):
                     stamp = max(stamp, record.stamp)
                     found.append((stamp, record))
                 self._stamps[shard] = stamp

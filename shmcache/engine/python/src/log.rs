@@ -139,11 +139,16 @@ impl PyLogTailer {
 }
 
 #[pyfunction]
-fn decode_records<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, PyList>> {
+#[pyo3(signature = (records, notices = false))]
+fn decode_records<'py>(py: Python<'py>, records: &[u8], notices: bool) -> PyResult<Bound<'py, PyList>> {
     let row = py.import("shmcache._engine")?.getattr("LogRecord")?;
     let list = PyList::empty(py);
     for item in self::records(records) {
         let (record, _) = item.map_err(damaged)?;
+        let record = match record.replaced_write() {
+            Some(_) if !notices => continue,
+            write => write.unwrap_or(record),
+        };
         let (at, value) = match record.effect {
             Effect::Set | Effect::Flush => (None, Some(record.value)),
             Effect::Patch => record.patch().unzip(),

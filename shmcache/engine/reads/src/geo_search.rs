@@ -93,7 +93,8 @@ impl<'a> Query<'a> {
         let (key, args) = (all[key_at], &all[key_at + 1..]);
         let exists = look(view, key, |ranked| ranked.count())? > 0;
         let (mut center, mut shape) = (None, None);
-        let mut from_given = false;
+        // An option may be repeated, and the last one counts. Only its alternative is an error.
+        let (mut from_member, mut from_point) = (false, false);
         let (searches, stores) = (matches!(command, Geosearch | Geosearchstore), command == Geosearchstore);
         let mut rest = match command {
             Georadius | GeoradiusRo => {
@@ -168,21 +169,21 @@ impl<'a> Query<'a> {
                     query.by_distance = true;
                     after
                 }
-                (b"frommember", [member, after @ ..]) if searches && !from_given => {
+                (b"frommember", [member, after @ ..]) if searches && !from_point => {
                     center = member_point(view, key, exists, member)?;
-                    from_given = true;
+                    from_member = true;
                     after
                 }
-                (b"fromlonlat", [longitude, latitude, after @ ..]) if searches && !from_given => {
+                (b"fromlonlat", [longitude, latitude, after @ ..]) if searches && !from_member => {
                     center = Some(Point::parse(longitude, latitude)?);
-                    from_given = true;
+                    from_point = true;
                     after
                 }
-                (b"byradius", [radius, unit, after @ ..]) if searches && shape.is_none() => {
+                (b"byradius", [radius, unit, after @ ..]) if searches && !matches!(shape, Some((Shape::Box(..), _))) => {
                     shape = Some(radius_arg(radius, unit)?);
                     after
                 }
-                (b"bybox", [width, height, unit, after @ ..]) if searches && shape.is_none() => {
+                (b"bybox", [width, height, unit, after @ ..]) if searches && !matches!(shape, Some((Shape::Circle(_), _))) => {
                     shape = Some(box_arg(width, height, unit)?);
                     after
                 }
@@ -200,7 +201,7 @@ impl<'a> Query<'a> {
             )));
         }
         let name = String::from_utf8_lossy(all[0]);
-        if searches && !from_given {
+        if searches && !from_member && !from_point {
             return Err(Fail::err(format!(
                 "exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             )));

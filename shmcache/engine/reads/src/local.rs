@@ -324,10 +324,10 @@ impl Walk for ShardWalk<'_> {
         self.reader.index_state()
     }
 
-    fn bucket(&mut self, bucket: u64) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
+    fn bucket(&mut self, bucket: u64, mut keep: impl FnMut(&[u8]) -> bool) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
         let mut found = self.reader.bucket_keys(bucket);
-        if let (Ok(keys), true) = (&mut found, self.served_serial != 0) {
-            keys.retain(|(key, _)| self.reader.serves(self.served_serial, None, key));
+        if let Ok(keys) = &mut found {
+            keys.retain(|(key, _)| keep(key) && (self.served_serial == 0 || self.reader.serves(self.served_serial, None, key)));
         }
         self.checked(found)
     }

@@ -9,7 +9,7 @@ use protocol::number::parse_int;
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
-use shm::databases::is_shown;
+use shm::databases::{is_shown, number_of};
 use shm::glob;
 use shm::layout::{IndexState, Kind};
 use shm::reader::walk::{is_behind, next_cursor};
@@ -17,9 +17,9 @@ use shm::reader::walk::{is_behind, next_cursor};
 /// What can be walked.
 pub trait Walk {
     fn state(&self) -> IndexState;
-    /// Keys and kinds of a bucket's live entries.
-    fn bucket(&mut self, bucket: u64) -> Result<Vec<(Vec<u8>, u8)>, Busy>;
-    /// The same of keys that an open group has written: they are in no bucket.
+    /// Keys and kinds of a bucket's live entries that pass `keep`.
+    fn bucket(&mut self, bucket: u64, keep: impl FnMut(&[u8]) -> bool) -> Result<Vec<(Vec<u8>, u8)>, Busy>;
+    /// The same of keys that an open group has created: they are in no bucket.
     fn waiting(&self) -> Vec<(Vec<u8>, u8)> {
         Vec::new()
     }
@@ -77,22 +77,35 @@ pub const MAX_COUNT: u64 = 100_000;
 const DEFAULT_COUNT: u64 = 10;
 /// Buckets that one step may look at, however few keys it asks for: in an index that was larger once, most are empty. Some ten microseconds.
 const BUCKETS: u64 = 4096;
+/// Keys of other databases that one step passes over, unless COUNT is more. About a millisecond.
+const SKIPPED_KEYS_MAX: u64 = 20_000;
 
-/// One step: keys of some buckets, about `count`, and the next cursor.
+/// One step: the next cursor, and the keys that pass `keep` among about `count` of the pattern's database.
 pub fn step(
     walk: &mut impl Walk,
     mut cursor: u64,
     count: u64,
+    pattern: Option<&[u8]>,
     mut keep: impl FnMut(&[u8], u8) -> bool,
 ) -> Result<(u64, Vec<Vec<u8>>), Busy> {
     let count = count.clamp(1, MAX_COUNT);
     let mut keys = Vec::new();
-    let mut visited = 0;
+    if cursor == 0 {
+        // The group may be committed before the next step. The scan need not return keys that are created later.
+        let waiting = walk.waiting().into_iter();
+        keys.extend(waiting.filter(|(key, kind)| keep(key, *kind)).map(|(key, _)| key));
+    }
+    let (mut visited, mut skipped) = (0, 0);
+    let database = pattern.map_or(0, number_of);
     for _ in 0..BUCKETS.max(count * 10) {
         let (bucket, bits) = loop {
             let state = walk.state();
             let bucket = state.bucket_of(cursor);
-            let mut found = walk.bucket(bucket)?;
+            let mut found = walk.bucket(bucket, |key| {
+                let is_scanned = if database == 0 { is_shown(key, pattern) } else { number_of(key) == database };
+                skipped += u64::from(!is_scanned);
+                is_scanned
+            })?;
             if bucket != cursor {
                 // The index has shrunk: the walk is in the middle of the new interval.
                 found.retain(|(key, _)| !is_behind(cursor, walk.hash(key)));
@@ -106,11 +119,7 @@ pub fn step(
         visited += bucket.len() as u64;
         keys.extend(bucket.into_iter().filter(|(key, kind)| keep(key, *kind)).map(|(key, _)| key));
         cursor = next_cursor(cursor, bits);
-        if cursor == 0 {
-            let waiting = walk.waiting().into_iter();
-            keys.extend(waiting.filter(|(key, kind)| keep(key, *kind)).map(|(key, _)| key));
-        }
-        if cursor == 0 || visited >= count {
+        if cursor == 0 || visited >= count || skipped >= count.max(SKIPPED_KEYS_MAX) {
             break;
         }
     }
@@ -173,8 +182,7 @@ fn random_key(walk: &mut impl Walk) -> Result<Option<Vec<u8>>, Busy> {
     for probe in 0..100 {
         let at = if probe == 0 { start } else { walk.random() };
         let bucket = at % walk.state().buckets();
-        let mut found = walk.bucket(bucket)?;
-        found.retain(|(key, _)| is_shown(key, None));
+        let mut found = walk.bucket(bucket, |key| is_shown(key, None))?;
         if !found.is_empty() {
             let index = (walk.random() % found.len() as u64) as usize;
             return Ok(Some(found.swap_remove(index).0));
@@ -183,14 +191,18 @@ fn random_key(walk: &mut impl Walk) -> Result<Option<Vec<u8>>, Busy> {
     let buckets = walk.state().buckets();
     for step in 0..buckets {
         let bucket = (start % buckets + step) % buckets;
-        if let Some((key, _)) = walk.bucket(bucket)?.into_iter().find(|(key, _)| is_shown(key, None)) {
+        if let Some((key, _)) = walk.bucket(bucket, |key| is_shown(key, None))?.pop() {
             return Ok(Some(key));
         }
     }
     Ok(waiting.pop().map(|(key, _)| key))
 }
 
+/// As in Redis 7.0, an empty cursor is 0.
 pub fn cursor_arg(text: &[u8]) -> Result<u64, Fail> {
+    if text.is_empty() {
+        return Ok(0);
+    }
     let cursor = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     cursor.ok_or_else(|| Fail::err("invalid cursor"))
 }
@@ -232,7 +244,7 @@ impl<'a> ScanArgs<'a> {
     }
 
     pub fn step(&self, walk: &mut impl Walk) -> Result<(u64, Vec<Vec<u8>>), Busy> {
-        step(walk, self.cursor, self.count, |key, code| {
+        step(walk, self.cursor, self.count, self.pattern, |key, code| {
             is_wanted(key, self.pattern)
                 && self.kind.is_none_or(|wanted| {
                     Kind::from_code(code).is_some_and(|kind| wanted.eq_ignore_ascii_case(kind.name().as_bytes()))

@@ -69,8 +69,11 @@ pub const EVENTS: &[(char, &str)] = &[
     (' ', "imported"),
     (' ', "dropping"),
     (' ', "dropped"),
+    // A compact collection became a large one. The command's own event follows.
+    (' ', "enlarged"),
 ];
 
+pub const ENLARGED: u8 = event("enlarged");
 pub const IMPORTED: u8 = event("imported");
 pub const DROPPING: u8 = event("dropping");
 pub const DROPPED: u8 = event("dropped");

@@ -5,6 +5,7 @@ pub mod block;
 pub mod frame;
 pub mod mark;
 pub mod moved;
+pub mod notice;
 pub mod pacing;
 pub mod record;
 pub mod ring;

@@ -214,6 +214,19 @@ impl LogWriter {
         })
     }
 
+    /// Whether a tailer of this name, which is shorter than a word, is registered.
+    #[inline]
+    pub fn has_tailer(&self, name: &str) -> bool {
+        let mut word = [0; WORD as usize];
+        word[..name.len()].copy_from_slice(name.as_bytes());
+        // Tailers take the first free place and leave their names, so the first place without a name ends the search.
+        let places = (0..log::TAILERS).map(|index| log::TAILERS_AT + index * log::TAILER_BYTES);
+        places
+            .map(|place| (self.map.load(place + log::TAILER_PID), self.map.load(place + log::TAILER_NAME)))
+            .take_while(|&tailer| tailer != (0, 0))
+            .any(|(pid, name)| pid != 0 && name == u64::from_ne_bytes(word))
+    }
+
     /// As `stage`, of a record that version 1 of the log does not have.
     pub fn stage_patch(&mut self, record: Record) {
         self.use_newest();

@@ -55,6 +55,7 @@ impl Owner {
     pub fn run_as(&mut self, spec: &Spec, args: &Args, event: u8, out: &mut impl Sink) {
         let mark = out.mark();
         self.set_event(event);
+        self.next_command();
         let outer = self.begin_admission(spec, args);
         let result = self.carry_out(spec, args, out);
         self.end_admission(outer);

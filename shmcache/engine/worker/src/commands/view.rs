@@ -85,12 +85,13 @@ impl Walk for Owner {
         self.index_state()
     }
 
-    fn bucket(&mut self, bucket: u64) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
+    fn bucket(&mut self, bucket: u64, mut keep: impl FnMut(&[u8]) -> bool) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
         let mut found = Vec::new();
+        self.expect_bucket(bucket);
         self.bucket_entries(bucket, |entry| {
             let key = self.key_at(entry.offset);
-            if !self.is_waiting(key) {
-                found.push((key.to_vec(), entry.meta.kind_code()));
+            if keep(key) {
+                found.extend(self.visible_kind(key, entry.meta).map(|kind| (key.to_vec(), kind)));
             }
         });
         Ok(found)
@@ -122,7 +123,7 @@ impl Walk for Owner {
             self.expect_bucket(bucket + BUCKETS_AHEAD);
             self.bucket_entries(bucket, |entry| {
                 let key = self.key_at(entry.offset);
-                if keep(key) && !self.is_waiting(key) {
+                if keep(key) && self.visible_kind(key, entry.meta).is_some() {
                     names.push(key);
                 }
             });

@@ -61,11 +61,7 @@ pub fn everywhere(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Si
 
 /// The public cursor is that of a shard times the number of shards, plus the shard's number (`protocol/commands.py`).
 fn scan(owner: &mut Owner, args: &Args, shards: u16, out: &mut impl Sink) -> Result<(), Fail> {
-    let cursor: u64 = std::str::from_utf8(args[1])
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .ok_or_else(|| Fail::err("invalid cursor"))?;
-    let count = reads::scan::ScanArgs::parse(args)?.count;
+    let reads::scan::ScanArgs { cursor, count, .. } = reads::scan::ScanArgs::parse(args)?;
     let (mut cursor, mut keys, shards) = (cursor, Vec::new(), shards as u64);
     loop {
         let (shard, inner) = (cursor % shards, (cursor / shards).to_string());

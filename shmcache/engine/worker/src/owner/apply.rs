@@ -166,7 +166,7 @@ impl Owner {
             return Ok(false);
         }
         let origin = record.origin();
-        if self.comes_too_late(record) {
+        if self.comes_too_late(record) || record.replaced_write().is_some() {
             return Ok(false);
         }
         if let Some(collection) = deleted_collection(record) {
@@ -319,6 +319,7 @@ impl Owner {
                     return Err(error);
                 }
             }
+            self.adopt_announced(record);
         }
         match self.commit_group() {
             Ok(()) => Ok(effective),
@@ -349,6 +350,10 @@ impl Owner {
         }
         let origin = record.origin();
         if self.comes_too_late(record) {
+            return Ok(false);
+        }
+        if let Some(write) = record.replaced_write() {
+            self.replay_notice(&write);
             return Ok(false);
         }
         // A round has a record for each unit that wrote the key, and this log keeps them all.

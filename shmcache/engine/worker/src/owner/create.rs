@@ -186,7 +186,6 @@ impl Owner {
             hidden: Default::default(),
             leases: super::lease_table::LeaseTable::new(),
             parked: Default::default(),
-            scan_places: Default::default(),
             dropped: Default::default(),
             spare_buckets: Vec::new(),
             compact_limits: CompactLimits::default(),

@@ -4,6 +4,8 @@
 //! but no index word points at them. Commit publishes all records in one store and then links; a kill before that leaves nothing, a kill
 //! after it is redone from the log.
 
+mod notices;
+
 use super::budget::admission::GroupAdmission;
 use super::collections::rooted_at;
 use super::overlay::{Overlay, Pending};
@@ -11,6 +13,7 @@ use super::patch::drafts::Drafts;
 use super::prepared::Written;
 use super::Owner;
 use crate::index::{Found, Place, EXPECTED};
+use notices::{Notice, Notices};
 use protocol::Refused;
 use shm::databases;
 use shm::failpoint::{pass, FailPoint};
@@ -48,6 +51,7 @@ type Undo = SmallVec<[(usize, Option<Pending>); 8]>;
 pub struct Group {
     pub(super) overlay: Overlay,
     pub(super) drafts: Drafts,
+    notices: Notices,
     /// While a command of several writes runs inside the group.
     undo: Option<Undo>,
     /// The positions of the writes that the log gets, in the order of their stamps (`stage_group`).
@@ -98,6 +102,7 @@ impl Owner {
         if let Some(group) = &mut self.group {
             group.overlay.unit_start = group.overlay.writes.len();
             group.admission.next_unit();
+            group.notices.command_start = self.last_stamp;
         }
     }
 
@@ -118,9 +123,10 @@ impl Owner {
         let event = self.event();
         let Some(Group { overlay, undo: None, .. }) = &mut self.group else { return false };
         let may_change = |&at: &usize| at >= overlay.unit_start || is_large(&self.map, &overlay.writes[at].pending, KEPT_VALUE_BYTES_MAX);
-        let at = overlay.find(self.index.hash(key), key).filter(may_change);
-        let Some(pending) = at.map(|at| &mut overlay.writes[at].pending) else { return false };
-        (pending.origin, pending.event) = (origin, event);
+        let Some(at) = overlay.find(self.index.hash(key), key).filter(may_change) else { return false };
+        let announced = self.keep_event(at);
+        let pending = &mut self.group.as_mut().expect("a group is open").overlay.writes[at].pending;
+        (pending.origin, pending.event, pending.announced) = (origin, event, announced);
         true
     }
 
@@ -188,9 +194,11 @@ impl Owner {
             return writes(self);
         }
         group.undo = Some(SmallVec::new());
+        let savepoint = group.notices.savepoint();
         let result = writes(self);
         let Some(mut group) = self.group.take() else { return result };
         if result.is_err() {
+            group.notices.roll_back(savepoint);
             let undone = group.undo.iter().flatten().map(|&(at, _)| group.overlay.writes[at].pending);
             undone.filter(Pending::is_change).for_each(|change| self.undo_changes(&mut group.drafts, &change));
         }
@@ -252,6 +260,7 @@ impl Owner {
                     effect: Effect::Set,
                     event,
                     existed: None,
+                    announced: None,
                 };
                 (key, pending)
             })
@@ -279,6 +288,7 @@ impl Owner {
                     effect: Effect::Delete,
                     event: self.event(),
                     existed: None,
+                    announced: None,
                 };
                 writes.push((key, pending));
             }
@@ -307,7 +317,7 @@ impl Owner {
         self.index.prefetch(&self.map, hash);
         let is_counted = self.group.as_ref().is_some_and(|group| group.added.is_some()) && !is_part_key(key);
         let existed = is_counted.then(|| self.pending_write(hash, key).map_or_else(|| self.is_stored(hash, key), |write| write.offset.is_some()));
-        let mut pending = Pending { offset, origin, effect, event: self.event(), existed: None };
+        let mut pending = Pending { offset, origin, effect, event: self.event(), existed: None, announced: None };
         let group = self.group.as_mut().expect("a group is open");
         if let (Some(added), Some(existed)) = (&mut group.added, existed) {
             added[databases::number_of(key)] += i64::from(offset.is_some()) - i64::from(existed);
@@ -321,7 +331,9 @@ impl Owner {
                     && !removes_root(&self.map, before, offset) =>
             {
                 pending.existed = before.existed;
-                (at, Some(std::mem::replace(before, pending)))
+                pending.announced = self.keep_event(at);
+                let overlay = &mut self.group.as_mut().expect("a group is open").overlay;
+                (at, Some(std::mem::replace(&mut overlay.writes[at].pending, pending)))
             }
             earlier => {
                 pending.existed = earlier.map(|(_, earlier)| earlier.offset.is_some());
@@ -329,7 +341,7 @@ impl Owner {
                 (overlay.writes.len() - 1, None)
             }
         };
-        match &mut group.undo {
+        match &mut self.group.as_mut().expect("a group is open").undo {
             Some(undo) => undo.push((at, before)),
             None => self.free_pending(before),
         }
@@ -347,14 +359,25 @@ impl Owner {
         self.in_group() && self.pending_write(self.index.hash(key), key).is_some()
     }
 
-    /// Keys that the open group has written, with their kinds.
+    /// The keys that the open group has created, with their kinds. The index has no live entry for them.
     pub fn waiting_keys(&self) -> Vec<(Vec<u8>, u8)> {
         let Some(group) = &self.group else { return Vec::new() };
         let live = group.overlay.latest().filter_map(|(key, write)| {
             let entry = self.pending_entry(write.pending.offset?);
-            (!entry.meta.is_part() && !self.is_expired(&entry)).then(|| (key.to_vec(), entry.meta.kind_code()))
+            let is_linked = || self.is_there(self.index.find(&self.map, write.hash, key).as_ref());
+            (!entry.meta.is_part() && !self.is_expired(&entry) && !is_linked()).then(|| (key.to_vec(), entry.meta.kind_code()))
         });
         live.collect()
+    }
+
+    /// The kind of a linked key as the open group sees it. None if the group has deleted it.
+    #[inline]
+    pub fn visible_kind(&self, key: &[u8], linked: Meta) -> Option<u8> {
+        let Some(pending) = self.in_group().then(|| self.pending_write(self.index.hash(key), key)).flatten() else {
+            return Some(linked.kind_code());
+        };
+        let entry = self.pending_entry(pending.offset?);
+        (!self.is_expired(&entry)).then_some(entry.meta.kind_code())
     }
 
     fn is_stored(&self, hash: u64, key: &[u8]) -> bool {
@@ -448,7 +471,7 @@ impl Owner {
     }
 
     fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
-        self.stage_writes(writes, &Drafts::default());
+        self.stage_writes(writes, &Drafts::default(), &[]);
         self.log.commit();
         pass(FailPoint::GroupLogged);
         self.link_writes(writes, None);
@@ -491,12 +514,14 @@ impl Owner {
                 // The record would be a reference, which must not point to an entry that the group itself frees.
                 return overlay.find(write.hash, key) == Some(at);
             }
-            write.pending.offset.is_some() || self.buries() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
+            let has_event = write.pending.offset.is_some() || write.pending.announced.is_some();
+            has_event || self.buries() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
         };
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
+        let unlisted = self.unlisted_notices(group);
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
         self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
-        self.stage_writes(&group.listed(), &group.drafts);
+        self.stage_writes(&group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
         group.mark.is_some() || !group.listed.is_empty()
     }
 
@@ -514,12 +539,16 @@ impl Owner {
     }
 
     /// Encode the records of a group.
-    fn stage_writes(&mut self, writes: &[(&[u8], Pending)], drafts: &Drafts) {
+    fn stage_writes(&mut self, writes: &[(&[u8], Pending)], drafts: &Drafts, notices: &[&Notice]) {
         if !self.has_slots() {
             writes.iter().for_each(|(key, _)| self.hold_slot(key));
         }
         let event = self.event();
+        let mut notices = notices.iter().peekable();
         for (index, (key, pending)) in writes.iter().enumerate() {
+            while let Some(notice) = notices.next_if(|notice| notice.origin < pending.origin) {
+                self.stage_notice(notice);
+            }
             let more = index + 1 < writes.len();
             self.set_event(pending.event);
             match pending.offset {
@@ -529,8 +558,7 @@ impl Owner {
                     let deadline = self.map.deadline(offset, meta);
                     // The slice borrows the map only, but the method takes all of self: copy.
                     let value = SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
-                    let is_linked = || self.is_there(self.index.find(&self.map, self.index.hash(key), key).as_ref());
-                    let existed = meta.is_part() || pending.existed.unwrap_or_else(is_linked);
+                    let existed = meta.is_part() || self.existed_before(key, pending);
                     let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
                     self.stage_set(key, &value, offset, pending.origin, deadline, flags);
                 }
@@ -608,6 +636,7 @@ impl Owner {
         writes
             .map(|write| record_bytes(write.key.len(), logged_bytes(&write.pending)))
             .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
+            .chain([group.notices.bytes])
             .sum()
     }
 

@@ -147,7 +147,6 @@ pub struct Owner {
     pub leases: lease_table::LeaseTable,
     pub parked: crate::parked::Parked,
     pub compact_limits: CompactLimits,
-    pub scan_places: collections::scan_places::ScanPlaces,
     tombstone_life_ms: u64,
     /// Where the search for tombstones to drop goes on.
     tombstone_bucket: u64,

@@ -24,6 +24,8 @@ pub struct Pending {
     pub event: u8,
     /// Whether the key exists before this write, if an earlier write of the group decides that.
     pub existed: Option<bool>,
+    /// The same for keyspace events, if this write has replaced one that left a notice.
+    pub announced: Option<bool>,
 }
 
 impl Pending {

@@ -492,7 +492,8 @@ impl Owner {
         let deadline = self.deadline(entry);
         let elements = decode(kind, self.small(entry));
         let could_repeat = self.can_repeat();
-        self.store_large(key, kind, &elements, deadline).inspect(|_| self.disregard_records(could_repeat))
+        let stored = self.with_event(shm::events::ENLARGED, |owner| owner.store_large(key, kind, &elements, deadline));
+        stored.inspect(|_| self.disregard_records(could_repeat))
     }
 
     /// All elements of a collection, in order (a hash's and a set's in none that means anything).

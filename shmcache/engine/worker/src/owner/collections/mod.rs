@@ -13,8 +13,8 @@ pub mod large;
 pub mod list;
 pub mod order;
 mod positions;
-pub mod scan_places;
 pub mod stream;
+mod zset_scan;
 
 use super::Owner;
 use chunk::Chunk;

@@ -10,7 +10,7 @@ use shm::log::record::{Effect, Record};
 impl Owner {
     /// A record of our own log was found good when it was written, so it is done unless the entry says that it was.
     pub(in crate::owner) fn redo(&mut self, record: &Record) -> Result<(), OwnError> {
-        if record.is_mark() || record.event == shm::events::DROPPING {
+        if record.is_mark() || record.replaced_write().is_some() || record.event == shm::events::DROPPING {
             return Ok(());
         }
         let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
