@@ -14,8 +14,8 @@ pub mod list;
 pub mod long_names;
 pub mod order;
 mod positions;
-pub mod scan_places;
 pub mod stream;
+mod zset_scan;
 
 use super::Owner;
 use chunk::Chunk;
