@@ -1470,6 +1470,10 @@ class HubCore:
         """Tell the subscribers of shard channels that are refused now. False if there are none."""
     def shard_refusal(self, channel: bytes) -> tuple[str, str] | None:
         """An error's code and text if the shard channel belongs to another replica set."""
+    def refusal(self, kind: bytes, channel: bytes, size: int) -> tuple[str, str] | None:
+        """The error that `publish` would return for a message of this size."""
+    def set_linked_message_bytes(self, size: int) -> None:
+        """Refuse larger messages, because a linked hub would not accept them."""
     def listen(self, listener_fd: int, outer_fd: int) -> None:
         """Accept at a copy of the listener from the next `tick` on. `serve` returns when `outer_fd` is readable."""
     def serve(self, timeout_s: float) -> tuple[int, bytes] | None:

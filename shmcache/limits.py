@@ -560,11 +560,13 @@ CHANNEL_NAME_BYTES_MAX: Final = 4_096
 """Of a channel's name or a pattern."""
 CHANNEL_MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """What `channel_message_size` may be set to."""
-CHANNEL_SUBSCRIPTIONS_MAX: Final = 10_000
+CHANNEL_EARLIER_MESSAGE_BYTES: Final = 1024 * 1024
+"""The default of `channel_message_size` in earlier releases."""
+CHANNEL_SUBSCRIPTIONS_MAX: Final = 1_000_000
 """Channels and patterns of one subscriber object."""
-CHANNEL_PATTERNS_MAX: Final = 1_024
-"""Different patterns in use at one hub: each new channel name is compared with all of them."""
-CHANNEL_TOPICS_MAX: Final = 1_000_000
+CHANNEL_PATTERNS_MAX: Final = 102_400
+"""Different patterns in use at one hub."""
+CHANNEL_TOPICS_MAX: Final = 10_000_000
 """Different topics subscribed to at one hub."""
 CHANNELS_TRACKED_MAX: Final = 100_000
 """Channels whose sequence numbers a hub remembers beyond those that are subscribed to."""
@@ -599,6 +601,8 @@ CHANNEL_LINK_S: Final = 1.0
 again.
 """
 CHANNEL_LINK_LOST_S: Final = 4.0
+CHANNEL_LINK_BYTES_PER_S_MIN: Final = 1024 * 1024
+"""A large call to another hub extends that time by its duration at this rate."""
 CHANNEL_MOVE_RETRY_S: Final = 0.005
 """The first pause before a subscriber follows a slot move. It doubles up to CHANNEL_CHECK_S."""
 CHANNEL_REFRESH_S: Final = 0.25
@@ -608,9 +612,9 @@ CHANNEL_BACKLOG_BYTES_MAX: Final = 128 * 1024 * 1024
 """Messages that wait for another replica set's hub. Beyond either limit the oldest are lost."""
 assert CHANNEL_MESSAGE_BYTES_MAX < CHANNEL_BACKLOG_BYTES_MAX
 CHANNEL_BROADCAST_BYTES_MAX: Final = 512 * 1024
-"""Of one call to that hub, unless it is a single message."""
+"""Of one call to another hub, unless it is a single message."""
 CHANNEL_BROADCAST_RETRY_S: Final = 0.1
-"""The pause after that hub has answered that it is not the primary's."""
+"""The pause after another set's hub has answered that it is not the primary's."""
 CHANNEL_MISSED_MAX: Final = 10_000
 CHANNEL_MISSED_BATCH_MAX: Final = 128
 """Channels whose losses a hub remembers for another set, and reports in one call."""
@@ -619,13 +623,15 @@ CHANNEL_ORIGINS_MAX: Final = 4_096
 """Hubs of other sets whose latest message number is remembered."""
 CHANNEL_TAIL_MS: Final = 5
 """Between two reads of the write logs, for near caches, or for key events while writes keep coming."""
-CHANNEL_RECEIVE_MESSAGES: Final = 10_000
-"""Messages that a subscriber's own queue holds; further ones wait at the hub."""
-CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Messages that wait at the hub for one I/O thread of the Redis port; further ones are dropped."""
+CHANNEL_RECEIVE_MESSAGES: Final = 32
+"""Frames that ZeroMQ reads ahead on a pub/sub connection, whatever their size. Further ones wait at the sender."""
+CHANNEL_QUEUE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Messages that wait at the hub for one subscriber, I/O thread of the Redis port, or upstream hub."""
+CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX: Final = CHANNEL_QUEUE_BYTES_MAX
+"""Its released name."""
 CHANNEL_STREAMS_MAX: Final = 16_384
 """Connections to a hub's plain unix socket; one more is closed at once."""
-CHANNEL_STREAM_TOPICS_MAX: Final = CHANNEL_TOPICS_MAX
+CHANNEL_STREAM_TOPICS_MAX: Final = 3 * CHANNEL_TOPICS_MAX
 """Topics and probes of one such connection, which may be that of a gateway with all its clients; one more ends it."""
 CHANNEL_STREAM_READ_BYTES: Final = 64 * 1024
 """What one read from such a connection takes: the others' turn comes after it. Python allocates so much for each read; from 128 KB on that is a mapping

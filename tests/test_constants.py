@@ -22,6 +22,7 @@ PAIRS = [
     (recovery, "shm/src/log/record.rs", "_FLAGS_AT=FLAGS_AT _MORE=FLAG_MORE"),
     (limits, "protocol/src/hub_wire.rs", "CHANNEL_NAME_BYTES_MAX=NAME_BYTES_MAX"),
     (limits, "protocol/src/hub_wire.rs", "CHANNEL_MESSAGE_BYTES_MAX=PAYLOAD_BYTES_MAX"),
+    (limits, "net/src/port/pubsub.rs", "CHANNEL_SUBSCRIPTIONS_MAX=SUBSCRIPTIONS_MAX"),
     (limits, "shm/src/layout/line.rs", "HEADER_BYTES=FRAME_HEADER_BYTES"),
     (limits, "shm/src/layout/mod.rs", "PAGE_BYTES"),
     (limits, "worker/src/commands/leases.rs", "LEASE_MS_MAX=MAX_LEASE_MS"),

@@ -399,7 +399,7 @@ class ChannelsConfig(Group):
         default=(), description="Router addresses of an instance to link pub/sub channels with; the first that answers is used."
     )
     channel_message_size: Size = Field(
-        default=1 << 20,
+        default=32 << 20,
         ge=1,
         le=CHANNEL_MESSAGE_BYTES_MAX,
         description="Maximum size of a pub/sub message.",

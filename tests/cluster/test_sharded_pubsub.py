@@ -89,6 +89,15 @@ def test_messages_reach_every_node(cluster):
     assert_all_reach_all(cluster.running(), "everywhere")
 
 
+def test_a_large_message_reaches_every_node(cluster):
+    large = bytes(range(256)) * 20_000
+    with subscribed([cluster.sets["s0"].primary(), *primary_and_replica(cluster)], "large") as found:
+        clients, subscribers = found
+        for client in clients[::2]:
+            client.publish("large", large)
+            assert all(data(subscriber, 1) == [large] for subscriber in subscribers)
+
+
 def test_a_script_reaches_other_sets_and_the_count_is_local(cluster):
     with subscribed([cluster.sets["s0"].primary(), *primary_and_replica(cluster)], "script") as found:
         (client, *_), subscribers = found

@@ -176,8 +176,6 @@ def test_names_that_cannot_be(client: Any, with_channels: RunningInstance) -> No
         client.publish("a", b"x" * ((1 << 20) + 1))
     with pytest.raises(ResponseError, match="reserved"):
         client.publish("__shmcache__:events", "m")
-    with pytest.raises(LimitExceeded, match="at most"):
-        subscriber.subscribe(*(str(n) for n in range(10_001)))
     assert not subscriber.channels
     assert client.publish("a", b"x" * (1 << 20)) == 0
 

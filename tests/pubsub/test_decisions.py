@@ -62,6 +62,18 @@ def test_globs_of_redis(pattern: bytes, name: bytes, matches: bool) -> None:
     assert core.publish(False, name, b"") == matches
 
 
+@given(st.lists(st.text("ab*?[]\\", min_size=1, max_size=3)), st.text("ab*", min_size=1, max_size=3), st.sampled_from([0, 127]))
+def test_the_index_finds_the_matching_patterns_in_order(patterns: list[str], name: str, padding: int) -> None:
+    """A repeated pattern is unsubscribed. The padding reaches the longest indexed prefix."""
+    core, channel, active = hub(), b"x" * padding + name.encode(), []
+    for pattern in patterns:
+        topic = topic_of(PATTERN, b"x" * padding + pattern.encode())
+        (core.unsubscribe if topic in active else core.subscribe)(topic)
+        (active.remove if topic in active else active.append)(topic)
+        core.publish(False, channel, b"")
+        assert [m.topic for m in sent(core)] == [one for one in active if glob_matches(one[1:-1], channel)]
+
+
 def test_nothing_is_sent_while_nobody_listens() -> None:
     """But it is numbered."""
     core = hub()

@@ -9,14 +9,15 @@ from typing import Any
 import pytest
 
 from tests.support.instance import RunningInstance
+from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
-SECONDS_MAX = 100
+SECONDS_MAX = scaled(100, 900)
 
 
-def outcome(program: str, instance: RunningInstance) -> Any:
+def outcome(program: str, instance: RunningInstance, *arguments: str) -> Any:
     """In a process of its own: frameworks keep their settings in global places."""
-    words = [sys.executable, "-m", f"tests.resp.{program}", str(instance.resp_port)]
+    words = [sys.executable, "-m", f"tests.resp.{program}", str(instance.resp_port), *arguments]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout.splitlines()[-1])
@@ -52,6 +53,14 @@ def test_celery_has_its_broker_and_results(single: RunningInstance) -> None:
         "failed": "ValueError('as it should')",
         "later": 42,
     }
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(SECONDS_MAX + 30)
+def test_celery_returns_a_large_result_beside_many_pending_ones(instance: RunningInstance) -> None:
+    sent, awaited = scaled((50, 10_000), (50_000, 0))
+    found = outcome("with_celery_sizes", instance, str(sent), str(awaited))
+    assert found == {"size": 10 << 20, "subscribed": sent + awaited}
 
 
 @pytest.mark.slow

@@ -123,6 +123,6 @@ def test_a_message_comes_behind_what_was_written_before_it(instance, wire):
 
 
 def test_a_message_that_is_too_long_is_refused(client):
-    with pytest.raises(redis.ResponseError, match="limit of 1048576"):
-        client.publish("long", b"x" * 5_000_000)
+    with pytest.raises(redis.ResponseError, match="limit of 33554432"):
+        client.publish("long", b"x" * 34_000_000)
     assert client.publish("long", "x") == 0

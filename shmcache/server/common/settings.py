@@ -192,6 +192,7 @@ class HubSettings(Settings):
     listen: tuple[str, ...]
     """Pairs: for requests, and for messages."""
     message_bytes: int
+    is_message_bytes_default: bool = False
     queue_messages: int
     replay_messages: int
     replay_seconds: int

@@ -4,15 +4,32 @@ That hub is found through its router, and looked up again when it stops answerin
 """
 
 import time
-from typing import Any
+from collections import deque
+from typing import Any, Final
 
 import zmq
 
-from ...limits import CHANNEL_LINK_LOST_S, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
+from ...limits import (
+    CHANNEL_LINK_BYTES_PER_S_MIN,
+    CHANNEL_LINK_LOST_S,
+    CHANNEL_LINK_S,
+    CHANNEL_RECEIVE_MESSAGES,
+)
 from ...protocol.wire.channels import seen_from
 from ...protocol.wire.control import read_reply
+from ...protocol.wire.frames import request_id_of
 from ..common.network.connection import OPEN_ERRORS, Connection, Network
 from ..common.network.poller import Take
+from .earlier_hubs import EarlierHubs
+from .listener import FRAME_BYTES_MAX
+from .requests import Forwarded
+
+_ENTRY_OVERHEAD_BYTES: Final = 256
+
+
+def size_of(entry: Forwarded) -> int:
+    """What a message counts for in batches and queues."""
+    return len(entry[1]) + len(entry[2]) + _ENTRY_OVERHEAD_BYTES
 
 
 class HubConnection:
@@ -20,14 +37,18 @@ class HubConnection:
     """For log messages."""
     _CONNECTED = "connected to an upstream hub"
 
-    def __init__(self, network: Network, message_bytes: int, log: Any) -> None:
-        self._network, self._message_bytes, self._log = network, message_bytes, log
+    def __init__(self, network: Network, earlier: EarlierHubs, log: Any) -> None:
+        self._network, self._earlier, self._log = network, earlier, log
         self.endpoints: list[str] = []
         self._turn = 0
         self._router: Connection | None = None
         self._control: Connection | None = None
         self._asked_at = self._heard_at = 0.0
         self.up = False
+        self._is_earlier = False
+        self._unanswered: deque[tuple[int, int]] = deque()
+        """Request id and size of each call with messages."""
+        self._unanswered_bytes = 0
         self.unforwarded = self.forwarded = 0
 
     def set_routers(self, endpoints: list[str]) -> None:
@@ -51,7 +72,7 @@ class HubConnection:
         self._asked_at = now
         if self._control is not None:
             if not self._is_lost(now):
-                self._call("ping")
+                self._call("ping", any_size=True)
                 return
             self._log.warning(f"lost the connection to {self._PEER}", endpoint=self.endpoints[self._turn])
             self._drop()
@@ -68,11 +89,22 @@ class HubConnection:
         self._router.call("channels", {})
 
     def _is_lost(self, now: float) -> bool:
-        return now - self._heard_at > CHANNEL_LINK_LOST_S
+        return now - self._heard_at > self._timeout_s
+
+    @property
+    def _timeout_s(self) -> float:
+        size = self._unanswered[0][1] if self._unanswered else 0
+        return CHANNEL_LINK_LOST_S + size / CHANNEL_LINK_BYTES_PER_S_MIN
+
+    def _accepts(self, entry: Forwarded) -> bool:
+        return not self._is_earlier or len(entry[2]) <= self._earlier.message_bytes
 
     def _on_control(self, message: list[bytes]) -> None:
         if (answer := _result(message)) is not None:
             self._heard_at = time.monotonic()
+            # Answers keep their order, so earlier calls have left the queue too.
+            while self._unanswered and self._unanswered[0][0] <= request_id_of(message[0]):
+                self._unanswered_bytes -= self._unanswered.popleft()[1]
             self._answered(answer)
 
     def _on_router(self, message: list[bytes]) -> None:
@@ -94,14 +126,19 @@ class HubConnection:
             self._drop()
             return
         self._heard_at = time.monotonic()
-        self._control.call("ping", {})
+        self._control.call("ping", {"any_size": True})
 
     def _opened(self, messages: str) -> None:
         """The hub was found, and sends its messages at this endpoint."""
 
     def _answered(self, answer: Any) -> None:
         """The result of a control call. Only that of `ping` is a dict."""
-        if isinstance(answer, dict) and not self.up:
+        if not isinstance(answer, dict):
+            return
+        self._is_earlier = not answer.get("any_size")
+        if self._is_earlier or answer.get("has_earlier_hub"):
+            self._earlier.note(is_direct=self._is_earlier)
+        if not self.up:
             self.up = True
             self._log.info(self._CONNECTED, endpoint=self.endpoints[self._turn])
 
@@ -110,6 +147,7 @@ class HubConnection:
             if connection is not None:
                 connection.close()
         self._router = self._control = None
+        self._unanswered, self._unanswered_bytes = deque(), 0
         self.up = False
 
     def _open(self, endpoint: str, take: Take, kind: int = zmq.DEALER) -> Connection:
@@ -119,9 +157,10 @@ class HubConnection:
             take,
             kind=kind,
             router=self.endpoints[self._turn],
-            maxmsgsize=2 * self._message_bytes + (1 << 20),
-            rcvhwm=HIGH_WATER_MESSAGES,
-            sndhwm=HIGH_WATER_MESSAGES,
+            maxmsgsize=FRAME_BYTES_MAX,
+            rcvhwm=CHANNEL_RECEIVE_MESSAGES,
+            # The callers limit messages in bytes. A limit here would silently drop subscriptions.
+            sndhwm=0,
             reconnect_ivl=50,
             reconnect_ivl_max=1000,
         )
@@ -130,7 +169,12 @@ class HubConnection:
 
     def _call(self, call: str, **arguments: Any) -> bool:
         """Send a control call if the connection is up. Returns whether it was queued."""
-        return self.up and self._control is not None and self._control.call(call, arguments)
+        if not self.up or self._control is None or not self._control.call(call, arguments):
+            return False
+        if size := sum(map(size_of, arguments.get("messages", ()))):
+            self._unanswered.append((self._control.request_id, size))
+            self._unanswered_bytes += size
+        return True
 
     def close(self) -> None:
         self._drop()

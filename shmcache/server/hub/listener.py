@@ -9,15 +9,17 @@ from typing import Any, Final
 
 import zmq
 
-from ...limits import CHANNEL_NAME_BYTES_MAX
+from ...limits import CHANNEL_MESSAGE_BYTES_MAX, CHANNEL_NAME_BYTES_MAX, CHANNEL_RECEIVE_MESSAGES
 from ...protocol.connections.security import Security
 from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
 from ..common.network.unfinished import Unfinished
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
+from .backlogs import Backlogs
+from .earlier_hubs import earlier_message_bytes
 
-BATCH_BYTES: Final = 1 << 20
-"""What a request may be larger than a message: a batch of small ones."""
+FRAME_BYTES_MAX: Final = CHANNEL_MESSAGE_BYTES_MAX + (1 << 20)
+"""Independent of `channel_message_size`: ZeroMQ answers a larger frame by disconnecting, without an error."""
 TOPIC_BYTES_MAX: Final = CHANNEL_NAME_BYTES_MAX + 2
 SUBSCRIBED: Final = 1
 Socket = zmq.Socket[bytes]
@@ -32,7 +34,8 @@ class Side:
         self._settings, self._endpoints, self._security = settings, endpoints, security
         self.local = endpoints[0].startswith("ipc://")
         self.control = context.socket(zmq.ROUTER)
-        limit_router(self.control, settings.message_bytes + BATCH_BYTES)
+        limit_router(self.control, FRAME_BYTES_MAX)
+        self.control.rcvhwm = CHANNEL_RECEIVE_MESSAGES
         self.control.router_handover = 1
         self.out = context.socket(zmq.XPUB)
         limit_router(self.out, TOPIC_BYTES_MAX + 64)
@@ -43,8 +46,11 @@ class Side:
             keep_alive(socket)
         self.connections = ConnectionCounter(self.out)
         self.counters = (self.connections, ConnectionCounter(self.control))
-        self.requests = Unfinished(self.control, self.counters[1], settings.message_bytes + BATCH_BYTES, log)
+        self.requests = Unfinished(self.control, self.counters[1], FRAME_BYTES_MAX, log)
         self.topics = Unfinished(self.out, self.connections, TOPIC_BYTES_MAX, log)
+        self.backlogs = Backlogs(settings.queue_messages, earlier_message_bytes(settings), log)
+        self.source: set[int] = set()
+        """The descriptor of the current message at `out`. Those about an ended connection have none."""
         self.subscriptions = 0
         """Probes and refused ones included: without any, nothing needs to be sent here."""
 
@@ -61,11 +67,14 @@ class Side:
 
     def subscription(self, message: list[bytes]) -> tuple[bool, bytes] | None:
         """What a message at `out` changes of somebody's subscriptions; None if it is not about that."""
-        change = message[0]
+        self.topics.heard |= self.source
+        change, fd = message[0], self.source.pop() if self.source else None
         if not change or change[0] > SUBSCRIBED:
             return None
         added = change[0] == SUBSCRIBED
         self.subscriptions += 1 if added else -1
+        if fd is not None:
+            self.backlogs.note_subscription(fd, change[1:], added)
         return added, change[1:]
 
     def close(self) -> None:

@@ -18,11 +18,16 @@ class Losses:
     def report(self, topic: bytes, count: int, now: float) -> None:
         self._core.count_dropped(topic, count)
         self.unreported[topic] += count
-        self.warn(now)
+        self._warn([topic], now)
 
     def warn(self, now: float) -> None:
         """Publish and log what each channel has lost since its last warning."""
-        for topic in list(self.unreported):
+        self._warn(list(self.unreported), now)
+        if len(self._warned) > CHANNEL_STATS_MAX:
+            self._warned = {topic: at for topic, at in self._warned.items() if now - at < CHANNEL_EVENT_S}
+
+    def _warn(self, topics: list[bytes], now: float) -> None:
+        for topic in topics:
             if now - self._warned.get(topic, -CHANNEL_EVENT_S) < CHANNEL_EVENT_S:
                 continue
             self._warned[topic] = now
@@ -30,5 +35,3 @@ class Losses:
             event = {"event": "dropped", "kind": topic[:1].decode("latin-1"), "channel": name, "count": count}
             self._core.announce(EVENTS_CHANNEL, json.dumps(event).encode())
             self._log.warning("a subscriber is too slow: messages dropped", channel=name, count=count)
-        if len(self._warned) > CHANNEL_STATS_MAX:
-            self._warned = {topic: at for topic, at in self._warned.items() if now - at < CHANNEL_EVENT_S}

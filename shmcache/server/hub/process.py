@@ -32,6 +32,7 @@ from ..common.paths import bell_path, remove_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import HubSettings
 from ..common.stats import process_stats
+from .earlier_hubs import EarlierHubs, earlier_message_bytes
 from .keyevents import TAILER_NAME, LogEvents
 from .listener import Side
 from .losses import Losses
@@ -45,7 +46,7 @@ _TICK_S: Final = 0.05
 _EVENTS_SLEEP_S: Final = 1.0
 """Longest sleep with key events: a worker may die between a write and the ring."""
 LIMITS: Final = {
-    "multiplexed_queue_bytes": limits.CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX,
+    "queue_bytes": limits.CHANNEL_QUEUE_BYTES_MAX,
     "topics": limits.CHANNEL_TOPICS_MAX,
     "patterns": limits.CHANNEL_PATTERNS_MAX,
     "cached_matches": limits.CHANNEL_MATCHES_CACHED_MAX,
@@ -81,21 +82,22 @@ class Hub:
             "replay_bytes": settings.replay_bytes,
         }
         self.core = HubCore(self.generation, LIMITS | chosen)
+        self._earlier = EarlierHubs(self.core, earlier_message_bytes(settings))
         self._losses = Losses(self.core, log)
         self._stream_path = stream_path(listen[1])
         self._bell = Doorbell(bell_path(Path(self._stream_path).parent, settings.instance, TAILER_NAME), settings.gid)
         self._is_accepting = True
         network = Network(self._context, self._selector, self._security)
-        self._link = UpstreamLink(network, self.core, settings.message_bytes, log)
+        self._link = UpstreamLink(network, self.core, self._earlier, log)
         cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self._sets: OtherSets | None = None
         if cluster is not None:
-            connect = partial(SetLink, network, settings.message_bytes, log)
+            connect = partial(SetLink, network, self._earlier, log)
             self._sets = OtherSets(cluster, self.core, connect)
         forward = self._link.forward if self._sets is None else self._forward
         self._near = NearSessions(self._directory, log, cluster)
         self._requests = Requests(
-            self.core, settings.message_bytes, forward, self.set_upstreams, self._figures, self.notify,
+            self.core, self._earlier, forward, self.set_upstreams, self._figures, self.notify,
             self._flush, self._near, self._losses, self._sets,
         )  # fmt: skip
         self._handlers: dict[str, Callable[[Any], None]] = {
@@ -159,7 +161,7 @@ class Hub:
             endpoints += side.bind()
             answer = partial(self._answer, side, partial(self._reply_later, side))
             self._selector.add(side.control, answer, side.requests.heard)
-            self._selector.add(side.out, partial(self._note_subscriptions, side), side.topics.heard)
+            self._selector.add(side.out, partial(self._note_subscriptions, side), side.source)
             for counter in side.counters:
                 self._selector.add_bell(counter.fileno(), counter.update)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
@@ -205,6 +207,7 @@ class Hub:
         # ZeroMQ does not report an unfinished message or handshake of a TCP peer.
         has_tcp = any(counter.tcp_since for side in self._sides for counter in side.counters)
         is_waiting = self._losses.unreported or not self._is_accepting or (events is not None and not events.is_complete)
+        is_waiting = is_waiting or self._earlier.is_limiting
         if has_tcp or is_waiting or self._sets is not None or (self._requests.forwards and not has_ticked):
             return _TICK_S
         if self._requests.forwards:
@@ -244,6 +247,7 @@ class Hub:
     def _send_frame(self, frame: bytes) -> None:
         for side in self._sides:
             if side.subscriptions:
+                side.backlogs.note_frame(frame)
                 side.out.send(frame, _NOW)
                 self._selector.used(side.out)
 
@@ -258,6 +262,7 @@ class Hub:
         self._is_accepting = False
 
     def _tick(self, now: float) -> None:
+        self._earlier.tick(now)
         self._link.tick(now)
         if self._sets is not None:
             self._sets.tick(now)
@@ -269,6 +274,7 @@ class Hub:
         for side in self._sides:
             for counter in side.counters:
                 counter.update()
+            side.backlogs.tick(side.connections.peers, now)
             side.requests.look()
             side.topics.look()
         self._selector.recheck()

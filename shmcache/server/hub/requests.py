@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ..._engine import HubCore
 from ...errors import BadChannel, ConfigError, LimitExceeded, ProtocolError, ResponseError
 from ...limits import (
+    CHANNEL_MESSAGE_BYTES_MAX,
     CHANNEL_REPLAY_REPLY_BYTES_MAX,
     CHANNEL_STATS_MAX,
     CHANNEL_UPSTREAMS_MAX,
@@ -20,6 +21,7 @@ from ...limits import (
 from ...option_values import NOTIFY_LETTERS
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
+from .earlier_hubs import EarlierHubs
 from .losses import Losses
 from .near import NearSessions
 
@@ -42,7 +44,7 @@ class Requests:
     def __init__(
         self,
         core: HubCore,
-        message_bytes_max: int,
+        earlier: EarlierHubs,
         forward: Callable[[Forwarded], None],
         set_upstreams: Callable[[list[str]], None],
         figures: Callable[[], dict[str, Any]],
@@ -53,7 +55,7 @@ class Requests:
         sets: "OtherSets | None",
     ) -> None:
         """`flush` sends what was published: subscribers wait for it, the publisher only for its reply."""
-        self._core, self._message_bytes_max, self._flush = core, message_bytes_max, flush
+        self._core, self._earlier, self._flush = core, earlier, flush
         self._forward, self._set_upstreams, self._figures, self._notify = forward, set_upstreams, figures, notify
         self._near, self._losses, self._sets = near, losses, sets
         self._counts: Counter[str] = Counter()
@@ -143,8 +145,11 @@ class Requests:
             return core.names(kind, check_name(words[0]) if words else b"*")
         if what in ("NUMSUB", "SHARDNUMSUB"):
             return [part for name in words for part in (name, core.clients(topic_of(kind, name)))]
-        if what in ("RECEIVERS", "SHARDRECEIVERS") and len(words) == 1:
-            if kind == SHARD and (refusal := core.shard_refusal(words[0])):
+        if what in ("RECEIVERS", "SHARDRECEIVERS") and len(words) in (1, 2):
+            size = words[1] if len(words) == 2 else b"0"
+            if not size.isdigit() or len(size) > 18:
+                raise ProtocolError("the message's size is not a number")
+            if refusal := core.refusal(kind, words[0], int(size)):
                 return ResponseError(*refusal)
             # What PUBLISH would answer: scripts ask first, and publish when their writes are done.
             return core.clients(topic_of(kind, words[0])) + (core.pattern_clients(words[0]) if kind == CHANNEL else 0)
@@ -156,7 +161,10 @@ class Requests:
     def _control(self, call: str, arguments: dict[str, Any], local: bool) -> Any:
         core = self._core
         if call == "ping":
-            return {"generation": core.generation, "knows_links": True}
+            if not local and not arguments.get("any_size"):
+                self._earlier.note(is_direct=True)
+            sizes = {"any_size": True, "has_earlier_hub": self._earlier.has_neighbour}
+            return {"generation": core.generation, "knows_links": True, **sizes}
         if call == "stats":
             return {"hub": self._stats()}
         if call == "replay":
@@ -174,6 +182,7 @@ class Requests:
                 self._losses.report(topic, _number(arguments, "count"), time.monotonic())
             return True
         if call == "forward":
+            self._skip_unforwarded(arguments)
             return self._forwarded(arguments.get("messages"))
         if call == "broadcast" and self._sets is not None:
             return self._broadcast(self._sets, arguments.get("messages"), arguments.get("missed"))
@@ -227,12 +236,21 @@ class Requests:
         figures = self._figures()
         return stats | figures | {"clients": stats["clients"] + figures["clients"]}
 
+    def _skip_unforwarded(self, arguments: dict[str, Any]) -> None:
+        """Show subscribers the messages that a downstream hub had no room for."""
+        for name, count in _losses("forward", arguments.get("missed", [])):
+            self._core.skip_channel(name, count)
+            if self._sets is not None:
+                self._sets.note_missed(name, count)
+        for name, count in _losses("forward", arguments.get("shard_missed", [])):
+            self._core.skip(topic_of(SHARD, name), count)
+
     def _forwarded(self, messages: Any) -> int:
         """Messages that were published at a downstream hub; how many of them were new here."""
         new = 0
         for kind, name, payload, origin, number, hops, unix_ms in _entries("forward", messages):
             is_foreign = kind == SHARD and self._core.shard_refusal(name)
-            if is_foreign or is_local(name) or len(payload) > self._message_bytes_max or hops > 255:
+            if is_foreign or is_local(name) or len(payload) > CHANNEL_MESSAGE_BYTES_MAX or hops > 255:
                 self._counts["cut"] += 1
                 continue
             if self._core.take(kind, name, payload, (origin, number, hops, unix_ms)):
@@ -243,7 +261,7 @@ class Requests:
 
     def _broadcast(self, sets: "OtherSets", messages: Any, missed: Any) -> bool:
         """Messages of another replica set, and the losses before them. False, and nothing done, at a replica."""
-        entries, losses = list(_entries("broadcast", messages)), list(_losses(missed))
+        entries, losses = list(_entries("broadcast", messages)), list(_losses("broadcast", missed))
         if not sets.is_primary():
             return False
         for name, count in losses:
@@ -251,7 +269,7 @@ class Requests:
         for kind, name, payload, origin, number, hops, unix_ms in entries:
             if kind != CHANNEL or is_local(name) or not sets.is_next(origin, number):
                 self._counts["cut"] += 1
-            elif len(payload) > self._message_bytes_max:
+            elif len(payload) > CHANNEL_MESSAGE_BYTES_MAX:
                 self._core.skip_channel(name, 1)
             else:
                 self._core.take(kind, name, payload, (origin, number, hops, unix_ms))
@@ -273,15 +291,15 @@ def _entries(call: str, messages: Any) -> Iterator[Forwarded]:
         yield kind, _checked(call, name), payload, origin, number, hops, unix_ms
 
 
-def _losses(missed: Any) -> Iterator[tuple[bytes, int]]:
+def _losses(call: str, missed: Any) -> Iterator[tuple[bytes, int]]:
     if not isinstance(missed, list):
-        raise ProtocolError("broadcast: `missed` is not an array")
+        raise ProtocolError(f"{call}: `missed` is not an array")
     for entry in missed:
         match entry:
             case [bytes() as name, int() as count] if 0 < count < _U64 and not is_local(name):
-                yield _checked("broadcast", name), count
+                yield _checked(call, name), count
             case _:
-                raise ProtocolError("broadcast: malformed loss")
+                raise ProtocolError(f"{call}: malformed loss")
 
 
 def _checked(call: str, name: bytes) -> bytes:

@@ -9,7 +9,7 @@ import time
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from ..._engine import HubCore
 from ...limits import (
@@ -18,7 +18,6 @@ from ...limits import (
     CHANNEL_BROADCAST_BYTES_MAX,
     CHANNEL_BROADCAST_RETRY_S,
     CHANNEL_CHECK_S,
-    CHANNEL_LINK_LOST_S,
     CHANNEL_MISSED_BATCH_MAX,
     CHANNEL_MISSED_MAX,
     CHANNEL_ORIGINS_MAX,
@@ -26,10 +25,8 @@ from ...limits import (
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word
 from ...protocol.wire.channels import CHANNEL, is_local
 from ...protocol.wire.membership import name_of
-from .connection import HubConnection
+from .connection import HubConnection, size_of
 from .requests import Forwarded
-
-_ENTRY_OVERHEAD_BYTES: Final = 256
 
 
 class Chunk(NamedTuple):
@@ -88,8 +85,13 @@ class SetLink(HubConnection):
             and not self._missed
             and (not size or size + backlog[0].size <= CHANNEL_BROADCAST_BYTES_MAX)
         ):
-            chunks.append(self._pop())
-            size += chunks[-1].size
+            chunk = self._pop()
+            # A large message has a chunk of its own.
+            if len(chunk.messages) == 1 and not self._accepts(chunk.messages[0]):
+                self._lose(chunk)
+            else:
+                chunks.append(chunk)
+                size += chunk.size
         if chunks or missed:
             self._sent = now, chunks, missed
             messages = [message for chunk in chunks for message in chunk.messages]
@@ -103,8 +105,11 @@ class SetLink(HubConnection):
     def _lose(self, chunk: Chunk) -> None:
         self.unforwarded += len(chunk.messages)
         for message in chunk.messages:
-            if message[1] in self._missed or len(self._missed) < CHANNEL_MISSED_MAX:
-                self._missed[message[1]] += 1
+            self.note_missed(message[1], 1)
+
+    def note_missed(self, channel: bytes, count: int) -> None:
+        if channel in self._missed or len(self._missed) < CHANNEL_MISSED_MAX:
+            self._missed[channel] += count
 
     def _take_back(self) -> None:
         """The call has had no effect, so it can be repeated."""
@@ -126,7 +131,7 @@ class SetLink(HubConnection):
 
     def _is_lost(self, now: float) -> bool:
         # ZeroMQ reconnects silently, so pings may be answered although the call was lost.
-        return super()._is_lost(now) or (self._sent is not None and now - self._sent[0] > CHANNEL_LINK_LOST_S)
+        return super()._is_lost(now) or (self._sent is not None and now - self._sent[0] > self._timeout_s)
 
     def _drop(self) -> None:
         super()._drop()
@@ -191,7 +196,7 @@ class OtherSets:
         """Take a message that was published in this set."""
         if entry[0] != CHANNEL or is_local(entry[1]) or not self.is_primary():
             return
-        size = len(entry[1]) + len(entry[2]) + _ENTRY_OVERHEAD_BYTES
+        size = size_of(entry)
         if self._outbox_bytes + size > CHANNEL_BROADCAST_BYTES_MAX:
             self.flush()
         self._outbox.append(entry)
@@ -203,6 +208,11 @@ class OtherSets:
             self._outbox, self._outbox_bytes = [], 0
             for link in self._links.values():
                 link.add(chunk)
+
+    def note_missed(self, channel: bytes, count: int) -> None:
+        """Messages of this set were lost on their way to the primary."""
+        for link in self._links.values():
+            link.note_missed(channel, count)
 
     def is_next(self, origin: int, number: int) -> bool:
         """False if a later message of that hub came first: a former primary's backlog may be late."""

@@ -8,6 +8,8 @@ back is cut.
 
 import os
 import time
+from collections import Counter, OrderedDict
+from itertools import islice
 from math import inf
 from typing import Any
 
@@ -15,8 +17,18 @@ import zmq
 
 from ..._engine import HubCore
 from ...errors import ProtocolError
-from ...limits import CHANNEL_CONFIRM_S, CHANNEL_FORWARDS_MAX, CHANNEL_LINK_S, HIGH_WATER_MESSAGES
+from ...limits import (
+    CHANNEL_BROADCAST_BYTES_MAX,
+    CHANNEL_CONFIRM_S,
+    CHANNEL_FORWARDS_MAX,
+    CHANNEL_LINK_S,
+    CHANNEL_MISSED_BATCH_MAX,
+    CHANNEL_MISSED_MAX,
+    CHANNEL_QUEUE_BYTES_MAX,
+)
 from ...protocol.wire.channels import (
+    ANY_SIZE,
+    CHANNEL,
     FOREIGN,
     LINK,
     NONCE_BYTES,
@@ -32,27 +44,31 @@ from ...protocol.wire.channels import (
     unpack_messages,
 )
 from ..common.network.connection import Connection, Network
-from .connection import HubConnection
+from .connection import HubConnection, size_of
+from .earlier_hubs import EarlierHubs
 from .requests import Forwarded
 
 
 class UpstreamLink(HubConnection):
     """The way to the upstream hub, or the search for it."""
 
-    def __init__(self, network: Network, core: HubCore, message_bytes: int, log: Any) -> None:
-        super().__init__(network, message_bytes, log)
+    def __init__(self, network: Network, core: HubCore, earlier: EarlierHubs, log: Any) -> None:
+        super().__init__(network, earlier, log)
         self._core = core
         self._messages: Connection | None = None
         self._outbox: list[Forwarded] = []
+        self._outbox_bytes = 0
+        self._missed: Counter[tuple[bytes, bytes]] = Counter()
+        """Dropped messages by kind and channel, until the upstream is notified."""
         self._generation = 0
         self._suffix = LINK
         """Of the subscriptions. It is empty for a hub of an earlier release, which would match no patterns with it."""
         self._last: dict[bytes, int] = {}
         """Topic -> sequence number that came last from upstream."""
-        self._confirming: dict[bytes, float] = {}
+        self._confirming: OrderedDict[bytes, float] = OrderedDict()
         """Topics whose subscription upstream has not confirmed, and until when it is waited for."""
-        self._held: list[tuple[bytes, bytes]] = []
-        """(topic, probe) of our subscribers who wait for that."""
+        self._held: dict[bytes, list[bytes]] = {}
+        """By topic, the probes of our subscribers that wait for that."""
 
     # --- subscriptions ---------------------------------------------------------------------------
     @property
@@ -71,7 +87,7 @@ class UpstreamLink(HubConnection):
     def unsubscribe(self, topic: bytes) -> None:
         """Nobody here wants it any more."""
         self._last.pop(topic, None)
-        self._confirming.pop(topic, None)
+        self._release(topic)
         if self._sub is not None and self._carries(topic):
             self._sub.unsubscribe(self._subscription(topic))
 
@@ -96,41 +112,54 @@ class UpstreamLink(HubConnection):
 
     def holds_back(self, topic: bytes, probe: bytes) -> bool:
         """Whether the answer to a probe waits until upstream has confirmed the topic."""
-        if topic not in self._confirming or len(self._held) >= HIGH_WATER_MESSAGES:
+        if topic not in self._confirming:
             return False
-        self._held.append((topic, probe))
+        self._held.setdefault(topic, []).append(probe)
         return True
 
-    def _release(self) -> None:
-        held, self._held = self._held, []
-        for topic, probe in held:
-            if topic in self._confirming:
-                self._held.append((topic, probe))
-            else:
-                self._core.answer_probe(probe)
+    def _release(self, topic: bytes) -> None:
+        self._confirming.pop(topic, None)
+        for probe in self._held.pop(topic, ()):
+            self._core.answer_probe(probe)
 
     # --- messages --------------------------------------------------------------------------------
     def forward(self, entry: Forwarded) -> None:
         """Send a message up with the others of this turn of the loop."""
         if is_local(entry[1]):
             return
-        if len(self._outbox) >= CHANNEL_FORWARDS_MAX:
+        size = size_of(entry)
+        if len(self._outbox) >= CHANNEL_FORWARDS_MAX or self._outbox_bytes + size > CHANNEL_BROADCAST_BYTES_MAX:
             self.flush()
-        self._outbox.append(entry)
+        if self.up and (self._is_full or not self._accepts(entry)):
+            self._lose(entry)
+        else:
+            self._outbox.append(entry)
+            self._outbox_bytes += size
+
+    @property
+    def _is_full(self) -> bool:
+        return self._unanswered_bytes >= CHANNEL_QUEUE_BYTES_MAX
+
+    def _lose(self, entry: Forwarded) -> None:
+        self.unforwarded += 1
+        if not self._missed:
+            reason = "its queue is full" if self._is_full else "they are too large for its release"
+            self._log.warning(f"dropping messages for the upstream hub: {reason}")
+        if entry[:2] in self._missed or len(self._missed) < CHANNEL_MISSED_MAX:
+            self._missed[entry[:2]] += 1
 
     def flush(self) -> None:
         """Send what waits; what cannot go is counted, not kept: it would come too late."""
-        batch, self._outbox = self._outbox, []
-        while batch:
-            part, size = [batch[0]], len(batch[0][2])
-            while len(part) < len(batch) and size + len(batch[len(part)][2]) <= self._message_bytes:
-                size += len(batch[len(part)][2])
-                part.append(batch[len(part)])
-            batch = batch[len(part) :]
-            if self._call("forward", messages=part):
-                self.forwarded += len(part)
-            else:
-                self.unforwarded += len(part)
+        while self._missed and self.up and not self._is_full:
+            losses: dict[str, list[tuple[bytes, int]]] = {"missed": [], "shard_missed": []}
+            for kind, name in list(islice(self._missed, CHANNEL_MISSED_BATCH_MAX)):
+                losses["missed" if kind == CHANNEL else "shard_missed"].append((name, self._missed.pop((kind, name))))
+            self._call("forward", messages=[], **losses)
+        batch, self._outbox, self._outbox_bytes = self._outbox, [], 0
+        if batch and self._call("forward", messages=batch):
+            self.forwarded += len(batch)
+        else:
+            self.unforwarded += len(batch)
 
     def _take(self, parts: list[bytes]) -> None:
         try:
@@ -168,25 +197,27 @@ class UpstreamLink(HubConnection):
             self._log.warning("upstream refuses a subscription", topic=topic.decode("utf-8", "replace"))
         elif self._core.subscribers(topic):
             self._last.setdefault(topic, message.topic_seq)
-        self._confirming.pop(topic, None)
-        self._release()
+        self._release(topic)
 
     # --- finding and losing it ---------------------------------------------------------------------
     def tick(self, now: float) -> None:
         """Ask for the upstream hub, or whether it is still there; give up what takes too long."""
-        expired = [topic for topic, until in self._confirming.items() if until <= now]
-        for topic in expired:
-            del self._confirming[topic]
-        if expired:
-            self._release()
+        while self._confirm_until <= now:
+            self._release(next(iter(self._confirming)))
         super().tick(now)
+
+    @property
+    def _confirm_until(self) -> float:
+        return next(iter(self._confirming.values()), inf)
 
     def idle_s(self, now: float) -> float:
         """The time until `tick` has something to do."""
-        return min(self._asked_at + CHANNEL_LINK_S, *self._confirming.values(), inf) - now
+        return min(self._asked_at + CHANNEL_LINK_S, self._confirm_until) - now
 
     def _opened(self, messages: str) -> None:
         self._messages = self._open(messages, self._take, zmq.SUB)
+        assert self._sub is not None
+        self._sub.subscribe(ANY_SIZE)
         for topic in self._core.topics():
             self.subscribe(topic)
 
@@ -195,5 +226,5 @@ class UpstreamLink(HubConnection):
         if self._messages is not None:
             self._messages.close()
         self._last.clear()
-        self._confirming.clear()
-        self._release()
+        for topic in list(self._confirming):
+            self._release(topic)

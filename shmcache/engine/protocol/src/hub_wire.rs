@@ -27,6 +27,8 @@ pub const PROBE_BYTES: usize = 9;
 pub const REFUSED: u8 = 1;
 /// Beside `REFUSED`: the shard channel belongs to another replica set.
 pub const FOREIGN: u8 = 2;
+/// Flag for multiplexed connections: a full queue has dropped messages of the topic. With `FOREIGN`, older gateways skip it.
+pub const DROPPED: u8 = 4;
 /// Subscribing to this declares that the connection carries many clients. Older hubs ignore it as a probe without a topic.
 pub const MULTIPLEXED: &[u8] = b"?multiple\0";
 

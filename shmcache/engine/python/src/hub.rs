@@ -23,7 +23,7 @@ impl PyHubCore {
         let limits = Limits {
             message_bytes: get("message_bytes")?,
             queue_frames: get("queue_frames")?,
-            multiplexed_queue_bytes: get("multiplexed_queue_bytes")?,
+            queue_bytes: get("queue_bytes")?,
             replay_messages: get("replay_messages")?,
             replay_seconds: get("replay_seconds")? as u64,
             replay_bytes: get("replay_bytes")?,
@@ -60,6 +60,15 @@ impl PyHubCore {
     fn shard_refusal(&self, channel: &[u8]) -> Option<(&'static str, String)> {
         let fail = self.0.channels.check_set(SHARD, channel).err()?;
         Some((fail.code, fail.message.into_owned()))
+    }
+
+    fn refusal(&self, kind: [u8; 1], channel: &[u8], size: usize) -> Option<(&'static str, String)> {
+        let fail = self.0.channels.check(kind[0], channel, size).err()?;
+        Some((fail.code, fail.message.into_owned()))
+    }
+
+    fn set_linked_message_bytes(&mut self, size: usize) {
+        self.0.channels.linked_message_bytes = size;
     }
 
     fn listen(&mut self, listener_fd: RawFd, outer_fd: RawFd) -> PyResult<()> {
@@ -196,7 +205,7 @@ impl PyHubCore {
     #[getter]
     fn patterns(&self) -> usize {
         let table = &self.0.channels.table;
-        table.patterns.iter().filter(|topic| table.clients(topic) > 0).count()
+        table.patterns.topics().filter(|topic| table.clients(topic) > 0).count()
     }
 
     fn replayed(&mut self, topic: &[u8], upto: u64, messages: u64, age_ms: u64, after: u64, bytes_max: usize) -> Vec<&[u8]> {
@@ -232,7 +241,7 @@ impl PyHubCore {
             ("channels", channels.tracked.len() as u64),
             ("topics", (table.topics.len() + table.prefixes.len()) as u64),
             ("subscriptions", subscriptions),
-            ("patterns", table.patterns.len() as u64),
+            ("patterns", table.patterns.count as u64),
             ("client_channels", table.names(CHANNEL).count() as u64),
             ("client_shard_channels", table.names(SHARD).count() as u64),
             ("client_patterns", self.patterns() as u64),

@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// A frame that has more takes no further message.
 const FRAME_BYTES_MAX: usize = 16_384;
+/// The frames that wait for the Python side take at most as much as this many queues. Subscribers see the rest as gaps.
+const WORK_QUEUES_MAX: usize = 4;
 /// Only the hub publishes in these channels.
 const RESERVED_PREFIX: &str = "__shmcache__:";
 
@@ -55,6 +57,10 @@ pub struct Channels {
     pub counts: Counts,
     pub peers: Peers,
     pub work: Vec<Work>,
+    /// The frames in `work`. One message makes a frame for each matching pattern.
+    pub work_bytes: usize,
+    /// The largest message that all linked hubs accept.
+    pub linked_message_bytes: usize,
     /// The stream connections that hold each probe.
     probes: Names<Vec<RawFd>>,
     /// The highest sequence number of a forgotten channel. New channels continue from it.
@@ -67,6 +73,16 @@ pub struct Channels {
     frame: Vec<u8>,
     frame_topic_bytes: usize,
     frame_messages: u64,
+}
+
+/// The record of a frame with one message.
+fn frame_record(topic: &[u8], message: &Message) -> Vec<u8> {
+    let mut record = Vec::new();
+    hub_wire::begin_record(&mut record, FRAME);
+    record.extend_from_slice(topic);
+    message.write(&mut record);
+    hub_wire::end_record(&mut record, 0);
+    record
 }
 
 impl Channels {
@@ -82,6 +98,8 @@ impl Channels {
             counts: Counts::default(),
             peers: Peers::new(limits)?,
             work: Vec::new(),
+            work_bytes: 0,
+            linked_message_bytes: usize::MAX,
             probes: Names::default(),
             floor: 0,
             number: 0,
@@ -107,20 +125,29 @@ impl Channels {
         Ok(())
     }
 
-    /// Publishes a client's message and returns the number of clients' subscriptions that it matched.
-    pub fn publish(&mut self, kind: u8, channel: &[u8], payload: &[u8], unix_ms: u64) -> Result<u64, Fail> {
+    /// Whether a client may publish a message of this size.
+    pub fn check(&self, kind: u8, channel: &[u8], bytes: usize) -> Result<(), Fail> {
         hub_wire::check_name(channel)?;
         self.check_set(kind, channel)?;
         if channel.starts_with(RESERVED_PREFIX.as_bytes()) {
             return Err(Fail::err(format!("channels that begin with {RESERVED_PREFIX} are reserved")));
         }
-        let (bytes, most) = (payload.len(), self.limits.message_bytes);
+        let most = self.limits.message_bytes.min(self.linked_message_bytes);
         if bytes > most {
-            return Err(Fail::new(
-                "LIMIT",
-                format!("a message of {bytes} bytes is over the limit of {most} (channel_message_size)"),
-            ));
+            let whose = if most < self.limits.message_bytes {
+                " of a linked node that runs an earlier release"
+            } else {
+                ""
+            };
+            let text = format!("a message of {bytes} bytes is over the limit of {most} (channel_message_size{whose})");
+            return Err(Fail::new("LIMIT", text));
         }
+        Ok(())
+    }
+
+    /// Publishes a client's message and returns the number of clients' subscriptions that it matched.
+    pub fn publish(&mut self, kind: u8, channel: &[u8], payload: &[u8], unix_ms: u64) -> Result<u64, Fail> {
+        self.check(kind, channel, payload.len())?;
         self.counts.published += 1;
         let origin = self.next_origin(unix_ms);
         if self.is_linked {
@@ -229,7 +256,7 @@ impl Channels {
             message.write(&mut frame);
             self.replay.add(&topic, seq, origin.unix_ms, frame, &self.limits);
         }
-        if kind == CHANNEL && !self.table.patterns.is_empty() {
+        if kind == CHANNEL && self.table.patterns.count > 0 {
             for pattern in self.table.matching(channel, &self.limits).iter() {
                 let entry = &mut self.table.topics[&**pattern];
                 entry.seq = entry.seq.wrapping_add(1);
@@ -298,19 +325,46 @@ impl Channels {
         hub_wire::end_record(&mut frame, 0);
         let topic = &frame[PREFIX_BYTES..][..self.frame_topic_bytes];
         let entry = self.table.topics.get(topic);
-        if entry.is_some_and(|entry| entry.remote > 0) || !self.table.prefixes.is_empty() {
+        let is_remote = entry.is_some_and(|entry| entry.remote > 0) || !self.table.prefixes.is_empty();
+        if is_remote && self.work_bytes < WORK_QUEUES_MAX * self.limits.queue_bytes {
+            self.work_bytes += frame.len();
             self.work.push(Work::Frame(frame[PREFIX_BYTES..].to_vec()));
         }
         if let Some(entry) = entry.filter(|entry| !entry.peers.is_empty()) {
             let record = Arc::from(&frame[..]);
-            let losses = entry.peers.iter().filter(|&&fd| self.peers.put(fd, &record, true)).count();
-            if losses > 0 {
-                self.count_dropped(topic, messages * losses as u64);
+            let full: Vec<_> = entry
+                .peers
+                .iter()
+                .copied()
+                .filter(|&fd| self.peers.put(fd, &record, true))
+                .collect();
+            for fd in full.into_iter().filter(|_| messages > 0) {
+                self.count_dropped(topic, messages);
+                self.notify_dropped(fd, topic);
             }
         }
         frame.clear();
         frame.shrink_to(hub_wire::KEPT_BYTES);
         self.frame = frame;
+    }
+
+    /// The clients of a multiplexed connection see no sequence numbers, so their gateway has to learn of a loss.
+    fn notify_dropped(&mut self, fd: RawFd, topic: &[u8]) {
+        if self
+            .peers
+            .get(fd)
+            .is_some_and(|peer| peer.gaps.insert(topic.to_vec(), ()).is_none())
+        {
+            let flags = hub_wire::DROPPED | hub_wire::FOREIGN;
+            let record = frame_record(
+                topic,
+                &Message {
+                    flags,
+                    ..self.status(topic)
+                },
+            );
+            self.peers.put(fd, &record.into(), false);
+        }
     }
 
     /// Adds a subscription or probe of a stream connection, or else of a ZeroMQ socket.
@@ -339,6 +393,7 @@ impl Channels {
         if let (Some(fd), Some(holders), Some(peer)) = (from, holders, from.and_then(|fd| self.peers.get(fd))) {
             let times = peer.topics.entry(topic.to_vec()).or_insert(0);
             *times += 1;
+            peer.gaps.remove(topic);
             if *times == 1 {
                 holders.push(fd);
             }
@@ -406,11 +461,7 @@ impl Channels {
             return;
         };
         self.end_frame();
-        let mut record = Vec::new();
-        hub_wire::begin_record(&mut record, FRAME);
-        record.extend_from_slice(probe);
-        self.status(topic).write(&mut record);
-        hub_wire::end_record(&mut record, 0);
+        let record = frame_record(probe, &self.status(topic));
         if to_remote {
             self.work.push(Work::Frame(record[PREFIX_BYTES..].to_vec()));
         }

@@ -19,13 +19,11 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Channels and patterns of one client.
-pub const SUBSCRIPTIONS_MAX: u32 = 10_000;
 const BATCH_COMMANDS_MAX: u16 = 4_096;
 /// A batch of this size takes no further command.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// While the hub leaves this much unread, new publications and subscriptions fail.
-const UNSENT_BYTES_MAX: usize = 256 << 20;
+const UNSENT_BYTES_MAX: usize = 1 << 30;
 /// Of one `receive`, so that a flood of messages does not starve the thread's connections.
 const READS_MAX: usize = 16;
 
@@ -46,6 +44,10 @@ pub enum Event<'a> {
         topic: &'a [u8],
         channel: &'a [u8],
         payload: &'a [u8],
+        clients: &'a [u32],
+    },
+    /// The hub has dropped messages for these clients.
+    Dropped {
         clients: &'a [u32],
     },
     /// The descriptor is closed and pending tickets have been answered. Confirmed subscriptions return with `connect`.
@@ -106,6 +108,8 @@ pub struct Feed {
     has_unread: bool,
     out: Vec<u8>,
     sent: usize,
+    /// When the hub last took a part of a backlog.
+    progressed: Option<Instant>,
     /// Position in `out` of the last batch, while it takes more commands.
     open: Option<usize>,
     batches: VecDeque<Batch>,
@@ -116,7 +120,6 @@ pub struct Feed {
     /// The last request id or nonce. It starts at random, because the hub sends a probe's answer to all who use its nonce.
     serial: u64,
     topics: HashMap<Vec<u8>, Topic, NameHashes>,
-    subscriptions: HashMap<u32, u32>,
 }
 
 impl Feed {
@@ -195,20 +198,14 @@ impl Feed {
         let topic = hub_wire::topic_of(kind, name);
         let known = self.topics.get(&topic);
         let is_new = !known.is_some_and(|entry| entry.waiting.contains_key(&client) || entry.clients.contains(&client));
-        let mut checked = hub_wire::check_name(name)
+        let checked = hub_wire::check_name(name)
             .map_err(|fail| Fail::err(fail.message))
             .and_then(|()| self.check_hub());
-        if is_new && self.subscriptions.get(&client) == Some(&SUBSCRIPTIONS_MAX) {
-            checked = Err(Fail::err(format!(
-                "a client can have at most {SUBSCRIPTIONS_MAX} subscriptions"
-            )));
-        }
         if let Err(fail) = checked {
             return self.ask(ticket, Asked::BadSubscribe(fail), &[b"PING"]);
         }
         self.serial += 1;
         if is_new {
-            *self.subscriptions.entry(client).or_default() += 1;
             self.topics
                 .entry(topic.clone())
                 .or_default()
@@ -241,9 +238,6 @@ impl Feed {
         if entry.clients.is_empty() && entry.waiting.is_empty() {
             self.topics.remove(&topic);
         }
-        if let Some(count @ 2..) = self.subscriptions.remove(&client) {
-            self.subscriptions.insert(client, count - 1);
-        }
         self.put(UNSUBSCRIBE, &topic);
     }
 
@@ -256,6 +250,7 @@ impl Feed {
     pub fn flush(&mut self) {
         self.close_batch();
         let Some(mut socket) = self.socket.as_ref() else { return };
+        let before = self.sent;
         while self.sent < self.out.len() {
             match socket.write(&self.out[self.sent..]) {
                 Ok(bytes) => self.sent += bytes,
@@ -267,6 +262,9 @@ impl Feed {
                     (self.sent, self.has_unread) = (self.out.len(), true);
                 }
             }
+        }
+        if self.sent > before && self.wants_write() {
+            self.progressed = Some(Instant::now());
         }
         if self.sent >= self.out.len() - self.sent {
             self.out.drain(..take(&mut self.sent));
@@ -290,10 +288,12 @@ impl Feed {
         on(Event::Lost);
     }
 
-    /// Fails the tickets that have waited longer than `timeout`. The connection stays.
+    /// Fails the tickets that have waited longer than `timeout`, unless the hub is working off a backlog. The connection stays.
     pub fn expire(&mut self, timeout: Duration, mut on: impl FnMut(Event)) {
         self.close_batch();
-        self.give_up(|since| since.elapsed() >= timeout, "the hub does not answer", &mut on);
+        if self.progressed.is_none_or(|at| at.elapsed() >= timeout) {
+            self.give_up(|since| since.elapsed() >= timeout, "the hub does not answer", &mut on);
+        }
     }
 
     fn give_up(&mut self, is_over: impl Fn(Instant) -> bool, reason: &'static str, on: &mut impl FnMut(Event)) {
@@ -314,8 +314,11 @@ impl Feed {
     }
 
     fn check_hub(&self) -> Result<(), Fail> {
-        if self.socket.is_none() || self.out.len() - self.sent > UNSENT_BYTES_MAX {
+        if self.socket.is_none() {
             return Err(Fail::new("UNAVAILABLE", "the hub does not answer"));
+        } else if self.out.len() - self.sent > UNSENT_BYTES_MAX {
+            let text = format!("the messages that wait for the hub are over the limit of {UNSENT_BYTES_MAX} bytes");
+            return Err(Fail::new("UNAVAILABLE", text));
         }
         Ok(())
     }
@@ -421,13 +424,18 @@ impl Feed {
         if topic[0] == PROBE {
             // The gateway follows slot moves by its own table, so it ignores refusals with FOREIGN.
             let result = match hub_wire::next_message(&mut rest)?.0 & (hub_wire::REFUSED | hub_wire::FOREIGN) {
-                hub_wire::REFUSED => Err(Fail::err("the hub has reached its subscription limit")),
+                hub_wire::REFUSED => Err(Fail::err(
+                    "the hub has reached its subscription limit (CHANNEL_PATTERNS_MAX or CHANNEL_TOPICS_MAX)",
+                )),
                 _ => Ok(()),
             };
             self.answer_probe(u64::from_le_bytes(topic[1..PROBE_BYTES].try_into().ok()?), result, on);
         } else if let Some(Topic { clients, .. }) = self.topics.get(topic).filter(|entry| !entry.clients.is_empty()) {
             while !rest.is_empty() {
                 let (flags, channel, payload) = hub_wire::next_message(&mut rest)?;
+                if flags & hub_wire::DROPPED != 0 {
+                    on(Event::Dropped { clients });
+                }
                 if flags & hub_wire::FOREIGN != 0 {
                     continue;
                 }

@@ -5,6 +5,7 @@
 
 pub mod channels;
 pub mod feed;
+mod patterns;
 mod peers;
 mod poll;
 mod replay;
@@ -20,7 +21,7 @@ pub use serving::Hub;
 pub struct Limits {
     pub message_bytes: usize,
     pub queue_frames: usize,
-    pub multiplexed_queue_bytes: usize,
+    pub queue_bytes: usize,
     pub replay_messages: usize,
     pub replay_seconds: u64,
     pub replay_bytes: usize,

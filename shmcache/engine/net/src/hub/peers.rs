@@ -19,8 +19,10 @@ pub struct Peer {
     pub records: Records,
     /// How often it has subscribed to each topic or probe.
     pub topics: Names<u64>,
-    /// It carries many clients, so its queue is limited in bytes instead of frames.
+    /// It carries many clients, so its queue is limited only in bytes.
     pub is_multiplexed: bool,
+    /// The topics whose losses it has been notified of since its queue last had room.
+    pub gaps: Names<()>,
     /// Records are shared among their subscribers.
     queue: VecDeque<Arc<[u8]>>,
     queue_bytes: usize,
@@ -109,6 +111,7 @@ impl Peers {
             records: Records::default(),
             topics: Names::default(),
             is_multiplexed: false,
+            gaps: Names::default(),
             queue: VecDeque::new(),
             queue_bytes: 0,
             sent: 0,
@@ -139,16 +142,18 @@ impl Peers {
             peer.write(&self.poll);
         }
         if !peer.is_multiplexed {
-            if peer.queue.len() >= self.limits.queue_frames.max(1) {
+            if peer.queue.len() >= self.limits.queue_frames.max(1) || peer.queue_bytes >= self.limits.queue_bytes {
                 return false;
             }
-        } else if peer.queue_bytes >= self.limits.multiplexed_queue_bytes {
+        } else if peer.queue_bytes >= self.limits.queue_bytes {
             if is_message {
                 return true;
-            } else if peer.queue_bytes >= 2 * self.limits.multiplexed_queue_bytes {
+            } else if peer.queue_bytes >= 2 * self.limits.queue_bytes {
                 peer.abort();
                 return false;
             }
+        } else if !peer.gaps.is_empty() {
+            peer.gaps = Names::default();
         }
         if peer.queue.is_empty() {
             self.unwritten.push(fd);

@@ -118,6 +118,7 @@ impl Hub {
     pub fn flush(&mut self) -> Vec<Work> {
         self.channels.end_frame();
         self.channels.peers.write(None);
+        self.channels.work_bytes = 0;
         take(&mut self.channels.work)
     }
 

@@ -1,8 +1,8 @@
 //! The topics in use and their subscribers.
 
+use super::patterns::Patterns;
 use super::{Limits, Names};
 use protocol::hub_wire::{is_whole, name_of, NAME_BYTES_MAX, PATTERN};
-use shm::glob;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
@@ -34,9 +34,7 @@ pub struct Table {
     pub topics: Names<Topic>,
     /// Subscriptions of ZeroMQ sockets that are not whole topics. They may match any frame.
     pub prefixes: Names<Topic>,
-    pub patterns: Vec<Arc<[u8]>>,
-    /// The matching patterns of recent channel names.
-    matches: Names<Arc<[Arc<[u8]>]>>,
+    pub patterns: Patterns,
 }
 
 impl Table {
@@ -57,12 +55,11 @@ impl Table {
         if self.get(topic).is_none() {
             let is_pattern = is_whole(topic) && topic[0] == PATTERN;
             let is_full = self.topics.len() + self.prefixes.len() >= limits.topics;
-            if is_full || topic.len() > TOPIC_BYTES_MAX || is_pattern && self.patterns.len() >= limits.patterns {
+            if is_full || topic.len() > TOPIC_BYTES_MAX || is_pattern && self.patterns.count >= limits.patterns {
                 return None;
             }
             if is_pattern {
-                self.patterns.push(topic.into());
-                self.matches.clear();
+                self.patterns.add(topic);
             }
             self.map_of(topic).insert(topic.to_vec(), Topic::default());
         }
@@ -79,9 +76,8 @@ impl Table {
             return false;
         }
         self.map_of(topic).remove(topic);
-        if topic.first() == Some(&PATTERN) {
-            self.patterns.retain(|pattern| **pattern != *topic);
-            self.matches.clear();
+        if is_whole(topic) && topic[0] == PATTERN {
+            self.patterns.remove(topic);
         }
         true
     }
@@ -105,19 +101,6 @@ impl Table {
 
     /// The topics of the patterns that match a channel's name.
     pub fn matching(&mut self, channel: &[u8], limits: &Limits) -> Arc<[Arc<[u8]>]> {
-        if let Some(found) = self.matches.get(channel) {
-            return found.clone();
-        }
-        if self.matches.len() >= limits.cached_matches {
-            self.matches.clear();
-        }
-        let found: Arc<[_]> = self
-            .patterns
-            .iter()
-            .filter(|topic| glob::matches(name_of(topic), channel))
-            .cloned()
-            .collect();
-        self.matches.insert(channel.to_vec(), found.clone());
-        found
+        self.patterns.matching(channel, limits.cached_matches)
     }
 }

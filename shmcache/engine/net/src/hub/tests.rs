@@ -11,7 +11,7 @@ use std::time::Duration;
 const LIMITS: Limits = Limits {
     message_bytes: 1 << 20,
     queue_frames: 10,
-    multiplexed_queue_bytes: 8 << 20,
+    queue_bytes: 8 << 20,
     replay_messages: 0,
     replay_seconds: 0,
     replay_bytes: 0,
@@ -93,6 +93,7 @@ fn describe(event: Event) -> String {
         Event::Message {
             topic, payload, clients, ..
         } => format!("{} {} {clients:?}", topic.escape_ascii(), payload.len()),
+        Event::Dropped { clients } => format!("dropped {clients:?}"),
         Event::Lost => "lost".into(),
     }
 }
@@ -154,7 +155,9 @@ fn a_burst_is_dropped_only_beyond_the_byte_limit() {
     for (count, is_lossy) in [(200, false), (1_000, true)] {
         (0..count).for_each(|ticket| publisher.publish(false, b"a", &[0; 20_000], ticket));
         assert_eq!(rig.events(&mut publisher).len() as u64, count);
-        let came = rig.events(&mut subscriber).len() as u64;
+        let events = rig.events(&mut subscriber);
+        assert_eq!(events.last().unwrap() == "dropped [1]", is_lossy);
+        let came = events.iter().filter(|event| event.starts_with("a ")).count() as u64;
         assert_eq!((came < count, came + rig.hub.channels.counts.dropped), (is_lossy, count));
     }
 }

@@ -9,11 +9,12 @@ use protocol::reply::Sink;
 use protocol::resp::RespSink;
 use protocol::{Args, Fail, WRONG_SET};
 use shm::glob::matches;
+use std::collections::HashSet;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 const KINDS: [u8; 3] = *b"cps";
-const SUBSCRIPTIONS_MAX: usize = 10_000;
+const SUBSCRIPTIONS_MAX: usize = 1_000_000;
 /// For the names of all subscriptions of one client of a Sentinel port.
 const SENTINEL_TOPICS_BYTES_MAX: usize = 1024;
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,6 +49,13 @@ impl Connection {
         let added = names.iter().filter(|name| !self.topics[place(kind)].contains(**name));
         let known = self.topics.iter().flatten().map(Vec::len);
         known.chain(added.map(|name| name.len())).sum()
+    }
+
+    /// Repeated names count once.
+    fn has_room_for(&self, kind: u8, names: &Args) -> bool {
+        let room = SUBSCRIPTIONS_MAX - self.topics.iter().map(|names| names.len()).sum::<usize>();
+        let added = names.iter().filter(|name| !self.topics[place(kind)].contains(**name));
+        names.len() <= room || added.collect::<HashSet<_>>().len() <= room
     }
 
     fn listener(&self) -> u32 {
@@ -100,7 +108,7 @@ impl Connection {
             )));
         } else if let Some(flow) = (is_on && uses_hub).then(|| self.reach_hub(cx, row, args)).flatten() {
             return Ok(flow);
-        } else if is_on && self.topics.iter().map(|names| names.len()).sum::<usize>() + args.len() - 1 > SUBSCRIPTIONS_MAX {
+        } else if is_on && !self.has_room_for(kind, &args[1..]) {
             return Err(Fail::err(format!(
                 "a client can have at most {SUBSCRIPTIONS_MAX} subscriptions"
             )));
@@ -271,6 +279,15 @@ pub fn hear_hub(cx: &mut Context, connections: &mut Map<Box<Connection>>, base: 
                 connection.push(&sink.out);
                 if !std::mem::replace(&mut connection.is_due, true) {
                     cx.due.push(connection.id);
+                }
+            }
+        }
+        // As in Redis, a subscriber learns of a loss by the end of its connection.
+        Event::Dropped { clients } => {
+            for id in clients.iter().filter_map(|&client| cx.subscribers.get(&client.into())) {
+                if let Some(connection) = connections.get_mut(id) {
+                    connection.give_up("its queue at the hub has overflowed");
+                    cx.due.push(*id);
                 }
             }
         }

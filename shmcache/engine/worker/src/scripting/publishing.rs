@@ -17,6 +17,8 @@ const REQUEST: u8 = b'r';
 /// One request to the hub carries at most this much, or a single message.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 const BATCH_MESSAGES_MAX: usize = 1_000;
+/// The hub gets another `HUB_TIMEOUT` for each part of this size in a request.
+const BYTES_PER_TIMEOUT: u32 = 2 << 20;
 
 pub struct Publisher {
     pub settings: Arc<Settings>,
@@ -43,6 +45,9 @@ fn exchange(socket: &mut UnixStream, commands: &[Vec<u8>]) -> io::Result<Vec<u8>
     commands.iter().for_each(|command| request.extend_from_slice(command));
     let length = request.len() as u32 - 4;
     request[..4].copy_from_slice(&length.to_le_bytes());
+    let timeout = Some(HUB_TIMEOUT * (1 + length / BYTES_PER_TIMEOUT));
+    socket.set_read_timeout(timeout)?;
+    socket.set_write_timeout(timeout)?;
     socket.write_all(&request)?;
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
@@ -77,11 +82,7 @@ impl Publisher {
                 socket = connect();
             }
         }
-        let limited = socket.and_then(|socket| {
-            socket.set_read_timeout(Some(HUB_TIMEOUT))?;
-            socket.set_write_timeout(Some(HUB_TIMEOUT)).map(|()| socket)
-        });
-        limited.map_err(|_| Fail::err("pub/sub is turned off on this instance, or its hub is not running"))
+        socket.map_err(|_| Fail::err("pub/sub is turned off on this instance, or its hub is not running"))
     }
 
     /// The result of the last command, or the first error.
@@ -108,6 +109,7 @@ impl Publisher {
     }
 
     /// Queues PUBLISH or SPUBLISH, and returns the number of subscribers that the message would reach now.
+    /// Fails if the hub would refuse the message.
     pub fn publish(&mut self, args: &Args) -> Result<Answer, Fail> {
         let bytes = self.pending_bytes + args[1].len() + args[2].len();
         if self.pending.len() >= PUBLISHED_MAX || bytes > PUBLISHED_BYTES_MAX {
@@ -120,7 +122,12 @@ impl Publisher {
         } else {
             b"SHARDRECEIVERS"
         };
-        let receivers = self.inspect(&[b"PUBSUB", question, args[1]])?;
+        let size = args[2].len().to_string();
+        let receivers = match self.inspect(&[b"PUBSUB", question, args[1], size.as_bytes()]) {
+            // The hub of an earlier release takes no size.
+            Err(fail) if fail.code == "ERR" && self.socket.is_some() => self.inspect(&[b"PUBSUB", question, args[1]]),
+            answer => answer,
+        }?;
         self.pending.push(encode(args));
         self.pending_bytes = bytes;
         Ok(receivers)
