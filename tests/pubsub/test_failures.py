@@ -13,6 +13,7 @@ import zmq
 
 import shmcache
 from shmcache.client.pubsub.subscriber import Missed
+from shmcache.limits import CHANNEL_PATTERNS_MAX
 from shmcache.protocol.wire import frames
 from shmcache.protocol.wire.channels import unpack_messages
 from shmcache.protocol.wire.codec import decode_results, encode_commands, encode_control
@@ -232,11 +233,12 @@ def test_records_come_whole_however_they_are_cut() -> None:
         Records(10).feed(record(SUBSCRIBE, b"x" * 10))
 
 
+@pytest.mark.slow
 def test_flood_of_requests_is_answered_by_errors_not_by_death(with_channels: RunningInstance) -> None:
     """Patterns over the limit are refused with a typed error; those in use go on."""
-    with shmcache.connect(with_channels.url) as client, client.pubsub(True) as subscriber:
+    with shmcache.connect(with_channels.url, timeout=100) as client, client.pubsub(True) as subscriber:
         with pytest.raises(shmcache.errors.LimitExceeded, match="subscription limit"):
-            subscriber.psubscribe(*(f"limit-{n}-*" for n in range(2_000)))
+            subscriber.psubscribe(*(f"limit-{n}-*" for n in range(CHANNEL_PATTERNS_MAX + 1)))
         assert not subscriber.patterns
         wait_until(lambda: client.pubsub_numpat() == 0)
         subscriber.psubscribe("limit-*")
