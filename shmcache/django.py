@@ -54,7 +54,12 @@ def _is_session(key: object) -> bool:
 
 
 def _is_test_command() -> bool:
-    """`manage.py test` loads the applications before it sets up the test environment."""
+    """`manage.py test` and pytest-django load the applications before they set up the test environment."""
+    # A site may import pytest-django too. A running pytest loads our plugin, and since 8.2 sets the variable.
+    is_pytest = "shmcache.pytest_plugin" in sys.modules or "PYTEST_VERSION" in os.environ
+    # During a test, `_is_in_tests` knows whether pytest-django manages this project.
+    if is_pytest and "pytest_django.plugin" in sys.modules and "PYTEST_CURRENT_TEST" not in os.environ:
+        return True
     return sys.argv[1:2] == ["test"] and "django.core.management" in sys.modules
 
 

@@ -1,7 +1,7 @@
 """redis-py with shared-memory reads: `from shmcache.redis import Redis` (docs/guides/local-reads.md)."""
 
 import contextlib
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 try:
     import redis
@@ -9,6 +9,7 @@ except ImportError as error:
     raise ImportError("shmcache.redis needs redis-py: pip install redis") from error
 
 from .._engine import LOCAL_READS
+from .isolation import refuse_if_isolated
 from .permits import GREETING, LocalReads, attach, is_greeting_due, local_reads, read
 
 __all__ = ["LocalReads", "Redis", "from_url"]
@@ -20,6 +21,7 @@ class Redis(redis.Redis):
     def execute_command(self, *args: Any, **options: Any) -> Any:
         if args[0] in LOCAL_READS and (reply := read(self, "_sock", args, options)) is not NotImplemented:
             return reply
+        refuse_if_isolated()
         return super().execute_command(*args, **options)  # type: ignore[no-untyped-call]
 
     def _send_command_parse_response(self, conn: Any, command_name: Any, *args: Any, **options: Any) -> Any:
@@ -34,6 +36,13 @@ class Redis(redis.Redis):
                     line = b""
                 attach(conn, "_sock", line)
         return reply
+
+    # Type checkers keep redis-py's signature.
+    if not TYPE_CHECKING:
+
+        def pipeline(self, *args, **kwargs):
+            refuse_if_isolated()
+            return super().pipeline(*args, **kwargs)
 
     def local_reads(self) -> LocalReads:
         """How the reads of the pool's idle connections were answered."""

@@ -1,11 +1,12 @@
 """`redis.asyncio` with shared-memory reads: `from shmcache.redis.asyncio import Redis`."""
 
 import contextlib
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import redis.asyncio
 
 from .._engine import LOCAL_READS
+from .isolation import refuse_if_isolated
 from .permits import GREETING, LocalReads, attach, is_greeting_due, local_reads, read
 
 __all__ = ["LocalReads", "Redis", "from_url"]
@@ -23,6 +24,7 @@ class Redis(redis.asyncio.Redis):
             reply = read(self, "_writer", args, options)
             if reply is not NotImplemented:
                 return await reply if hasattr(reply, "__await__") else reply
+        refuse_if_isolated()
         return await super().execute_command(*args, **options)  # type: ignore[no-untyped-call]
 
     async def _send_command_parse_response(
@@ -39,6 +41,13 @@ class Redis(redis.asyncio.Redis):
                     line = b""
                 attach(conn, "_writer", line)
         return reply
+
+    # Type checkers keep redis-py's signature.
+    if not TYPE_CHECKING:
+
+        def pipeline(self, *args, **kwargs):
+            refuse_if_isolated()
+            return super().pipeline(*args, **kwargs)
 
     def local_reads(self) -> LocalReads:
         """How the reads of the pool's idle connections were answered."""
