@@ -130,6 +130,8 @@ class Rules:
     """The load uses objects that end with the call, so the caller itself refreshes a stale value."""
     ttl_of: Callable[[Any], int | None] | None = None
     """Gives each value its TTL in milliseconds. `ttl_ms` is then 0."""
+    times_out: bool = True
+    """After twice `load_timeout_ms` a waiter gets CacheTimeout. False: it loads for itself."""
 
     def _restore(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
@@ -146,6 +148,7 @@ class Rules:
             milliseconds(options.get("stale", 0), "stale"),
             tag_keys(options.get("tags", ()), prefix),
             milliseconds(options.get("load_timeout", LOAD_TIMEOUT_S), "load_timeout", 0.001, LOAD_TIMEOUT_S_MAX),
+            times_out="load_timeout" in options,
         )
 
     @classmethod

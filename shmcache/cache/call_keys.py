@@ -2,6 +2,7 @@
 
 Keys keep the form that earlier releases gave them. What that form omits is collected as `details` for the
 call's fingerprint: the order of a dict, attributes that are not dataclass fields, the code of a function.
+A Django model always has the key that it had there right after it was fetched.
 """
 
 import contextlib
@@ -10,6 +11,7 @@ import inspect
 import io
 import os
 import pickle
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
@@ -28,11 +30,13 @@ from ..limits import FINGERPRINT_CACHE_ENTRIES
 from .encoding import packing
 from .fingerprints.bytecode import digest, facts_of
 from .fingerprints.contents import Describer, is_native, namespace_of
+from .fingerprints.django_state import MODELS_MODULE, split_model
 from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
 from .fingerprints.sources import file_of, is_application, module_name
 from .fingerprints.watches import on_expiry
+from .loading.lazy_arguments import LazyArguments
 
 Arguments = tuple[Any, ...]
 """A value for each parameter."""
@@ -126,15 +130,37 @@ class _KeyPickler(pickle.Pickler):
         return None
 
 
+class _ModelPickler(_KeyPickler):
+    """Leaves out what a Django model holds besides its fields."""
+
+    base: type
+    lazy: LazyArguments
+    omitted: list[object]
+
+    def reducer_override(self, value: Any) -> Any:
+        if not issubclass(type(value), self.base):
+            return NotImplemented
+        self.lazy.has_models = True
+        reduced, rest = split_model(value)
+        if rest:
+            self.omitted.append((value, rest))
+        return reduced
+
+
 class Speller:
     """Writes the arguments of one function as text."""
 
     def __init__(
-        self, package: str = "", sentinels: Mapping[str, object] | None = None, example: str = ""
+        self,
+        package: str = "",
+        sentinels: Mapping[str, object] | None = None,
+        example: str = "",
+        lazy: LazyArguments | None = None,
     ) -> None:
         """`package`: see `Describer`. `sentinels`: plain `object()`s by their variable names. `example`: a
-        key pattern for error messages.
+        key pattern for error messages. Without `lazy`, all of a model is in its key, as in earlier releases.
         """
+        self._lazy = lazy
         self.package, self._sentinels, self._example = package, sentinels or {}, example
 
     def arguments(self, arguments: Arguments, details: Details) -> str:
@@ -212,10 +238,8 @@ class Speller:
             if type(value) is memoryview or hasattr(value, "__dict__"):
                 details.append(self.described(value))
             return packed
-        pickler = _KeyPickler(file := io.BytesIO(), 5)
-        pickler.speller, pickler.details = self, details
         try:
-            pickler.dump(value)
+            return self._pickled(value, details)
         except Exception as error:
             if not isinstance(error, RecursionError) and is_interrupt(error):
                 raise
@@ -230,7 +254,26 @@ class Speller:
                 "if it does not affect the result. Otherwise pass a key with all parameters, and replace "
                 f'this one by an attribute that identifies it: key="{self._example}"'
             ) from error
-        return file.getvalue()
+
+    def _pickled(self, value: object, details: Details) -> bytes:
+        file = io.BytesIO()
+        omitted: list[object] = []
+        if lazy := self._lazy:
+            lazy.has_objects = True
+        if lazy and (base := getattr(sys.modules.get(MODELS_MODULE), "Model", None)):
+            pickler: Any = _ModelPickler(file, 5)
+            pickler.base, pickler.lazy, pickler.omitted = base, lazy, omitted
+        else:
+            pickler = _KeyPickler(file, 5)
+        pickler.speller, pickler.details = self, details
+        pickler.dump(value)
+        content = file.getvalue()
+        if omitted:
+            # Related models extend the list. The pickler remembers each, so cycles end.
+            for part in omitted:
+                pickler.dump(part)
+            details.append(digest(file.getvalue()))
+        return content
 
     def described(self, value: object) -> str:
         """All of a value. Where only its identity tells an object apart, a name or number stands for that."""

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_ARGUMENT_CHARACTERS_MAX
@@ -18,6 +18,8 @@ from .fingerprints.functions import definition_digest, fingerprint_of
 from .fingerprints.tracking import Locator
 from .fingerprints.watches import on_expiry
 from .key_patterns import Pattern, has_mask, hides_value, refuse_address
+from .loading.lazy_arguments import LazyArguments
+from .loading.reuse import masked
 from .signatures import Signature
 
 Warn = Callable[[str, object, float], None]
@@ -43,23 +45,35 @@ def _abbreviates(kind: type) -> bool:
     return is_record or is_array or kind in _CONTAINERS
 
 
+def _extended(mask: int, text: str, fingerprint: bytes) -> bytes:
+    """The mask of the options stays outside the hash."""
+    return masked(fingerprint_of(text, masked(fingerprint, mask)), mask)
+
+
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
-def _refined(fingerprint: bytes, package: str, *details: Any) -> bytes:
+def _refined(fingerprint: bytes, mask: int, package: str, *details: Any) -> bytes:
     """For short details that many calls have in common: classes, lengths and names."""
     texts = [definition_digest(one, None, package) if isinstance(one, type) else one for one in details]
-    return fingerprint_of(repr(texts), fingerprint)
+    return _extended(mask, repr(texts), fingerprint)
 
 
 on_expiry(_refined.cache_clear)
 
 
 def locator_of(
-    signature: Signature, name: str, fingerprint: bytes, *, is_lenient: bool, warn: Warn
+    signature: Signature,
+    name: str,
+    fingerprint: bytes,
+    *,
+    is_lenient: bool,
+    warn: Warn,
+    mask: int,
+    lazy: LazyArguments | None,
 ) -> Locator:
     """`name` starts the keys. `is_lenient`: a wrapper may take other arguments than its signature shows."""
     if signature.ignored:
         fingerprint = fingerprint_of(repr(sorted(map(str, signature.ignored))), fingerprint)
-    locate = _plain_locator(signature, _Builder(signature, name, fingerprint, warn), is_lenient)
+    locate = _plain_locator(signature, _Builder(signature, name, fingerprint, warn, mask, lazy), is_lenient)
     if not signature.hashes_key:
         return locate
     start = name
@@ -86,11 +100,19 @@ def _plain_locator(signature: Signature, builder: "_Builder", is_lenient: bool) 
 
 
 class _Builder:
-    def __init__(self, signature: Signature, name: str, fingerprint: bytes, warn: Warn) -> None:
-        self._warn = warn
-        self._signature, self._name, self._fingerprint = signature, name, fingerprint
+    def __init__(
+        self,
+        signature: Signature,
+        name: str,
+        fingerprint: bytes,
+        warn: Warn,
+        mask: int,
+        lazy: LazyArguments | None,
+    ) -> None:
+        self._warn, self._mask, self._extended = warn, mask, partial(_extended, mask)
+        self._signature, self._name, self._fingerprint = signature, name, masked(fingerprint, mask)
         self._parameters, self._package = list(signature.signature.parameters.values()), signature.package
-        self._speller = Speller(signature.package, signature.sentinels, signature.example_key)
+        self._speller = Speller(signature.package, signature.sentinels, signature.example_key, lazy)
 
     def _hidden(self, value: object) -> str:
         """A digest of a value that its key does not show. The key stays, for `cache.delete`."""
@@ -110,22 +132,22 @@ class _Builder:
         names = [one.name for one in self._parameters if one.kind < one.VAR_POSITIONAL]
         given = [*zip([*names, *range(len(names), len(args))], args, strict=False), *kwargs.items()]
         objects = [value for name, value in given if name not in ignored and not is_plain_data(value)]
-        return fingerprint_of(self._hidden(objects), self._base(args)) if objects else self._base(args)
+        return self._extended(self._hidden(objects), self._base(args)) if objects else self._base(args)
 
     def _locate(self, arguments: Arguments, base: bytes = b"") -> tuple[str, bytes]:
         """For arguments of any type."""
         details: Details = []
         text, base = self._speller.arguments(arguments, details), base or self._fingerprint
         if len(text) > MEMO_ARGUMENT_CHARACTERS_MAX:
-            return f"{self._name}#{digest(text)}", fingerprint_of(repr(details), base) if any(
+            return f"{self._name}#{digest(text)}", self._extended(repr(details), base) if any(
                 details
             ) else base
-        return self._name + text, _refined(base, "", *details) if any(details) else base
+        return self._name + text, _refined(base, self._mask, "", *details) if any(details) else base
 
     def _base(self, arguments: Arguments) -> bytes:
         """For a call whose key may lack its `self`."""
         if self._signature.is_method and arguments:
-            return _refined(self._fingerprint, self._package, _owner(arguments[0]))
+            return _refined(self._fingerprint, self._mask, self._package, _owner(arguments[0]))
         return self._fingerprint
 
     def by_arguments(self) -> Locator:
@@ -186,7 +208,8 @@ class _Builder:
                 f"$kind if ($kind := $type($value{n})) in $simple else $detail($value{n}, $text{n})"
             )
             details += [f"$len($text{n})"] if n else []
-        body = f"({' + '.join([*pieces, '$end'])}, $refined($fingerprint, $package, {', '.join(details)}))"
+        refined = f"$refined($fingerprint, {self._mask}, $package, {', '.join(details)})"
+        body = f"({' + '.join([*pieces, '$end'])}, {refined})"
         return self._signature.compiled(
             body, fingerprint=self._fingerprint, package=self._package, **names, **_NAMES
         )
@@ -215,9 +238,9 @@ class _Builder:
                 kept = {name: value for name, value in kwargs.items() if name not in signature.ignored}
                 return self._locate(("*", args, "**", kept))
             if omits_unknown:
-                return found[0], fingerprint_of(self._speller.described((args, *kwargs)), found[1])
+                return found[0], self._extended(self._speller.described((args, *kwargs)), found[1])
             if spelling_counts and (kwargs or len(args) != count):
-                return found[0], _refined(found[1], "", len(args), *kwargs)
+                return found[0], _refined(found[1], self._mask, "", len(args), *kwargs)
             return found
 
         return locate_wrapped

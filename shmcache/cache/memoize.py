@@ -27,7 +27,9 @@ from .fingerprints.functions import Function
 from .fingerprints.isolation import Doubles, private_key, shared_key
 from .fingerprints.tracking import Identity, Locator, Tracker
 from .loading.handover import Handover
+from .loading.lazy_arguments import LazyArguments
 from .loading.loads import compute, recompute
+from .loading.reuse import Reuse, options_mask
 from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
@@ -158,6 +160,8 @@ class _Plan(NamedTuple):
     is_async: bool
     has_closures: bool
     """Whether other closures or wrappers may have the same name."""
+    mask: int = 0
+    """See `options_mask`."""
 
 
 def _isolated_key(state: State, key: str) -> str:
@@ -179,7 +183,11 @@ class Memo:
         """`resolve` is called at the first use, and when a global variable that counts has changed."""
         self._cache, self._function, self._plan = cache, function, plan
         self._driver = (cache._loops if plan.is_async else cache._threads).driver
-        make_locator = partial(locator_of, plan.signature, is_lenient=not plan.tags, warn=cache._state.warn)
+        self._lazy = LazyArguments()
+        self._locator_of = partial(
+            locator_of, plan.signature, is_lenient=not plan.tags, warn=cache._state.warn
+        )
+        make_locator = partial(self._locator_of, mask=plan.mask, lazy=self._lazy)
         self._tracker = Tracker(resolve, make_locator, partial(_isolated_key, cache._state), find_doubles)
         signature = plan.signature
         self._tags = [signature.pattern(tag) for tag in plan.tags]
@@ -218,27 +226,43 @@ class Memo:
         """On results whose key has a suffix, so `delete` of any closure in any process reaches them."""
         return tag_key(digest(shared_key(self._plain_key(key)), 8), self.state.prefix)
 
-    def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
+    def _after_load(
+        self, key: str, fingerprint: bytes, args: Any, kwargs: Any
+    ) -> Callable[[bool], bool] | None:
+        """For `Rules.may_store`."""
+        guard = self._tracker.guard(args, kwargs)
+        if not self._lazy.has_objects or (locate := self._tracker.frozen_locator(args, kwargs)) is None:
+            return guard
+
+        def may_store(is_background: bool) -> bool:
+            # During a background refresh the caller may change the arguments itself.
+            if not is_background:
+                self._lazy.note(key, fingerprint, locate, args, kwargs)
+            return guard is None or guard(is_background)
+
+        return may_store
+
+    def _rules(self, key: str, fingerprint: bytes, args: Any, kwargs: Any) -> Rules:
         prefix, arguments = self.state.prefix, self._bind(*args, **kwargs) if self._bind else ()
         own = tag_key(self._own_tag, prefix)
         tags = [own, *tag_keys([tag.format(arguments) for tag in self._tags], prefix)]
         if self._plain_key(key) != key:
             tags.append(self._call_tag(key))
-        return replace(
-            self._plan.rules, tags=tuple(tags), function_tag=own, may_store=self._tracker.guard(args, kwargs)
-        )
+        may_store = self._after_load(key, fingerprint, args, kwargs)
+        return replace(self._plan.rules, tags=tuple(tags), function_tag=own, may_store=may_store)
 
     def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:
         if self._tracker.needs_new_locator():
             (key, fingerprint), fetched = self._locate_first(*args, **kwargs), UNSURE
-        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
+        load, rules = partial(self._function, *args, **kwargs), self._rules(key, fingerprint, args, kwargs)
         if rules.stale_ms and self._plan.signature.borrows(args, kwargs):
             rules = replace(rules, refreshes_inline=True)
-        # Other fingerprints are expected if global variables count, and no other function has a default key.
+        # Other fingerprints are expected if values or models count, and no other function has a default key.
         warns = shared_key(key) == key and (
-            self._plan.signature.key is not None or not self._tracker.has_values
+            self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
         )
-        store = Store(self._driver, fingerprint, warns=warns)
+        former = self._lazy.former_fingerprints.get((key, fingerprint), fingerprint)
+        store = Store(self._driver, fingerprint, warns=warns, reuse=Reuse(rules, (fingerprint, former)))
         return Handover(compute(store, key, fetched, load, rules, hands_over=True))
 
     def checked(self, result: Any) -> Any:
@@ -253,25 +277,36 @@ class Memo:
             plain = [] if self._plain_key(key) == key else [self.state.name(self._plain_key(key))]
             await Store(self._driver).delete([self._call_tag(key), *plain])
 
+    def _other_keys(self, key: str, args: Any, kwargs: Any) -> set[str]:
+        """The call's keys before it has changed its arguments, and in earlier releases."""
+        keys = {self._lazy.former_keys.get(key, key)}
+        if self._lazy.has_models:
+            keys.add(self._locator_of(self._tracker.name, b"", mask=0, lazy=None)(*args, **kwargs)[0])
+        return keys - {key, shared_key(key)}
+
+    async def _delete(self, keys: set[str]) -> bool:
+        for key in keys:
+            await self._delete_other_closures(key)
+        return bool(keys and await Store(self._driver).delete_many(keys))
+
     def key(self, /, *args: Any, **kwargs: Any) -> str:
         if self.is_outdated and self.is_outdated():
             self.renew_locator()
         return self.locate(*args, **kwargs)[0]
 
     def delete(self, /, *args: Any, **kwargs: Any) -> Any:
-        async def delete(key: str) -> bool:
-            await self._delete_other_closures(key)
-            return await Store(self._driver).delete_one(key)
-
-        return self._finish(delete(self.key(*args, **kwargs)))
+        key = self.key(*args, **kwargs)
+        return self._finish(self._delete({key, *self._other_keys(key, args, kwargs)}))
 
     def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
         key, fingerprint = self._locate_first(*args, **kwargs)
-        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
+        load, rules = partial(self._function, *args, **kwargs), self._rules(key, fingerprint, args, kwargs)
+        others = self._other_keys(key, args, kwargs)
 
         async def refresh() -> Any:
             try:
                 await self._delete_other_closures(key)
+                await self._delete(others)
             except ShmcacheError as error:
                 self.state.warn("results of other closures of a function were not deleted", error)
             return await recompute(Store(self._driver, fingerprint), key, load, rules)
@@ -346,7 +381,8 @@ def memoized(
     tags = load_options["tags"] = listed(options.get("tags", ()), "tags")
     is_plain = inspect.isfunction(function) and not function.__closure__ and not signature.is_wrapped
     rules, is_async = cache._state.rules(ttl, load_options), inspect.iscoroutinefunction(function)
-    plan = _Plan(signature, rules, tags, is_async, has_closures=key is None and not is_plain)
+    mask = options_mask(ttl, rules, tags)
+    plan = _Plan(signature, rules, tags, is_async, has_closures=key is None and not is_plain, mask=mask)
     described = _described(cache._state, function, signature, version)
     find_doubles = partial(described.doubles, omits_arguments=key is not None or bool(signature.ignored))
     memo = Memo(cache, function, plan, _resolver(cache._state, described, plan), find_doubles)

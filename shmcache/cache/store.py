@@ -16,6 +16,7 @@ from .drivers import Driver, failed_at, run
 from .encoding import reserved
 from .encoding.values import Envelope, Generations, envelope_of
 from .fingerprints.isolation import private_twins
+from .loading.reuse import Reuse
 from .near import note_sent
 from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
@@ -38,6 +39,14 @@ class Entry(NamedTuple):
     """MISSING also if one of its tags was deleted, or it cannot be decoded."""
     envelope: Envelope = Envelope()
     now_ms: Callable[[], int] = system_ms
+    objection: str = ""
+    """Why a stored value counts as missing."""
+
+    @property
+    def miss_reason(self) -> str:
+        if self.value is not MISSING:
+            return "the value is stale"
+        return self.objection or "no value was found: it was never stored, has expired, was evicted or deleted, or the server is down"
 
     def is_usable(self, stale_ms: int = 0) -> bool:
         """Whether it is fresh, or has been stale for less than this."""
@@ -46,11 +55,11 @@ class Entry(NamedTuple):
 
 
 class Store:
-    def __init__(self, driver: Driver, fingerprint: bytes | None = None, *, warns: bool = True) -> None:
+    def __init__(self, driver: Driver, fingerprint: bytes | None = None, *, warns: bool = True, reuse: Reuse | None = None) -> None:
         """`fingerprint` is written with each value. A value with another fingerprint is read as missing,
-        and logged if `warns`.
+        and logged if `warns`, unless `reuse` accepts it.
         """
-        self._warns = warns
+        self._warns, self._reuse = warns, reuse
         self.driver, self.state, self.fingerprint = driver, driver.state, fingerprint
         self._reserved = tuple(self.state.prefix + start for start in reserved.STARTS)
 
@@ -99,13 +108,17 @@ class Store:
         standing = set(zip(tags, generations, strict=True))
         entries = []
         for name, one, envelope in zip(names, found, envelopes, strict=True):
-            value = MISSING
+            value, objection, stored = MISSING, "", envelope.fingerprint
             if one and name.startswith(self._reserved):
                 reserved.refuse_reserved(self._key(name), one[0])
-            if self.fingerprint and envelope.fingerprint not in (None, self.fingerprint):
+            other = stored if self.fingerprint and stored != self.fingerprint else None
+            if other and not (self._reuse and self._reuse.is_same_call(other)):
+                objection = "the value has another fingerprint: code, settings, captured values, project or the state of an argument differ"
                 if self._warns:
                     self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
-            elif one and standing.issuperset(envelope.tags):
+            elif not standing.issuperset(envelope.tags):
+                objection = "one of the value's tags was deleted or evicted, or cache_clear() was called"
+            elif one:
                 try:
                     value = codec.decode(name, one[0])
                 except Exception as error:
@@ -113,7 +126,10 @@ class Store:
                         raise
                     self.state.counts["refused"] += 1
                     self.state.warn("a value cannot be read, and counts as missing", (name, error))
-            entries.append(Entry(one[1] if one else 0, value, envelope, self.state.now_ms))
+                    objection = "the value cannot be decoded"
+                if other and self._reuse and not objection:
+                    objection = await self._reuse.objection(self.driver, name, one[1], envelope, value)
+            entries.append(Entry(one[1] if one else 0, MISSING if objection else value, envelope, self.state.now_ms, objection))
             if self.state.near:
                 self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec, self.driver.owners)
         return entries

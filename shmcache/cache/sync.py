@@ -80,8 +80,8 @@ class Cache(BaseCache):
         * `tags`: see `delete_tag`.
         * `load_timeout`: seconds after which the next waiter loads too; 30 by default.
 
-        Waiters get CacheTimeout after twice `load_timeout`. If the load raises, they get a LoadFailed that is
-        also an instance of the original class, if that can be rebuilt.
+        After twice that time a waiter loads for itself, or gets CacheTimeout if `load_timeout` was given. If the
+        load raises, waiters get a LoadFailed that is also an instance of the original class, if that can be rebuilt.
         """
         value: _Value = self._state.fetch(key)
         if value is MISSING or value is UNSURE:

@@ -122,6 +122,35 @@ def test_a_waiter_gives_up(cache, client, prefix):
         cache.get_or_compute("k", never, load_timeout=0.05)
 
 
+@pytest.fixture
+def short_default_timeout(monkeypatch):
+    monkeypatch.setattr("shmcache.cache.arguments.LOAD_TIMEOUT_S", 0.02)
+
+
+def test_by_default_a_waiter_loads_in_the_end(cache, client, prefix, caplog, short_default_timeout):
+    """Without a lease it would not notice a deletion, so it stores nothing."""
+    for key in ("k", "k1", "k2", "k3"):
+        client.execute_command("LEASE", prefix + key, "other", 600_000)
+    assert (cache.get_or_compute("k", lambda: 1), cache.get("k")) == (1, None)
+    assert "load_timeout" in caplog.text
+    sizes = []
+    values = cache.get_or_compute_many([1, 2, 3], lambda ids: sizes.append(len(ids)) or ids, key="k{}")
+    assert (values, sizes) == ({1: 1, 2: 2, 3: 3}, [1, 2])
+
+
+def test_all_callers_of_a_long_step_get_its_result(local, short_default_timeout):
+    everyone = threading.Barrier(6)
+
+    @local.memoize(ignore=["everyone"])
+    def step():
+        everyone.wait(30)
+        return "done"
+
+    with ThreadPoolExecutor(6) as pool:
+        assert list(pool.map(lambda _: step(), range(6))) == ["done"] * 6
+    assert local.get(step.key()) == "done"
+
+
 @pytest.mark.needs_server
 def test_a_remote_lease_is_renewed(instance, prefix):
     with shmcache.Cache(instance.tcp, prefix=prefix) as cache:

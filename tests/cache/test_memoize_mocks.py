@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import importlib
+import os
 import subprocess
 import sys
 import threading
@@ -62,6 +63,15 @@ def slow():
     return fetch()
 
 wait = lambda: None
+VARIABLE = "SHOP_REGION"
+
+@cache.memoize(key="option:{{name}}")
+def option(name):
+    return OPTIONS.get(name), os.getenv(VARIABLE)
+
+@cache.memoize(key="expanded")
+def expanded():
+    return os.path.expandvars("in $SHOP_REGION")
 """
 
 
@@ -131,6 +141,80 @@ def test_a_patched_call_shares_nothing(shop, local, name, is_called_before):
         assert local.get("price:a") == (shared if is_shared else shop.price.__wrapped__("a"))
     assert (shop.price("a"), local.get("price:a")) == (real, real)
     assert shop.price.cache_info().hits == 1 + (is_called_before and is_shared)
+
+
+@pytest.fixture
+def region():
+    """A variable that no patcher has set."""
+    os.environ["SHOP_REGION"] = "real"
+    yield
+    del os.environ["SHOP_REGION"]
+
+
+@contextlib.contextmanager
+def edited_environment(edit):
+    with mock.patch.dict(os.environ):
+        edit()
+        yield
+
+
+ITEM_PATCHES = {
+    "cleared environment": lambda shop: mock.patch.dict(os.environ, clear=True),
+    "variable in a constant": lambda shop: mock.patch.dict(os.environ, SHOP_REGION="fake"),
+    "removed in the block": lambda shop: edited_environment(lambda: os.environ.pop("SHOP_REGION")),
+    "set in the block": lambda shop: edited_environment(lambda: os.environ.update(SHOP_REGION="fake")),
+    "cleared dict": lambda shop: mock.patch.dict(shop.OPTIONS, clear=True),
+    "key in an argument": lambda shop: mock.patch.dict(shop.OPTIONS, fee=2),
+    "monkeypatch delitem": lambda shop: monkeypatched("delitem", shop.OPTIONS, "fee"),
+}
+
+
+@pytest.mark.needs_server
+@pytest.mark.parametrize("name", ITEM_PATCHES)
+def test_a_call_with_patched_items_shares_nothing(shop, local, region, name):
+    patcher = ITEM_PATCHES[name](shop)
+    with patcher:
+        assert shop.option("fee") == shop.option("fee") != (1, "real")
+        assert (local.get("option:fee"), shop.option.cache_info().hits) == (None, 1)
+    assert shop.option("fee") == local.get("option:fee") == (1, "real")
+
+
+def test_a_cleared_environment_counts_for_code_that_names_no_variable(shop, region):
+    with mock.patch.dict(os.environ, clear=True):
+        assert shop.expanded() == "in $SHOP_REGION"
+    assert shop.expanded() == "in real"
+
+
+def test_a_clearing_patch_does_not_count_after_its_end(shop, local):
+    patcher = mock.patch.dict(os.environ, clear=True)
+    with mock.patch.dict(os.environ, SHOP_OTHER="1"), patcher:
+        shop.price("a")
+    assert shop.price("a") == local.get("price:a")
+    assert shop.price.cache_info().hits == 0
+
+
+MOCKS = {
+    "plain": mock.Mock,
+    "magic": mock.MagicMock,
+    "async": mock.AsyncMock,
+    "spec": lambda: mock.MagicMock(spec=dict),
+    "autospec": lambda: mock.create_autospec(FakeDatabase, instance=True),
+    "nested": lambda: {"rows": [mock.MagicMock()]},
+}
+
+
+@pytest.mark.parametrize("kind", MOCKS)
+def test_a_result_that_is_a_mock_is_returned(shop, kind):
+    result = MOCKS[kind]()
+    with mock.patch("shop.fetch", return_value=result), mock.patch("shop.download", return_value=result):
+        assert shop.user(shop.db) is asyncio.run(shop.page()) is result
+    assert shop.user(shop.db) == "real"
+
+
+def test_a_loader_can_return_a_mock(cache):
+    result = mock.Mock()
+    assert cache.get_or_compute("k", lambda: result) is result
+    assert cache.get_or_compute("k", lambda: 1) == 1
 
 
 def test_each_activation_of_a_patch_has_its_own_results(shop):

@@ -172,6 +172,29 @@ if __name__ == "__main__":
     assert output(sys.executable, tmp_path / "main.py", instance.url, prefix) == ["True", "True 832040 0"]
 
 
+@pytest.mark.slow
+@pytest.mark.needs_server
+def test_a_joblib_worker_returns_an_object_of_a_script_s_class(instance, prefix, tmp_path):
+    (tmp_path / "main.py").write_text("""
+import dataclasses, sys, joblib, shmcache
+cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], pickle="secret", when_down="raise", timeout=30)
+
+@dataclasses.dataclass
+class Score:
+    value: int
+
+@cache.memoize
+def doubled(score):
+    return Score(2 * score.value)
+
+doubled(Score(1))
+print(joblib.Parallel(2)(joblib.delayed(doubled)(Score(n)) for n in (1, 2, 2)))
+print(doubled(Score(1)), doubled.cache_info().hits)
+""")
+    lines = output(sys.executable, tmp_path / "main.py", instance.url, prefix)
+    assert lines == ["[Score(value=2), Score(value=4), Score(value=4)]", "Score(value=2) 1"]
+
+
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
 @pytest.mark.parametrize("release", cases("2663ed6"))

@@ -14,7 +14,7 @@ _readable: set[tuple[type, type]] = set()
 
 
 class Unreadable(DataError):
-    """Pickle can write the value, but cannot load it again."""
+    """Pickle could not load the value again. A load returns such a value without storing it."""
 
 
 def check_readable(payload: bytes, outer: type, inner: type) -> None:

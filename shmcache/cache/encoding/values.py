@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ... import _engine
 from ...errors import DataError
+from ..fingerprints.doubles import is_mock
 from . import packing, pickles, records
 from .pickle_keys import REMEDY
 from .tables import table_bytes, table_in
@@ -89,11 +90,12 @@ def _payload(value: Any) -> tuple[int, Any, Shape | None]:
     return _engine.VALUE_MSGPACK, packing.pack(value, expands=False), None
 
 
-def _advice(error: Exception) -> str:
+def _refusal(value: object, error: Exception) -> DataError:
     """For an error of `pickle.dumps`. Before Python 3.14 a local class raises AttributeError."""
+    text = f"cannot store a {type(value).__qualname__}: {error}"
     if isinstance(error, pickle.PicklingError | AttributeError):
-        return ". Pickle finds classes and functions by name: define them at the top level of a module"
-    return ". Store plain data instead, such as a dict of the fields that you need"
+        return pickles.Unreadable(f"{text}. Pickle finds classes and functions by name: define them at the top level of a module")
+    return DataError(f"{text}. Store plain data instead, such as a dict of the fields that you need")
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +141,7 @@ class Codec:
 
     def _pickled(self, value: object, item: object) -> bytes:
         if not self.secrets and not self.is_private():
-            raise DataError(
+            raise (pickles.Unreadable if is_mock(item) else DataError)(
                 f"{packing.place_of(item, value)} is a {type(item).__qualname__}, which needs pickle, and "
                 f"other users can write to this instance: {REMEDY}; or pass Cache(pickle=[key])"
             ) from None
@@ -148,7 +150,7 @@ class Codec:
         except Exception as error:
             if _engine.is_interrupt(error):
                 raise
-            raise DataError(f"cannot store a {type(value).__qualname__}: {error}{_advice(error)}") from error
+            raise _refusal(value, error) from error
         if self.checks_pickles:
             pickles.check_readable(payload, type(value), type(item))
         return payload

@@ -8,6 +8,7 @@ watches     notices that a variable has changed since a fingerprint was computed
 tracking    computes a memoized function's fingerprint again when that has happened
 doubles     the mocks and patches of this process; `isolation` keeps their results private
 identities  numbers that tell apart objects whose contents do not
+django_state  Django's settings, and what a model holds besides its fields
 bytecode    facts about a code object
 sources     facts about a module's source file
 """

@@ -4,6 +4,7 @@ Neither library lists its active patches, so their patchers are found through th
 """
 
 import gc
+import os
 import sys
 import weakref
 from collections.abc import Iterator
@@ -14,6 +15,8 @@ _MOCK_MODULES: Final = ("unittest.mock", "mock.mock")
 _MONKEYPATCH_MODULE: Final = "_pytest.monkeypatch"
 _CLASSES: Final = ("NonCallableMock", "_patch", "_patch_dict")
 _YOUNG_GENERATIONS: Final = (0, 1)
+EVERYTHING: Final = object()
+"""The name of a patch that any code may notice."""
 
 
 def has_mock_library() -> bool:
@@ -122,6 +125,8 @@ class Patch(NamedTuple):
     """The top-level package of the module or class that has the attribute."""
     mark: object
     """An object that only this activation of the patch has."""
+    mapping: object = None
+    """The dict that has the item."""
 
 
 def _package(target: Any) -> str:
@@ -131,8 +136,28 @@ def _package(target: Any) -> str:
 
 
 def _differ(one: object, other: object) -> bool:
-    """`os.environ` returns a new str each time."""
+    """A mapping may return a new str each time."""
     return one != other if type(one) is type(other) is str else one is not other
+
+
+def _dict_patches(patchers: list[Any]) -> Iterator[Patch]:
+    """A patcher keeps the original items after its end, so only a difference shows that it is active."""
+    environment: dict[str, str] | None = None
+    for patcher in patchers:
+        original, mapping = getattr(patcher, "_original", None), getattr(patcher, "in_dict", None)
+        if original is None or mapping is None or not hasattr(mapping, "get"):
+            continue
+        if mapping is os.environ:
+            environment = environment or os.environ.copy()
+            names = {name for name, _ in original.items() ^ environment.items()}
+            cleared = original.keys() - patcher.values.keys() if patcher.clear else set()
+            # A test may set a few of them again, and a fixture may remove a few after the patch has ended.
+            if 2 * len(cleared - environment.keys()) > len(cleared):
+                names = {EVERYTHING}
+        else:
+            names = {name for name in list(patcher.values) if _differ(mapping.get(name), original.get(name))}
+            names |= set(original).difference(mapping)
+        yield from (Patch(name, "", original, mapping) for name in names)
 
 
 def active_patches() -> Iterator[Patch]:
@@ -140,17 +165,10 @@ def active_patches() -> Iterator[Patch]:
         for state in map(vars, _patchers(module, "_patch")):
             if (mark := state.get("_exit_stack")) is not None:
                 yield Patch(state.get("attribute"), _package(state.get("target")), mark)
-        for patcher in _patchers(module, "_patch_dict"):
-            # It keeps the original items after its end.
-            if (original := getattr(patcher, "_original", None)) is not None and hasattr(
-                patcher.in_dict, "get"
-            ):
-                for name in list(patcher.values):
-                    if _differ(patcher.in_dict.get(name), original.get(name)):
-                        yield Patch(name, "", original)
+        yield from _dict_patches(_patchers(module, "_patch_dict"))
     for patcher in _patchers(_MONKEYPATCH_MODULE, "MonkeyPatch"):
         for entry in list(getattr(patcher, "_setattr", ())):
             if (package := _package(entry[0])) != "_pytest":
                 yield Patch(entry[1], package, entry)
         for entry in list(getattr(patcher, "_setitem", ())):
-            yield Patch(entry[1], "", entry)
+            yield Patch(entry[1], "", entry, entry[0])

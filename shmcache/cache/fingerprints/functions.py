@@ -1,6 +1,7 @@
 """The fingerprint of a memoized function or a loader: its name, code, captured values and project."""
 
 import hashlib
+import logging
 import os
 import traceback
 from collections.abc import Callable, Collection, Iterator
@@ -20,6 +21,7 @@ from .reach import Definition, Reach, reach_of
 from .sources import Namespace, file_of, is_application, is_test_module, module_name, package_of, source_of
 from .watches import Watch, cached_while_current
 
+_log = logging.getLogger("shmcache")
 _real_path: Callable[[str], str] = lru_cache(FINGERPRINT_CACHE_ENTRIES)(os.path.realpath)
 
 
@@ -135,6 +137,19 @@ class Function:
         reach = reach_of(definitions, self.package, self._sources, self._omits)
         code = self.code + reach.digest if self._version is None else f"version {self._version}{reach.values}"
         fingerprint = fingerprint_of(repr((self._name, code, captured, self._project)))
+        _log.debug(
+            "shmcache: fingerprint of %s: code %.8s, helpers and globals %.8s, settings and script variables "
+            "%.8s, captured values %s, version %s, project %r",
+            *(
+                self._name,
+                self.code,
+                reach.digest,
+                reach.values or None,
+                captured,
+                self._version,
+                self._project,
+            ),
+        )
         return Resolved(fingerprint, digest(captured, 6), reach)
 
     def _read_captured(self, remembers: bool) -> tuple[str, list[Definition]]:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from .contents import SCALARS, namespace_of
-from .doubles import Patch, active_patches, is_mock
+from .doubles import EVERYTHING, Patch, active_patches, is_mock
 from .reach import Reach, reach_of
 from .sources import is_application, is_test
 from .watches import Watch, expire_all, steps_of
@@ -48,8 +48,10 @@ def _is_in(patch: Patch, reach: Reach) -> bool:
     """By name, because most objects are known only when the code runs. A library's code is not followed, so
     any patch of a library that the code uses counts.
     """
-    if isinstance(patch.name, str) and patch.name in reach.words:
+    if patch.name is EVERYTHING or (isinstance(patch.name, str) and patch.name in reach.words):
         return True
+    if patch.mapping is not None and patch.mapping is not os.environ:
+        return any(variables.get(name) is patch.mapping for variables, name in reach.places)
     if patch.package not in reach.packages or patch.package in sys.stdlib_module_names:
         return False
     module = sys.modules.get(patch.package)

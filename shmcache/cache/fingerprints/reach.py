@@ -13,6 +13,7 @@ from typing import Any, Final
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEFINITIONS_MAX
 from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
+from .django_state import SETTINGS_MODULE, is_settings, read_settings
 from .doubles import is_mock
 from .members import Members, stored_by_methods, tallies_of
 from .sources import (
@@ -26,6 +27,7 @@ from .sources import (
     package_of,
     paths_in,
     source_of,
+    words_in,
 )
 from .variables import first_text, is_library_export, read
 from .watches import ABSENT, Variables, Watch, follow_cells, on_expiry, steps_of
@@ -70,7 +72,7 @@ class Reach:
     ) -> None:
         """`omits`: variables of a script or notebook whose values do not count."""
         self.digest = self.values = ""
-        """Of everything; and only of the variables of a script or notebook, or empty if there are none."""
+        """Of everything; and only of Django's settings and a script's variables, or empty without any."""
         self.bindings = Watch()
         """All variables whose values count."""
         self.variables = Watch()
@@ -105,6 +107,7 @@ class Reach:
         try:
             self._walk(roots)
             self._watch_members()
+            self._add_settings()
         except RecursionError:
             self._add_data(os.urandom(16).hex())
             self.is_reusable = False
@@ -153,6 +156,7 @@ class Reach:
     def _add_statements(self, namespace: Namespace, label: str, statements: Iterable[ast.stmt]) -> None:
         for number, statement in enumerate(statements):
             self._parts.add(f"{label}#{number}:{ast.dump(statement)}")
+            self.words.update(words_in(statement))
             for path in paths_in(statement):
                 self._add_global(namespace, path)
 
@@ -219,6 +223,15 @@ class Reach:
                     self._add_global(vars(origin), (original,))
         elif is_code or all(map(_is_literal, assignments)):
             self._add_value(namespace, name, label)
+
+    def _add_settings(self) -> None:
+        """By name, which also covers `getattr(settings, "VAT", 0)` and an import inside a function."""
+        if SETTINGS_MODULE in self.words or any(is_settings(one.get(name)) for one, name in self.places):
+            values, places = read_settings(self.words)
+            for name, value in values.items():
+                self._add_data(f"settings.{name}={read(f'settings.{name}', value, self._package).text}")
+            for variables, name in places:
+                self._watch(variables, name)
 
     # --- scripts and notebooks ----------------------------------------------------------------------
     def _add_data(self, text: str) -> None:

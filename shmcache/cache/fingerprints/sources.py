@@ -83,6 +83,14 @@ def paths_in(node: ast.AST) -> Iterator[Path]:
         yield from paths_in(child)
 
 
+def words_in(statement: ast.stmt) -> Iterator[str]:
+    """Its strings, and the names of its attributes."""
+    for node in ast.walk(statement):
+        match node:
+            case ast.Constant(value=str(word)) | ast.Attribute(attr=word):
+                yield word
+
+
 def _statements(node: ast.AST) -> Iterator[ast.stmt]:
     """Those of a module or class, also inside `if`, `try`, `with` and loops."""
     for child in ast.iter_child_nodes(node):

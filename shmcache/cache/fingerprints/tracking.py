@@ -69,7 +69,7 @@ class Tracker:
 
     @property
     def has_values(self) -> bool:
-        """Whether global variables of a script or notebook count."""
+        """Whether Django's settings, or global variables of a script or notebook, count."""
         reach = (self._prepared or self._current()).identity.reach
         return reach is not None and bool(reach.values)
 
@@ -79,6 +79,10 @@ class Tracker:
         salt = self._salt((), {})
         name, fingerprint, _ = self._current().identity
         return (f"{name}.{salt}", fingerprint_of(salt, fingerprint)) if salt else (name, fingerprint)
+
+    def frozen_locator(self, args: Any, kwargs: Any) -> Locator | None:
+        """One that notices only changes of the arguments. None if the call can reach a test double."""
+        return None if self._prepared is None or self._salt(args, kwargs) else self._prepared.locate
 
     def guard(self, args: Any, kwargs: Any) -> Callable[[bool], bool] | None:
         """For `Rules.may_store`: a patch may begin during a load, and a script goes on during a refresh."""

@@ -1,5 +1,6 @@
 """`get_or_compute` after a miss: one caller loads, the others wait for it, stale values are refreshed behind them."""
 
+import logging
 import os
 import random
 import time
@@ -40,6 +41,7 @@ _loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = 
 """Address, fingerprint and keys of the loads that the running code is part of."""
 # A pool of processes that a load has started outlives that load.
 os.register_at_fork(after_in_child=lambda: _loading.set(()))
+_log = logging.getLogger("shmcache")
 _chance = random.SystemRandom()
 """Not the module's generator: a program may have seeded that."""
 
@@ -90,6 +92,8 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
     if rules.refreshes_inline and entry.is_usable(rules.stale_ms):
         return await _Call(store, hand_over, rules).refreshed(name, entry)
     usable = call.usable({name: entry})
+    if not usable:
+        _log.debug("shmcache: miss of %r: %s", key, "caching is disabled" if store.state.is_disabled else entry.miss_reason)
     if hands_over and not usable:
         call = _Call(store, hand_over, rules)
     return usable[name] if usable else await call.one(name, entry)
@@ -149,6 +153,7 @@ class _Call:
         """Of its own load."""
         self._unstored: set[bytes] = set()
         self._is_background = False
+        self._has_stopped_waiting = False
 
     # --- stale values -------------------------------------------------------------------------------
     def usable(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
@@ -203,12 +208,12 @@ class _Call:
     # --- missing values -----------------------------------------------------------------------------
     async def many(self, missing: dict[bytes, Entry], values: dict[bytes, Any]) -> None:
         """Add them to `values`. It waits only while it holds no lease, so two callers never wait for each other."""
-        if missing and self._state.is_disabled:
-            outcomes = await self._load_alone(list(missing), stores=False)
-            values |= {name: outcome.value for name, outcome in outcomes.items()}
-            return
         size = len(missing)
         while missing:
+            if self._state.is_disabled or self._has_stopped_waiting:
+                outcomes = await self._load_alone(list(missing), stores=False)
+                values |= {name: outcome.value for name, outcome in outcomes.items()}
+                return
             if len(missing) > 1 and len(missing) <= size:
                 with Leases(self._driver, self._rules.load_timeout_ms) as leases:
                     values |= await self._load_free(leases, missing)
@@ -247,8 +252,10 @@ class _Call:
                 finally:
                     flights.remove(flight_name, flight)
                     flight.set_result(outcome._replace(failure=self._failure))
+            if not (left_ms := self._left_ms(name)):
+                return (await self._load_alone([name], stores=False))[name].value
             self._state.counts["waits"] += 1
-            await self._driver.join(flight, min(self._left_ms(name), self._rules.load_timeout_ms) / 1000)
+            await self._driver.join(flight, min(left_ms, self._rules.load_timeout_ms) / 1000)
             flights.remove(flight_name, flight)
             outcome = flight.result() if flight.done() else Outcome()
             if outcome.failure:
@@ -290,21 +297,31 @@ class _Call:
                         return Outcome(None, asked_at)
                 else:
                     # Also BUSY long before the end of the wait: the server's queue is full.
-                    outcome = (await self._load_alone([name], stores=word == UNKNOWN))[name]
-                    if name in self._unstored and not takes_others:
-                        await self._store.discard(name, None)
-                    return outcome
+                    return await self._lead_alone(name, stores=word == UNKNOWN, replaces=not takes_others)
                 if not (takes_others and entry.is_usable()):
+                    if not (left_ms := self._left_ms(name)):
+                        return await self._lead_alone(name, stores=False, replaces=not takes_others)
                     # In pieces, so that the end of a remote server is noticed.
-                    wait_ms = min(self._left_ms(name), self._rules.load_timeout_ms, int(self._state.timeout * 1000))
+                    wait_ms = min(left_ms, self._rules.load_timeout_ms, int(self._state.timeout * 1000))
                     wait_ms = self._driver.begin_wait(wait_ms)
         return Outcome(entry.value)
 
+    async def _lead_alone(self, name: bytes, *, stores: bool, replaces: bool) -> Outcome:
+        outcome = (await self._load_alone([name], stores=stores))[name]
+        if replaces and name in self._unstored:
+            await self._store.discard(name, None)
+        return outcome
+
     def _left_ms(self, name: bytes) -> int:
+        """How much longer the caller waits. At 0 it loads, but stores nothing: only a lease notices a deletion."""
         most_ms = 2 * self._rules.load_timeout_ms
-        if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) <= 0:
+        if (left_ms := most_ms - int((time.monotonic() - self._waits_since) * 1000)) > 0:
+            return left_ms
+        if self._rules.times_out:
             raise CacheTimeout(f"other callers have been loading {name!r:.80} for {most_ms / 1000:g} s, which is twice load_timeout")
-        return left_ms
+        self._state.warn(f"a caller has waited {most_ms / 1000:g} s for other loads, and now loads too. Set load_timeout above a load's duration", name)
+        self._has_stopped_waiting = True
+        return 0
 
     def _is_nested(self, name: bytes) -> bool:
         """Whether the caller runs inside another function's load of this key. Raises LoadFailed inside its own."""

@@ -1,0 +1,34 @@
+"""Arguments that a memoized call changes by reading them: a relation of a model, a `cached_property`."""
+
+from typing import Any
+
+from ..._engine import is_interrupt
+from ...limits import FINGERPRINT_CACHE_ENTRIES
+from ..fingerprints.tracking import Locator
+
+
+class LazyArguments:
+    """For one function in one process: where its results were stored before their arguments changed."""
+
+    def __init__(self) -> None:
+        self.has_objects = self.has_models = False
+        """Whether an argument of the function has ever been pickled, and has held a Django model."""
+        self.former_keys: dict[str, str] = {}
+        self.former_fingerprints: dict[tuple[str, bytes], bytes] = {}
+        """Only for reads: a relation that was loaded long ago must not reach callers with a fresh model."""
+
+    def note(self, key: str, fingerprint: bytes, locate: Locator, args: Any, kwargs: Any) -> None:
+        """After a load, which had this key and fingerprint."""
+        try:
+            new_key, new_fingerprint = locate(*args, **kwargs)
+        except Exception as error:
+            if is_interrupt(error):
+                raise
+            # The argument now holds a connection, for example. The call itself has succeeded.
+            return
+        if len(self.former_keys) + len(self.former_fingerprints) >= FINGERPRINT_CACHE_ENTRIES:
+            self.former_keys, self.former_fingerprints = {}, {}
+        if new_key != key:
+            self.former_keys[new_key] = key
+        elif new_fingerprint != fingerprint and self.has_models:
+            self.former_fingerprints[key, new_fingerprint] = fingerprint

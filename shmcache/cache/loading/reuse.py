@@ -1,0 +1,55 @@
+"""Decides on a memoized result that the same call has stored under another TTL or other tags.
+
+The options change only the last 4 bytes of a fingerprint, by XOR with a mask. Such a result is therefore
+recognized, and is reused if it meets the reader's options. Otherwise processes with different options, or of
+a release that has no masks, would keep overwriting each other's results.
+"""
+
+from typing import Any, Final, NamedTuple
+
+from ..arguments import Rules
+from ..drivers import Driver
+from ..encoding.values import Envelope
+from ..fingerprints.bytecode import digest, facts_of
+from ..fingerprints.functions import layers_of
+
+_MASK_BYTES: Final = 4
+
+
+def options_mask(ttl: object, rules: Rules, tags: list[str]) -> int:
+    """0 for results without a TTL and tags. `ttl` is the decorator's argument."""
+    if rules.ttl_ms is None and rules.none_ttl_ms is None and not tags:
+        return 0
+    code = getattr(layers_of(ttl)[-1], "__code__", None) if callable(ttl) else None
+    options = rules.ttl_ms, rules.none_ttl_ms, tags, callable(ttl), code and facts_of(code).digest
+    return int(digest(repr(options), _MASK_BYTES), 16)
+
+
+def masked(fingerprint: bytes, mask: int) -> bytes:
+    """Applies the mask, or removes it."""
+    return (int.from_bytes(fingerprint) ^ mask).to_bytes(len(fingerprint)) if mask else fingerprint
+
+
+class Reuse(NamedTuple):
+    """What one call accepts besides its own fingerprint."""
+
+    rules: Rules
+    fingerprints: tuple[bytes, ...]
+
+    def is_same_call(self, stored: bytes) -> bool:
+        return any(one[:-_MASK_BYTES] == stored[:-_MASK_BYTES] for one in self.fingerprints)
+
+    async def objection(self, driver: Driver, name: bytes, stamp: int, envelope: Envelope, value: Any) -> str:
+        """Why the stored value does not meet the options; empty if it does."""
+        if set(self.rules.tags) - {self.rules.function_tag} - {tag for tag, _ in envelope.tags}:
+            return "the value lacks a tag that the function now has"
+        if (life_ms := self.rules.life_ms(value)) is None:
+            return ""
+        if envelope.fresh_until_ms:
+            left_ms = max(0, envelope.fresh_until_ms - driver.state.now_ms())
+        else:
+            left_ms, current = await driver.each([("PTTL", name), ("KEYSTAMP", name)])
+            if current != stamp or not isinstance(left_ms, int):
+                return "the value's TTL could not be read"
+        is_in_time = life_ms > 0 and 0 <= left_ms <= life_ms
+        return "" if is_in_time else "the value would outlive the TTL that the function now has"
