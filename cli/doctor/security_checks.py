@@ -25,6 +25,10 @@ def security_checks(instance: str, findings: Mapping[str, Any]) -> Iterator[Chec
             advice += ", or create the users and run ACL SAVE"
         command = f"ls -l {quoted(os.path.dirname(missing['path']))}"
         yield Check(f"{missing['option']} of {instance}", "warn", missing["text"], advice, command)
+    for doubt in findings.get("doubtful_passwords", ()):
+        advice = "if that is not intended, edit the file and restart the instance"
+        command = f"wc {quoted(doubt['path'])}"
+        yield Check(f"{doubt['option']} of {instance}", "warn", doubt["text"], advice, command)
     if findings.get("lacks_operator_keys"):
         yield Check(
             f"operator keys of {instance}",

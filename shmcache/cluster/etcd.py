@@ -13,7 +13,8 @@ import urllib3
 
 from ..errors import ConfigError, LimitExceeded, ShmcacheError, Unavailable
 from ..limits import ETCD_LOGIN_S, ETCD_REPLY_BYTES_MAX, ETCD_SWAP_KEYS_MAX
-from ..protocol.connections.secret_files import check_private
+from ..protocol.connections.password_files import password_in, password_warning
+from ..protocol.connections.secret_files import check_private, pem_file
 from ..text_files import read_text
 from .etcd_pool import open_pool
 from .settings import EtcdSettings
@@ -95,7 +96,7 @@ class Etcd:
     def __init__(self, settings: EtcdSettings, prefix: str) -> None:
         """Reads the certificates and the password. Raises ConfigError."""
         self._urls, self._prefix, self._user = list(settings.urls), prefix, settings.user
-        self._settings, self._password, self._token = settings, _password(settings.password_file), ""
+        self._settings, self._passwords, self._token = settings, _passwords(settings.password_file), ""
         self._tls_version = _tls_version(settings)
         self._pool = _pool(settings)
         self._attempts = _Attempts()
@@ -267,12 +268,21 @@ class Etcd:
                 if not self._token or refusal.code not in (_UNAUTHENTICATED, _INVALID_ARGUMENT):
                     raise
         self._token = ""
-        with contextlib.suppress(ConfigError):
-            self._password = _password(self._settings.password_file)
-        login = {"name": self._user, "password": self._password}
-        reply = self._request(f"{url}/v3/auth/authenticate", login, max(timeout_s, ETCD_LOGIN_S))
-        self._token = str(reply["token"])
+        self._token = self._login(url, max(timeout_s, ETCD_LOGIN_S))
         return self._request(url + path, request, timeout_s)
+
+    def _login(self, url: str, timeout_s: float) -> str:
+        """A new token."""
+        with contextlib.suppress(ConfigError):
+            self._passwords = _passwords(self._settings.password_file)
+        untried = list(self._passwords)
+        while True:
+            login = {"name": self._user, "password": untried.pop(0)}
+            try:
+                return str(self._request(f"{url}/v3/auth/authenticate", login, timeout_s)["token"])
+            except _Refused as refusal:
+                if not untried or refusal.code != _INVALID_ARGUMENT:
+                    raise
 
     def _raise_if_final(self, url: str, refusal: _Refused) -> None:
         text = str(refusal)
@@ -280,6 +290,8 @@ class Etcd:
             hint = f"user {self._user!r} needs read and write permission on the prefix {self._prefix}"
         elif "authentication failed" in text:
             hint = "check --etcd-user and --etcd-password-file"
+            if warning := password_warning(self._settings.password_file):
+                hint += f": {warning}"
         elif "user name is empty" in text:
             hint = "etcd requires a login: give --etcd-user and --etcd-password-file"
         elif refusal.code == _FAILED_PRECONDITION and "authentication is not enabled" in text:
@@ -352,12 +364,14 @@ def _reason(error: BaseException, timeout_s: float) -> str:
     return str(error.args[-1] if error.args else error)
 
 
-def _password(path: str) -> str:
+def _passwords(path: str) -> list[str]:
+    """The line without the comments around it, then the whole text: etcd allows line ends in a password."""
     if not path:
-        return ""
+        return [""]
     check_private("etcd_password_file:", path)
     try:
-        return read_text(path).rstrip("\r\n")
+        text = read_text(path).rstrip("\n")
+        return list(dict.fromkeys([password_in(text.encode()) or text, text]))
     except OSError as error:
         raise ConfigError(f"etcd_password_file: {path}: {error.strerror}") from None
 
@@ -380,7 +394,8 @@ def _tls_version(settings: EtcdSettings) -> list[tuple[int, int, int]]:
 
 def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cafile=settings.ca or None)
+        with pem_file(settings.ca) as ca:
+            context = ssl.create_default_context(cafile=ca or None)
     except OSError as error:
         raise ConfigError(f"etcd_ca: {settings.ca} is not a readable PEM certificate: {error}") from None
     # Python 3.13 sets it, and then refuses certificates that etcd and earlier Pythons accept, such as
@@ -389,7 +404,8 @@ def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
     if settings.cert:
         try:
             # An empty password, or OpenSSL would prompt for that of an encrypted key.
-            context.load_cert_chain(settings.cert, settings.key or None, password="")
+            with pem_file(settings.cert) as cert, pem_file(settings.key) as key:
+                context.load_cert_chain(cert, key or None, password="")
         except OSError as error:
             files = f"{settings.cert} and {settings.key or 'the key in it'}"
             raise ConfigError(f"etcd_cert: {files} are not a PEM certificate and its key: {error}") from None

@@ -103,7 +103,7 @@ def load_cipher(path: str | Path) -> FileCipher:
         raise ConfigError(f"data_key_file: {path} must contain 1 to {DATA_KEYS_MAX} keys, one per line")
     keys = []
     for line in lines:
-        key = _parse_key(line)
+        key = _parse_key(line.strip("\"'"))
         if key is None:
             # The line itself is not shown: it may be a key with a slip in it.
             raise ConfigError(f"data_key_file: {path}: a key must be {KEY_BYTES} bytes in hex or base64 (`shmcache keys generate --data FILE` creates one)")

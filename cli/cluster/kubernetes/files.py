@@ -8,7 +8,7 @@ from pathlib import Path
 from shmcache.errors import ConfigError
 from shmcache.limits import KUBERNETES_FILE_BYTES_MAX, RESP_SECRET_BYTES_MAX
 from shmcache.protocol.connections import curve
-from shmcache.text_files import decoded
+from shmcache.protocol.connections.password_files import password_in, password_warning
 
 
 def read_file(path: Path) -> bytes:
@@ -21,13 +21,14 @@ def read_file(path: Path) -> bytes:
 
 def read_password(path: Path) -> bytes:
     """Without a byte-order mark or line end, because applications send the Secret's bytes."""
-    password = (
-        decoded(read_file(path), str(path), "surrogateescape").rstrip("\n").encode(errors="surrogateescape")
-    )
-    if not password:
+    content = read_file(path)
+    if not content.strip(b"\r\n"):
         raise ConfigError(f"{path} is empty")
-    if b"\n" in password or len(password) > RESP_SECRET_BYTES_MAX:
+    password = password_in(content).encode(errors="surrogateescape")
+    if not 0 < len(password) <= RESP_SECRET_BYTES_MAX:
         raise ConfigError(f"{path} must hold one line of at most {RESP_SECRET_BYTES_MAX} bytes")
+    if warning := password_warning(path):
+        print(f"shmcache: warning: {warning}", file=sys.stderr)
     return password
 
 

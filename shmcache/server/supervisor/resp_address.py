@@ -12,6 +12,7 @@ from ...config import Config
 from ...errors import ConfigError
 from ...limits import LISTEN_BACKLOG_CONNECTIONS, RESP_SECRET_BYTES_MAX
 from ...protocol.connections.curve import is_loopback
+from ...protocol.connections.password_files import accepted_passwords
 from ...protocol.connections.secret_files import read_secret
 from ...protocol.connections.socket_files import private_socket
 from ..common.paths import remove_socket
@@ -35,7 +36,7 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
 
     options = config.resp
     first = ported[0]
-    default = begin(plan.folder, plan.instance, options.resp_acl_file, _password(config, "resp_password"), log)
+    default = begin(plan.folder, plan.instance, options.resp_acl_file, _passwords(config, "resp_password"), log)
     held.callback(users_path(plan.folder, plan.instance).unlink, missing_ok=True)
     # The supervisor keeps the object open, so all gateways share it even after its name is unlinked.
     turn = held.enter_context(new_turn(plan.instance, plan.gid))
@@ -53,8 +54,8 @@ def begin_port(config: Config, plan: Plan, ported: Sequence[GatewaySettings], he
         if not encrypted:
             log.warning("passwords and data cross the network unencrypted: this RESP address has no TLS", listen=listen)
     if first.sentinel or first.sentinel_tls:
-        password = _password(config, "resp_sentinel_password")
-        held.callback(sentinel_user.store(plan.folder, plan.instance, password).unlink, missing_ok=True)
+        passwords = _passwords(config, "resp_sentinel_password")
+        held.callback(sentinel_user.store(plan.folder, plan.instance, passwords).unlink, missing_ok=True)
     kept: tuple[int, ...] = ()
     if first.tls:
         make_context(first.tls)
@@ -90,17 +91,17 @@ def addresses(ported: Sequence[GatewaySettings]) -> str:
     return found + (f"RESP at unix://{first.path}, " if first.path else "")
 
 
-def _password(config: Config, option: str) -> str:
+def _passwords(config: Config, option: str) -> list[str]:
     """From the option or its `_file`. Raises ConfigError."""
     password: str = getattr(config.resp, option)
     path = getattr(config.resp, f"{option}_file")
     if not path:
-        return password
+        return [password] if password else []
     if password:
         raise ConfigError(f"{option}_file: {option} is set too: use only one of them")
     text = read_secret(f"{option}_file:", path, RESP_SECRET_BYTES_MAX)
-    found = text.decode("utf-8", "surrogateescape").removesuffix("\n").removesuffix("\r")
-    if not found or len(text) > RESP_SECRET_BYTES_MAX or "\n" in found:
+    found = accepted_passwords(text)
+    if not found or len(text) > RESP_SECRET_BYTES_MAX:
         raise ConfigError(f"{option}_file: {path} must hold one line of at most {RESP_SECRET_BYTES_MAX} bytes")
     return found
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ...config import Config
 from ...protocol.connections import curve
+from ...protocol.connections.password_files import password_warning
 from ...protocol.shown import shown
 
 _FILE_OPTIONS: Final = {
@@ -68,6 +69,18 @@ def missing_files(config: Config) -> list[dict[str, str]]:
     return found
 
 
+def doubtful_passwords(config: Config) -> list[dict[str, str]]:
+    """As `missing_files`, for each password file that may hold more than its operator intended."""
+    found = []
+    for group, options in _FILE_OPTIONS.items():
+        for option in options:
+            path = getattr(getattr(config, group), option)
+            if option.endswith("password_file") and (text := password_warning(path)):
+                flag = "--" + option.replace("_", "-")
+                found.append({"option": flag, "path": os.path.abspath(path), "text": shown(text)})
+    return found
+
+
 def findings(config: Config) -> dict[str, Any]:
     """The supervisor's answer to the request `security`, which `doctor` sends."""
     security = config.security
@@ -75,5 +88,6 @@ def findings(config: Config) -> dict[str, Any]:
     uses_curve = any(curve.needs_curve(security.curve, endpoint) for endpoint in endpoints)
     return {
         "missing_files": missing_files(config),
+        "doubtful_passwords": doubtful_passwords(config),
         "lacks_operator_keys": uses_curve and not security.operator_keys,
     }

@@ -52,7 +52,7 @@ from .regions import (
 )
 from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
-from .security_findings import missing_files
+from .security_findings import doubtful_passwords, missing_files
 from .sizing import existing_sizes
 from .startup_data.data_source import (
     add_region,
@@ -138,6 +138,9 @@ def _run(config: Config, launch: Launch | None) -> int:
         absent = [missing["text"] for missing in missing_files(config)]
         for text in absent:
             log.warning("a security file is missing", detail=text)
+        doubts = [doubt["text"] for doubt in doubtful_passwords(config)]
+        for text in doubts:
+            log.warning("a password may not be the intended one", detail=text)
         privacy = held.enter_context(contextlib.closing(Privacy(config)))
         if config.persistence.data_dir:
             _take_folder(config, plan, held, privacy)
@@ -198,7 +201,7 @@ def _run(config: Config, launch: Launch | None) -> int:
                 + ready_text(config)
                 + f"pid {os.getpid()}, "
                 f"started in {time.monotonic() - started:.2f} s"
-                + "".join(f". WARNING: {text}" for text in absent),
+                + "".join(f". WARNING: {text}" for text in absent + doubts),
                 log,
             )
 

@@ -64,7 +64,7 @@ def _bytes_of(users: Iterable[User]) -> int:
     return sum(len(user.line) + 1 for user in users)
 
 
-def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = None) -> User:
+def begin(folder: Path, instance: str, acl_file: str, passwords: list[str], log: Any = None) -> User:
     """Write what all gateways begin with; returns the default user. Raises ConfigError."""
     file = Path(acl_file)
     # ACL SAVE makes a file that is not there yet.
@@ -72,7 +72,7 @@ def begin(folder: Path, instance: str, acl_file: str, password: str, log: Any = 
     for user in users.values() if log is not None else ():
         user.log_unsupported(log)
     if DEFAULT not in users:
-        users = {DEFAULT: default_user(password)} | users
+        users = {DEFAULT: default_user(*passwords)} | users
     path = users_path(folder, instance)
     try:
         write_users(path, users)

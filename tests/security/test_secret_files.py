@@ -1,0 +1,141 @@
+"""All files with a secret tolerate the same ways of saving text, and keep their secret."""
+
+import contextlib
+import subprocess
+
+import pytest
+import redis
+
+from shmcache.cache.encoding.pickle_keys import FILE_VARIABLE, secret_keys
+from shmcache.cli.cluster.kubernetes.files import read_password
+from shmcache.cli.doctor.security_checks import read_findings, security_checks
+from shmcache.config import load
+from shmcache.errors import ConfigError
+from shmcache.persistence.encryption import load_cipher
+from shmcache.protocol.connections import curve
+from shmcache.server.common.settings import TlsSettings
+from shmcache.server.gateway.tls import make_context
+from shmcache.server.supervisor import resp_address
+from shmcache.server.supervisor.security_findings import findings
+from tests.support.etcd import etcd_cluster
+from tests.support.instance import running_instance
+from tests.support.programs import program_or_skip
+
+SECRET = "0123456789abcdef" * 4
+FORMS = {
+    "crlf": lambda text: text.replace("\n", "\r\n").encode(),
+    "cr": lambda text: text.replace("\n", "\r").encode(),
+    "bom": lambda text: text.encode("utf-8-sig"),
+    "utf-16": lambda text: text.encode("utf-16"),
+    "utf-16-be": lambda text: text.encode("utf-16-be"),
+    "blank lines": lambda text: f"\n{text} \n\n".encode(),
+    "comment": lambda text: f"# production\n{text}".encode(),
+}
+
+
+@pytest.fixture
+def saved(tmp_path):
+    def save(content):
+        path = tmp_path / "secret"
+        path.touch(0o600)
+        path.write_bytes(content)
+        return str(path)
+
+    return save
+
+
+def passwords(path):
+    return resp_address._passwords(load({"resp_password_file": path}, environ={}), "resp_password")
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_each_secret_tolerates_each_form(form, saved, tmp_path, monkeypatch):
+    key = load_cipher(saved(SECRET.encode())).key_id
+    path = saved(FORMS[form](f"{SECRET}\n"))
+    monkeypatch.setenv(FILE_VARIABLE, path)
+    assert secret_keys(()) == (read_password(path),) == (SECRET.encode(),)
+    assert load_cipher(path).key_id == key
+    assert passwords(path)[0] == SECRET
+    pair, _ = curve.generate(tmp_path, "node")
+    assert curve.load_keypair(saved(FORMS[form](pair.read_text()))) == curve.load_keypair(pair)
+
+
+def test_a_data_key_may_have_quotes_like_a_pickle_key(saved):
+    assert load_cipher(saved(f' "{SECRET}" '.encode())).key_id == load_cipher(saved(SECRET.encode())).key_id
+
+
+def test_a_tls_key_tolerates_each_form(saved):
+    words = "req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout -".split()
+    pem = subprocess.run([program_or_skip("openssl"), *words], capture_output=True, text=True, check=True)
+    for form in FORMS.values():
+        path = saved(form(pem.stdout))
+        make_context(
+            TlsSettings(listen="", host="", port=0, cert=path, key=path, ca=path, clients="required")
+        )
+
+
+@pytest.mark.parametrize(
+    ("password", "warning"),
+    [
+        (b"two words", None),
+        (b"#word", None),
+        (b"w\xf6rd", None),
+        (b"word  ", "white space"),
+        (b"\tword", "white space"),
+        (b" ", "white space"),
+        ("word\N{NO-BREAK SPACE}".encode(), "white space"),
+        ("word\N{ZERO WIDTH SPACE}".encode(), "invisible"),
+        (b"#\x01\rx", "invisible"),
+        (b"\x00\xd8", "invisible"),
+        (b'"word"', "quotes"),
+        (b"# to be filled in", "comment"),
+    ],
+)
+def test_a_single_line_is_the_password_as_it_stands(saved, password, warning):
+    path = saved(password + b"\n")
+    assert passwords(path) == [password.decode(errors="surrogateescape")]
+    found = findings(load({"resp_password_file": path}, environ={}))["doubtful_passwords"]
+    assert [warning in each["text"] for each in found] == ([True] if warning else [])
+
+
+@pytest.mark.parametrize("content", [b"", b"\n\n", b"old\nnew\n", b"# one\n#two\n", b"x" * 100_000], ids=len)
+def test_an_ambiguous_password_file_is_refused(saved, content):
+    with pytest.raises(ConfigError, match="must hold one line"):
+        passwords(saved(content))
+
+
+def test_the_server_and_doctor_warn_of_trailing_spaces(saved):
+    """Earlier releases took the byte-order mark for a part of the password, so that login works too."""
+    path = saved("hunter2 \r\n".encode("utf-8-sig"))
+    with running_instance(workers=1, memory="64MB", resp="127.0.0.1:0", resp_password_file=path) as instance:
+        (check,) = security_checks(instance.name, read_findings(instance.name, 60))
+        for text in (instance.ready_line, instance.log(), str(check)):
+            assert "white space" in text and path in text and "hunter2" not in text
+        for password in ("hunter2 ", "\ufeffhunter2 "):
+            with redis.Redis("127.0.0.1", instance.resp_port, password=password, retry=None) as client:
+                assert client.ping()
+                with pytest.raises(redis.AuthenticationError):
+                    client.auth("hunter2")
+
+
+def test_manifests_warn_of_trailing_spaces(saved, capsys):
+    assert read_password(saved(b"word \n")) == b"word "
+    assert "white space" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_etcd_takes_a_comment_and_still_a_password_of_several_lines(saved):
+    users = {"root": "word", "whole": "# note\nword", "wrapped": "one\ntwo"}
+    with etcd_cluster() as etcd:
+        etcd.wait_ready()
+        etcdctl = ["etcdctl", f"--endpoints={etcd.option}", "--dial-timeout=60s", "--command-timeout=60s"]
+        commands = [f"user|add|{name}:{password}" for name, password in users.items()]
+        commands += ["role|add|root", *(f"user|grant-role|{name}|root" for name in users), "auth|enable"]
+        for command in commands:
+            subprocess.run([*etcdctl, *command.split("|")], check=True, capture_output=True)
+        for name, text in (users | {"root": "# note\nword"}).items():
+            client = etcd.client("/", user=name, password_file=saved(f"{text}\n".encode()))
+            with contextlib.closing(client):
+                assert client.probe(60) == ""
+        with contextlib.closing(etcd.client("/", user="root", password_file=saved(b"word \n"))) as client:
+            assert "white space" in client.probe(60)
