@@ -10,6 +10,7 @@ from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from shmcache.limits import HISTORY_STALL_S
 from shmcache.option_values import format_size
 from shmcache.protocol.shown import shown
+from shmcache.protocol.wire.channels import seen_from
 
 from .common.connection import ControlChannel, call_supervisor
 from .common.instance import InstanceOrAll, named_by_variable
@@ -53,6 +54,8 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         "uptime_s": round(now_s - snapshot.supervisor_started_ms / 1000, 1),
         "epoch": snapshot.epoch,
         "router_endpoints": list(snapshot.router_endpoints),
+        "hub_endpoints": list(snapshot.hub_endpoints),
+        "hub_pid": snapshot.hub_pid,
         "replication": _replication(name, relay) if found["running"] else None,
         "progress": ([progress.to_json()] if (progress := read_progress(name)) else []) + relay.get("progress", []),
         "shards": [
@@ -177,6 +180,25 @@ def _replication(name: str, told: dict[str, Any]) -> dict[str, Any] | None:
     return found | {"lacks_data": told["lacks_data"]}
 
 
+def _reachable(endpoints: list[str]) -> str:
+    """As a client on this host writes them."""
+    texts = []
+    for endpoint in endpoints:
+        local = seen_from(endpoint, "tcp://[::1]:" if "::" in endpoint else "tcp://127.0.0.1:")
+        texts.append(endpoint if local == endpoint else f"{local} (all interfaces)")
+    return shown(" ".join(texts))
+
+
+def _addresses(found: dict[str, Any]) -> list[str]:
+    """The URLs that `connect` takes, and the hub's sockets. The internal sockets are only in the JSON."""
+    routers = [endpoint for endpoint in found["router_endpoints"] if endpoint.startswith("tcp://")]
+    lines = [f"  url     shm://{found['instance']}", f"  router  {_reachable(routers) or 'no TCP address'}"]
+    if found.get("hub_pid") and (hub := found["hub_endpoints"]):
+        # The directory lists a control socket, then a message socket, for each transport.
+        lines += [f"  hub     ZeroMQ SUB sockets: {_reachable(hub[1::2])}", f"          ZeroMQ requests: {_reachable(hub[::2])}"]
+    return lines
+
+
 def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
     from shmcache.observation.cluster_text import report
@@ -198,7 +220,7 @@ def as_text(found: dict[str, Any]) -> str:
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
         *([f"  archive {shown(archive['url'])}, {archive.get('lag_s', 0):.0f} s behind the disk"] if (archive := found.get("archive")) else []),
         *(f"  WARNING {trouble}" for trouble in found.get("backup_troubles", ())),
-        f"  router  {shown(' '.join(found['router_endpoints'])) or 'none'}",
+        *_addresses(found),
     ]
     if "started_by" in found:
         lines[0] += f', started by "{shown(found["started_by"])}" (pid {found["started_by_pid"]})'
@@ -216,7 +238,7 @@ def as_text(found: dict[str, Any]) -> str:
             + (", NOT READY for reads: it has no data yet" if replica["lacks_data"] else "")
             + (f"  {replica['error']}" if replica["error"] else "")
         )
-    lines += [f"  shard {s['shard']}  pid {s['owner_pid']}  {shown(' '.join(s['endpoints']))}" for s in shards]
+    lines += [f"  shard {s['shard']}  pid {s['owner_pid']}" for s in shards]
     return "\n".join(lines)
 
 

@@ -14,7 +14,8 @@ def all_commands(app: typer.Typer, words: str = "") -> Iterator[tuple[str, Comma
         if group.typer_instance is not None:
             yield from all_commands(group.typer_instance, f"{words}{group.name} ")
     for command in app.registered_commands:
-        yield f"{words}{command.name}", command
+        assert command.callback is not None
+        yield words + (command.name or typer.main.get_command_name(command.callback.__name__)), command
 
 
 def keyword(name: str, annotation: Any, default: Any = None) -> inspect.Parameter:

@@ -37,7 +37,7 @@ def keeper_call(name: str, call: str, arguments: dict[str, Any] | None = None, t
     from shmcache.server.supervisor.regions import supervisor_alive
 
     if not supervisor_alive(name):
-        raise InstanceNotFound(f"instance {name!r} is not running; pass --data-dir to use its files on disk")
+        raise InstanceNotFound(f"instance {name!r} is not running" + ("" if start else "; pass --data-dir to use its files on disk"))
     if start:
         start_process(name, "keeper", timeout)
     PersistenceRegion.open(name).close()

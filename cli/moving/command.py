@@ -24,7 +24,7 @@ from ..common.outcome import REFUSED, exit_code_of, fail
 from ..common.pipe import end_with_reader
 from ..common.sets import ThisNode, find_sets
 
-File = Annotated[str, typer.Argument(metavar="FILE|-", help="Output file; - is stdout. A name ending in .zst is compressed with zstd.")]
+File = Annotated[str, typer.Argument(metavar="FILE|-", help="Output file; - is stdout. A name ending in .zst, .gz, .xz or .bz2 is compressed.")]
 Keep = Annotated[bool, typer.Option("--keep/--replace", help="Keep or replace keys that already exist.")]
 
 
@@ -38,7 +38,7 @@ def export(
     url: UrlOrName = None,
     data_dir: DataDir = None,
     number: Annotated[int | None, typer.Option("--number", help="Export only this snapshot, without the AOF. Requires --data-dir.", min=1)] = None,
-    encoding: Annotated[Encoding, typer.Option("--format", help="Output format: JSON lines or msgpack.")] = Encoding.JSON,
+    encoding: Annotated[Encoding | None, typer.Option("--format", help="JSON lines or msgpack. Default: msgpack for a .msgpack file, else json.")] = None,
     data_key_file: DataKeyFile = "",
     this_node: ThisNode = False,
     as_json: Json = False,
@@ -47,11 +47,13 @@ def export(
     """Export all keys of an instance, a cluster or one node's data directory to a portable file."""
     from ..common.progress import progress_bar
     from .cluster_reading import ClusterSource
+    from .file_names import format_of
     from .reading import FolderSource, LiveSource
     from .stream import StreamWriter
 
     if number is not None and data_dir is None:
         raise ConfigError("--number requires --data-dir: a running instance exports its current data")
+    form, compressor = format_of(file, encoding)
     sets = None if data_dir is not None else find_sets(parse_target(url), timeout, this_node=this_node)
     with sets or contextlib.nullcontext():
         source: FolderSource | LiveSource | ClusterSource
@@ -62,8 +64,8 @@ def export(
             source = LiveSource(name) if data_dir is None else FolderSource(existing_folder(data_dir), number, data_cipher(data_dir, data_key_file))
         about = {"created_ms": time.time_ns() // 1_000_000, "source": source.about}
         is_json_on_stderr = as_json and file == "-"
-        with _output(file) as out, progress_bar("export", source.keys or None, "keys", has_lines=not is_json_on_stderr) as update:
-            writer = StreamWriter(out, encoding.value, compressed=file.endswith(".zst"), about=about)
+        with _output(file) as stored, compressor(stored) as out, progress_bar("export", source.keys or None, "keys", has_lines=not is_json_on_stderr) as update:
+            writer = StreamWriter(out, form, about=about)
             for record in source:
                 writer.write(record)
                 if writer.records % 1_000 == 0:

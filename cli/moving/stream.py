@@ -1,4 +1,4 @@
-"""The stream of an export: a header, one record for each key, an end; as JSON lines or msgpack, plain or in zstd. docs/operations/import-export.md tells it in prose.
+"""The stream of an export: a header, one record for each key, an end; as JSON lines or msgpack. docs/operations/import-export.md tells it in prose.
 
 Whether a stream is JSON or msgpack is found in its first byte when it is read.
 """
@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
 import msgpack
-import zstandard
 
 from shmcache._engine import EngineError, make_dump, read_dump, split_database
 from shmcache.errors import ShmcacheError
@@ -24,7 +23,6 @@ VERSION: Final = 2
 _VERSIONS: Final = (1, VERSION)
 """Version 1 has no databases, deadlines of fields or consumer groups."""
 _MARK: Final = "shmcache_export"
-_LEVEL: Final = 3
 _ABOUT: Final = ("last_id", "max_deleted_id", "entries_added", "groups")
 """Fields about a stream besides its entries."""
 
@@ -40,10 +38,9 @@ class BadStream(ShmcacheError):
 class StreamWriter:
     """Writes one stream. Errors are OSError."""
 
-    def __init__(self, file: BinaryIO, encoding: str, *, compressed: bool, about: dict[str, Any]) -> None:
+    def __init__(self, file: BinaryIO, encoding: str, *, about: dict[str, Any]) -> None:
         """`encoding`: json or msgpack. `about` goes into the header."""
-        self._frame = zstandard.ZstdCompressor(level=_LEVEL).stream_writer(file, closefd=False) if compressed else None
-        self._out: Any = self._frame or file
+        self._out = file
         self._is_json, self.records, self.keys = encoding == "json", 0, 0
         self._put({_MARK: VERSION, **about})
 
@@ -90,8 +87,6 @@ class StreamWriter:
     def end(self) -> None:
         """By which a reader knows that nothing is missing."""
         self._put({"end": True, "records": self.records})
-        if self._frame is not None:
-            self._frame.flush(zstandard.FLUSH_FRAME)
 
 
 def read_stream(file: io.BufferedReader, name: str) -> Iterator[tuple[int, Record]]:

@@ -1,6 +1,7 @@
 """`shmcache snapshot save | list | info | verify | delete | restore | export | import`."""
 
 import json
+import shlex
 import time
 from pathlib import Path
 from typing import Annotated, Any
@@ -52,6 +53,8 @@ def save(
     ] = None,
 ) -> None:
     """Save a snapshot of all acknowledged writes, and wait until it is on disk."""
+    from shmcache.persistence.snapshots import snapshot_folder
+
     from ..common.progress import progress_bar
 
     note_one_node(name)
@@ -82,16 +85,19 @@ def save(
             # It may lack writes that came after it had begun.
             wait(making["number"])
         number = keeper_call(name, "save", {"wait": False})["number"]
-        last = wait(number)["last_snapshot"] or {"number": 0}
+        status = wait(number)
+        last = status["last_snapshot"] or {"number": 0}
     if last["number"] < number:
         # Only a new keeper knows neither the snapshot nor an error.
         reason = keeper_call(name, "status")["last_error"] or "the keeper process was restarted; run the command again"
         fail(f"snapshot {number} failed: {reason}")
     found = {"number": number, "keys": last["keys"], "bytes": last["bytes"], "seconds": round(time.monotonic() - began, 3)}
+    found["path"] = str(snapshot_folder(Path(status["data_dir"]), number))
     if as_json:
         print(json.dumps(found))
     else:
         print(f"snapshot {number}: {found['keys']:,} keys, {format_size(found['bytes'])}, {found['seconds']:.2f} s")
+        print(f"  saved in {shown(found['path'])}\n  a start reads it only with --data-dir {shown(shlex.quote(status['data_dir']))}")
 
 
 def _moment(ms: int) -> str:

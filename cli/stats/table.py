@@ -15,6 +15,7 @@ from shmcache.protocol.shown import shown
 from .figures import is_nearly_empty
 
 _NAME_CELLS = 40
+_CHANNELS_SHOWN = 5
 
 
 def _count(value: Any) -> str:
@@ -103,7 +104,8 @@ def _channels(hub: dict[str, Any]) -> list[Any]:
     busiest = Table(box=None, pad_edge=False)
     for title in ("channel", "messages", "dropped", "subscribers"):
         busiest.add_column(title, justify="left" if title == "channel" else "right")
-    for channel in hub["by_channel"]:
+    for channel in hub["by_channel"][:_CHANNELS_SHOWN]:
         name = bytes.fromhex(channel["channel_hex"]) if "channel_hex" in channel else channel["channel"]
         busiest.add_row(Text(shown(name, _NAME_CELLS)), *(_count(channel[figure]) for figure in ("messages", "dropped", "subscribers")))
-    return [line, busiest] if hub["by_channel"] else [line]
+    more = [f"the {_CHANNELS_SHOWN} busiest channels; --json lists more"] if len(hub["by_channel"]) > _CHANNELS_SHOWN else []
+    return [line, busiest, *more] if hub["by_channel"] else [line]
