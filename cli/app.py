@@ -14,6 +14,7 @@ from .common.instance import add_choice
 from .common.options import add_key_options
 from .common.outcome import NO_CONNECTION, fail, one_line_errors
 from .common.spellings import add_spellings
+from .data.redis_cli import refuse_before_command
 
 _GROUPS: dict[str, tuple[str, ...]] = {
     "serving": ("serve", "stop"),
@@ -65,9 +66,9 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
     ) -> None:
         context.obj = url
         if version:
-            from importlib.metadata import version as installed_version
+            from shmcache import __version__
 
-            print(installed_version("shmcache"))
+            print(__version__)
             raise typer.Exit
 
     for module in modules:
@@ -96,5 +97,6 @@ def run(arguments: list[str] | None = None) -> None:
     """Run the command line and end the process with its exit code; errors are one line on stderr."""
     words = sys.argv[1:] if arguments is None else arguments
     with one_line_errors():
+        refuse_before_command(words, [command for commands in _GROUPS.values() for command in commands])
         app = build(modules_for(words))
         app(args=words, prog_name="shmcache")

@@ -10,7 +10,8 @@ from .common.connection import open_client
 from .common.instance import Url
 from .common.options import Json, Timeout
 from .common.pipe import end_with_reader
-from .common.words import DataCommand, as_bytes
+from .common.words import DataCommand
+from .data.arguments import as_bytes
 
 
 def register(app: typer.Typer) -> None:

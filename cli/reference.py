@@ -31,6 +31,9 @@ A command finds its instance by a `NAME` argument, `--name` or `--url`, then by 
 instances of the host; `status` also obeys `SHMCACHE_URL`. Options may come before or after arguments, and
 `--url` also before the command. Everything after `--` is an argument.
 
+As in redis-cli, `-n DATABASE` comes before the first argument. There, redis-cli's other options are refused
+with our equivalent. Other words with one dash, and negative numbers, are data.
+
 If the default search chooses among several running instances, commands that read or write keys or channels
 name the chosen one on stderr.
 

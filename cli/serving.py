@@ -10,8 +10,9 @@ from typer.core import TyperCommand
 from shmcache.errors import InstanceNotFound, ShmcacheError
 from shmcache.option_values import format_size
 
+from .common.connection import chosen
 from .common.declarations import CONTEXT, declare, keyword
-from .common.instance import Instance, chosen, local_name
+from .common.instance import Instance, local_name
 from .common.options import finite
 
 

@@ -24,13 +24,15 @@ if TYPE_CHECKING:
     from .cache.sync import Cache, cached
     from .client.blocking import Client, Pipeline, connect
 
+    __version__: str
+
 __all__ = ["Cache", "Client", "Pipeline", "ShmcacheError", "aio", "cached", "connect", "errors"]
 
 _CLIENT = ("Client", "Pipeline", "connect")
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *__all__, "__version__"})
 
 
 # Hidden from type checkers, which would accept any misspelled name.
@@ -44,4 +46,11 @@ if not TYPE_CHECKING:
             return getattr(import_module(".cache.sync", __name__), name)
         if name == "aio":
             return import_module(".aio", __name__)
+        if name == "__version__":
+            from importlib import metadata
+
+            try:
+                return metadata.version(__name__)
+            except metadata.PackageNotFoundError:
+                return "unknown"
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

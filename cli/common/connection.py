@@ -8,10 +8,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from shmcache.errors import ConfigError, InstanceNotFound, ResponseError, Unavailable
+from shmcache.errors import ConfigError, InstanceNotFound, Unavailable
 from shmcache.limits import CLIENT_TIMEOUT_S
 
 DEFAULT_INSTANCE = "default"
+VARIABLE = "SHMCACHE_URL"
 
 
 _WITHOUT = {
@@ -71,12 +72,20 @@ def parse_target(url: str | None) -> Target:
     raise ConfigError(_IN_PROCESS if scheme == "memory" else f"{url!r} is not shm://NAME or tcp://HOST:PORT")
 
 
+def chosen(given: list[str], environ: str | None) -> str | None:
+    """What was said on the command line, else by the variable. Raises ConfigError if it names different instances."""
+    targets = {(target.instance, target.addresses): each for each in given for target in [parse_target(each)]}
+    if len(targets) > 1:
+        raise ConfigError(f"specify one instance, not {' and '.join(targets.values())}")
+    return given[0] if given else environ or None
+
+
 def client_url(url: str | None) -> str | None:
     """What `shmcache.connect` takes: a bare word names an instance."""
     return f"shm://{url}" if url and "://" not in url else url
 
 
-def open_client(url: str | None, timeout: float) -> Any:
+def open_client(url: str | None, timeout: float, database: int = 0) -> Any:
     """A client whose values are bytes; a context manager."""
     import shmcache
 
@@ -84,7 +93,7 @@ def open_client(url: str | None, timeout: float) -> Any:
         _note_choice()
     elif url.startswith("memory://"):
         raise ConfigError(_IN_PROCESS)
-    return shmcache.connect(client_url(url), timeout=timeout)
+    return shmcache.connect(client_url(url), timeout=timeout, db=database)
 
 
 def _note_choice() -> None:
@@ -98,25 +107,6 @@ def _note_choice() -> None:
         kind = "the auto-started instance" if chosen == own_instance() else "instance"
         others = named([name for name in running if name != chosen])
         print(f"shmcache: using {kind} {chosen!r}; also running: {others} (select one with --name)", file=sys.stderr)
-
-
-def raw_reply(url: str | None, words: list[bytes], timeout: float) -> Any:
-    """The reply to one command as the protocol has it, not as a Python method returns it."""
-    from shmcache.client.requests.arguments import plain
-    from shmcache.client.requests.execution import execute_command
-    from shmcache.client.requests.shards import command_steps
-
-    with open_client(url, timeout).open() as client:
-        name = words[0].decode("utf-8", "replace").upper()
-        # The steps below the client's methods, because those turn statuses and texts into Python values.
-        args, deadline = plain((name, *words[1:])), client._deadline(timeout)
-        steps = execute_command(client._session, args, deadline) if client._sets else command_steps(client._route, args, deadline)
-        reply = client._drive(steps)
-        if not isinstance(reply, ResponseError):
-            note_scope(client, url, args, timeout)
-    if isinstance(reply, ResponseError):
-        raise reply
-    return reply
 
 
 def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: float) -> None:
@@ -137,7 +127,7 @@ def note_scope(client: Any, url: str | None, args: tuple[Any, ...], timeout: flo
 
 
 def raw_replies(client: Any, commands: Sequence[Sequence[Any]]) -> list[Any]:
-    """As `raw_reply`, for a pipeline on an open client's own set. Errors stand in their places."""
+    """The protocol's replies to a pipeline on an open client's own set. Errors stand in their places."""
     from shmcache.client.requests.arguments import plain
     from shmcache.client.requests.shards import ShardPlanner
 

@@ -18,10 +18,8 @@ import typer
 
 from shmcache.errors import ConfigError
 
-from .connection import parse_target
+from .connection import VARIABLE, chosen, parse_target
 from .declarations import CONTEXT, all_commands, declare, keyword
-
-VARIABLE: Final = "SHMCACHE_URL"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,14 +53,6 @@ _URL_OPTION: Final = Annotated[
 ]
 
 
-def chosen(given: list[str], environ: str | None) -> str | None:
-    """What was said on the command line, else by the variable. Raises ConfigError if it names different instances."""
-    targets = {(target.instance, target.addresses): each for each in given for target in [parse_target(each)]}
-    if len(targets) > 1:
-        raise ConfigError(f"specify one instance, not {' and '.join(targets.values())}")
-    return given[0] if given else environ or None
-
-
 def named_by_variable() -> str | None:
     """The instance of this host that SHMCACHE_URL names; None if it names none."""
     url = os.environ.get(VARIABLE)
@@ -73,7 +63,7 @@ def local_name(command: str, url: str | None) -> str:
     """The name of an instance on this host. Raises ConfigError for another host's."""
     target = parse_target(url)
     if target.instance is None:
-        raise ConfigError(f"{command} needs an instance on this host, but {url} is a network address: use `shmcache {command} --name NAME`")
+        raise ConfigError(f"{command} needs an instance on this host, but {url} is a network address: use `shmcache {command} --name NAME` on its host")
     return target.instance
 
 

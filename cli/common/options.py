@@ -9,6 +9,8 @@ from typing import Annotated, Any
 
 import typer
 
+from shmcache.protocol.databases import COUNT
+
 from .declarations import all_commands, declare, keyword
 
 _WAIT_S_MAX = 2_000_000.0
@@ -23,6 +25,7 @@ def finite(seconds: float | None) -> float | None:
 
 
 Timeout = Annotated[float, typer.Option("--timeout", help="Request timeout in seconds.", min=0.001, callback=finite)]
+Database = Annotated[int, typer.Option("-n", help="Database number. It must come before the first argument.", min=0, max=COUNT - 1)]
 Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 ServerKey = Annotated[
     str | None,

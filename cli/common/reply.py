@@ -3,6 +3,7 @@
 import sys
 from typing import Any
 
+from shmcache.errors import ResponseError
 from shmcache.protocol.shown import shown
 
 _ESCAPES = {7: "\\a", 8: "\\b", 9: "\\t", 10: "\\n", 13: "\\r", 34: '\\"', 92: "\\\\"}
@@ -18,7 +19,7 @@ def formatted(reply: Any, indent: int = 0) -> str:
     if reply is None:
         return "(nil)"
     if isinstance(reply, Exception):
-        return f"(error) {shown(str(reply))}"
+        return f"(error) {shown(_error(reply))}"
     if isinstance(reply, int):
         return f"(integer) {int(reply)}"
     if isinstance(reply, bytes):
@@ -26,6 +27,10 @@ def formatted(reply: Any, indent: int = 0) -> str:
     if isinstance(reply, list | tuple):
         return _array(reply, indent)
     return shown(str(reply))
+
+
+def _error(error: Exception) -> str:
+    return f"{error.code} {error.message}".rstrip() if isinstance(error, ResponseError) else str(error)
 
 
 def _array(items: list[Any] | tuple[Any, ...], indent: int) -> str:
@@ -62,4 +67,4 @@ def raw(reply: Any) -> bytes:
         return reply
     if isinstance(reply, list | tuple):
         return b"\n".join(raw(item) for item in reply)
-    return str(reply).encode()
+    return (f"{_error(reply)}\n" if isinstance(reply, Exception) else str(reply)).encode()

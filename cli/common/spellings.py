@@ -58,7 +58,7 @@ def rewritten(words: list[str], options: Mapping[str, Any], *, has_arguments: bo
     yield from reversed(rest)
 
 
-class _Rewriting(TyperCommand):
+class Rewriting(TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         parameters: list[Any] = list(self.get_params(ctx))
         declared = [each for each in parameters if each.param_type_name == "option"]
@@ -72,5 +72,5 @@ def add_spellings(app: typer.Typer) -> None:
     for _, command in all_commands(app):
         own = command.cls or TyperCommand
         # Groups of commands are made once, but their app is rebuilt for each call.
-        if not issubclass(own, _Rewriting):
-            command.cls = type(own.__name__, (_Rewriting, own), {})
+        if not issubclass(own, Rewriting):
+            command.cls = type(own.__name__, (Rewriting, own), {})

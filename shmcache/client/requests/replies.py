@@ -4,6 +4,7 @@ On the wire data is bytes and a status (`OK`, `PONG`, a type's name) is str. Wha
 """
 
 from collections.abc import Callable, Sequence, Set
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ... import _engine
@@ -35,7 +36,22 @@ def _ok(result: Any) -> Any:
     return True if result == "OK" else result
 
 
-_OTHERS: Final[dict[str, Callable[[Any], Any]]] = {"FUNCTION": _ok, "INFO": parse_info, "SCRIPT": _script}
+def _slowlog(result: Any) -> Any:
+    return [_slow(*entry) for entry in result] if type(result) is list else _ok(result)
+
+
+def _slow(number: int, start_time: int, duration: int, words: list[bytes]) -> dict[str, Any]:
+    entry = {"id": number, "start_time": start_time, "duration": duration, "command": b" ".join(words)}
+    return entry | {"client_address": b"", "client_name": b""}
+
+
+_OTHERS: Final[dict[str, Callable[[Any], Any]]] = {
+    **dict.fromkeys(("BGREWRITEAOF", "BGSAVE", "CONFIG", "FUNCTION", "SAVE"), _ok),
+    "INFO": parse_info,
+    "LASTSAVE": datetime.fromtimestamp,
+    "SCRIPT": _script,
+    "SLOWLOG": _slowlog,
+}
 """Commands that the engine does not carry out, or whose result is text to be read."""
 
 

@@ -2,8 +2,26 @@
 
 import contextlib
 import sys
+import time
+from typing import Any
 
 from shmcache import _engine
+
+
+def deleted_tag(client: Any, data: bytes) -> bytes | None:
+    """The key of a tag that has been deleted since the value was stored."""
+    if (found := _engine.read_envelope(data)) is None:
+        return None
+    _, _, tags, *_ = found[0]
+    return next((tag for tag, generation in tags if client.get(tag) != generation), None)
+
+
+def is_stale(data: bytes) -> bool:
+    """Whether the value is past its TTL, and only kept to be served during a refresh."""
+    if (found := _engine.read_envelope(data)) is None:
+        return False
+    _, fresh_until_ms, *_ = found[0]
+    return bool(0 < fresh_until_ms <= time.time() * 1000)
 
 
 def readable(key: bytes, data: bytes) -> bytes:
