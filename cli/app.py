@@ -66,9 +66,9 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
     ) -> None:
         context.obj = url
         if version:
-            from shmcache import __version__
+            import shmcache
 
-            print(__version__)
+            print(shmcache.__version__)
             raise typer.Exit
 
     for module in modules:
