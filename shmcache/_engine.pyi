@@ -526,10 +526,38 @@ def encode_reply(args: Sequence[Any], value: Any, resp3: bool, typed: Callable[[
     """The same as a Redis client gets it; `args` may be empty. `typed` gives RESP3's mark and the content of a value that is no plain result."""
 
 @final
+class EmbeddedHub:
+    """Pub/sub within this process (`memory://`). For any number of threads."""
+
+    def __init__(self, *, message_bytes_max: int, queue_bytes_max: int) -> None: ...
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a forked child of its creator, and must not use it."""
+
+    def execute(self, payload: bytes) -> bytes:
+        """The results of a request of PUBLISH, SPUBLISH, PUBSUB and PING."""
+
+@final
+class EmbeddedSub:
+    """Subscriptions and probes at an `EmbeddedHub`, as a SUB socket has them."""
+
+    def __init__(self, hub: EmbeddedHub) -> None: ...
+    @property
+    def fd(self) -> int:
+        """Readable while there are frames."""
+
+    def subscribe(self, topic: bytes) -> None: ...
+    def unsubscribe(self, topic: bytes) -> None: ...
+    def recv(self, _flags: int, /) -> bytes:
+        """The next frame. Raises BlockingIOError if there is none."""
+
+    def close(self) -> None: ...
+
+@final
 class Embedded:
     """Executes requests for an owner in this process (`memory://`). For any number of threads."""
 
-    def __init__(self, owner: Owner, *, script_time_ms: int, redis_version: str, log: Callable[[int, str], None]) -> None:
+    def __init__(self, owner: Owner, hub: EmbeddedHub, *, script_time_ms: int, redis_version: str, log: Callable[[int, str], None]) -> None:
         """`log` gets the level (0 to 3) and the text of what scripts log."""
 
     @property

@@ -14,6 +14,7 @@ from .cache.backend import BackendCache, namespace, pickle_errors, seal_keys
 from .cache.state import MISSING, UNSURE
 from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
+from .client.transport.turns import end_turn, is_turn_over
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 
@@ -183,12 +184,16 @@ class Cache(BaseCache):  # type: ignore[misc]
         value = self._cache.peek(self.make_and_validate_key(key, version))
         if value is UNSURE:
             return await sync_to_async(self.get)(key, default, version)
+        if is_turn_over():
+            await end_turn()
         return default if value is MISSING else value
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         found = {key: self._cache.peek(name) for name, key in self._names(keys, version).items()}
         if any(value is UNSURE for value in found.values()):
             return await sync_to_async(self.get_many)(found, version)
+        if is_turn_over():
+            await end_turn()
         return {key: value for key, value in found.items() if value is not MISSING}
 
     async def aget_or_set(
@@ -197,6 +202,8 @@ class Cache(BaseCache):  # type: ignore[misc]
         value = self._cache.peek(self.make_and_validate_key(key, version))
         if value is MISSING or value is UNSURE:
             return await sync_to_async(self.get_or_set)(key, default, timeout, version)
+        if is_turn_over():
+            await end_turn()
         return value
 
     async def aset_many(

@@ -27,6 +27,8 @@ CLIENT_PARKED_POLL_MS: Final = 1_000
 """The same while its request waits for a lock or a lease. The end of the worker's line wakes it sooner."""
 CLIENT_CALLS_PER_TURN_MAX: Final = 32
 """Requests of an asyncio client that may be answered in a row before it yields to the event loop."""
+CLIENT_READS_PER_TURN_MAX: Final = 256
+"""The same for calls that need no server. Yielding costs as much as dozens of them."""
 CLIENT_LINES_MAX: Final = 8_192
 """Lines that a process keeps, at most half of its descriptor limit (client/transport/budget.py)."""
 CLIENT_SHORTAGE_S: Final = 10.0
@@ -88,6 +90,8 @@ assert REQUEST_BYTES_SOFT_MAX < MESSAGE_BYTES_MAX
 # --- memory:// --------------------------------------------------------------------------------------
 MEMORY_URL_BYTES: Final = 1 << 30
 """The memory limit of a `memory://` cache without SHMCACHE_MEMORY. It takes only what it uses."""
+MEMORY_URL_MESSAGE_BYTES_MAX: Final = 32 << 20
+"""Of a published message: a server's default."""
 MEMORY_URL_LOG_BYTES: Final = 1 << 20
 DEFAULT_POLICY: Final = "allkeys-density"
 """The default of `--policy`, and the policy on `memory://` without SHMCACHE_POLICY."""
@@ -619,10 +623,12 @@ CHANNEL_ORIGINS_MAX: Final = 4_096
 """Hubs of other sets whose latest message number is remembered."""
 CHANNEL_TAIL_MS: Final = 5
 """Between two reads of the write logs, for near caches, or for key events while writes keep coming."""
-CHANNEL_RECEIVE_MESSAGES: Final = 10_000
-"""Messages that a subscriber's own queue holds; further ones wait at the hub."""
-CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Messages that wait at the hub for one I/O thread of the Redis port; further ones are dropped."""
+CHANNEL_RECEIVE_MESSAGES: Final = 32
+"""Frames that ZeroMQ reads ahead on a pub/sub connection, whatever their size. Further ones wait at the sender."""
+CHANNEL_QUEUE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Messages that wait at the hub for one subscriber, I/O thread of the Redis port, or upstream hub."""
+CHANNEL_MULTIPLEXED_QUEUE_BYTES_MAX: Final = CHANNEL_QUEUE_BYTES_MAX
+"""Its released name."""
 CHANNEL_STREAMS_MAX: Final = 16_384
 """Connections to a hub's plain unix socket; one more is closed at once."""
 CHANNEL_STREAM_TOPICS_MAX: Final = CHANNEL_TOPICS_MAX

@@ -52,7 +52,7 @@ def test_asyncio_has_the_same_methods_and_arguments(sync, awaited):
         return {
             name: [(each.name, each.kind) for each in inspect.signature(method).parameters.values()]
             for name, method in public_methods(kind).items()
-            if name != "run_in_thread"
+            if name not in ("run_in_thread", "run", "connect")
         }
 
     assert arguments(awaited) == arguments(sync)

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from ..client.aio import Client
+from ..client.transport.turns import end_turn, is_turn_over
 from ..limits import LOCK_TTL_S
 from .arguments import DEFAULT, Key, LoadOptions, Seconds, Tags, Ttl, TtlOf
 from .base import BaseCache
@@ -39,6 +40,8 @@ class Cache(BaseCache):
     async def get(self, key: Key, default: Any = None) -> Any:
         """Return the value, or `default` if it is missing or stale."""
         value = self._state.fetch(key)
+        if is_turn_over():
+            await end_turn()
         if value is MISSING:
             self._state.counts["misses"] += 1
             return default
@@ -47,11 +50,16 @@ class Cache(BaseCache):
     async def view(self, key: Key) -> Any:
         """Return a zero-copy, read-only view of the value. See `shmcache.Cache.view`."""
         value = self._state.view(key)
+        if is_turn_over():
+            await end_turn()
         return await complete_view(self._loops, key, value) if value is MISSING or value is UNSURE else value
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
         """Return a dict of the keys that were found and their values."""
-        return await self._loops.get_many(keys)
+        found = await self._loops.get_many(keys)
+        if is_turn_over():
+            await end_turn()
+        return found
 
     @overload
     async def get_or_compute(
@@ -68,6 +76,8 @@ class Cache(BaseCache):
         value: _Value = self._state.fetch(key)
         if value is MISSING or value is UNSURE:
             value = await compute(self._loops, key, value, load, self._state.rules(ttl, how))
+        if is_turn_over():
+            await end_turn()
         return value
 
     async def get_or_compute_many(
@@ -80,7 +90,10 @@ class Cache(BaseCache):
         **how: Unpack[LoadOptions],
     ) -> dict[_Argument, Any]:
         """Return a dict with a value for each argument. See `shmcache.Cache.get_or_compute_many`."""
-        return await compute_many(self._loops, arguments, load_many, key, self._state.rules(ttl, how))
+        found = await compute_many(self._loops, arguments, load_many, key, self._state.rules(ttl, how))
+        if is_turn_over():
+            await end_turn()
+        return found
 
     async def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Store a value. Raise DataError if it cannot be serialized."""
@@ -117,7 +130,6 @@ class Cache(BaseCache):
         while not scan.is_done:
             for name in await next_keys(self._loops, scan):
                 yield key_from(name)
-            # Reads of shared memory never suspend.
             await asyncio.sleep(0)
 
     async def count(self) -> int:

@@ -16,6 +16,7 @@ from .._engine import is_interrupt
 from ..client import aio
 from ..client.core import ClientCore
 from ..client.routing.exchange import Steps
+from ..client.transport.turns import end_turn
 from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable, WrongSet
 from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
 from ..protocol.commands import SlotMap, slot_of_key
@@ -411,6 +412,12 @@ class LoopDriver(Driver):
             await asyncio.wait([done], timeout=seconds)
         finally:
             done.cancel()
+
+    async def _answered_here(self, commands: Sequence[Command], needed: bool) -> dict[int, Any]:
+        answers = await super()._answered_here(commands, needed)
+        if answers and self.client._channels.owes_a_turn():
+            await end_turn()
+        return answers
 
     async def persist(self, attempt: Job, until: float) -> None:
         await exits.outlast_cancellation(attempt, until)

@@ -18,6 +18,7 @@ from typing import (
 )
 from weakref import WeakKeyDictionary
 
+from ..client.transport.turns import end_turn, is_turn_over
 from ..errors import DataError, ShmcacheError
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_UNPICKLED_CACHES_MAX
 from .arguments import LoadOptions, Rules, Ttl, TtlOf, listed, tag_key, tag_keys
@@ -384,6 +385,8 @@ def memoized(
                 return handover.value
             value = handover.value
         memo.hits += 1
+        if is_turn_over():
+            await end_turn()
         return value
 
     wrapper: Any = update_wrapper(call_async if is_async else call, function)

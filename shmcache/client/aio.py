@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from .._engine import CommandError, Detour, EngineError
-from ..errors import ReadOnly, WatchError
+from ..errors import ReadOnly, ShmcacheError, WatchError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
@@ -18,6 +18,7 @@ from .core import NOT_READ
 from .lock import AsyncLock
 from .pubsub.hub import ShardRequest, asking_steps
 from .pubsub.pubsub_aio import PubSub
+from .pubsub.subscriber import Missed
 from .requests.arguments import Key, Value, key_list, plain
 from .requests.options import RequestOptions
 from .requests.replies import Data
@@ -26,6 +27,7 @@ from .routing.url import Url
 from .transport.lines import Rest
 from .transport.loop import LoopChannels
 from .transport.loop_memory import LoopMemoryChannels
+from .transport.turns import end_turn, is_turn_over
 from .typed import AsyncCommands, QueuedCommands
 
 if TYPE_CHECKING:
@@ -56,16 +58,26 @@ class Client(AsyncCommands[Data]):
                 result = self._call(args, timeout)
             except Detour as detour:
                 sent = detour.args
+            except ShmcacheError:
+                await end_turn()
+                raise
             else:
-                if not is_read and channels.owes_a_turn():
-                    await asyncio.sleep(0)
+                if is_turn_over() if is_read else channels.owes_a_turn():
+                    await end_turn()
                 return result
         args = plain(args)
-        if sent:
-            rest = Rest(sent, timeout)
-            return await channels.resume(rest, 1, self._rest_steps(args, rest), lambda raw: self._finished(args, raw[0]))
-        result = self._read_now(args)
-        return await channels.run(self._steps(args, timeout)) if result is NOT_READ else result
+        try:
+            if sent:
+                rest = Rest(sent, timeout)
+                return await channels.resume(rest, 1, self._rest_steps(args, rest), lambda raw: self._finished(args, raw[0]))
+            if (result := self._read_now(args)) is NOT_READ:
+                result = await channels.run(self._steps(args, timeout))
+        except ShmcacheError:
+            await end_turn()
+            raise
+        if is_read and is_turn_over():
+            await end_turn()
+        return result
 
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
         return self._run_async(args, timeout)
@@ -74,9 +86,13 @@ class Client(AsyncCommands[Data]):
         """Return the values in the keys' order, with None for a missing key. Atomic within a replica set."""
         wanted = key_list(keys, args)
         try:
-            return self._reader_mget(wanted) if wanted else []
+            values: list[Data | None] = self._reader_mget(wanted) if wanted else []
         except (EngineError, CommandError, TypeError):
             pass
+        else:
+            if is_turn_over():
+                await end_turn()
+            return values
         return await self._run_async(("MGET", *wanted), timeout)  # type: ignore[no-any-return]
 
     async def _run_waiting(self, args: tuple[Any, ...]) -> Any:
@@ -92,13 +108,18 @@ class Client(AsyncCommands[Data]):
             except ReadOnly as error:
                 result = error
 
-    def _drive(self, steps: Steps) -> Coroutine[Any, Any, Any]:
-        return self._channels.run(steps)
+    async def _drive(self, steps: Steps) -> Any:
+        try:
+            return await self._channels.run(steps)
+        except ShmcacheError:
+            # It may have failed without waiting, and its caller may retry at once.
+            await end_turn()
+            raise
 
     async def _ask_hub(
         self, request: Request | ShardRequest, finish: Callable[[list[Any]], Any], timeout: float | None
     ) -> Any:
-        return finish(await self._channels.run(asking_steps(self._session, request, self._deadline(timeout))))
+        return finish(await self._drive(asking_steps(self._session, request, self._deadline(timeout))))
 
     async def publish_many(
         self, messages: Iterable[tuple[Key, Value]], *, timeout: float | None = None
@@ -112,16 +133,19 @@ class Client(AsyncCommands[Data]):
             counts += await self._ask_hub(request, list, timeout)
         return counts
 
-    def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub[Data]:
-        """Return a `PubSub`, which subscribes to channels and receives their messages."""
-        return PubSub(self, ignore_subscribe_messages)
+    def pubsub(self, ignore_subscribe_messages: bool = False, *, on_missed: Callable[[Missed], Any] | None = None) -> PubSub[Data]:
+        """Return a `PubSub`, which subscribes to channels and receives their messages.
+
+        `on_missed` is called with each `Missed`, which then does not appear among the messages.
+        """
+        return PubSub(self, ignore_subscribe_messages, on_missed=on_missed)
 
     def _after_fork(self) -> None:
         self._channels.after_fork()
 
     async def open(self) -> Self:
         """Connect now. Raise InstanceNotFound, Unavailable or LayoutMismatch on failure."""
-        await self._channels.run(self._open_steps())
+        await self._drive(self._open_steps())
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -256,12 +280,12 @@ class Pipeline(QueuedCommands):
         results: list[Any] | Rest | None = self._read_now(commands, names)
         if results is None and channels.loop is asyncio.get_running_loop():
             results = self._call(commands, names, timeout)
-            if isinstance(results, list) and channels.owes_a_turn():
-                await asyncio.sleep(0)
         if isinstance(results, Rest):
             results = await channels.resume(results, len(commands), self._steps(commands, names, timeout, results), list)
         elif results is None:
-            results = await channels.run(self._steps(commands, names, timeout, None))
+            results = await self._client._drive(self._steps(commands, names, timeout, None))
+        if channels.owes_a_turn():
+            await end_turn()
         return self._finish(commands, names, results, raise_on_error)
 
     async def watch(self, *names: Key) -> bool:

@@ -19,6 +19,7 @@ from .core import NOT_READ
 from .lock import Lock
 from .pubsub.hub import ShardRequest, asking_steps
 from .pubsub.pubsub import PubSub
+from .pubsub.subscriber import Missed
 from .requests.arguments import Key, Value, key_list, plain
 from .requests.options import RequestOptions
 from .requests.replies import Data
@@ -145,9 +146,12 @@ class Client(SyncCommands[Data]):
             counts += self._ask_hub(request, list, timeout)
         return counts
 
-    def pubsub(self, ignore_subscribe_messages: bool = False) -> PubSub[Data]:
-        """Return a `PubSub`, which subscribes to channels and receives their messages."""
-        return PubSub(self, ignore_subscribe_messages)
+    def pubsub(self, ignore_subscribe_messages: bool = False, *, on_missed: Callable[[Missed], Any] | None = None) -> PubSub[Data]:
+        """Return a `PubSub`, which subscribes to channels and receives their messages.
+
+        `on_missed` is called with each `Missed`, which then does not appear among the messages.
+        """
+        return PubSub(self, ignore_subscribe_messages, on_missed=on_missed)
 
     def _drive(self, steps: Generator[Step, Any, _Result]) -> _Result:
         return self._channels.run(steps)

@@ -6,22 +6,22 @@ from typing import Any
 import redis.asyncio
 
 from .._engine import LOCAL_READS
+from ..client.transport.turns import end_turn, is_turn_over
 from .permits import GREETING, LocalReads, attach, is_greeting_due, local_reads, read
 
 __all__ = ["LocalReads", "Redis", "from_url"]
 
 
 class Redis(redis.asyncio.Redis):
-    """`redis.asyncio.Redis`, which answers reads from shared memory if the server is a shmcache on this host.
-
-    A local read does not yield to the event loop.
-    """
+    """`redis.asyncio.Redis`, which answers reads from shared memory if the server is a local shmcache."""
 
     async def execute_command(self, *args: Any, **options: Any) -> Any:
         # The commands of a single connection run in the order in which its tasks have asked.
         if args[0] in LOCAL_READS and not self._single_conn_lock.locked():
             reply = read(self, "_writer", args, options)
             if reply is not NotImplemented:
+                if is_turn_over():
+                    await end_turn()
                 return await reply if hasattr(reply, "__await__") else reply
         return await super().execute_command(*args, **options)  # type: ignore[no-untyped-call]
 

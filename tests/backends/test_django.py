@@ -157,3 +157,17 @@ def test_bad_settings_are_named(instance):
         Cache({"url": instance.url}, {})
     with pytest.raises(ImproperlyConfigured, match="pool_class"):
         Cache(instance.url, {"OPTIONS": {"pool_class": "x"}})
+
+
+def test_async_hits_let_other_tasks_run(instance):
+    cache = Cache(instance.url, {})
+    cache.set("key", 1)
+
+    async def repeat(call, *arguments):
+        other = asyncio.create_task(asyncio.sleep(0))
+        for _ in range(1_000):
+            await call(*arguments)
+        assert other.done(), call
+
+    for case in [(cache.aget, "key"), (cache.aget_many, ["key"]), (cache.aget_or_set, "key", 1)]:
+        asyncio.run(repeat(*case))

@@ -21,7 +21,7 @@ import shmcache
 from shmcache import _engine
 from shmcache.client.routing.memory import memory_instance
 from shmcache.client.transport import loop_memory as transport
-from shmcache.errors import ConfigError, OutOfMemory, ResponseError, Unsupported
+from shmcache.errors import ConfigError, OutOfMemory, Unsupported
 from tests.client.test_blocked import CASES, call_async, call_sync, no_timers  # noqa: F401
 from tests.support.instance import wait_until
 from tests.support.memory import memory_cache
@@ -300,10 +300,6 @@ def test_it_evicts_and_expires_without_a_thread(monkeypatch):
 @pytest.mark.parametrize(
     "call",
     [
-        lambda client: client.publish("channel", 1),
-        lambda client: client.pubsub().subscribe("channel"),
-        lambda client: client.pubsub_channels(),
-        lambda client: client.pipeline().publish("channel", 1).execute(),
         lambda client: client.save(),
         lambda client: client.config_set("maxmemory", "1gb"),
         lambda client: client.with_options(ack=1),
@@ -319,13 +315,11 @@ def test_replication_options_that_no_replica_satisfies(url):
     assert (client.set("k", 1), client.get("k"), client.wait(1, 0)) == (True, b"1", 0)
 
 
-def test_scripts_log_and_cannot_publish(url, caplog):
+def test_scripts_log(url, caplog):
     client = shmcache.connect(url)
     for _ in range(2):
         client.eval("redis.log(redis.LOG_WARNING, 'seen')", 0)
     assert caplog.text.count("seen") == 2
-    with pytest.raises(ResponseError, match="needs a server"):
-        client.eval("redis.call('PUBLISH', 'channel', 1)", 0)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Instances with channels, and the ways in: sync and asyncio, from shared memory and over tcp."""
+"""Instances with channels, and the ways in: sync and asyncio, from shared memory, over tcp and in the process."""
 
 import asyncio
 from collections.abc import Iterator
@@ -48,12 +48,15 @@ class Awaited:
         return self._loop.run_until_complete(asyncio.wait_for(collect(), 10))
 
 
-@pytest.fixture(params=["sync-shm", "sync-tcp", "aio-shm", "aio-tcp"])
-def client(request: pytest.FixtureRequest, with_channels: RunningInstance) -> Iterator[Any]:
+@pytest.fixture(params=["shm", "tcp", "memory://"])
+def url(request: pytest.FixtureRequest, with_channels: RunningInstance) -> str:
+    return {"shm": with_channels.url, "tcp": with_channels.tcp}.get(request.param, request.param)
+
+
+@pytest.fixture(params=["sync", "aio"])
+def client(request: pytest.FixtureRequest, url: str) -> Iterator[Any]:
     """A client over each of the ways."""
-    face, scheme = request.param.split("-")
-    url = with_channels.url if scheme == "shm" else with_channels.tcp
-    if face == "sync":
+    if request.param == "sync":
         with shmcache.connect(url) as sync:
             yield sync
         return

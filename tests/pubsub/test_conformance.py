@@ -145,6 +145,7 @@ def test_listen(client: Any, name: str) -> None:
     subscriber.close()
 
 
+@pytest.mark.needs_server
 def test_replay_joins_the_live_stream(client: Any, name: str) -> None:
     """The last N messages, then the live ones: no gap, nothing twice, also while others publish."""
     client.publish_many((name, str(n)) for n in range(20))
@@ -161,6 +162,7 @@ def test_replay_joins_the_live_stream(client: Any, name: str) -> None:
     late.close()
 
 
+@pytest.mark.needs_server
 def test_names_that_cannot_be(client: Any, with_channels: RunningInstance) -> None:
     """Empty, with a zero byte, too long, or the hub's own: a typed error, nothing sent."""
     subscriber = client.pubsub()

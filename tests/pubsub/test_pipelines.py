@@ -65,6 +65,7 @@ def test_who_receives_a_message_finds_done_what_came_with_it(client: Any) -> Non
     subscriber.close()
 
 
+@pytest.mark.needs_server
 def test_what_goes_wrong_stands_in_its_place(client: Any) -> None:
     name = uuid.uuid4().hex
     found = piped(client, lambda p: p.set(name, "x").publish(name, b"x" * ((1 << 20) + 1)).incr(name), raise_on_error=False)

@@ -4,15 +4,20 @@ As in an exchange, generators say what to wait for: `Readable` for something at 
 exchange with the hub. A subscription is in force when the hub has answered a probe that was sent behind it.
 """
 
-import os
+import contextlib
+import logging
+import math
 import time
-from collections.abc import Callable, Collection, Generator, Iterable
+from collections import OrderedDict
+from collections.abc import Collection, Generator, Iterable
 from typing import Any, Final, NamedTuple, Protocol, final
 
 import zmq
 
-from ...errors import CacheTimeout, LimitExceeded, ShmcacheError
-from ...limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX
+from ..._engine import EmbeddedSub
+from ...errors import CacheTimeout, LimitExceeded, ShmcacheError, Unavailable
+from ...limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX, CHANNEL_REFRESH_S
+from ...protocol.clock import real_seconds
 from ...protocol.connections.families import FollowingSocket
 from ...protocol.wire.channels import FOREIGN, name_of
 from ..requests.session import Session
@@ -23,24 +28,49 @@ from ..transport.sockets import leave_alone, open_sub
 from ..transport.streams import StreamSub
 from .hub import hub_steps
 from .subscriber import Entry, Subscriber
+from .waiters import Waiters
 
-HURRY_S: Final = 0.01
+TOPICS_AT_ONCE: Final = 500
+"""Subscriptions that change between two pauses, and probes that may be unanswered."""
+_HURRY_S: Final = 0.01
 """Between two looks at a plain socket that is not connected or takes nothing at present."""
-_NOW: Final = int(zmq.NOBLOCK)
-_PROBED_AT_ONCE: Final = 1_000
-_EVENTS_AHEAD: Final = 1_000
-_EVENTS_WHILE_WAITING: Final = 1_000_000
-"""Unread events that a subscriber holds: normally for each hub, and while it waits for a confirmation."""
-_SILENT_CHECKS_MAX: Final = 3
-"""Unanswered checks after which the hub is looked up again."""
+_NOW, _READABLE = int(zmq.NOBLOCK), int(zmq.POLLIN)
+_DRAIN_FRAMES_MAX: Final = 1_000
+_DRAIN_BYTES_MAX: Final = 256 * 1024
+_REPEAT_S_MAX: Final = 4.0
+"""The longest wait before unanswered probes are sent again."""
+_PATIENT_CHECK: Final = 4
+"""Of so many checks, one gives a slow network more time than the caller of `get_message` has."""
+_SILENT_CHECKS_MAX: Final = 40
+"""Unanswered checks after which the connection is replaced."""
 
 
 @final
 class Readable(NamedTuple):
-    """Wait until the socket of one of these links has something, or a moment of the monotonic clock."""
+    """Wait until the socket of one of these links has something, or a moment of `real_seconds`."""
 
     links: "Collection[HubLink]"
     until: float
+
+    def plan(self) -> tuple[dict[int, object], float]:
+        """The sockets to watch, by descriptor, and for how many seconds."""
+        sockets: dict[int, object] = {}
+        seconds = max(0.0, self.until - real_seconds())
+        for link in self.links:
+            if isinstance(socket := link.socket, FollowingSocket):
+                # Its descriptor is edge-triggered, so a look comes first.
+                if int(socket.get(zmq.EVENTS)) & _READABLE:
+                    seconds = 0
+                sockets[socket.fileno()] = socket
+            elif socket is not None and socket.fd >= 0:
+                sockets[socket.fd] = socket
+            if isinstance(socket, StreamSub) and (socket.has_more or socket.hurried):
+                seconds = 0 if socket.has_more else min(seconds, _HURRY_S)
+        return sockets, seconds
+
+
+PAUSE: Final = Readable((), 0)
+"""Lets other tasks and threads run."""
 
 
 @final
@@ -66,123 +96,157 @@ class Subscribing(Protocol):
 
 
 class HubLink:
-    def __init__(self, client: Subscribing, hub: HubRoute, state: Subscriber) -> None:
-        self._client, self.hub, self.state = client, hub, state
-        self.socket: zmq.Socket[bytes] | StreamSub | None = None
-        self.before_close: Callable[[], None] | None = None
-        """An event loop must stop watching a socket before it is closed."""
+    """Other callers may use or close it during each `yield`."""
+
+    def __init__(self, client: Subscribing, hub: HubRoute, state: Subscriber, waiters: Waiters) -> None:
+        self._client, self.hub, self.state, self._waiters = client, hub, state, waiters
+        self.socket: FollowingSocket | StreamSub | EmbeddedSub | None = None
         self._endpoint = ""
-        self._pid = os.getpid()
-        self.check_at = 0.0
-        """When `check_steps` is due, unless something arrives."""
-        self._silent_checks = 0
+        self._is_closed = False
+        self._unsent: OrderedDict[bytes, None] = OrderedDict()
+        """Topics that a new socket has yet to subscribe to."""
+        self._repeat_at, self._repeat_s = math.inf, CHANNEL_PROBE_S
+        """When the unanswered probes are sent again: a full queue at the hub drops answers too."""
+        self.check_at = real_seconds() + CHANNEL_CHECK_S
+        self._silent_checks = self._failed_lookups = 0
 
     # --- socket ----------------------------------------------------------------------------------
-    def _connect(self) -> "zmq.Socket[bytes] | StreamSub":
-        """The socket, subscribed to all that is wanted. After `prepare`."""
-        endpoint = self.hub.messages
-        if self.socket is not None and self._pid != os.getpid():
-            leave_alone(self.socket)
-            self.socket = None
+    def _connect(self) -> None:
+        """After `prepare`."""
+        self._check_open()
+        endpoint, session = self.hub.messages, self._client._session
         if self.socket is not None and endpoint == self._endpoint:
             if isinstance(self.socket, FollowingSocket):
                 self.socket.follow(0)
-            return self.socket
-        self.disconnect()
-        self._pid, self._endpoint = os.getpid(), endpoint
-        if endpoint.startswith(UNIX):
-            self.socket = StreamSub(endpoint)
+            return
+        self._disconnect()
+        if session.route.memory is not None:
+            self.socket = EmbeddedSub(session.route.memory.hub())
+        elif endpoint.startswith(UNIX):
+            self.socket = StreamSub(endpoint, self._waiters.before_close)
         else:
-            network = self._client._session.network
-            self.socket = open_sub(endpoint, network and network.channels.access)
-        self.state.probes.clear()
-        for topic in self.state.entries:
-            self.socket.subscribe(topic)
-        return self.socket
+            self.socket = open_sub(endpoint, session.network and session.network.channels.access)
+        self._endpoint, self._unsent = endpoint, OrderedDict.fromkeys(self.state.entries)
+        self.state.connections = 0
+        self.state.note_reconnect()
+        self.socket.subscribe(self.state.sentinel)
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise Unavailable("the subscriber was closed during this call")
 
     def open_steps(self, deadline: Deadline) -> PubSubSteps:
         yield Call(self.hub.prepare_subscriber(deadline))
         self._connect()
 
-    def disconnect(self) -> None:
-        if self.before_close is not None:
-            self.before_close()
-        if self.socket is not None:
-            if self._pid == os.getpid():
-                self.socket.close(linger=0)
-            else:
-                leave_alone(self.socket)
-        self.socket = None
+    def _disconnect(self) -> None:
+        self._waiters.before_close()
+        socket, self.socket = self.socket, None
+        if socket is not None:
+            socket.close()
 
-    def drain(self, most: int = 0) -> bool:
-        """Take what has come, until there are `most` unread events; whether something had."""
+    def close(self) -> None:
+        self._is_closed = True
+        self._disconnect()
+
+    def after_fork(self, waiters: Waiters) -> None:
+        """The socket stays the parent's. The next check opens another one."""
+        leave_alone(self.socket)
+        self.socket, self._waiters, self.check_at = None, waiters, 0.0
+
+    def drain(self) -> bool:
+        """Take some of what has come; whether something had."""
         socket, state = self.socket, self.state
-        if socket is None or self._pid != os.getpid():
+        if socket is None:
             return False
-        came, events = False, state.events
-        most = most or len(events) + _EVENTS_AHEAD
+        size = 0
         try:
-            while len(events) < most:
-                answered = state.feed(socket.recv(_NOW))
-                came = True
-                if answered is not None:
+            for _ in range(_DRAIN_FRAMES_MAX):
+                size += len(frame := socket.recv(_NOW))
+                if (answered := state.feed(frame)) is not None:
                     socket.unsubscribe(answered)
-                if isinstance(socket, StreamSub) and not socket.has_more:
-                    # Another read would cost the waiting caller a system call.
+                    self._expect_answers(CHANNEL_PROBE_S)
+                elif state.connections > 1:
+                    # The socket has repeated these too, perhaps ahead of the topics that they ask about.
+                    for probe in state.probes:
+                        socket.unsubscribe(probe)
+                    state.connections = 1
+                    state.note_reconnect()
+                # Another read of a plain socket would cost the waiting caller a system call.
+                if size >= _DRAIN_BYTES_MAX or (type(socket) is StreamSub and not socket.has_more):
                     break
         except (zmq.Again, BlockingIOError):
             pass
-        if came:
-            self.check_at, self._silent_checks = time.monotonic() + CHANNEL_CHECK_S, 0
-        return came
+        if size:
+            self._silent_checks = 0
+        return size > 0
 
     # --- subscribing -----------------------------------------------------------------------------
     def add(self, entry: Entry) -> None:
-        """After `open_steps`. A moved subscription is confirmed while the caller reads messages."""
-        assert self.socket is not None
+        """`send_steps` tell the hub."""
         self.state.entries[entry.topic] = entry
-        self.socket.subscribe(entry.topic)
-        if entry.has_moved:
-            self.socket.subscribe(self.state.probe(entry.topic))
+        self._unsent[entry.topic] = self.state.unprobed[entry.topic] = None
 
     def forget(self, topics: Iterable[bytes]) -> None:
-        for topic in topics:
-            is_known = self.state.entries.pop(topic, None) is not None
-            if is_known and self.socket is not None and self._pid == os.getpid():
+        for topic in filter(self.state.remove, topics):
+            if topic in self._unsent:
+                del self._unsent[topic]
+            elif self.socket is not None:
                 self.socket.unsubscribe(topic)
+
+    def send_steps(self, at_least: int = 0) -> PubSubSteps:
+        """Send all new subscriptions, then the probes that are due: `at_least` so many in any case."""
+        while self._unsent and self.socket is not None:
+            for _ in range(min(len(self._unsent), TOPICS_AT_ONCE)):
+                self.socket.subscribe(self._unsent.popitem(last=False)[0])
+            if self._unsent:
+                yield PAUSE
+        socket, state = self.socket, self.state
+        if socket is None or not state.probes:
+            self._expect_answers(CHANNEL_PROBE_S)
+        elif real_seconds() >= self._repeat_at:
+            for probe in state.probes:
+                socket.unsubscribe(probe)
+                socket.subscribe(probe)
+            self._expect_answers(min(2 * self._repeat_s, _REPEAT_S_MAX))
+        most = max(TOPICS_AT_ONCE, len(state.probes) + at_least)
+        while socket is not None and state.unprobed and len(state.probes) < most:
+            socket.subscribe(state.next_probe())
+
+    def _expect_answers(self, within_s: float) -> None:
+        self._repeat_at, self._repeat_s = real_seconds() + within_s, within_s
 
     def confirm_steps(self, entries: list[Entry], deadline: Deadline) -> PubSubSteps:
         """Wait until the hub has answered for these subscriptions. Raises LimitExceeded, CacheTimeout."""
-        for at in range(0, len(entries), _PROBED_AT_ONCE):
-            part = entries[at : at + _PROBED_AT_ONCE]
-            yield from self._probe_steps(part, deadline)
-            if refused := [name_of(one.topic) for one in part if one.refused and not one.refused & FOREIGN]:
-                raise LimitExceeded(
-                    f"{self.hub.where} has reached its subscription limit: {refused[0]!r} refused"
-                )
-
-    def _probe_steps(self, entries: list[Entry], deadline: Deadline) -> PubSubSteps:
-        wait_s = CHANNEL_PROBE_S
-        while entries := [entry for entry in entries if not entry.confirmed and not entry.refused]:
-            if time.monotonic() >= deadline.at:
-                self.hub.forget()
-                raise CacheTimeout(
-                    f"{self.hub.where} did not confirm a subscription within {deadline.timeout:g} s"
-                )
-            if wait_s > CHANNEL_PROBE_S and self.hub.set_epoch is not None:
-                yield Call(self.hub.recheck(deadline))
-            socket = self._connect()
-            for entry in entries:
-                socket.subscribe(self.state.probe(entry.topic))
-            until = min(time.monotonic() + wait_s, deadline.at)
-            wait_s *= 2
-            while any(not entry.confirmed and not entry.refused for entry in entries):
-                # The caller does not read meanwhile, and earlier messages are ahead of the answer.
-                if self.drain(_EVENTS_WHILE_WAITING):
+        state, began = self.state, real_seconds()
+        until, look_at = began + deadline.at - time.monotonic(), began + CHANNEL_PROBE_S
+        for entry in reversed(entries):
+            # Ahead of the many that a reconnect has queued.
+            state.unprobed.move_to_end(entry.topic, last=False)
+        yield from self.send_steps(len(entries))
+        for entry in entries:
+            while not entry.confirmed and not entry.refused and state.entries.get(entry.topic) is entry:
+                self._check_open()
+                if (now := real_seconds()) >= until:
+                    self.hub.forget()
+                    raise CacheTimeout(
+                        f"{self.hub.where} did not confirm a subscription within {deadline.timeout:g} s"
+                    )
+                if now >= look_at:
+                    yield from self._lookup_steps(deadline)
+                    look_at = real_seconds() + CHANNEL_CHECK_S
                     continue
-                if time.monotonic() >= until:
-                    break
-                yield Readable((self,), until)
+                yield Readable((self,), now if self._unsent else min(until, look_at, self._repeat_at))
+                # Earlier messages are ahead of the answer.
+                if self.drain():
+                    self._waiters.wake()
+                    if self.hub.set_epoch is None:
+                        look_at = real_seconds() + CHANNEL_CHECK_S
+                yield from self.send_steps()
+        if refused := [name_of(one.topic) for one in entries if one.refused and not one.refused & FOREIGN]:
+            raise LimitExceeded(
+                f"{self.hub.where} has reached its subscription limit: {refused[0]!r} refused"
+            )
 
     def replay_steps(self, entry: Entry, messages: int, seconds: float, deadline: Deadline) -> PubSubSteps:
         before = entry.last or 0
@@ -202,28 +266,38 @@ class HubLink:
         self.state.release(entry, frames, before)
 
     # --- reading ---------------------------------------------------------------------------------
-    def check_steps(self, now: float) -> PubSubSteps:
-        """After a silence: ask how far the topics are, and look the hub up again if it does not answer."""
-        self.check_at = now + CHANNEL_CHECK_S
-        self._silent_checks += 1
-        in_cluster, is_lost = self.hub.set_epoch is not None, self._silent_checks > _SILENT_CHECKS_MAX
-        if in_cluster or is_lost or self.socket is None or self._pid != os.getpid():
-            if is_lost:
-                self.hub.forget()
-            self._silent_checks = 0
-            try:
-                look_up = self.hub.recheck if in_cluster else self.hub.prepare_subscriber
-                yield Call(look_up(Deadline.after(CHANNEL_CHECK_S)))
-                self._connect()
-            except ShmcacheError:
-                return
-        socket = self.socket
-        assert socket is not None
-        for probe in self.state.probes:
-            socket.unsubscribe(probe)
-        self.state.probes.clear()
-        for topic in self.state.next_topics(CHANNEL_PROBES_MAX):
-            socket.subscribe(self.state.probe(topic))
+    def _lookup_steps(self, deadline: Deadline) -> PubSubSteps:
+        """Follow a restart or a failover."""
+        self.hub.forget()
+        yield Call(
+            (self.hub.prepare_subscriber if self.hub.set_epoch is None else self.hub.recheck)(deadline)
+        )
+        self._connect()
+
+    def check_steps(self, left_s: float) -> PubSubSteps:
+        """Ask how far some topics are, and look the hub up again if it has not answered since the last check.
+
+        `left_s`: how long the caller wants to wait.
+        """
+        state, silent = self.state, self._silent_checks
+        self.check_at, self._silent_checks = real_seconds() + CHANNEL_CHECK_S, silent + 1
+        is_quiet, state.has_messages = not state.has_messages, False
+        if silent and not silent % _SILENT_CHECKS_MAX:
+            self._disconnect()
+            if silent == _SILENT_CHECKS_MAX:
+                logging.getLogger("shmcache").warning(
+                    "shmcache: %s does not answer a subscriber, which keeps trying", self.hub.where
+                )
+        if not state.probes and not state.unprobed:
+            state.plan_probes(CHANNEL_PROBES_MAX)
+        yield from self.send_steps()
+        if silent or self.socket is None or (is_quiet and self.hub.set_epoch is not None):
+            self._failed_lookups += 1
+            least_s = CHANNEL_REFRESH_S if self._failed_lookups % _PATIENT_CHECK else CHANNEL_CHECK_S
+            with contextlib.suppress(ShmcacheError):
+                yield from self._lookup_steps(Deadline.after(min(max(left_s, least_s), CHANNEL_CHECK_S)))
+                self._failed_lookups = 0
+            self.check_at = real_seconds() + CHANNEL_CHECK_S
 
     def report_steps(self) -> PubSubSteps:
         """Tell the hub which messages its queue for this subscriber had no room for."""

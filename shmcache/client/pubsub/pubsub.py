@@ -5,31 +5,33 @@ A subscriber has a link to its client's hub, and one to the hub of each other re
 
 import contextlib
 import math
+import os
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import count
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, cast
 
-import zmq
-
-from ...errors import ConfigError, LimitExceeded, ShmcacheError, WrongSet
+from ...errors import CacheTimeout, ConfigError, LimitExceeded, ShmcacheError, WrongSet
 from ...limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, CHANNEL_SUBSCRIPTIONS_MAX
+from ...protocol.clock import real_seconds
 from ...protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
-from ..requests.arguments import Key
+from ..requests.arguments import Key, Value
 from ..requests.replies import Data
 from ..requests.session import Session
 from ..routing.exchange import Deadline
 from ..routing.hub_route import HubRoute
-from ..transport.streams import StreamSub
-from .hub import as_bytes, refused_steps
-from .hub_link import HURRY_S, Call, HubLink, PubSubSteps, Readable, Subscribing
+from ..transport.sockets import leave_alone
+from .hub import as_bytes, asking, asking_steps, refused_steps
+from .hub_link import PAUSE, TOPICS_AT_ONCE, Call, HubLink, PubSubSteps, Readable, Subscribing
 from .subscriber import Entry, Events, Handler, Missed, PubSubMessage, Subscriber
+from .waiters import ThreadWaiters, Waiters
 
 __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
 
+POLL_S_MIN = 0.05
+"""The shortest wait of `run_in_thread` and `run`. A message ends it at once."""
 _VERBS = {
     CHANNEL: ("subscribe", "unsubscribe"),
     PATTERN: ("psubscribe", "punsubscribe"),
@@ -38,18 +40,42 @@ _VERBS = {
 
 
 class PubSubCore(Generic[Data]):
-    """Everything but the waiting."""
+    """Everything but the waiting. Steps run under the waiters' lock; other callers run during each `yield`."""
 
-    def __init__(self, client: Subscribing, ignore_subscribe_messages: bool = False) -> None:
+    _new_waiters: type[Waiters]
+
+    def __init__(self, client: Subscribing, ignore_subscribe_messages: bool = False, *, on_missed: Handler | None = None) -> None:
         self._client = client
-        self._ignore = ignore_subscribe_messages
-        self._events: Events = deque()
+        self._ignore, self._on_missed = ignore_subscribe_messages, on_missed
+        self._events = Events()
+        self._waiters, self._pid = self._new_waiters(), os.getpid()
+        self._subscribing: set[bytes] = set()
+        """The topics of the `subscribe` calls that are under way."""
         self._links: dict[str | None, HubLink] = {}
         """By replica set. None stands for the client's own hub."""
         self._move_at, self._move_pause_s = math.inf, CHANNEL_MOVE_RETRY_S
         """In a cluster: when `_move_steps` is due, and how soon that is after a refusal."""
         self._version = 0
         """Of the slot owners by which the subscriptions are placed."""
+        if (memory := self._session.route.memory) is not None:
+            memory.listen(self._discard_unread)
+
+    def _own_waiters(self) -> Waiters:
+        """Each call begins with this. A forked child shares neither sockets nor the lock with its parent."""
+        if self._pid != os.getpid():
+            leave_alone(self._waiters)
+            self._waiters, self._pid, self._subscribing = self._new_waiters(), os.getpid(), set()
+            for link in self._links.values():
+                link.after_fork(self._waiters)
+        return self._waiters
+
+    def _discard_unread(self, is_emptied: bool) -> None:
+        """On `memory://`, one test's messages do not reach the next test."""
+        if is_emptied:
+            with self._own_waiters().lock:
+                self._events.clear()
+                while any(link.drain() for link in self._links.values()):
+                    self._events.clear()
 
     @property
     def _session(self) -> Session:
@@ -58,7 +84,10 @@ class PubSubCore(Generic[Data]):
     @property
     def subscribed(self) -> bool:
         """Whether there are subscriptions or unread messages."""
-        return bool(self._count() or self._events)
+        if self._events:
+            return True
+        with self._own_waiters().lock:
+            return bool(self._count() or self._subscribing or self._events)
 
     @property
     def channels(self) -> dict[Data, Handler | None]:
@@ -76,7 +105,8 @@ class PubSubCore(Generic[Data]):
         return self._named(SHARD)
 
     def _named(self, kind: bytes) -> dict[Data, Handler | None]:
-        return {self._text(e.topic): e.handler for e in self._entries() if e.topic[:1] == kind}
+        with self._own_waiters().lock:
+            return {self._text(e.topic): e.handler for e in self._entries() if e.topic[:1] == kind}
 
     def _entries(self) -> Iterator[Entry]:
         return (entry for link in self._links.values() for entry in link.state.entries.values())
@@ -109,7 +139,7 @@ class PubSubCore(Generic[Data]):
             client, sets = self._client, self._session.sets
             route = self._session.route if sets is None else sets.route(name or sets.home)
             state = Subscriber(client.decode_responses, self._events)
-            link = self._links[name] = HubLink(client, HubRoute(route), state)
+            link = self._links[name] = HubLink(client, HubRoute(route), state, self._waiters)
         return link
 
     def _forget(self, topics: Collection[bytes]) -> None:
@@ -118,8 +148,10 @@ class PubSubCore(Generic[Data]):
         self._close_unused()
 
     def _close_unused(self) -> None:
+        if self._subscribing:
+            return
         for name in [name for name, link in self._links.items() if name and not link.state.entries]:
-            self._links.pop(name).disconnect()
+            self._links.pop(name).close()
 
     # --- subscribing -----------------------------------------------------------------------------
     def _subscribe_steps(
@@ -134,31 +166,53 @@ class PubSubCore(Generic[Data]):
         deadline = self._client._deadline(timeout)
         wanted: dict[bytes, Handler | None] = {topic_of(kind, as_bytes(name)): None for name in _flat(names)}
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}
-        fresh = [topic for topic in wanted if self._entry(topic) is None]
-        if (before := self._count()) + len(fresh) > CHANNEL_SUBSCRIPTIONS_MAX:
+        while not self._subscribing.isdisjoint(wanted):
+            if time.monotonic() >= deadline.at:
+                raise CacheTimeout(f"an earlier call for the same channel did not end within {deadline.timeout:g} s")
+            yield Readable((), real_seconds() + POLL_S_MIN)
+        fresh = {topic: None for topic in wanted if self._entry(topic) is None}
+        if self._count() + len(fresh) > CHANNEL_SUBSCRIPTIONS_MAX:
             raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
-        if self._session.route.layout is None:
-            yield from self._link(None).open_steps(deadline)
-        else:
-            yield Call(self._session.discover_steps(deadline))
-        for topic, handler in wanted.items():
-            if (entry := self._entry(topic)) is not None:
-                entry.handler = handler
-        holds, topics = bool(replay or replay_seconds) and kind != PATTERN, fresh
+        is_announced = self._ignore
+
+        def announce() -> None:
+            nonlocal is_announced
+            if not is_announced:
+                is_announced = True
+                number = self._count() - sum(self._entry(topic) is not None for topic in fresh)
+                for topic in wanted:
+                    number += topic in fresh
+                    self._tell(_VERBS[kind][0], topic, number)
+
+        holds = bool(replay or replay_seconds) and kind != PATTERN
+        self._subscribing.update(fresh)
         try:
-            for attempt in count(1):
-                entries = [Entry(topic, wanted[topic], holds=holds) for topic in topics]
-                if not (topics := (yield from self._add_steps(entries, replay, replay_seconds, deadline))):
-                    break
-                self._forget(topics)
-                yield Call(refused_steps(self._session, map(name_of, topics), deadline, _wrong_set(topics[0]), attempt))
+            if self._session.route.layout is None:
+                yield from self._link(None).open_steps(self._client._deadline(timeout))
+            else:
+                yield Call(self._session.discover_steps(self._client._deadline(timeout)))
+            for topics in _parts(list(fresh)):
+                # The client's default limits each part, so that a call of any size can succeed.
+                own = self._client._deadline(None) if timeout is None and len(fresh) > TOPICS_AT_ONCE else deadline
+                left = topics
+                for attempt in count(1):
+                    entries = [Entry(topic, wanted[topic], holds=holds, announce=announce) for topic in left]
+                    if not (left := (yield from self._add_steps(entries, replay, replay_seconds, own))):
+                        break
+                    self._forget(left)
+                    yield Call(refused_steps(self._session, map(name_of, left), own, _wrong_set(left[0]), attempt))
         except BaseException:
             self._forget(fresh)
             raise
+        finally:
+            self._subscribing.difference_update(fresh)
+            self._close_unused()
+        announce()
+        for topic, handler in wanted.items():
+            if (entry := self._entry(topic)) is not None:
+                entry.handler, entry.announce = handler, None
         if self._session.route.set_epoch is not None or self._session.sets is not None:
             self._plan_move(CHANNEL_CHECK_S)
-        for number, topic in enumerate(wanted, before + 1):
-            self._tell(_VERBS[kind][0], topic, min(number, before + len(fresh)))
 
     def _add_steps(self, entries: list[Entry], replay: int, replay_seconds: float, deadline: Deadline) -> PubSubSteps:
         """Subscribe at each topic's hub. Returns the topics that belong to another replica set."""
@@ -181,60 +235,72 @@ class PubSubCore(Generic[Data]):
                     yield from link.replay_steps(entry, replay, replay_seconds, deadline)
         return [entry.topic for entry in entries if entry.refused and (entry.holds or not entry.confirmed)]
 
-    def _unsubscribe(self, kind: bytes, names: tuple[Any, ...]) -> None:
-        chosen = {topic_of(kind, as_bytes(name)) for name in _flat(names)}
+    def _unsubscribe_steps(self, kind: bytes, names: tuple[Any, ...]) -> PubSubSteps:
+        chosen = [topic_of(kind, as_bytes(name)) for name in _flat(names)]
         if not names:
-            chosen = {entry.topic for entry in self._entries() if entry.topic[:1] == kind}
-        for topic in chosen:
+            chosen = [entry.topic for entry in self._entries() if entry.topic[:1] == kind]
+        for number, topic in enumerate(dict.fromkeys(chosen), 1):
             self._forget([topic])
             self._tell(_VERBS[kind][1], topic, self._count())
+            if not number % TOPICS_AT_ONCE:
+                yield PAUSE
+
+    def _ping_steps(self, message: Value | None) -> PubSubSteps:
+        echo = b"" if message is None else as_bytes(message)
+        yield Call(asking_steps(self._session, asking(("PING",)), self._client._deadline(None)))
+        data = echo.decode("utf-8", "replace") if self._client.decode_responses else echo
+        self._events.append(({"type": "pong", "pattern": None, "channel": None, "data": data, "seq": None}, None, 0))
 
     def _tell(self, verb: str, topic: bytes, number: int) -> None:
         if not self._ignore:
             event = {"type": verb, "pattern": None, "channel": self._text(topic), "data": number, "seq": None}
-            self._events.append((event, None))
+            self._events.append((event, None, 0))
 
     # --- reading ---------------------------------------------------------------------------------
-    def _message_steps(self, timeout: float | None) -> PubSubSteps:
-        """The next event and its handler; None when the time is over. `timeout` None waits as long as it
-        takes.
-        """
+    def _until(self, timeout: float | None) -> float:
+        return math.inf if timeout is None else real_seconds() + timeout
+
+    def _message_steps(self, until: float) -> PubSubSteps:
+        """The next `Event`. None at `until`; if that is infinite, when there is no subscription."""
         events, links = self._events, self._links.values()
-        until = math.inf if timeout is None else time.monotonic() + timeout
+        if not events and until == math.inf and not self._count():
+            # Another caller may be about to subscribe, and a loop around this call must not spin.
+            yield Readable((), real_seconds() + CHANNEL_CHECK_S)
         while not events:
-            if self._move_at != math.inf and time.monotonic() >= self._move_at:
+            if (now := real_seconds()) >= self._move_at:
                 yield from self._move_steps()
             came, check_at = False, math.inf
-            for link in links:
-                came |= link.drain()
-                if link.state.dropped:
+            for link in tuple(links):
+                state = link.state
+                if link.drain():
+                    came = True
+                    self._waiters.wake()
+                if state.entries and now >= link.check_at:
+                    yield from link.check_steps(until - now)
+                if state.unprobed:
+                    yield from link.send_steps()
+                if state.dropped:
                     yield from link.report_steps()
-                if link.state.has_refusals:
-                    link.state.has_refusals = False
+                if state.has_refusals:
+                    state.has_refusals = False
                     self._plan_move(self._move_pause_s)
-                if link.state.entries and link.check_at < check_at:
+                if state.entries and link.check_at < check_at:
                     check_at = link.check_at
-            if came:
-                continue
-            now = time.monotonic()
-            if now >= until or (timeout is None and check_at == math.inf):
+            if events:
+                break
+            if (now >= until and not came) or (until == check_at == math.inf and not self.subscribed):
                 return None
-            if now < check_at:
-                yield Readable(links, min(check_at, until, self._move_at, now + CHANNEL_CHECK_S))
-                continue
-            for link in list(links):
-                if link.state.entries and now >= link.check_at:
-                    yield from link.check_steps(now)
-        return events.popleft()
+            yield Readable(links, min(check_at, until, self._move_at, now + CHANNEL_CHECK_S))
+        return events.take()
 
     # --- slot moves ------------------------------------------------------------------------------
     def _plan_move(self, delay_s: float) -> None:
-        self._move_at = min(self._move_at, time.monotonic() + delay_s)
+        self._move_at = min(self._move_at, real_seconds() + delay_s)
 
     def _move_steps(self) -> PubSubSteps:
         """Follow the slot owners. It also runs without a refusal: no hub reports that its set was removed."""
         session, deadline = self._session, Deadline.after(CHANNEL_REFRESH_S)
-        refused = [entry.topic for entry in self._entries() if entry.refused]
+        refused = [topic for link in self._links.values() for topic in link.state.refused if topic not in self._subscribing]
         with contextlib.suppress(ShmcacheError):
             if refused:
                 yield Call(refused_steps(session, map(name_of, refused), deadline, _wrong_set(refused[0]), 1))
@@ -246,7 +312,7 @@ class PubSubCore(Generic[Data]):
         self._move_pause_s = min(2 * self._move_pause_s, CHANNEL_CHECK_S) if refused else CHANNEL_MOVE_RETRY_S
         if not is_settled and (yield from self._resubscribe_steps()):
             self._version = version
-        self._move_at = time.monotonic() + CHANNEL_CHECK_S if self._count() else math.inf
+        self._move_at = real_seconds() + CHANNEL_CHECK_S if self._count() else math.inf
 
     def _resubscribe_steps(self) -> PubSubSteps:
         """False if a hub was not reached. Raises WrongSet or ConfigError for subscriptions that have to end."""
@@ -254,8 +320,11 @@ class PubSubCore(Generic[Data]):
         moves: dict[str | None, list[tuple[HubLink, Entry]]] = {}
         for present, link in self._links.items():
             for topic, entry in link.state.entries.items():
+                if topic in self._subscribing:
+                    is_done = False
+                    continue
                 name = self._set_for(topic, present)
-                if name != present or entry.refused & FOREIGN or (entry.refused and entry.has_moved):
+                if name != present or entry.refused & FOREIGN or (entry.refused and entry.has_gap):
                     moves.setdefault(name, []).append((link, entry))
         for name, own in moves.items():
             try:
@@ -269,70 +338,71 @@ class PubSubCore(Generic[Data]):
                 is_done = False
                 continue
             for former, entry in own:
-                former.forget([entry.topic])
-                self._link(name).add(Entry(entry.topic, entry.handler, has_moved=True))
+                if former.state.entries.get(entry.topic) is entry:
+                    former.forget([entry.topic])
+                    self._link(name).add(Entry(entry.topic, entry.handler, has_gap=True))
         self._close_unused()
         return is_done
 
     def _reset(self) -> None:
-        while self._links:
-            self._links.popitem()[1].disconnect()
-        self._events.clear()
-        self._move_at = math.inf
+        with self._own_waiters().lock:
+            while self._links:
+                self._links.popitem()[1].close()
+            self._events.clear()
+            self._move_at = math.inf
+            self._waiters.before_close()
 
 
 def _wrong_set(topic: bytes) -> WrongSet:
     return WrongSet("WRONGSET", f"shard channel {name_of(topic)!r} belongs to another replica set")
 
 
-def _wait(links: Iterable[HubLink], left_s: float) -> None:
-    """Wait until one of the sockets may have something."""
-    sockets = [link.socket for link in links if link.socket is not None]
-    if not sockets:
-        time.sleep(max(0.0, left_s))
-    elif len(sockets) == 1:
-        sockets[0].poll(max(0, int(left_s * 1000) + 1))
-    else:
-        poller = zmq.Poller()
-        for socket in sockets:
-            if isinstance(socket, StreamSub) and socket.hurried:
-                left_s = min(left_s, HURRY_S)
-            else:
-                poller.register(socket.fd if isinstance(socket, StreamSub) else socket, zmq.POLLIN)
-        poller.poll(max(0, int(left_s * 1000) + 1))
+def _parts(topics: list[bytes]) -> Iterator[list[bytes]]:
+    return (topics[at : at + TOPICS_AT_ONCE] for at in range(0, len(topics), TOPICS_AT_ONCE))
 
 
 def _flat(names: tuple[Any, ...]) -> Iterator[Any]:
     for name in names:
-        if isinstance(name, list | tuple | set):
+        if isinstance(name, Iterable) and not isinstance(name, str | bytes | bytearray | memoryview):
             yield from name
         else:
             yield name
 
 
 class PubSub(PubSubCore[Data]):
-    """A subscriber with redis-py's methods, from `Client.pubsub`. Use it from one thread at a time."""
+    """A subscriber with redis-py's methods, from `Client.pubsub`. Threads may share it."""
+
+    _new_waiters = ThreadWaiters
 
     def _drive(self, steps: PubSubSteps) -> Any:
-        answer: Any = None
+        waiters = self._own_waiters()
+        assert type(waiters) is ThreadWaiters
+        answer = wake_up = None
         try:
-            step = next(steps)
             while True:
-                if type(step) is Readable:
-                    _wait(step.links, step.until - time.monotonic())
-                    step = steps.send(None)
-                else:
-                    assert type(step) is Call
+                with waiters.lock:
+                    if wake_up is not None:
+                        waiters.leave(wake_up)
+                        wake_up = None
+                    step = steps.throw(answer) if isinstance(answer, ShmcacheError) else steps.send(answer)
+                    answer = None
+                    if type(step) is Readable:
+                        plan, wake_up = step.plan(), waiters.enter()
+                    else:
+                        waiters.wake()
+                if type(step) is Call:
                     try:
                         answer = self._client._drive(step.steps)
                     except ShmcacheError as error:
-                        step = steps.throw(error)
-                    else:
-                        step = steps.send(answer)
+                        answer = error
+                elif wake_up is not None:
+                    wake_up.wait(*plan)
         except StopIteration as stop:
             return stop.value
         finally:
-            steps.close()
+            with waiters.lock:
+                steps.close()
+                waiters.wake()
 
     def subscribe(
         self,
@@ -367,15 +437,19 @@ class PubSub(PubSubCore[Data]):
 
     def unsubscribe(self, *args: Key) -> None:
         """Unsubscribe from these channels, or from all."""
-        self._unsubscribe(CHANNEL, args)
+        self._drive(self._unsubscribe_steps(CHANNEL, args))
 
     def punsubscribe(self, *args: Key) -> None:
         """Unsubscribe from these patterns, or from all."""
-        self._unsubscribe(PATTERN, args)
+        self._drive(self._unsubscribe_steps(PATTERN, args))
 
     def sunsubscribe(self, *args: Key) -> None:
         """Unsubscribe from these shard channels, or from all."""
-        self._unsubscribe(SHARD, args)
+        self._drive(self._unsubscribe_steps(SHARD, args))
+
+    def ping(self, message: Value | None = None) -> None:
+        """Check that the hub answers. A message of the type `pong` follows, with `message` as its data."""
+        self._drive(self._ping_steps(message))
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
@@ -383,18 +457,28 @@ class PubSub(PubSubCore[Data]):
         """Return the next message as a dict (`type`, `pattern`, `channel`, `data`, `seq`), or a `Missed`.
 
         Return None if a handler took the message, or if none arrives within `timeout` seconds. A `timeout` of
-        None means no limit.
+        None means no limit while there are subscriptions.
         """
-        found = self._drive(self._message_steps(timeout))
-        if found is None:
-            return None
-        message, handler = found
+        until = self._until(timeout)
+        while True:
+            found = None
+            if self._events:
+                with self._own_waiters().lock:
+                    found = self._events.take() if self._events else None
+            if (found := found or self._drive(self._message_steps(until))) is None:
+                return None
+            message, handler, _ = found
+            if self._on_missed is None or type(message) is not Missed:
+                break
+            self._on_missed(message)
         if handler is not None:
             handler(message)
             return None
         if ignore_subscribe_messages and message["type"].endswith("subscribe"):
             return None
-        return message  # type: ignore[no-any-return]
+        return message  # type: ignore[return-value]
+
+    get_sharded_message = get_message
 
     def listen(self) -> Iterator["PubSubMessage[Data] | Missed"]:
         """Yield messages for as long as there are subscriptions."""
@@ -405,15 +489,21 @@ class PubSub(PubSubCore[Data]):
 
     def run_in_thread(
         self,
-        callback: Handler | None = None,
+        callback: Handler | float | None = None,
         sleep_time: float = 0.1,
         daemon: bool = False,
         exception_handler: Callable[[BaseException, "PubSub[Data]", "PubSubThread"], None] | None = None,
+        sharded_pubsub: bool = False,
     ) -> "PubSubThread":
         """Start and return a thread that calls the handlers, and `callback` for all other messages.
 
-        Its `stop()` method ends it and closes the subscriber.
+        Its `stop()` method ends it and closes the subscriber. As in redis-py, a number as the first argument
+        is `sleep_time`, and `daemon` may follow it. `sharded_pubsub` has no effect.
         """
+        if isinstance(callback, int | float):
+            if callable(third := cast(Any, daemon)):
+                exception_handler, daemon = third, False
+            return self.run_in_thread(None, callback, daemon or sleep_time is True, exception_handler)
         thread = PubSubThread(self, callback, sleep_time, daemon, exception_handler)
         thread.start()
         return thread
@@ -434,7 +524,7 @@ class PubSub(PubSubCore[Data]):
 
 
 class PubSubThread(threading.Thread):
-    """Reads messages until it is stopped. Other threads must not use its subscriber meanwhile."""
+    """Reads messages until it is stopped."""
 
     def __init__(
         self,
@@ -445,7 +535,7 @@ class PubSubThread(threading.Thread):
         exception_handler: Callable[[BaseException, "PubSub[Any]", "PubSubThread"], None] | None,
     ) -> None:
         super().__init__(name="shmcache-pubsub", daemon=daemon)
-        self._pubsub, self._callback, self._sleep_time = pubsub, callback, sleep_time
+        self._pubsub, self._callback, self._sleep_time = pubsub, callback, max(sleep_time, POLL_S_MIN)
         self._exception_handler = exception_handler
         self._stop_asked = threading.Event()
 

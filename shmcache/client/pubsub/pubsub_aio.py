@@ -2,90 +2,60 @@
 
 import asyncio
 import inspect
-import time
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable
 from types import TracebackType
 from typing import Any, Self
 
-import zmq
-
 from ...errors import ShmcacheError
+from ...limits import CLIENT_READS_PER_TURN_MAX
 from ...protocol.wire.channels import CHANNEL, PATTERN, SHARD
-from ..requests.arguments import Key
+from ..requests.arguments import Key, Value
 from ..requests.replies import Data
-from ..transport.loop import _wake
-from ..transport.streams import StreamSub
-from .hub_link import HURRY_S, HubLink, PubSubSteps, Readable
-from .pubsub import PubSubCore
+from .hub_link import PubSubSteps, Readable
+from .loop_waiters import LoopWaiters
+from .pubsub import POLL_S_MIN, PubSubCore
 from .subscriber import Handler, Missed, PubSubMessage
 
 
+async def _call(function: Callable[..., Any], *arguments: Any) -> None:
+    if inspect.isawaitable(result := function(*arguments)):
+        await result
+
+
 class PubSub(PubSubCore[Data]):
-    """The methods of the sync `PubSub`, awaited, without `run_in_thread`. Use it from one task at a time.
+    """The methods of the sync `PubSub`, awaited, with `run` for `run_in_thread`. The tasks of a loop may share it.
 
     Use `async for` with `listen`. A handler may be a coroutine function.
     """
 
-    _waiter: "asyncio.Future[None] | None" = None
-    _watched: "tuple[asyncio.AbstractEventLoop, list[int]] | None" = None
-
-    def _watch(self, loop: asyncio.AbstractEventLoop, descriptors: list[int]) -> None:
-        if (loop, descriptors) != self._watched:
-            self._unwatch()
-            for descriptor in descriptors:
-                loop.add_reader(descriptor, self._on_readable)
-            self._watched = loop, descriptors
-
-    def _unwatch(self) -> None:
-        if self._watched is not None and not self._watched[0].is_closed():
-            for descriptor in self._watched[1]:
-                self._watched[0].remove_reader(descriptor)
-        self._watched = None
-
-    def _on_readable(self) -> None:
-        if self._waiter is not None:
-            _wake(self._waiter)
-
-    async def _wait(self, links: Collection[HubLink], until: float) -> None:
-        """Until a socket may have something. ZeroMQ's descriptors are edge-triggered, so a look comes first."""
-        loop, left, descriptors = asyncio.get_running_loop(), until - time.monotonic(), []
-        for link in links:
-            link.before_close = self._unwatch
-            if isinstance(socket := link.socket, StreamSub):
-                left = min(left, HURRY_S) if socket.hurried else left
-                if socket.fd >= 0:
-                    descriptors.append(socket.fd)
-            elif socket is not None:
-                if int(socket.get(zmq.EVENTS)) & zmq.POLLIN:
-                    return
-                descriptors.append(socket.fileno())
-        self._watch(loop, descriptors)
-        self._waiter = waiter = loop.create_future()
-        timer = loop.call_later(left, _wake, waiter)
-        try:
-            await waiter
-        finally:
-            self._waiter = None
-            timer.cancel()
+    _new_waiters = LoopWaiters
+    _reads = 0
 
     async def _drive(self, steps: PubSubSteps) -> Any:
+        waiters = self._own_waiters()
+        assert type(waiters) is LoopWaiters
+        answer = None
         try:
-            step = next(steps)
             while True:
+                with waiters.lock:
+                    step = steps.throw(answer) if isinstance(answer, ShmcacheError) else steps.send(answer)
+                answer = None
                 if type(step) is Readable:
-                    await self._wait(step.links, step.until)
-                    step = steps.send(None)
-                else:
-                    try:
-                        answer = await self._client._drive(step.steps)
-                    except ShmcacheError as error:
-                        step = steps.throw(error)
-                    else:
-                        step = steps.send(answer)
+                    await waiters.wait(*step.plan())
+                    continue
+                waiters.wake()
+                try:
+                    answer = await self._client._drive(step.steps)
+                except ShmcacheError as error:
+                    answer = error
         except StopIteration as stop:
             return stop.value
         finally:
             steps.close()
+            waiters.wake()
+
+    async def connect(self) -> None:
+        """Does nothing: `subscribe` connects."""
 
     async def subscribe(
         self,
@@ -115,28 +85,39 @@ class PubSub(PubSubCore[Data]):
 
     async def unsubscribe(self, *args: Key) -> None:
         """Unsubscribe from these channels, or from all."""
-        self._unsubscribe(CHANNEL, args)
+        await self._drive(self._unsubscribe_steps(CHANNEL, args))
 
     async def punsubscribe(self, *args: Key) -> None:
         """Unsubscribe from these patterns, or from all."""
-        self._unsubscribe(PATTERN, args)
+        await self._drive(self._unsubscribe_steps(PATTERN, args))
 
     async def sunsubscribe(self, *args: Key) -> None:
         """Unsubscribe from these shard channels, or from all."""
-        self._unsubscribe(SHARD, args)
+        await self._drive(self._unsubscribe_steps(SHARD, args))
+
+    async def ping(self, message: Value | None = None) -> None:
+        """As `shmcache.client.pubsub.PubSub.ping`."""
+        await self._drive(self._ping_steps(message))
 
     async def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
     ) -> "PubSubMessage[Data] | Missed | None":
         """As `shmcache.client.pubsub.PubSub.get_message`."""
-        found = await self._drive(self._message_steps(timeout))
-        if found is None:
-            return None
-        message, handler = found
+        until = self._until(timeout)
+        while True:
+            # Before a message is taken, so that a cancellation loses none.
+            self._reads += 1
+            if not self._reads % CLIENT_READS_PER_TURN_MAX:
+                await asyncio.sleep(0)
+            if (found := await self._drive(self._message_steps(until))) is None:
+                await asyncio.sleep(0)
+                return None
+            message, handler, _ = found
+            if self._on_missed is None or type(message) is not Missed:
+                break
+            await _call(self._on_missed, message)
         if handler is not None:
-            result = handler(message)
-            if inspect.isawaitable(result):
-                await result
+            await _call(handler, message)
             return None
         if ignore_subscribe_messages and message["type"].endswith("subscribe"):
             return None
@@ -148,6 +129,18 @@ class PubSub(PubSubCore[Data]):
             message = await self.get_message(timeout=None)
             if message is not None:
                 yield message
+
+    async def run(
+        self, *, exception_handler: "Callable[[Exception, PubSub[Data]], Any] | None" = None, poll_timeout: float = 1.0
+    ) -> None:
+        """Call the handlers until the task is cancelled."""
+        while True:
+            try:
+                await self.get_message(timeout=max(poll_timeout, POLL_S_MIN))
+            except Exception as error:
+                if exception_handler is None:
+                    raise
+                await _call(exception_handler, error, self)
 
     async def close(self) -> None:
         """Unsubscribe from everything and close the socket. The subscriber can be used again."""

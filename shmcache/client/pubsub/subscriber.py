@@ -1,15 +1,19 @@
 """What a subscriber knows of its topics at one hub: what came, what was missed, what comes twice. No I/O."""
 
 import os
-from collections import deque
-from collections.abc import Callable
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final, Generic, TypedDict
 
 from ...errors import ProtocolError
+from ...limits import CHANNEL_QUEUE_BYTES_MAX
 from ...protocol.wire.channels import (
     CHANNEL,
     END,
+    EVENTS_CHANNEL,
+    FOREIGN,
     HEADER,
     HEADER_BYTES,
     NONCE_BYTES,
@@ -21,7 +25,7 @@ from ...protocol.wire.channels import (
     Message,
     name_of,
     probe_topic,
-    probed_topic,
+    topic_of,
     unpack_messages,
 )
 from ..requests.replies import Data
@@ -29,7 +33,25 @@ from ..requests.replies import Data
 TYPES: Final = {CHANNEL: "message", PATTERN: "pmessage", SHARD: "smessage"}
 Handler = Callable[[Any], Any]
 """It is called with a `PubSubMessage` or a `Missed`, and may declare either as a dict."""
-Events = deque[tuple[dict[str, Any], Handler | None]]
+Event = tuple[dict[str, Any], Handler | None, int]
+"""A message, its handler, and the bytes that it counts for."""
+_EVENT_BYTES: Final = 400
+"""About what an event takes in addition to its channel and payload."""
+
+
+class Events(deque[Event]):
+    """What the caller has not read yet."""
+
+    size_bytes = 0
+
+    def take(self) -> Event:
+        event = self.popleft()
+        self.size_bytes = self.size_bytes - event[2] if self else 0
+        return event
+
+    def clear(self) -> None:
+        super().clear()
+        self.size_bytes = 0
 
 
 class PubSubMessage(TypedDict, Generic[Data]):
@@ -71,8 +93,14 @@ class Entry:
     holds: bool = False
     """Live messages wait until older ones have been fetched."""
     held: list[Message] = field(default_factory=list)
-    has_moved: bool = False
-    """It comes from another hub. A `Missed` is due as soon as it is in force here."""
+    has_gap: bool = False
+    """It was interrupted, or comes from another hub. A `Missed` is due as soon as it is in force again."""
+    announce: Callable[[], None] | None = None
+    """While `subscribe` runs: queues its confirmations, which precede the first message."""
+
+
+def _size_of(message: Message) -> int:
+    return _EVENT_BYTES + len(message.channel) + len(message.payload)
 
 
 class Subscriber:
@@ -85,38 +113,73 @@ class Subscriber:
         """Set when the hub refuses a subscription, as it does after a slot move."""
         self.dropped: dict[bytes, int] = {}
         """Topic -> messages that a full queue cost, to be reported to the hub."""
-        self.probes: dict[bytes, None] = {}
+        self.refused: set[bytes] = set()
+        self.unprobed: OrderedDict[bytes, None] = OrderedDict()
+        """Topics that are due for a probe."""
+        self.probes: dict[bytes, Entry] = {}
         """Questions that are not answered yet, oldest first."""
+        self.sentinel = probe_topic(bytes(2) + os.urandom(NONCE_BYTES - 2), topic_of(CHANNEL, EVENTS_CHANNEL))
+        """A probe that stays subscribed. Sockets repeat it when they reconnect, so a second answer shows that.
+
+        ZeroMQ repeats subscriptions in byte order, and the zeros put this one first.
+        """
+        self.connections = 0
+        """Answers to `sentinel`."""
+        self.has_messages = False
+        """Set by each message."""
+        self.held_bytes = 0
         self.generation = 0
         self.malformed = 0
         self._decode = decode
-        self._round = 0
+        self._round: Iterator[bytes] = iter(())
 
     def text(self, data: bytes) -> Any:
         return data.decode("utf-8", "replace") if self._decode else data
 
     # --- subscriptions ---------------------------------------------------------------------------
-    def probe(self, topic: bytes) -> bytes:
-        """What to subscribe to in order to be told how far a topic is."""
-        probe = probe_topic(os.urandom(NONCE_BYTES), topic)
-        self.probes[probe] = None
+    def next_probe(self) -> bytes:
+        """What to subscribe to in order to be told how far the first topic of `unprobed` is."""
+        topic, _ = self.unprobed.popitem(last=False)
+        probe = probe_topic(b"\1" + os.urandom(NONCE_BYTES - 1), topic)
+        self.probes[probe] = self.entries[topic]
         return probe
 
-    def next_topics(self, most: int) -> list[bytes]:
-        """Some of the topics in turn, to be asked about."""
-        topics = list(self.entries)
-        if len(topics) > most:
-            self._round = (self._round + most) % len(topics)
-            topics = (topics[self._round :] + topics[: self._round])[:most]
-        return topics
+    def plan_probes(self, most: int) -> None:
+        """Ask about some of the topics in turn."""
+        for _ in range(2):
+            self.unprobed |= dict.fromkeys(islice(filter(self.entries.__contains__, self._round), most))
+            if self.unprobed:
+                return
+            self._round = iter(list(self.entries))
+
+    def remove(self, topic: bytes) -> bool:
+        """Whether it was subscribed."""
+        self.unprobed.pop(topic, None)
+        self.refused.discard(topic)
+        if (entry := self.entries.pop(topic, None)) is not None:
+            self._take_held(entry)
+        return entry is not None
+
+    def note_reconnect(self) -> None:
+        """A hub goes on numbering channels without subscribers, but not patterns."""
+        self.probes.clear()
+        self.unprobed = OrderedDict.fromkeys(self.entries)
+        for topic, entry in self.entries.items():
+            if entry.confirmed and topic[:1] == PATTERN:
+                entry.has_gap = True
 
     # --- what comes ------------------------------------------------------------------------------
     def feed(self, frame: bytes) -> bytes | None:
         """Take one frame; returns the probe that it answers, to be unsubscribed."""
         end = frame.find(END) + 1
         entry = self.entries.get(frame[:end])
-        if entry is not None and not entry.holds and self._take_next(entry, frame, end):
-            return None
+        if entry is not None:
+            self.has_messages = True
+            if self.events.size_bytes + self.held_bytes >= CHANNEL_QUEUE_BYTES_MAX:
+                # The next message or probe shows the gap.
+                return None
+            if not entry.holds and not entry.has_gap and self._take_next(entry, frame, end):
+                return None
         try:
             messages = unpack_messages(frame)
         except ProtocolError:
@@ -149,9 +212,12 @@ class Subscriber:
     def _take(self, message: Message) -> bytes | None:
         if message.generation != self.generation:
             self._new_generation(message.generation)
-        if message.topic in self.probes:
-            del self.probes[message.topic]
-            self._probed(probed_topic(message.topic), message)
+        if message.topic == self.sentinel:
+            self.connections += 1
+            return None
+        if (probed := self.probes.pop(message.topic, None)) is not None:
+            if self.entries.get(probed.topic) is probed:
+                self._probed(probed.topic, message)
             return message.topic
         if message.kind == PROBE:
             # Under a shard topic it tells that the slot has moved.
@@ -161,6 +227,7 @@ class Subscriber:
         if entry is not None:
             if entry.holds:
                 entry.held.append(message)
+                self.held_bytes += _size_of(message)
             else:
                 self._accept(entry, message)
         return None
@@ -170,7 +237,8 @@ class Subscriber:
         if self.generation:
             for entry in self.entries.values():
                 if entry.confirmed:
-                    self._missed(entry, None)
+                    entry.has_gap = True
+                else:
                     entry.last = None
         self.generation = generation
 
@@ -180,6 +248,9 @@ class Subscriber:
             return
         if message.flags & REFUSED:
             entry.refused, self.has_refusals = message.flags, True
+            self.refused.add(topic)
+            if entry.has_gap and entry.confirmed and not message.flags & FOREIGN:
+                self._missed(entry, None)
             return
         self._note_arrival(entry)
         # It comes in order with the messages: what has not come before it never will.
@@ -190,9 +261,9 @@ class Subscriber:
         entry.confirmed = True
 
     def _note_arrival(self, entry: Entry) -> None:
-        if entry.has_moved:
-            entry.has_moved = False
+        if entry.has_gap:
             self._missed(entry, None)
+            entry.has_gap, entry.last = False, None
 
     def _accept(self, entry: Entry, message: Message) -> None:
         self._note_arrival(entry)
@@ -205,6 +276,8 @@ class Subscriber:
         self._tell(entry, message.seq, message.channel, message.payload)
 
     def _tell(self, entry: Entry, seq: int, channel: bytes, payload: bytes) -> None:
+        if entry.announce is not None:
+            entry.announce()
         kind = entry.topic[:1]
         event = {
             "type": TYPES[kind],
@@ -213,23 +286,29 @@ class Subscriber:
             "data": self.text(payload),
             "seq": seq,
         }
-        self.events.append((event, entry.handler))
+        size = _EVENT_BYTES + len(channel) + len(payload)
+        self.events.append((event, entry.handler, size))
+        self.events.size_bytes += size
 
     def _missed(self, entry: Entry, count: int | None) -> None:
         name = self.text(name_of(entry.topic))
         pattern = name if entry.topic[:1] == PATTERN else None
         event = Missed(type="missed", pattern=pattern, channel=name, data=count, seq=entry.last)
-        self.events.append((event, None))
+        self.events.append((event, None, 0))
         if count is not None:
             self.dropped[entry.topic] = self.dropped.get(entry.topic, 0) + count
+
+    def _take_held(self, entry: Entry) -> list[Message]:
+        entry.holds, held, entry.held = False, entry.held, []
+        self.held_bytes -= sum(map(_size_of, held))
+        return held
 
     def release(self, entry: Entry, frames: list[bytes], before: int) -> None:
         """Hand out older messages, then those that have waited for them.
 
         `before`: the number of the newest message when the subscription came into force.
         """
-        entry.holds, held, entry.held = False, entry.held, []
-        entry.last = None
+        held, entry.last = self._take_held(entry), None
         for frame in frames:
             try:
                 for message in unpack_messages(frame):

@@ -10,6 +10,8 @@ from typing import Final
 
 UNIX: Final = "unix://"
 """The scheme of a plain socket to the hub on this host."""
+MEMORY_HUB: Final = "memory://hub"
+"""The hub inside this process."""
 DATA: Final = "data"
 """A message is accepted only while the connection exists, so an unsent write can go to another node."""
 PROBE: Final = "probe"

@@ -1,14 +1,15 @@
 """The route to the pub/sub hub of an instance."""
 
+import contextlib
 from collections.abc import Generator, Iterable
 from typing import Any
 
-from ...errors import CacheTimeout, InstanceNotFound, ProtocolError, Unavailable, Unsupported
+from ...errors import CacheTimeout, InstanceNotFound, ProtocolError, Unavailable
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.shm.directory import DirectorySnapshot, Trait
 from ...protocol.wire.channels import seen_from
 from ...protocol.wire.streams import stream_path
-from .endpoints import DATA, UNIX, marked
+from .endpoints import DATA, MEMORY_HUB, UNIX, marked
 from .exchange import Deadline, Probes, Step, Target, calling, exchange, sole
 from .routes import AnyRoute, LocalRoute, RouterRoute
 
@@ -27,11 +28,15 @@ class HubRoute:
         self.clock = route.clock
         self.sees_workers = isinstance(route, LocalRoute)
         self._remote: tuple[str, str] | None = None
+        self._is_doubtful = False
+        """Whether `prepare` asks the router again. Concurrent calls go on using `_remote`."""
         self._latest: tuple[DirectorySnapshot | None, Target | None] = None, None
 
     @property
     def messages(self) -> str:
         """Endpoint of the messages. After `prepare`."""
+        if self._route.memory is not None:
+            return MEMORY_HUB
         if isinstance(self._route, LocalRoute):
             return UNIX + stream_path(self._route.attach().snapshot.hub_endpoints[1])
         assert self._remote is not None
@@ -62,6 +67,8 @@ class HubRoute:
         return True
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
+        if self._route.memory is not None:
+            return Target(MEMORY_HUB, (1, 1))
         if isinstance(self._route, LocalRoute):
             try:
                 snapshot = self._route.attach().snapshot
@@ -99,12 +106,17 @@ class HubRoute:
     def forget(self) -> None:
         """It did not answer: ask the router again where it is."""
         if self.set_epoch is None:
-            self._remote = None
+            self._is_doubtful = True
 
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         yield from self._route.revive(deadline)
         if isinstance(self._route, LocalRoute) and self._route.ready:
             yield from _start_hub(self._route, deadline)
+        elif not self.sees_workers and self.set_epoch is None:
+            # After a restart the hub may have other ports. Without an answer, the request ends as unsent.
+            self.forget()
+            with contextlib.suppress(CacheTimeout, Unavailable):
+                yield from self.prepare(deadline)
 
     def prepare_subscriber(self, deadline: Deadline) -> Generator[Step, Any, None]:
         """As `prepare`. A subscriber sends no request that would show that the server was killed."""
@@ -121,10 +133,7 @@ class HubRoute:
         """Find the hub. Raises Unavailable if the instance has none."""
         route = self._route
         if route.memory is not None:
-            raise Unsupported(
-                "pub/sub needs a server, and memory:// has none: connect to shm://NAME, "
-                "or in a test to the fixture shmcache_server"
-            )
+            return
         if isinstance(route, LocalRoute):
             yield from route.prepare(deadline)
             self.where = f"the hub of {route.where}"
@@ -138,8 +147,8 @@ class HubRoute:
                 if self._follow(route) is None:
                     raise Unavailable(f"no node at {route.where} offers pub/sub to other hosts at present")
                 return
-            self._remote = None
-        if self._remote is not None:
+            self._is_doubtful = True
+        if self._remote is not None and not self._is_doubtful:
             return
         request = calling("channels")
         yield from exchange(route, [request], deadline)
@@ -158,7 +167,7 @@ class HubRoute:
         ):
             raise ProtocolError("malformed reply to the request for the hub's address")
         control, messages = (seen_from(endpoint, route.endpoint) for endpoint in endpoints)
-        self._remote = control, messages
+        self._remote, self._is_doubtful = (marked(control, DATA, None), messages), False
 
 
 def _start_hub(route: LocalRoute, deadline: Deadline) -> Generator[Step, Any, None]:

@@ -11,7 +11,14 @@ from typing import Final
 
 from ... import _engine
 from ...errors import ConfigError, NoSpace
-from ...limits import DEFAULT_POLICY, MEMORY_URL_BYTES, MEMORY_URL_LOG_BYTES, SCRIPT_TIME_MS
+from ...limits import (
+    CHANNEL_QUEUE_BYTES_MAX,
+    DEFAULT_POLICY,
+    MEMORY_URL_BYTES,
+    MEMORY_URL_LOG_BYTES,
+    MEMORY_URL_MESSAGE_BYTES_MAX,
+    SCRIPT_TIME_MS,
+)
 from ...protocol.commands import REDIS_VERSION
 from ...protocol.shm.anonymous import anonymous_region
 from ...protocol.shm.directory import SLOTS
@@ -51,10 +58,16 @@ def _no_space(error: Exception) -> NoSpace:
     )
 
 
+def _new_hub() -> _engine.EmbeddedHub:
+    return _engine.EmbeddedHub(
+        message_bytes_max=MEMORY_URL_MESSAGE_BYTES_MAX, queue_bytes_max=CHANNEL_QUEUE_BYTES_MAX
+    )
+
+
 class Shard:
     """The engine and its regions. They are freed with the last client, reader and view."""
 
-    def __init__(self) -> None:
+    def __init__(self, hub: _engine.EmbeddedHub) -> None:
         memory_bytes, policy = _limits()
         self._readers: dict[bool, tuple[_engine.Reader, str]] = {}
         self.clock_serial = 0
@@ -72,7 +85,7 @@ class Shard:
         except (OSError, OverflowError, _engine.EngineError) as error:
             raise _no_space(error) from error
         self.engine = _engine.Embedded(
-            owner, script_time_ms=SCRIPT_TIME_MS, redis_version=REDIS_VERSION, log=_log
+            owner, hub, script_time_ms=SCRIPT_TIME_MS, redis_version=REDIS_VERSION, log=_log
         )
 
     def _region(self) -> int:
@@ -109,6 +122,7 @@ class MemoryInstance:
         self._ahead_ns = 0
         self._shard: dict[None, Shard] = {}
         """A dict, so that one of two threads wins without a lock."""
+        self._hub = _new_hub()
         self._listeners: set[weakref.WeakMethod[Callable[[bool], None]]] = set()
 
     def listen(self, method: Callable[[bool], None]) -> None:
@@ -120,12 +134,18 @@ class MemoryInstance:
             if (method := listener()) is not None:
                 method(is_emptied)
 
+    def hub(self) -> _engine.EmbeddedHub:
+        """It outlasts `reset`, so that a listener that started at import time serves every test."""
+        if self._hub.is_inherited:
+            self._hub = _new_hub()
+        return self._hub
+
     def shard(self) -> Shard:
         """The shard, with its clock set. Raises ConfigError, NoSpace."""
         if (shard := self._shard.get(None)) is not None and shard.engine.is_inherited:
             # uWSGI, for one, forks without Python's hooks.
             self.reset()
-        shard = self._shard.get(None) or self._shard.setdefault(None, Shard())
+        shard = self._shard.get(None) or self._shard.setdefault(None, Shard(self.hub()))
         if not self.has_own_clock and (
             isolation.is_on() or not sys.modules.keys().isdisjoint(_CLOCK_LIBRARIES)
         ):
@@ -189,6 +209,7 @@ def memory_instances() -> list[MemoryInstance]:
 def _after_fork() -> None:
     """The parent goes on writing the regions that the child has inherited."""
     for instance in memory_instances():
+        instance.hub()
         instance.reset()
 
 

@@ -33,9 +33,8 @@ class LoopMemoryChannels(LoopChannels):
 
         call = Call(self._memory, receive)
         answer: object = None
+        has_waited = False
         try:
-            if self.owes_a_turn():
-                await asyncio.sleep(0)
             while True:
                 step = steps.send(answer)
                 if type(step) is Send:
@@ -44,6 +43,7 @@ class LoopMemoryChannels(LoopChannels):
                 try:
                     seconds = 0.0 if inbox.replies else call.next_look(step.until)
                     if not inbox.replies:
+                        has_waited = True
                         await wait_for_reply(inbox, time.monotonic() + seconds)
                     answer = inbox.replies.pop(0) if inbox.replies else None
                 except asyncio.CancelledError as cancelled:
@@ -51,7 +51,10 @@ class LoopMemoryChannels(LoopChannels):
                         raise
                     answer = cancelled
         except StopIteration as stop:
-            return stop.value  # type: ignore[no-any-return]
+            result: _Result = stop.value
         finally:
             steps.close()
             call.end()
+        if not has_waited and self.owes_a_turn():
+            await asyncio.sleep(0)
+        return result

@@ -11,6 +11,7 @@ from typing import TypeVar
 from ..._engine import Embedded
 from ...errors import Unsupported
 from ...protocol.wire import codec, frames
+from ..routing.endpoints import MEMORY_HUB
 from ..routing.exchange import POLL_S, Reply, Send, Step
 from ..routing.memory import MemoryInstance
 from .channels import Channels
@@ -30,6 +31,9 @@ class Call:
     def send(self, step: Send) -> bool:
         if step.header[1] & frames.CONTROL:
             self._receive((frames.pack_header(0, request_id=step.request_id), self._control(step.payload)))
+        elif step.endpoint == MEMORY_HUB:
+            results = self._memory.hub().execute(step.payload)
+            self._receive((frames.pack_header(0, request_id=step.request_id), results))
         else:
             self._sent.append((engine := self._memory.shard().engine, step.request_id))
             engine.send(step.header, step.payload, self._receive)
@@ -39,6 +43,8 @@ class Call:
         call, arguments = codec.decode_control(payload)
         if call == "wait":
             return codec.encode_results([0])
+        if call in ("replay", "dropped"):
+            return codec.encode_results([[]])
         if call == "fsyncs":
             return codec.encode_results([{"mark": None, "is_replica": False, "local": None, "rows": 0}])
         command = arguments.get("words", [call])[0]

@@ -77,6 +77,11 @@ def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
     endpoint, _, server_key = unmarked(endpoint)
     socket = _new_socket(zmq.SUB)
     _prepare(socket, endpoint, CHANNEL_RECEIVE_MESSAGES)
+    # ZeroMQ silently drops the subscriptions beyond this limit.
+    socket.set(zmq.SNDHWM, 0)
+    # With a full queue it reads no heartbeats, so TCP has to detect a dead hub.
+    socket.set(zmq.HEARTBEAT_IVL, 0)
+    socket.set(zmq.TCP_MAXRT, 30_000)
     if access is not None and endpoint.startswith("tcp://"):
         access.secure(socket, server_key)
     socket.dial(endpoint)

@@ -9,6 +9,7 @@ import socket as sockets
 import struct
 import time
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from ..._engine import SocketGuard, is_interrupt
@@ -159,8 +160,8 @@ class StreamChannel:
 class StreamSub:
     """Subscriptions, as a SUB socket has them."""
 
-    def __init__(self, endpoint: str) -> None:
-        self._path = endpoint.removeprefix(UNIX)
+    def __init__(self, endpoint: str, before_close: Callable[[], None]) -> None:
+        self._path, self._before_close = endpoint.removeprefix(UNIX), before_close
         self._topics: dict[bytes, None] = {}
         self._stream: HubSocket | None = None
         self._records = Records(2 * MESSAGE_BYTES_MAX)
@@ -221,16 +222,6 @@ class StreamSub:
                 raise
         self._break()
 
-    def poll(self, timeout_ms: int) -> bool:
-        """Wait until there may be something, at most so long."""
-        if self._frames:
-            return True
-        if self._stream is None:
-            time.sleep(min(timeout_ms / 1000, max(0.0, self._retry_at - time.monotonic())))
-            return True
-        events = select.POLLIN | (select.POLLOUT if self._unsent else 0)
-        return await_events(self._stream, events, timeout_ms)
-
     def _open(self) -> None:
         if time.monotonic() < self._retry_at:
             return
@@ -268,10 +259,11 @@ class StreamSub:
 
     def _break(self) -> None:
         if self._stream is not None:
+            self._before_close()
             self._stream.close()
             self._stream, self._unsent = None, bytearray()
 
-    def close(self, linger: int = 0) -> None:
+    def close(self) -> None:
         if self._stream is not None:
             with contextlib.suppress(OSError):
                 # Forked children may have it open: the hub shall hear of it all the same.

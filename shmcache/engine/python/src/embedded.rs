@@ -3,9 +3,11 @@
 //! The interpreter's lock is its lock. No Python code runs while it is borrowed, so neither another thread, nor a signal
 //! handler, nor a finalizer can find it in use.
 
+use crate::embedded_hub::PyEmbeddedHub;
 use crate::errors::EngineError;
 use crate::owning::owner::{damaged, PyOwner};
 use protocol::lines::{header, Header};
+use protocol::reply::Sink;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use shm::forks;
@@ -28,15 +30,27 @@ const LOGGED_MAX: usize = 1_000;
 #[derive(Clone, Default)]
 struct Logged(Arc<Mutex<Vec<(u8, String)>>>);
 
-impl Host for Logged {
+struct Application {
+    logged: Logged,
+    hub: Py<PyEmbeddedHub>,
+}
+
+impl Host for Application {
     fn log(&self, level: u8, event: &str, text: &str) {
-        if let Some(mut logged) = self.0.lock().ok().filter(|logged| logged.len() < LOGGED_MAX) {
+        if let Some(mut logged) = self.logged.0.lock().ok().filter(|logged| logged.len() < LOGGED_MAX) {
             logged.push((level, format!("{event}: {text}")));
         }
     }
 
     fn start_hub(&self) -> bool {
         false
+    }
+
+    fn ask_own_hub(&self, commands: &[Vec<u8>]) -> Option<Vec<u8>> {
+        let mut batch = Vec::new();
+        batch.array(commands.len());
+        commands.iter().for_each(|command| batch.extend_from_slice(command));
+        self.hub.get().results(&batch)
     }
 }
 
@@ -115,8 +129,14 @@ impl PyEmbedded {
 #[pymethods]
 impl PyEmbedded {
     #[new]
-    #[pyo3(signature = (owner, *, script_time_ms, redis_version, log))]
-    fn new(owner: Bound<PyOwner>, script_time_ms: u64, redis_version: String, log: Py<PyAny>) -> PyResult<PyEmbedded> {
+    #[pyo3(signature = (owner, hub, *, script_time_ms, redis_version, log))]
+    fn new(
+        owner: Bound<PyOwner>,
+        hub: Py<PyEmbeddedHub>,
+        script_time_ms: u64,
+        redis_version: String,
+        log: Py<PyAny>,
+    ) -> PyResult<PyEmbedded> {
         forks::watch();
         let logged = Logged::default();
         let settings = Settings {
@@ -128,7 +148,10 @@ impl PyEmbedded {
             time_limit: Duration::from_millis(script_time_ms),
             redis_version,
             run_id: "0".repeat(40),
-            host: Box::new(logged.clone()),
+            host: Box::new(Application {
+                logged: logged.clone(),
+                hub,
+            }),
         };
         owner.try_borrow_mut()?.parts()?.0.scripts = Some(Box::new(Scripts::new(settings)));
         let (engine, receivers) = Default::default();

@@ -8,6 +8,7 @@ mod convert;
 mod dispatcher;
 mod dumps;
 mod embedded;
+mod embedded_hub;
 mod errors;
 mod following;
 #[cfg(target_os = "linux")]
@@ -162,6 +163,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     dispatcher::register(module)?;
     dumps::register(module)?;
     module.add_class::<embedded::PyEmbedded>()?;
+    module.add_class::<embedded_hub::PyEmbeddedHub>()?;
+    module.add_class::<embedded_hub::PyEmbeddedSub>()?;
     lines::register(module)?;
     #[cfg(target_os = "linux")]
     module.add_class::<hub::PyHubCore>()?;

@@ -54,10 +54,14 @@ pub trait Host: Send + Sync {
     fn log(&self, level: u8, event: &str, text: &str);
     /// Asks the supervisor to start the hub. False if pub/sub is turned off.
     fn start_hub(&self) -> bool;
+    /// The results of encoded commands, if the hub is in this process (`memory://`).
+    fn ask_own_hub(&self, _commands: &[Vec<u8>]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 pub struct Settings {
-    /// The runtime directory. None in an application's process (`memory://`), where scripts use no file, signal or hub.
+    /// The runtime directory. None in an application's process (`memory://`), where scripts use no file, signal or socket.
     pub folder: Option<PathBuf>,
     pub instance: String,
     pub shard: u16,

@@ -51,6 +51,11 @@ fn exchange(socket: &mut UnixStream, commands: &[Vec<u8>]) -> io::Result<Vec<u8>
     Ok(reply)
 }
 
+fn last_answer(results: &[u8]) -> Result<Answer, Fail> {
+    let answers = Answer::all(results)?;
+    answers.into_iter().try_fold(Answer::Nil, |_, answer| answer.checked())
+}
+
 impl Publisher {
     pub fn new(settings: Arc<Settings>) -> Publisher {
         Publisher {
@@ -67,7 +72,7 @@ impl Publisher {
         let path = self
             .settings
             .path("stream.sock")
-            .ok_or(Fail::err("pub/sub needs a server, and memory:// has none"))?;
+            .ok_or(Fail::err("this instance has no hub"))?;
         let connect = || UnixStream::connect(&path);
         let mut socket = connect();
         if socket.is_err() && self.settings.host.start_hub() {
@@ -86,6 +91,9 @@ impl Publisher {
 
     /// The result of the last command, or the first error.
     fn ask(&mut self, commands: &[Vec<u8>]) -> Result<Answer, Fail> {
+        if let Some(results) = self.settings.host.ask_own_hub(commands) {
+            return last_answer(&results);
+        }
         let was_connected = self.socket.is_some();
         let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok)?;
         let reply = match exchange(&mut socket, commands) {
@@ -96,8 +104,7 @@ impl Publisher {
         };
         self.socket = Some(socket);
         let payload = reply.get(1 + size_of::<Header>()..).filter(|_| reply[2] & header::ERROR == 0);
-        let answers = Answer::all(payload.ok_or(Fail::err("the hub refused the request"))?)?;
-        answers.into_iter().try_fold(Answer::Nil, |_, answer| answer.checked())
+        last_answer(payload.ok_or(Fail::err("the hub refused the request"))?)
     }
 
     /// Answers PUBSUB.
