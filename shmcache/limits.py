@@ -27,6 +27,8 @@ CLIENT_PARKED_POLL_MS: Final = 1_000
 """The same while its request waits for a lock or a lease. The end of the worker's line wakes it sooner."""
 CLIENT_CALLS_PER_TURN_MAX: Final = 32
 """Requests of an asyncio client that may be answered in a row before it yields to the event loop."""
+CLIENT_READS_PER_TURN_MAX: Final = 256
+"""The same for calls that need no server. Yielding costs as much as dozens of them."""
 CLIENT_LINES_MAX: Final = 8_192
 """Lines that a process keeps, at most half of its descriptor limit (client/transport/budget.py)."""
 CLIENT_SHORTAGE_S: Final = 10.0
@@ -88,6 +90,8 @@ assert REQUEST_BYTES_SOFT_MAX < MESSAGE_BYTES_MAX
 # --- memory:// --------------------------------------------------------------------------------------
 MEMORY_URL_BYTES: Final = 1 << 30
 """The memory limit of a `memory://` cache without SHMCACHE_MEMORY. It takes only what it uses."""
+MEMORY_URL_MESSAGE_BYTES_MAX: Final = 32 << 20
+"""Of a published message: a server's default."""
 MEMORY_URL_LOG_BYTES: Final = 1 << 20
 DEFAULT_POLICY: Final = "allkeys-density"
 """The default of `--policy`, and the policy on `memory://` without SHMCACHE_POLICY."""
