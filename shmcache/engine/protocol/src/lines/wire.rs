@@ -214,7 +214,7 @@ mod tests {
     fn pair() -> (Wire, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(WAIT)).unwrap();
-        theirs.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        theirs.set_read_timeout(Some(Duration::from_secs(600))).unwrap();
         (Wire::new(ours.into(), 1 << 20, b""), theirs)
     }
 

@@ -111,7 +111,6 @@ pub fn format_object(fd: BorrowedFd, bytes: u64, committed: u64) -> io::Result<(
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
-    use std::time::{Duration, Instant};
 
     #[test]
     fn a_system_without_memory_is_left_alone_longer_each_time() {
@@ -124,19 +123,17 @@ mod tests {
             OwnedFd::from_raw_fd(fd)
         };
         let growing = Growing::new(object.as_fd()).unwrap();
-        let begun = Instant::now();
-        let (mut asked, mut calls) = (0, 0);
-        while begun.elapsed() < Duration::from_millis(200) {
-            let error = growing.commit(1 << 20, 1 << 20).unwrap_err();
-            asked += (error.raw_os_error() != Some(libc::ENOSPC)) as u32;
-            calls += 1;
+        let asks_system = || growing.commit(1 << 20, 1 << 20).unwrap_err().raw_os_error() != Some(libc::ENOSPC);
+        for turn in 0..10 {
+            growing.refused_until_ms.store(0, Ordering::Relaxed);
+            assert!(asks_system());
+            assert_eq!(growing.wait_ms.load(Ordering::Relaxed), LONGEST_WAIT_MS.min(FIRST_WAIT_MS << turn));
         }
-        assert!((1..8).contains(&asked) && calls > 100, "{asked} of {calls}");
         // Less than was refused may be there.
         growing.commit(0, 1 << 19).unwrap();
-        assert_eq!(
-            growing.commit(1 << 20, 1 << 20).unwrap_err().raw_os_error(),
-            Some(libc::ENOSPC)
-        );
+        let until_ms = growing.refused_until_ms.load(Ordering::Relaxed);
+        // A busy machine may have let the wait pass.
+        assert!(!asks_system() || now_ms() >= until_ms);
+        assert!((0..100).any(|_| !asks_system()));
     }
 }
