@@ -98,7 +98,7 @@ def test_imports_exports_and_dumps(members, redis_server_program, tmp_path):
         theirs.save()
         run("import", source.url, node.name)
         check(ours, members)
-        for key in ours.keys():
+        for key in ours.keys("*"):
             theirs.restore(key + b"2", 0, ours.dump(key))
         check(theirs, members, "2")
         run("snapshot", "export", tmp_path / "export.jsonl", node.name)

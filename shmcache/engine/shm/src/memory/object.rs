@@ -127,7 +127,10 @@ mod tests {
         for turn in 0..10 {
             growing.refused_until_ms.store(0, Ordering::Relaxed);
             assert!(asks_system());
-            assert_eq!(growing.wait_ms.load(Ordering::Relaxed), LONGEST_WAIT_MS.min(FIRST_WAIT_MS << turn));
+            assert_eq!(
+                growing.wait_ms.load(Ordering::Relaxed),
+                LONGEST_WAIT_MS.min(FIRST_WAIT_MS << turn)
+            );
         }
         // Less than was refused may be there.
         growing.commit(0, 1 << 19).unwrap();

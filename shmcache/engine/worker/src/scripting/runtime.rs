@@ -151,7 +151,7 @@ impl Runtime {
         if self.vm.is_none() {
             self.vm = self.create();
         }
-        let no_memory = || Interrupted::Error("ERR the script needs too much memory".into(), None);
+        let no_memory = || Interrupted::Error("ERR the script needs too much memory: the limit is 64 MB".into(), None);
         let vm = self.vm.as_mut().ok_or_else(no_memory)?;
         let result = vm.protect(session, work);
         let (is_stopped, position) = (vm.context().timer.finish(), vm.context().position.take());

@@ -10,7 +10,7 @@ use protocol::{Fail, WRONG_SET};
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;
-const TOO_LARGE: &str = "the script's result is too large";
+const TOO_LARGE: &str = "the script's result is too large: the limit is 1000000 values and 64 MB";
 
 /// Pushes the next value of a reply as a RESP2 script sees it, or as a RESP3 script does if `shape` is given.
 pub fn push_reply(lua: &Lua, data: &mut &[u8], shape: Option<&Reply>) {
@@ -138,7 +138,7 @@ impl Writer<'_> {
     fn value(&mut self, depth: usize) -> Result<(), &'static str> {
         let (lua, top) = (self.lua, self.lua.top());
         if depth > RESULT_DEPTH_MAX {
-            return Err("reached lua stack limit");
+            return Err("reached lua stack limit: a result can have 100 levels");
         }
         match lua.kind(top) {
             Type::String => self.out.bytes(lua.check_text(top)),
