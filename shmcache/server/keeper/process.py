@@ -223,11 +223,13 @@ class Keeper:
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
             if self._snapshots.is_owed and self._snapshots.may_start(time.monotonic()):
                 self._begin_snapshot("the instance is stopping", purpose)
+            # A slow fsync within this turn is not idle time.
+            idle_s = time.monotonic() - idle_since
             if busy := self._turn():
                 self._region.increment(Word.STOP_PROGRESS)
             if busy or self._snapshots.job is not None:
                 idle_since = time.monotonic()
-            elif time.monotonic() - idle_since > KEEPER_STOP_IDLE_S:
+            elif idle_s > KEEPER_STOP_IDLE_S:
                 return
             self._selector.run(0 if busy else 1)
 
