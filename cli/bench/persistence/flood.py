@@ -98,7 +98,7 @@ def _watch(name: str, directory: Path, until: float) -> tuple[float, int]:
     logs = [open_tailer(shard.log_name, "bench", None) for shard in snapshot_of(name).shards]
     unsynced: deque[tuple[float, list[int]]] = deque()
     risk_s, disk_bytes = 0.0, 0
-    while (now := time.monotonic()) < until:
+    while (now := time.monotonic()) < until or not disk_bytes:
         unsynced.append((now, [log.position + log.lag_bytes for log in logs]))
         while unsynced and all(
             region.row(n, persistence.Row.DURABLE) >= end for n, end in enumerate(unsynced[0][1])
