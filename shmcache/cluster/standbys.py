@@ -1,5 +1,6 @@
 """Which node a primary wants as its standby. No I/O, clock or randomness."""
 
+from ..limits import SWITCHOVER_S_MAX
 from ..protocol.wire.membership import ALONE, NO_STANDBY
 from .view import View
 
@@ -74,12 +75,16 @@ def _is_any_coming(view: View, now_us: int) -> bool:
 
 def _candidates(view: View, now_us: int) -> list[str]:
     """The best first: the present candidate, then those that reach etcd, of another zone, the closest."""
+    steady_us = view.timing.steady
+    if view.is_leaving:
+        # A stopping primary waits only SWITCHOVER_S_MAX, whatever `failover_after` is.
+        steady_us = min(steady_us, int(SWITCHOVER_S_MAX * 1e6) // 4)
     found = [
         node
         for node in view.eligible_others()
         if node.id != view.memory.state.standby
         and is_fit(view, node.id, now_us)
-        and now_us - view.peer(node.id).steady_since_us >= view.timing.steady
+        and now_us - view.peer(node.id).steady_since_us >= steady_us
     ]
     close, zone = view.relay.close if view.relay else (), view.memory.node.zone
     found.sort(

@@ -191,3 +191,22 @@ def test_a_stopped_relay_is_replaced(etcd):
         suspend(stopped)
         # Sooner than a relay that is running.
         wait_until(lambda: set(node.pids_of("relay")) - {stopped}, 30, "another relay")
+
+
+@pytest.mark.slow
+def test_a_stop_hands_over_to_a_new_replica_although_etcd_was_slow():
+    """Otherwise the replica would need 20 s to become the standby."""
+    with etcd_cluster() as etcd, replica_set(etcd, (1, 1), starts=False, failover_after="30s") as nodes:
+        etcd.wait_ready()
+        primary, replica = nodes.nodes.values()
+        fill(primary.start(), ack=0)
+        wait_equal(primary, replica.start())
+        wait_until(lambda: agent_call(primary, "state")["has_staying_replica"], SETTLE_S, "a replica")
+        etcd.signal(signal.SIGSTOP)
+        os.kill(primary.pid, signal.SIGTERM)
+        time.sleep(2)
+        etcd.signal(signal.SIGCONT)
+        assert primary.process.wait(SETTLE_S) == 0
+        wait_until(lambda: has_lease(replica), 30, "the handover")
+        assert has_keys(replica)
+        primary.stop()

@@ -19,7 +19,7 @@ from tests.persistence.calls import execute
 from tests.replication.pairs import digests, pair, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.large_collections import LENGTH, TYPES, additions
-from tests.support.replica_set import SETTLE_S, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, replica_set
 from tests.support.tiers import scaled
 
 ELEMENTS = 1000
@@ -73,8 +73,6 @@ def test_restart_the_standby_then_stop_the_primary(etcd, counts):
         standby.start()
         # Sooner than the manual says: the probe waits for the walk, but a failover does not.
         wait_until(lambda: re.search("^ready|scanning", readiness(standby)), SETTLE_S, "a complete replica")
-        # After a slow restart, becoming the standby takes longer than a stopping primary waits.
-        wait_until(lambda: memory_of(primary).state.has_standby, SETTLE_S, "a standby")
         assert primary.stop() == 0
         assert nodes.primary() is standby
         assert_complete(standby, lengths, expected)

@@ -27,10 +27,11 @@ from ...limits import (
     AGENT_RELAY_POLL_MS,
     AGENT_SIGN_OFF_S,
     AGENT_TICK_MS,
+    ETCD_SILENCE_S,
     SWITCHOVER_S_MAX,
 )
 from ...protocol.connections.security import Security
-from ...protocol.shm.cluster import ClusterRegion, boot_us, known_nodes
+from ...protocol.shm.cluster import ClusterRegion, Word, boot_us, known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
@@ -244,7 +245,11 @@ class Agent:
         view, now_us = self._view, boot_us()
         peers = [view.peer(other.id) for other in view.others()]
         willing = (peer for peer in peers if peer.report.can_stand_by)
-        return view.reaches_etcd and any(now_us - peer.heard_us < view.timing.silence for peer in willing)
+        # One slow answer must not turn a planned failover into an unplanned one.
+        has_etcd = (
+            view.reaches_etcd or now_us - self._region.word(Word.ETCD_CONTACT_US) < ETCD_SILENCE_S * 1e6
+        )
+        return has_etcd and any(now_us - peer.heard_us < view.timing.silence for peer in willing)
 
     def _on_call(self, socket: Any, is_local: bool, message: list[bytes]) -> None:
         inner = message if is_local else control.unseal(message)
