@@ -121,6 +121,7 @@ fn meta_at(map: &OwnerMap, offset: u64) -> Meta {
     map.meta(Offset(offset))
 }
 
+#[inline]
 pub fn name_at(map: &OwnerMap, offset: u64) -> &[u8] {
     let meta = meta_at(map, offset);
     if long_names::has_long_key(meta) {
@@ -129,6 +130,7 @@ pub fn name_at(map: &OwnerMap, offset: u64) -> &[u8] {
     name_in(map.slice(Offset(offset).at() + meta.key_at(), meta.key_bytes()))
 }
 
+#[inline]
 pub fn value_at(map: &OwnerMap, offset: u64) -> &[u8] {
     let meta = meta_at(map, offset);
     if long_names::has_long_key(meta) {
