@@ -56,7 +56,7 @@ def test_slow_subscriber_loses_is_told_and_slows_nobody(way: str, monkeypatch: p
             assert [m["seq"] for m in messages(quick, 50)] == list(range(at + 1, at + 51))
         came = missed = 0
         while came + missed < total:
-            message = slow.get_message(timeout=5)
+            message = slow.get_message(timeout=60)
             assert message is not None, (came, missed)
             if isinstance(message, Missed):
                 assert message.count

@@ -163,7 +163,7 @@ def test_a_redis_subscriber_is_disconnected_when_the_hub_drops_its_message(upper
         wait_until(lambda: client.pubsub_numsub("quiet") == [(b"quiet", 0)], WAIT_S)
 
 
-@pytest.mark.slow
+@pytest.mark.alone  # The queue must fill before the link times out.
 def test_the_queue_for_an_upstream_is_limited_and_its_losses_become_gaps(upper, lower):
     with connect(lower.url) as client, subscribed(upper.url, "late") as subscriber:
         joined(lower)

@@ -59,7 +59,7 @@ def outcomes(port, seed):
         subscriber.disconnect()
 
 
-@pytest.mark.slow
+@pytest.mark.alone  # A script waits only a second for the hub.
 def test_random_subscriptions_and_messages(instance):
     seed = run_seed()
     with (
