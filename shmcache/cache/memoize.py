@@ -30,7 +30,7 @@ from .fingerprints.tracking import Identity, Locator, Tracker
 from .loading.handover import Handover
 from .loading.lazy_arguments import LazyArguments
 from .loading.loads import compute, recompute
-from .loading.reuse import Reuse, options_mask
+from .loading.reuse import Accepted, Reuse, options_mask
 from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
@@ -196,6 +196,7 @@ class Memo:
         # All results have this tag: `cache_clear` is one deletion, and reaches loads that are under way.
         self._own_tag = digest(signature.key if isinstance(signature.key, str) else signature.name, 6)
         self.state = cache._state
+        self.accepted = Accepted(self.state)
         self.hits = self.misses = 0
         self.locate: Locator = self._locate_first
         self.is_outdated: Callable[[], bool] | None = None
@@ -262,8 +263,9 @@ class Memo:
         warns = shared_key(key) == key and (
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
         )
-        former = self._lazy.former_fingerprints.get((key, fingerprint), fingerprint)
-        store = Store(self._driver, fingerprint, warns=warns, reuse=Reuse(rules, (fingerprint, former)))
+        former = self._lazy.former_fingerprint(key, fingerprint, self.locate, args, kwargs)
+        reuse = Reuse(rules, (fingerprint, former), self.accepted)
+        store = Store(self._driver, fingerprint, warns=warns, reuse=reuse)
         return Handover(compute(store, key, fetched, load, rules, hands_over=True))
 
     def checked(self, result: Any) -> Any:
@@ -394,7 +396,9 @@ def memoized(
             memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
         value = memo.state.fetch_matching(key, fingerprint)
-        if value is MISSING or value is UNSURE:
+        if value is MISSING or (
+            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint)) is UNSURE
+        ):
             handover = memo.miss(key, fingerprint, value, args, kwargs)
             if handover.run():
                 memo.misses += 1
@@ -411,7 +415,9 @@ def memoized(
             memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
         value = memo.state.fetch_matching(key, fingerprint)
-        if value is MISSING or value is UNSURE:
+        if value is MISSING or (
+            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint)) is UNSURE
+        ):
             handover = memo.miss(key, fingerprint, value, args, kwargs)
             if await handover.wait():
                 memo.misses += 1

@@ -9,7 +9,7 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
-from .._engine import Fetcher, Reader
+from .._engine import EngineError, Fetcher, Reader
 from ..client.blocking import Client
 from ..client.core import ClientCore
 from ..client.routing.url import Address, parse
@@ -226,6 +226,13 @@ class State:
 
     def name(self, key: object) -> bytes:
         return key_bytes(key, self.prefix)
+
+    def local_stamp(self, name: bytes) -> int | None:
+        """A key's stamp; None if shared memory cannot be read."""
+        try:
+            return None if (reader := self._reader) is None else int(reader.command("KEYSTAMP", name))
+        except EngineError:
+            return None
 
     def fetcher(self, fingerprint: bytes | None) -> Callable[[Any], Any]:
         """`fetch`, or `fetch_matching` with this fingerprint."""

@@ -129,6 +129,8 @@ class Store:
                     objection = "the value cannot be decoded"
                 if other and self._reuse and not objection:
                     objection = await self._reuse.objection(self.driver, name, one[1], envelope, value)
+                    if not objection and not self.state.near:
+                        self._reuse.accept(name, other, one[1])
             entries.append(Entry(one[1] if one else 0, MISSING if objection else value, envelope, self.state.now_ms, objection))
             if self.state.near:
                 self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec, self.driver.owners)

@@ -135,6 +135,15 @@ label(outdated := fetch())
 Category.objects.update(name="mate")
 label.delete(outdated)
 assert (label(outdated)[0], label(fetch())[0]) == ("tea", "mate")
+
+@cache.memoize
+def halved(product):
+    product.total //= 2
+    return product.total
+totals = [Product.objects.annotate(total=models.Value(total)).get() for total in (100, 50)]
+assert list(map(halved, totals)) == [50, 25]
+Category.objects.update(name="tea")
+assert label(joined())[0] == "tea"
 """
 
 

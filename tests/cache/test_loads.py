@@ -138,7 +138,7 @@ def test_by_default_a_waiter_loads_in_the_end(cache, client, prefix, caplog, sho
     for key in ("k", "k1", "k2", "k3"):
         client.execute_command("LEASE", prefix + key, "other", 600_000)
     assert (cache.get_or_compute("k", lambda: 1), cache.get("k")) == (1, None)
-    assert "load_timeout" in caplog.text
+    assert "load_timeout" in caplog.text and "did not grant" not in caplog.text
     sizes = []
     values = cache.get_or_compute_many([1, 2, 3], lambda ids: sizes.append(len(ids)) or ids, key="k{}")
     assert (values, sizes) == ({1: 1, 2: 2, 3: 3}, [1, 2])

@@ -69,6 +69,24 @@ def test_an_added_ttl_and_tag_apply_with_each_kind_of_key(local, function, sku, 
     assert new(sku=sku) != result
 
 
+def test_a_result_with_other_options_is_examined_once_for_each_write(local):
+    examined = []
+
+    def ttl(result):
+        examined.append(result)
+        return 9000
+
+    old, new = local.memoize(numbered), local.memoize(numbered, ttl=ttl)
+    for invalidate in (old.refresh, old.delete, lambda _: old.cache_clear()):
+        result = old.refresh("a")
+        local.touch(old.key("a"), 1000)
+        assert [new("a") for _ in range(3)] == [result] * 3 and examined.count(result) == 1
+        invalidate("a")
+        misses, hits = new.cache_info().misses, local.stats()["hits"]
+        assert new("a") != result
+        assert (new.cache_info().misses, local.stats()["hits"]) == (misses + 1, hits)
+
+
 def test_a_ttl_that_is_added_to_the_cache_applies(local, instance, prefix):
     with shmcache.Cache(instance.url, prefix=prefix, ttl=1000, timeout=30) as expiring:
         assert local.memoize(numbered)("a") != expiring.memoize(numbered)("a")

@@ -383,7 +383,8 @@ class _Call:
             self._unstored.add(name)
             return None
         if tags is None:
-            self._note_unstored([name], "the server did not grant its lease or return its tags")
+            refused = "the server did not grant its lease or return its tags"
+            self._note_unstored([name], "another caller was still loading it" if self._has_stopped_waiting else refused)
             return None
         if life_ms is not None:
             life_ms -= int(life_ms * TTL_JITTER * _chance.random())

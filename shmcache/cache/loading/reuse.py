@@ -7,11 +7,13 @@ a release that has no masks, would keep overwriting each other's results.
 
 from typing import Any, Final, NamedTuple
 
+from ...limits import FINGERPRINT_CACHE_ENTRIES
 from ..arguments import Rules
 from ..drivers import Driver
 from ..encoding.values import Envelope
 from ..fingerprints.bytecode import digest, facts_of
 from ..fingerprints.functions import layers_of
+from ..state import MISSING, UNSURE, State
 
 _MASK_BYTES: Final = 4
 
@@ -30,11 +32,46 @@ def masked(fingerprint: bytes, mask: int) -> bytes:
     return (int.from_bytes(fingerprint) ^ mask).to_bytes(len(fingerprint)) if mask else fingerprint
 
 
+class Accepted:
+    """The results that have met one function's options. Each is examined again only after a write."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._results: dict[tuple[bytes, bytes], tuple[bytes, int]] = {}
+
+    def add(self, name: bytes, fingerprint: bytes, stored: bytes, stamp: int) -> None:
+        if len(self._results) >= FINGERPRINT_CACHE_ENTRIES:
+            self._results.clear()
+        self._results[name, fingerprint] = stored, stamp
+
+    def fetch(self, key: str, fingerprint: bytes) -> Any:
+        """The result from shared memory, or UNSURE."""
+        state = self._state
+        if not self._results or not (found := self._results.get((name := state.name(key), fingerprint))):
+            return UNSURE
+        stored, stamp = found
+        value = state.fetch_matching(key, stored)
+        if value is MISSING or value is UNSURE:
+            return UNSURE
+        # Stamps only grow, so the value that was read before had this one too.
+        if state.local_stamp(name) == stamp:
+            return value
+        state.counts["hits"] -= 1
+        return UNSURE
+
+
 class Reuse(NamedTuple):
     """What one call accepts besides its own fingerprint."""
 
     rules: Rules
     fingerprints: tuple[bytes, ...]
+    accepted: Accepted
+
+    def accept(self, name: bytes, stored: bytes, stamp: int) -> None:
+        """A former fingerprint is not remembered, because it holds only for this call's objects."""
+        own = self.fingerprints[0]
+        if own[:-_MASK_BYTES] == stored[:-_MASK_BYTES]:
+            self.accepted.add(name, own, stored, stamp)
 
     def is_same_call(self, stored: bytes) -> bool:
         return any(one[:-_MASK_BYTES] == stored[:-_MASK_BYTES] for one in self.fingerprints)
