@@ -237,7 +237,7 @@ def test_records_come_whole_however_they_are_cut() -> None:
 def test_flood_of_requests_is_answered_by_errors_not_by_death(with_channels: RunningInstance) -> None:
     """Patterns over the limit are refused with a typed error; those in use go on."""
     with shmcache.connect(with_channels.url, timeout=100) as client, client.pubsub(True) as subscriber:
-        with pytest.raises(shmcache.errors.LimitExceeded, match="subscription limit"):
+        with pytest.raises(shmcache.errors.LimitExceeded, match=r"subscription limit.*102400 patterns"):
             subscriber.psubscribe(*(f"limit-{n}-*" for n in range(CHANNEL_PATTERNS_MAX + 1)))
         assert not subscriber.patterns
         wait_until(lambda: client.pubsub_numpat() == 0)

@@ -16,7 +16,14 @@ import zmq
 
 from ..._engine import EmbeddedSub
 from ...errors import CacheTimeout, LimitExceeded, ShmcacheError, Unavailable
-from ...limits import CHANNEL_CHECK_S, CHANNEL_PROBE_S, CHANNEL_PROBES_MAX, CHANNEL_REFRESH_S
+from ...limits import (
+    CHANNEL_CHECK_S,
+    CHANNEL_PATTERNS_MAX,
+    CHANNEL_PROBE_S,
+    CHANNEL_PROBES_MAX,
+    CHANNEL_REFRESH_S,
+    CHANNEL_TOPICS_MAX,
+)
 from ...protocol.clock import real_seconds
 from ...protocol.connections.families import FollowingSocket
 from ...protocol.wire.channels import FOREIGN, name_of
@@ -245,7 +252,8 @@ class HubLink:
                 yield from self.send_steps()
         if refused := [name_of(one.topic) for one in entries if one.refused and not one.refused & FOREIGN]:
             raise LimitExceeded(
-                f"{self.hub.where} has reached its subscription limit: {refused[0]!r} refused"
+                f"{self.hub.where} has reached its subscription limit: {refused[0]!r} refused. "
+                f"A hub holds at most {CHANNEL_PATTERNS_MAX} patterns and {CHANNEL_TOPICS_MAX} topics"
             )
 
     def replay_steps(self, entry: Entry, messages: int, seconds: float, deadline: Deadline) -> PubSubSteps:
