@@ -10,6 +10,7 @@ import pytest
 
 import shmcache
 from shmcache.limits import HANDSHAKE_BYTES_MAX
+from shmcache.server.hub.listener import FRAME_BYTES_MAX
 from tests.replication.pairs import status
 from tests.security.conftest import Keys
 from tests.support.instance import RunningInstance, running_instance
@@ -24,12 +25,12 @@ def instance(request: pytest.FixtureRequest, keys: Keys) -> Iterator[RunningInst
         yield found
 
 
-def taken(endpoint: str, mechanism: bytes) -> int:
+def taken(endpoint: str, mechanism: bytes, size: int) -> int:
     """Bytes of one large frame that a port takes before it ends the connection; it is MANY if it does not."""
     host, _, port = endpoint.removeprefix("tcp://").rpartition(":")
     with socket.create_connection((host, int(port)), 5) as stranger:
         stranger.sendall(b"\xff" + bytes(8) + b"\x7f\x03\x00" + mechanism.ljust(20, b"\0") + bytes(32))
-        stranger.sendall(b"\x02" + struct.pack(">Q", MANY))
+        stranger.sendall(b"\x02" + struct.pack(">Q", size))
         sent = 0
         with suppress(ConnectionError):
             while sent < MANY:
@@ -41,7 +42,7 @@ def taken(endpoint: str, mechanism: bytes) -> int:
 
 @pytest.mark.slow_after_first
 def test_a_large_first_frame(instance: RunningInstance, keys: Keys) -> None:
-    """Relay and hub take small messages only; the router, whose messages may be large, none of somebody without a key."""
+    """The relay takes only small messages. Router and hub take large ones, but not from a client without a key."""
     is_secured = instance.options["curve"] == "on"
     mechanism = b"CURVE" if is_secured else b"NULL"
     relay, snapshot = status(instance), instance.snapshot()
@@ -50,7 +51,8 @@ def test_a_large_first_frame(instance: RunningInstance, keys: Keys) -> None:
     if is_secured:
         ports.append(instance.tcp)
     for endpoint in ports:
-        assert taken(endpoint, mechanism) < MANY // 2, endpoint
+        size = FRAME_BYTES_MAX + 1 if endpoint == ports[2] and not is_secured else MANY
+        assert taken(endpoint, mechanism, size) < MANY // 2, endpoint
 
 
 @pytest.mark.slow_after_first

@@ -9,6 +9,7 @@ from pathlib import Path
 from ...errors import ConfigError
 from ...limits import PEM_CONVERTED_BYTES_MAX
 from ...text_files import decoded
+from . import kernel
 
 
 def check_private(what: str, path: Path | str, *, opened: int | None = None) -> None:
@@ -38,7 +39,7 @@ def pem_file(path: str) -> Iterator[str]:
     if converted in (b"", data):
         yield path
         return
-    with open(os.memfd_create("pem"), "wb") as copy:
+    with open(kernel.memfd_create("pem"), "wb") as copy:
         copy.write(converted)
         copy.flush()
         yield f"/proc/self/fd/{copy.fileno()}"
