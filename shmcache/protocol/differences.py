@@ -122,6 +122,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "LPOP, LREM, LTRIM",
         "That risk does not exist if it empties the list, or if LPOP or LTRIM remove more than they keep.",
     ),
+    ("LTRIM", "If it removes nothing, it emits no keyspace notification."),
     ("LINDEX, LSET", "It takes O(log n) time in a large list."),
     ("LINSERT", "Once the pivot is found, the insertion takes O(log n) time."),
     ("LPOS", "RANK -9223372036854775808 is an error, as in Redis 7.2."),

@@ -32,6 +32,7 @@ CASES = {
     "long strings": f"SET a {LONG} EX 1000|APPEND a x|SETRANGE a 1 y;APPEND a x|EXPIRE a 2000|SET a 1",
     "large collections": f"SADD u a|SADD u {MANY}|SREM u 1|EXPIRE u 1000;SADD u b|SADD u c|DEL u|SADD u a",
     "growing collections": f"HSET h a 1|HSET h {MANY}|ZADD z 1 a|ZADD z {MANY}|RPUSH l a|RPUSH l {MANY}",
+    "capped streams": "XADD k MAXLEN 1 * a b|XADD k MAXLEN 1 * a b;XADD k MAXLEN 1 * a b|DEL k",
     "failures": "SET a x|INCR a|APPEND a y|LPUSH a 1|SET b 1|BITOP OR c a b|BITOP OR a a b c|DEL a",
 }
 """Units between `;`, and their commands between `|`."""

@@ -105,6 +105,8 @@ pub fn trim(owner: &mut Owner, key: &[u8], large: &Large, by: Trim) -> Result<us
     if ids.is_empty() {
         return Ok(0);
     }
+    // An XADD that trims has both events.
+    owner.next_command();
     owner.set_event(events::event("xtrim"));
     owner.several(ids.len() * groups.writes_per_entry() + 1, |owner| {
         ids.iter().for_each(|&id| _ = groups.remove(owner, large, id));
