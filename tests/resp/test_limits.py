@@ -28,7 +28,7 @@ SCRIPTS = {
     "levels": ("local t = {} for n = 1, 200 do t = {t} end return t", "100 levels"),
     "arguments": (
         "local t, s = {}, string.rep('x', 1e6) for n = 1, 70 do t[n] = s end redis.call('DEL', unpack(t))",
-        "67108864 bytes",
+        "64 MB",
     ),
 }
 

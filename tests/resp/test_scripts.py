@@ -634,5 +634,5 @@ def test_random_numbers_are_random(one: redis.Redis) -> None:
 def test_arguments_of_one_command_have_a_limit(client):
     """A string that is named often is one in Lua, and was as many here."""
     script = "local t, text = {}, string.rep('x', 1048576) for n = 1, 200 do t[n] = text end return redis.call('EXISTS', unpack(t))"
-    with pytest.raises(redis.ResponseError, match="are over 67108864 bytes"):
+    with pytest.raises(redis.ResponseError, match="are over 64 MB"):
         client.eval(script, 0)

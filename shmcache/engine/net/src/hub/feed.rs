@@ -425,7 +425,7 @@ impl Feed {
             // The gateway follows slot moves by its own table, so it ignores refusals with FOREIGN.
             let result = match hub_wire::next_message(&mut rest)?.0 & (hub_wire::REFUSED | hub_wire::FOREIGN) {
                 hub_wire::REFUSED => Err(Fail::err(
-                    "the hub has reached its subscription limit (CHANNEL_PATTERNS_MAX or CHANNEL_TOPICS_MAX)",
+                    "the hub has reached its subscription limit of 102400 patterns or 10000000 topics",
                 )),
                 _ => Ok(()),
             };

@@ -12,8 +12,11 @@ pub const COMPILED_BYTES_MAX: usize = 4 << 20;
 pub const LIBRARIES_MAX: usize = 1_000;
 pub const LIBRARIES_BYTES_MAX: usize = 16 << 20;
 
-/// What a running script may allocate.
-pub const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// What a running script may allocate at first. Each byte of its arguments and its commands' replies adds `MEMORY_PER_INPUT_BYTE`,
+/// so a runaway script ends early, and one that moves large values does not.
+pub const MEMORY_BYTES_MIN: usize = 64 << 20;
+pub const MEMORY_PER_INPUT_BYTE: usize = 8;
+pub const MEMORY_BYTES_MAX: usize = 1 << 30;
 /// What the Lua state may keep between scripts before it is replaced.
 pub const STATE_BYTES_MAX: usize = 128 << 20;
 /// Native stack for functions that call Lua again, such as pcall and string.gsub.
@@ -22,10 +25,9 @@ pub const NATIVE_STACK_BYTES_MAX: usize = 1 << 20;
 pub const NESTING_MAX: usize = 1_000;
 
 pub const RESULT_VALUES_MAX: usize = 1_000_000;
-pub const RESULT_BYTES_MAX: usize = 64 << 20;
 pub const RESULT_DEPTH_MAX: usize = 100;
-/// All arguments of one command. Lua stores a string once, however often it is passed.
-pub const COMMAND_BYTES_MAX: usize = 64 << 20;
+/// The result, and all arguments of one command, if the script may allocate that much. Lua stores a repeated string only once.
+pub const OUTPUT_BYTES_MAX: usize = 512 << 20;
 /// Calls of one script that MONITOR shows with their arguments.
 pub const TOLD_BYTES_MAX: usize = 1 << 20;
 pub const LOG_LINE_BYTES_MAX: usize = 4096;

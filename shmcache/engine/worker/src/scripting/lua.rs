@@ -9,7 +9,7 @@
 #![allow(unsafe_code)]
 
 use super::calls::Session;
-use super::limits::{MEMORY_BYTES_MAX, NATIVE_STACK_BYTES_MAX};
+use super::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, MEMORY_PER_INPUT_BYTE, NATIVE_STACK_BYTES_MAX, OUTPUT_BYTES_MAX};
 use super::Context;
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void, CStr};
@@ -138,6 +138,8 @@ struct Shared {
     allocator: (Alloc, *mut c_void),
     used_bytes: Cell<usize>,
     bytes_max: Cell<usize>,
+    /// The running script's part of `bytes_max`.
+    granted_bytes: Cell<usize>,
     stack_begin: Cell<usize>,
     work: Cell<*mut c_void>,
     session: Cell<*mut c_void>,
@@ -206,6 +208,7 @@ impl Vm {
                 allocator,
                 used_bytes: Cell::new(lua.collect(3, 0) as usize * 1024 + 1024),
                 bytes_max: Cell::new(usize::MAX),
+                granted_bytes: Cell::new(0),
                 stack_begin: Cell::new(0),
                 work: Cell::new(null_mut()),
                 session: Cell::new(null_mut()),
@@ -244,7 +247,8 @@ impl Vm {
             .set(session.map_or(null_mut(), |session| std::ptr::from_mut(session).cast()));
         shared.stack_begin.set(stack_address());
         lua.push_copy(2);
-        shared.bytes_max.set(shared.used_bytes.get() + MEMORY_BYTES_MAX);
+        shared.bytes_max.set(shared.used_bytes.get() + MEMORY_BYTES_MIN);
+        shared.granted_bytes.set(MEMORY_BYTES_MIN);
         lua.try_call(0, 0, 1);
         shared.bytes_max.set(usize::MAX);
         shared.session.set(null_mut());
@@ -464,10 +468,25 @@ impl Lua {
         self.replace(-2);
     }
 
+    /// Raises the running script's memory limit for arguments or a reply of this size.
+    #[inline]
+    pub fn grant_memory(&self, input_bytes: usize) {
+        let shared = self.shared();
+        let more = (input_bytes * MEMORY_PER_INPUT_BYTE).min(MEMORY_BYTES_MAX - shared.granted_bytes.get());
+        shared.granted_bytes.set(shared.granted_bytes.get() + more);
+        shared.bytes_max.set(shared.bytes_max.get() + more);
+    }
+
+    /// Whether the running script's result, or the arguments of one of its commands, may have this size.
+    #[inline]
+    pub fn allows_output(&self, bytes: usize) -> bool {
+        bytes <= MEMORY_BYTES_MIN || bytes <= self.shared().granted_bytes.get().min(OUTPUT_BYTES_MAX)
+    }
+
     /// Raises the memory error if a buffer outside Lua's heap is larger than a script's memory.
     #[inline]
     pub fn check_size(&self, bytes: usize) {
-        if bytes > MEMORY_BYTES_MAX {
+        if bytes > self.shared().granted_bytes.get() {
             self.raise(NO_MEMORY);
         }
     }

@@ -1,6 +1,6 @@
 //! The `redis` table.
 
-use super::limits::{COMMAND_BYTES_MAX, LOG_LINE_BYTES_MAX};
+use super::limits::LOG_LINE_BYTES_MAX;
 use super::lua::{write_number, Lua, Native, Type};
 use super::{lossy, values};
 use protocol::results::error_code;
@@ -103,10 +103,8 @@ fn words(lua: &Lua) -> Result<SmallVec<[&[u8]; 8]>, String> {
         bytes += word.len();
         words.push(word);
     }
-    if bytes > COMMAND_BYTES_MAX {
-        return Err(format!(
-            "the arguments of one command in a script are over {COMMAND_BYTES_MAX} bytes"
-        ));
+    if !lua.allows_output(bytes) {
+        return Err("the arguments of one command in a script are over 64 MB plus 8 times its input, or over 512 MB".into());
     }
     if words.is_empty() {
         return Err("Please specify at least one argument for this redis lib call".into());
@@ -137,6 +135,7 @@ fn call(lua: &Lua) -> bool {
         lua.stop();
     }
     lua.check_time_at(ended);
+    lua.grant_memory(reply.len());
     values::push_reply(lua, &mut &reply[..], shape);
     let is_done = error_code(&reply).is_none();
     if reply.capacity() <= KEPT_REPLY_BYTES_MAX {

@@ -151,7 +151,8 @@ impl Runtime {
         if self.vm.is_none() {
             self.vm = self.create();
         }
-        let no_memory = || Interrupted::Error("ERR the script needs too much memory: the limit is 64 MB".into(), None);
+        let message = "ERR the script needs too much memory: the limit is 64 MB plus 8 times its input, up to 1 GB";
+        let no_memory = || Interrupted::Error(message.into(), None);
         let vm = self.vm.as_mut().ok_or_else(no_memory)?;
         let result = vm.protect(session, work);
         let (is_stopped, position) = (vm.context().timer.finish(), vm.context().position.take());
@@ -193,6 +194,7 @@ impl Runtime {
         let (start, keys) = (out.len(), script_keys(session.command));
         let lists = [&session.command[keys.clone()], &session.command[keys.end..]];
         let result = self.with(Some(session), |lua| {
+            lua.grant_memory(lists.into_iter().flatten().map(|word| word.len()).sum());
             lua.push_slot(if program.is_function { Slot::Functions } else { Slot::Scripts });
             lua.get_at(1, program.number);
             if program.is_function {

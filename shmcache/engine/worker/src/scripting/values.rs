@@ -1,6 +1,6 @@
 //! Conversion between replies, which are MessagePack, and Lua values.
 
-use super::limits::{RESULT_BYTES_MAX, RESULT_DEPTH_MAX, RESULT_VALUES_MAX};
+use super::limits::{RESULT_DEPTH_MAX, RESULT_VALUES_MAX};
 use super::lua::{read_number, Lua, Type};
 use super::stdlib::cmsgpack::{count_keys, read, write_map, Item};
 use super::{is_retried, lossy};
@@ -10,7 +10,8 @@ use protocol::{Fail, WRONG_SET};
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;
-const TOO_LARGE: &str = "the script's result is too large: the limit is 1000000 values and 64 MB";
+const TOO_LARGE: &str =
+    "the script's result is too large: the limit is 1000000 values, and 64 MB plus 8 times its input, up to 512 MB";
 
 /// Pushes the next value of a reply as a RESP2 script sees it, or as a RESP3 script does if `shape` is given.
 pub fn push_reply(lua: &Lua, data: &mut &[u8], shape: Option<&Reply>) {
@@ -155,7 +156,7 @@ impl Writer<'_> {
         }
         lua.set_top(top - 1);
         self.values += 1;
-        if self.values > RESULT_VALUES_MAX || self.out.len() - self.start > RESULT_BYTES_MAX {
+        if self.values > RESULT_VALUES_MAX || !lua.allows_output(self.out.len() - self.start) {
             return Err(TOO_LARGE);
         }
         Ok(())
