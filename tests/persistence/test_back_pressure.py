@@ -1,10 +1,13 @@
 """Writes wait for a slow disk or relay, instead of overrunning the write log."""
 
+import os
+
 import psutil
 import pytest
 
 import shmcache
 from shmcache.errors import Unavailable
+from shmcache.protocol.shm.regions import opened
 from shmcache.protocol.wire import control
 from tests.persistence.calls import keeper_call
 from tests.replication.pairs import pair, relay_pid, status, wait_caught_up, wait_equal
@@ -62,10 +65,18 @@ def test_each_kind_of_write_waits_for_the_disk(work, options):
             assert keeper_call(instance, "status")["overtaken"] == 0, kind
 
 
+def pacing_tailers(instance):
+    """Of shard 1, by the words of `log/pacing.rs`."""
+    with opened(instance.snapshot().shards[1].log_name) as fd:
+        return sum(map(bool, memoryview(os.pread(fd, 256, 256)).cast("I")[::2]))
+
+
 @pytest.mark.parametrize(("process", "cause"), [("keeper", "the disk"), ("relay", "the relay")])
 def test_a_late_write_names_the_cause_and_is_not_executed(options, process, cause):
     with pair(options) as (primary, replica), shmcache.connect(primary.url, timeout=0.5) as client:
         wait_caught_up(replica)
+        # The relay paces writers only once it has heard that the replica's full sync is over.
+        wait_until(lambda: pacing_tailers(primary) == 2, what="the keeper and the relay pace writers")
         syncs, count = status(replica)["links"][0]["copies"], 0
 
         def write():
