@@ -122,10 +122,7 @@ class MoveRounds(Rounds):
         failovers = (self._epochs() - epochs).total()
         errors = [f"{one.way}: {error}" for one in applications for error in one.results.errors]
         # A write that a killed worker or primary leaves unanswered has an unknown outcome.
-        may_fail = failovers or fault.endswith("worker")
-        # At `sent`, etcd is paused too. Without both standby and etcd, the lease may end (guarantees.md).
-        lacks_both = step == "sent" and fault.endswith("standby")
-        assert not errors or may_fail or lacks_both, errors
+        assert not errors or failovers or fault.endswith("worker"), errors
         self.counts.update(moves=1, failovers=failovers)
         kind = "a failover" if failovers else f"no failover, {fault.split()[1] if fault else 'no fault'}"
         self._note_waits(kind, applications, errors)
