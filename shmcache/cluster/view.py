@@ -177,6 +177,18 @@ class View:
             self.memory.pending = replace(pending, sent_us=asked_us)
         self.is_etcd_behind = stored.version < self.memory.state.version and asked_us > self.changed_us
 
+    def see_nodes(self, nodes: dict[str, NodeRecord]) -> None:
+        """Adopt the registrations, and forget the nodes that are gone."""
+        memory = self.memory
+        if nodes != memory.nodes:
+            # Each step compares the memory with the stored one, which is quick for the same objects.
+            memory.nodes = nodes
+        # A standby's promise outlives it, and the lease rests on that promise until it is replaced.
+        standbys = memory.state.standby, memory.pending and memory.pending.state.standby
+        self.peers = {
+            key: peer for key, peer in self.peers.items() if memory.record_of(key) or key in standbys
+        }
+
     def note_put_sent(self, text: str) -> None:
         """Before each request that carries a put of this value."""
         self.open_puts += self._is_pending(text)

@@ -10,7 +10,7 @@ from pathlib import Path
 from shmcache._engine import SLOT_COUNT
 from shmcache.protocol.wire.slot_owners import text_of
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, memory_of
+from tests.support.replica_set import SETTLE_S
 
 STEPS = ("begun", "copying", "close", "blocked", "complete", "sent", "committed", "dropping")
 """The fail points of move_hooks/sitecustomize.py."""
@@ -110,14 +110,10 @@ class MovePoints:
                 node.wait_healed(shard, generation, SETTLE_S)
             case "host" | "standby":
                 nodes = cluster.sets[node.options["replica_set"]]
-                node_id = memory_of(node).node.id
                 nodes.kill_host(node)
                 yield
                 if pick.random() < 0.5:
                     nodes.primary()
-                if party == "standby":
-                    # A known fault: if it returns before it is dropped, writes in flight can fail.
-                    wait_until(lambda: memory_of(nodes.primary()).state.standby != node_id, SETTLE_S)
                 node.start()
             case "paused":
                 with self._etcd_paused():

@@ -115,7 +115,7 @@ class Node:
             self.view.reaches_etcd, self.read_at = False, self.world.t + 100
         else:
             self.view.see_etcd(state, asked_us, self.clock())
-            self.view.memory.nodes = nodes
+            self.view.see_nodes(nodes)
 
     def on_refusal(self, put):
         self.view.note_put_void(put.new)

@@ -132,6 +132,23 @@ def test_a_primary_writes_on_while_it_reaches_its_standby_or_etcd(lost):
     assert world.state.epoch == epoch
 
 
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_primary_writes_on_when_its_standby_returns_empty_at_once(nodes):
+    for seed in range(0, 20, 4):
+        world = settled(nodes, seed)
+        world.is_punctual = True
+        world.run(2_000)
+        primary, former = world.primary, world.standby
+        world.kill(former, 100)
+        primary.read_at = world.t + 200
+        while world.state.standby == former.id or not world.state.has_standby:
+            world.step()
+            assert world.writers() == [primary]
+            assert world.t < 30_000
+        world.run(1_200)
+        assert former.id not in primary.view.peers
+
+
 def test_a_primary_that_hears_nothing_yields():
     world = settled(3)
     primary = world.primary

@@ -210,15 +210,11 @@ class Node:
         needed = {node_id for state in states.values() for node_id in (state.primary, state.standby)}
         others = (node for node in memory.nodes.values() if node.name != memory.node.name)
         known = (node for node in others if node.set in old or node.id in needed)
-        nodes = registry.nodes | {node.name: node for node in known if _is_newer(node, registry)}
-        if nodes != memory.nodes:
-            # Each step compares the memory with the stored one, which is quick for the same objects.
-            memory.nodes = nodes
+        view.see_nodes(registry.nodes | {node.name: node for node in known if _is_newer(node, registry)})
         memory.is_superseded |= registry.supersedes(memory.node)
         own = registry.nodes.get(memory.node.name)
         if own is not None and own.id == memory.node.id:
             memory.node = replace(memory.node, incarnation=own.incarnation, ended=own.ended)
-        view.peers = {key: peer for key, peer in view.peers.items() if memory.record_of(key) is not None}
 
 
 def _is_newer(node: NodeRecord, registry: Registry) -> bool:
