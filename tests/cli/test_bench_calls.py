@@ -33,6 +33,7 @@ def test_a_release_is_compared_with_another():
         "Cache.get",
         "memoize hit",
     ]
+    assert found["rows"][-1]["work"] == "ZADD and ZREM"
     assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
 
 

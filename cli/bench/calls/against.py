@@ -51,7 +51,7 @@ def against(
     as_json: Json = False,
     plot: Plot = None,
 ) -> None:
-    """Compare local GET, local SET and a memoize hit with another shmcache release."""
+    """Compare local calls on strings, collections and `Cache` with another shmcache release."""
     # Not resolved: a virtual environment's Python is a symbolic link.
     other = str(python.absolute())
     with on_cores(sorted(os.sched_getaffinity(0))[-_CORES:]):

@@ -32,6 +32,28 @@ def discounted(rate: int) -> Callable[[str], float]:
     return lambda key: price(key) / rate
 
 
+def member_batches(client: Any) -> dict[str, Callable[[], Any]]:
+    """Small members of large collections. A write has them all, so that the time is mostly the engine's."""
+    kept, pairs = [f"kept:{key}" for key in KEYS], dict.fromkeys(KEYS, 1)
+    client.hset("hash", mapping=dict.fromkeys(kept, 1))
+    client.sadd("set", *kept)
+    client.zadd("zset", dict.fromkeys(kept, 1))
+
+    def in_turn(*calls: Callable[[], Any]) -> Callable[[], Any]:
+        return lambda: (call() for call in calls)
+
+    return {
+        "HGET": lambda: map(client.hget, repeat("hash"), kept),
+        "SISMEMBER": lambda: map(client.sismember, repeat("set"), kept),
+        "ZSCORE": lambda: map(client.zscore, repeat("zset"), kept),
+        "HSET and HDEL": in_turn(
+            lambda: client.hset("hash", mapping=pairs), lambda: client.hdel("hash", *KEYS)
+        ),
+        "SADD and SREM": in_turn(lambda: client.sadd("set", *KEYS), lambda: client.srem("set", *KEYS)),
+        "ZADD and ZREM": in_turn(lambda: client.zadd("zset", pairs), lambda: client.zrem("zset", *KEYS)),
+    }
+
+
 def batches(url: str) -> dict[str, Callable[[], Any]]:
     """Each batch is one call per key. `map` loops in C, so the loop hardly counts."""
     client = shmcache.connect(url)
@@ -48,7 +70,7 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
         found["memoize hit"] = lambda: map(memoized, KEYS)
         found["memoize hit, dict"] = lambda: map(of_dict, ORDERS)
         found["memoize hit, closure"] = lambda: map(closure, KEYS)
-    return found
+    return found | member_batches(client)
 
 
 def median_ns(batch: Callable[[], Any], seconds: float) -> float:

@@ -10,6 +10,8 @@ Commands = Callable[[int], list[Command]]
 
 _PER_KEY: Final = 10
 """Elements of each collection in the rows with many keys."""
+_MEMBER_BYTES: Final = 200
+"""For each element, in the rows with one long member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +67,10 @@ def _entries(count: int) -> list[Command]:
     return [("XADD", "a", name, "field", 1) for name in _ids(count)]
 
 
+def _long_member(count: int) -> list[bytes]:
+    return [bytes(count * _MEMBER_BYTES)]
+
+
 def _places(count: int) -> list[Any]:
     return _flat((number / count, number % 100 / 100, number) for number in range(count))
 
@@ -99,7 +105,16 @@ CASES: Final[dict[str, Case]] = {
         (),
         _one("EVAL", "for n = 1, ARGV[1] do redis.call('SADD', KEYS[n % 2 + 1], n) end", 2, "a", "b", _count),
     ),
+    "EVAL-publish": Case(
+        (),
+        _one(
+            "EVAL",
+            "for n = 1, math.min(ARGV[1] / 10, 10000) do redis.call('PUBLISH', 'news', n) end",
+            *(1, "a", _count),
+        ),
+    ),
     "HSET": Case((), _HASH),
+    "HSET-bytes": Case((), _one("HSET", "a", _long_member, 1)),
     "HSETEX": Case((), _one("HSETEX", "a", "EX", 3600, "FIELDS", _count, _pairs)),
     "HMGET": Case((_HASH,), _one("HMGET", "a", range)),
     "HGETALL": Case((_HASH,), _one("HGETALL", "a")),
@@ -121,6 +136,7 @@ CASES: Final[dict[str, Case]] = {
     "SORT-BY": Case((_LIST, _STRINGS), _one("SORT", "a", "BY", "key:*", "STORE", "b")),
     "SADD": Case((), _SETS[0]),
     "SADD-each": Case((), lambda count: [("SADD", "a", number) for number in range(count)]),
+    "SADD-bytes": Case((), _one("SADD", "a", _long_member)),
     "SMISMEMBER": Case(_SET, _one("SMISMEMBER", "a", range)),
     "SREM": Case(_SET, _one("SREM", "a", range)),
     "SPOP": Case(_SET, _one("SPOP", "a", lambda count: [count // 2])),
@@ -136,6 +152,8 @@ CASES: Final[dict[str, Case]] = {
     "RENAME": Case(_ZSET, _one("RENAME", "a", "b")),
     "ZADD": Case((), _ZSETS[0]),
     "ZADD-ties": Case((), _one("ZADD", "a", lambda count: _flat((0, number) for number in range(count)))),
+    "ZADD-bytes": Case((), _one("ZADD", "a", 1, _long_member)),
+    "ZSCAN": Case(_ZSET, _one("ZSCAN", "a", 0, "COUNT", _count)),
     "ZRANGE": Case(_ZSET, _one("ZRANGE", "a", 0, -1, "WITHSCORES")),
     "ZRANDMEMBER": Case(_ZSET, _one("ZRANDMEMBER", "a", lambda count: [count // 2])),
     "ZREM": Case(_ZSET, _one("ZREM", "a", range)),
