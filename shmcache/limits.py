@@ -594,6 +594,8 @@ CHANNEL_EVENT_S: Final = 1.0
 """Least time between two warnings of one kind about one channel."""
 CHANNEL_CHECK_S: Final = 1.0
 """A subscriber that has heard nothing for so long asks whether it missed something."""
+CHANNEL_UNSUBSCRIBE_S: Final = 2.0
+"""`unsubscribe` stops waiting for the last messages when the hub has been silent for so long."""
 CHANNEL_PROBE_S: Final = 0.5
 """First wait for the answer to such a question before it is asked again."""
 CHANNEL_PROBES_MAX: Final = 64

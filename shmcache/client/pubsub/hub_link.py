@@ -23,10 +23,11 @@ from ...limits import (
     CHANNEL_PROBES_MAX,
     CHANNEL_REFRESH_S,
     CHANNEL_TOPICS_MAX,
+    CHANNEL_UNSUBSCRIBE_S,
 )
 from ...protocol.clock import real_seconds
 from ...protocol.connections.families import FollowingSocket
-from ...protocol.wire.channels import FOREIGN, name_of
+from ...protocol.wire.channels import FOREIGN, PATTERN, name_of
 from ..requests.session import Session
 from ..routing.endpoints import UNIX
 from ..routing.exchange import Deadline, Steps, calling
@@ -116,6 +117,10 @@ class HubLink:
         """When the unanswered probes are sent again: a full queue at the hub drops answers too."""
         self.check_at = real_seconds() + CHANNEL_CHECK_S
         self._silent_checks = self._failed_lookups = 0
+        self._drains = 0
+        """How often something has come."""
+        self._silent_at_drains = -1
+        """`_drains` when the hub last failed to confirm the end of a subscription."""
 
     # --- socket ----------------------------------------------------------------------------------
     def _connect(self) -> None:
@@ -133,9 +138,9 @@ class HubLink:
             self.socket = StreamSub(endpoint, self._waiters.before_close)
         else:
             self.socket = open_sub(endpoint, session.network and session.network.channels.access)
-        self._endpoint, self._unsent = endpoint, OrderedDict.fromkeys(self.state.entries)
         self.state.connections = 0
         self.state.note_reconnect()
+        self._endpoint, self._unsent = endpoint, self.state.unprobed.copy()
         self.socket.subscribe(self.state.sentinel)
 
     def _check_open(self) -> None:
@@ -160,6 +165,7 @@ class HubLink:
         """The socket stays the parent's. The next check opens another one."""
         leave_alone(self.socket)
         self.socket, self._waiters, self.check_at = None, waiters, 0.0
+        self.forget([topic for topic, entry in self.state.entries.items() if entry.is_ending])
 
     def drain(self) -> bool:
         """Take some of what has come; whether something had."""
@@ -186,6 +192,7 @@ class HubLink:
             pass
         if size:
             self._silent_checks = 0
+            self._drains += 1
         return size > 0
 
     # --- subscribing -----------------------------------------------------------------------------
@@ -195,7 +202,11 @@ class HubLink:
         self._unsent[entry.topic] = self.state.unprobed[entry.topic] = None
 
     def forget(self, topics: Iterable[bytes]) -> None:
-        for topic in filter(self.state.remove, topics):
+        self._unsubscribe(filter(self.state.remove, topics))
+
+    def _unsubscribe(self, topics: Iterable[bytes]) -> None:
+        """Every kind of socket ignores a topic that it does not have."""
+        for topic in topics:
             if topic in self._unsent:
                 del self._unsent[topic]
             elif self.socket is not None:
@@ -212,9 +223,11 @@ class HubLink:
         if socket is None or not state.probes:
             self._expect_answers(CHANNEL_PROBE_S)
         elif real_seconds() >= self._repeat_at:
-            for probe in state.probes:
+            for probe, entry in state.probes.items():
                 socket.unsubscribe(probe)
                 socket.subscribe(probe)
+                # The hub forgets the sequence number of a pattern without subscribers.
+                entry.has_gap |= entry.is_ending and entry.topic[:1] == PATTERN
             self._expect_answers(min(2 * self._repeat_s, _REPEAT_S_MAX))
         most = max(TOPICS_AT_ONCE, len(state.probes) + at_least)
         while socket is not None and state.unprobed and len(state.probes) < most:
@@ -255,6 +268,54 @@ class HubLink:
                 f"{self.hub.where} has reached its subscription limit: {refused[0]!r} refused. "
                 f"A hub holds at most {CHANNEL_PATTERNS_MAX} patterns and {CHANNEL_TOPICS_MAX} topics"
             )
+
+    def end_steps(self, entries: list[Entry], deadline: Deadline) -> PubSubSteps:
+        """Unsubscribe, and take the messages that the hub has sent before. The caller forgets the entries."""
+        state, until = self.state, real_seconds() + deadline.at - time.monotonic()
+        if not state.probes:
+            self._expect_answers(CHANNEL_PROBE_S)
+        for entry in entries:
+            entry.has_gap |= self.socket is None or entry.topic in self._unsent
+        # These show a gap at the end. Sent after the unsubscriptions, they would count later messages too.
+        probes = self._probe(entries)
+        try:
+            # In a flood the answers may be dropped until the subscriptions have ended.
+            yield from self._answer_steps(probes, min(until, real_seconds() + CHANNEL_PROBE_S))
+            self._unsubscribe(entry.topic for entry in entries if state.entries.get(entry.topic) is entry)
+            probes += self._probe([Entry(entries[-1].topic)])
+            yield from self._answer_steps(probes, until)
+        finally:
+            if unanswered := [probe for probe in probes if state.probes.pop(probe, None)]:
+                self._unsubscribe(unanswered)
+                for entry in entries:
+                    entry.has_gap = True
+
+    def _probe(self, entries: list[Entry]) -> list[bytes]:
+        if (socket := self.socket) is None:
+            return []
+        probes = [self.state.new_probe(entry) for entry in entries]
+        for probe in probes:
+            socket.subscribe(probe)
+        return probes
+
+    def _answer_steps(self, probes: list[bytes], until: float) -> PubSubSteps:
+        """Read until all are answered. A hub that stays silent is not waited for again until it sends something."""
+        drains, silent_at = self._silent_at_drains, 0.0
+        while True:
+            if self.drain():
+                self._waiters.wake()
+            while probes and probes[-1] not in self.state.probes:
+                probes.pop()
+            now = real_seconds()
+            if drains != self._drains:
+                drains, silent_at = self._drains, now + CHANNEL_UNSUBSCRIBE_S
+            if not probes or self.socket is None or now >= until:
+                return
+            if now >= silent_at:
+                self._silent_at_drains = drains
+                return
+            yield Readable((self,), min(until, silent_at, self._repeat_at))
+            yield from self.send_steps()
 
     def replay_steps(self, entry: Entry, messages: int, seconds: float, deadline: Deadline) -> PubSubSteps:
         before = entry.last or 0

@@ -44,7 +44,13 @@ class PubSubCore(Generic[Data]):
 
     _new_waiters: type[Waiters]
 
-    def __init__(self, client: Subscribing, ignore_subscribe_messages: bool = False, *, on_missed: Handler | None = None) -> None:
+    def __init__(
+        self,
+        client: Subscribing,
+        ignore_subscribe_messages: bool = False,
+        *,
+        on_missed: Handler | None = None,
+    ) -> None:
         self._client = client
         self._ignore, self._on_missed = ignore_subscribe_messages, on_missed
         self._events = Events()
@@ -120,6 +126,10 @@ class PubSubCore(Generic[Data]):
     def _entry(self, topic: bytes) -> Entry | None:
         return next(filter(None, (link.state.entries.get(topic) for link in self._links.values())), None)
 
+    def _is_changing(self, topic: bytes) -> bool:
+        """Whether another caller is subscribing to it, or unsubscribing from it."""
+        return topic in self._subscribing or ((entry := self._entry(topic)) is not None and entry.is_ending)
+
     # --- hubs ------------------------------------------------------------------------------------
     def _set_for(self, topic: bytes, present: str | None = None) -> str | None:
         """The key in `_links` for a topic. An ordinary one stays at `present` while that set is in the cluster."""
@@ -166,13 +176,17 @@ class PubSubCore(Generic[Data]):
         deadline = self._client._deadline(timeout)
         wanted: dict[bytes, Handler | None] = {topic_of(kind, as_bytes(name)): None for name in _flat(names)}
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}
-        while not self._subscribing.isdisjoint(wanted):
+        while any(map(self._is_changing, wanted)):
             if time.monotonic() >= deadline.at:
-                raise CacheTimeout(f"an earlier call for the same channel did not end within {deadline.timeout:g} s")
+                raise CacheTimeout(
+                    f"an earlier call for the same channel did not end within {deadline.timeout:g} s"
+                )
             yield Readable((), real_seconds() + POLL_S_MIN)
         fresh = {topic: None for topic in wanted if self._entry(topic) is None}
         if self._count() + len(fresh) > CHANNEL_SUBSCRIPTIONS_MAX:
-            raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
+            raise LimitExceeded(
+                f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns"
+            )
         is_announced = self._ignore
 
         def announce() -> None:
@@ -193,14 +207,20 @@ class PubSubCore(Generic[Data]):
                 yield Call(self._session.discover_steps(self._client._deadline(timeout)))
             for topics in _parts(list(fresh)):
                 # The client's default limits each part, so that a call of any size can succeed.
-                own = self._client._deadline(None) if timeout is None and len(fresh) > TOPICS_AT_ONCE else deadline
+                own = (
+                    self._client._deadline(None)
+                    if timeout is None and len(fresh) > TOPICS_AT_ONCE
+                    else deadline
+                )
                 left = topics
                 for attempt in count(1):
                     entries = [Entry(topic, wanted[topic], holds=holds, announce=announce) for topic in left]
                     if not (left := (yield from self._add_steps(entries, replay, replay_seconds, own))):
                         break
                     self._forget(left)
-                    yield Call(refused_steps(self._session, map(name_of, left), own, _wrong_set(left[0]), attempt))
+                    yield Call(
+                        refused_steps(self._session, map(name_of, left), own, _wrong_set(left[0]), attempt)
+                    )
         except BaseException:
             self._forget(fresh)
             raise
@@ -214,7 +234,9 @@ class PubSubCore(Generic[Data]):
         if self._session.route.set_epoch is not None or self._session.sets is not None:
             self._plan_move(CHANNEL_CHECK_S)
 
-    def _add_steps(self, entries: list[Entry], replay: int, replay_seconds: float, deadline: Deadline) -> PubSubSteps:
+    def _add_steps(
+        self, entries: list[Entry], replay: int, replay_seconds: float, deadline: Deadline
+    ) -> PubSubSteps:
         """Subscribe at each topic's hub. Returns the topics that belong to another replica set."""
         by_set: dict[str | None, list[Entry]] = {}
         for entry in entries:
@@ -239,17 +261,29 @@ class PubSubCore(Generic[Data]):
         chosen = [topic_of(kind, as_bytes(name)) for name in _flat(names)]
         if not names:
             chosen = [entry.topic for entry in self._entries() if entry.topic[:1] == kind]
-        for number, topic in enumerate(dict.fromkeys(chosen), 1):
-            self._forget([topic])
-            self._tell(_VERBS[kind][1], topic, self._count())
-            if not number % TOPICS_AT_ONCE:
+        for topics in _parts(list(dict.fromkeys(chosen))):
+            entries = {topic: self._entry(topic) for topic in topics}
+            ending = {link: link.state.mark_ending(topics) for link in self._links.values()}
+            try:
+                for link, own in ending.items():
+                    if own:
+                        yield from link.end_steps(own, self._client._deadline(None))
+            finally:
+                for topic, entry in entries.items():
+                    # Another caller may have unsubscribed and subscribed again.
+                    if self._entry(topic) is entry:
+                        self._forget([topic])
+                    self._tell(_VERBS[kind][1], topic, self._count())
+            if len(topics) == TOPICS_AT_ONCE:
                 yield PAUSE
 
     def _ping_steps(self, message: Value | None) -> PubSubSteps:
         echo = b"" if message is None else as_bytes(message)
         yield Call(asking_steps(self._session, asking(("PING",)), self._client._deadline(None)))
         data = echo.decode("utf-8", "replace") if self._client.decode_responses else echo
-        self._events.append(({"type": "pong", "pattern": None, "channel": None, "data": data, "seq": None}, None, 0))
+        self._events.append(
+            ({"type": "pong", "pattern": None, "channel": None, "data": data, "seq": None}, None, 0)
+        )
 
     def _tell(self, verb: str, topic: bytes, number: int) -> None:
         if not self._ignore:
@@ -300,7 +334,12 @@ class PubSubCore(Generic[Data]):
     def _move_steps(self) -> PubSubSteps:
         """Follow the slot owners. It also runs without a refusal: no hub reports that its set was removed."""
         session, deadline = self._session, Deadline.after(CHANNEL_REFRESH_S)
-        refused = [topic for link in self._links.values() for topic in link.state.refused if topic not in self._subscribing]
+        refused = [
+            topic
+            for link in self._links.values()
+            for topic in link.state.refused
+            if topic not in self._subscribing
+        ]
         with contextlib.suppress(ShmcacheError):
             if refused:
                 yield Call(refused_steps(session, map(name_of, refused), deadline, _wrong_set(refused[0]), 1))
@@ -338,7 +377,7 @@ class PubSubCore(Generic[Data]):
                 is_done = False
                 continue
             for former, entry in own:
-                if former.state.entries.get(entry.topic) is entry:
+                if former.state.entries.get(entry.topic) is entry and not entry.is_ending:
                     former.forget([entry.topic])
                     self._link(name).add(Entry(entry.topic, entry.handler, has_gap=True))
         self._close_unused()
@@ -436,7 +475,7 @@ class PubSub(PubSubCore[Data]):
         self._drive(self._subscribe_steps(SHARD, args, kwargs, replay, replay_seconds, timeout))
 
     def unsubscribe(self, *args: Key) -> None:
-        """Unsubscribe from these channels, or from all."""
+        """Unsubscribe from these channels, or from all. Messages published before are still delivered."""
         self._drive(self._unsubscribe_steps(CHANNEL, args))
 
     def punsubscribe(self, *args: Key) -> None:

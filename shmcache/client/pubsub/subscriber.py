@@ -97,6 +97,8 @@ class Entry:
     """It was interrupted, or comes from another hub. A `Missed` is due as soon as it is in force again."""
     announce: Callable[[], None] | None = None
     """While `subscribe` runs: queues its confirmations, which precede the first message."""
+    is_ending: bool = False
+    """While `unsubscribe` runs: it still takes the messages that the hub has sent."""
 
 
 def _size_of(message: Message) -> int:
@@ -140,32 +142,51 @@ class Subscriber:
     def next_probe(self) -> bytes:
         """What to subscribe to in order to be told how far the first topic of `unprobed` is."""
         topic, _ = self.unprobed.popitem(last=False)
-        probe = probe_topic(b"\1" + os.urandom(NONCE_BYTES - 1), topic)
-        self.probes[probe] = self.entries[topic]
+        return self.new_probe(self.entries[topic])
+
+    def new_probe(self, entry: Entry) -> bytes:
+        probe = probe_topic(b"\1" + os.urandom(NONCE_BYTES - 1), entry.topic)
+        self.probes[probe] = entry
         return probe
 
     def plan_probes(self, most: int) -> None:
         """Ask about some of the topics in turn."""
         for _ in range(2):
-            self.unprobed |= dict.fromkeys(islice(filter(self.entries.__contains__, self._round), most))
+            self.unprobed |= dict.fromkeys(islice(filter(self.is_active, self._round), most))
             if self.unprobed:
                 return
             self._round = iter(list(self.entries))
+
+    def is_active(self, topic: bytes) -> bool:
+        return topic in self.entries and not self.entries[topic].is_ending
+
+    def mark_ending(self, topics: list[bytes]) -> list[Entry]:
+        """Mark and return the subscriptions that may have messages under way."""
+        entries = [
+            entry for entry in map(self.entries.get, topics) if entry and entry.confirmed and not entry.holds
+        ]
+        for entry in entries:
+            entry.is_ending = True
+            self.unprobed.pop(entry.topic, None)
+        return entries
 
     def remove(self, topic: bytes) -> bool:
         """Whether it was subscribed."""
         self.unprobed.pop(topic, None)
         self.refused.discard(topic)
-        if (entry := self.entries.pop(topic, None)) is not None:
-            self._take_held(entry)
-        return entry is not None
+        if (entry := self.entries.pop(topic, None)) is None:
+            return False
+        self._take_held(entry)
+        if entry.is_ending:
+            self._note_arrival(entry)
+        return True
 
     def note_reconnect(self) -> None:
         """A hub goes on numbering channels without subscribers, but not patterns."""
         self.probes.clear()
-        self.unprobed = OrderedDict.fromkeys(self.entries)
+        self.unprobed = OrderedDict.fromkeys(filter(self.is_active, self.entries))
         for topic, entry in self.entries.items():
-            if entry.confirmed and topic[:1] == PATTERN:
+            if entry.is_ending or (entry.confirmed and topic[:1] == PATTERN):
                 entry.has_gap = True
 
     # --- what comes ------------------------------------------------------------------------------
@@ -195,7 +216,9 @@ class Subscriber:
         middle = at + HEADER_BYTES
         if len(frame) < middle:
             return False
-        version, _, _, flags, length, _, payload_length, _, seq, topic_seq, generation, _, _, _ = HEADER.unpack_from(frame, at)
+        version, _, _, flags, length, _, payload_length, _, seq, topic_seq, generation, _, _, _ = (
+            HEADER.unpack_from(frame, at)
+        )
         payload_at = middle + length
         if (
             payload_at + payload_length != len(frame)

@@ -46,8 +46,19 @@ def _own_context() -> "zmq.Context[zmq.Socket[bytes]]":
     return _context
 
 
+class _UnfilteredSub(FollowingSocket):
+    """An XSUB with the methods of a SUB, which would discard the unread messages of a topic that it leaves."""
+
+    def subscribe(self, topic: str | bytes) -> None:
+        self.send(b"\1" + cast(bytes, topic))
+
+    def unsubscribe(self, topic: str | bytes) -> None:
+        self.send(b"\0" + cast(bytes, topic))
+
+
 def _new_socket(kind: int) -> FollowingSocket:
-    return cast(FollowingSocket, _own_context().socket(kind, FollowingSocket))
+    socket_class = _UnfilteredSub if kind == zmq.XSUB else FollowingSocket
+    return cast(FollowingSocket, _own_context().socket(kind, socket_class))
 
 
 def open_dealer(
@@ -73,9 +84,9 @@ def open_dealer(
 
 
 def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
-    """A SUB that connects in the background."""
+    """A subscriber's socket that connects in the background."""
     endpoint, _, server_key = unmarked(endpoint)
-    socket = _new_socket(zmq.SUB)
+    socket = _new_socket(zmq.XSUB)
     _prepare(socket, endpoint, CHANNEL_RECEIVE_MESSAGES)
     # ZeroMQ silently drops the subscriptions beyond this limit.
     socket.set(zmq.SNDHWM, 0)
