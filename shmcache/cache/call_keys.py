@@ -140,7 +140,7 @@ class _ModelPickler(_KeyPickler):
     def reducer_override(self, value: Any) -> Any:
         if not issubclass(type(value), self.base):
             return NotImplemented
-        self.lazy.add_model(value)
+        self.lazy.has_models = True
         reduced, rest = split_model(value)
         if rest:
             self.omitted.append((value, rest))

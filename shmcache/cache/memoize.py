@@ -228,9 +228,7 @@ class Memo:
         """On results whose key has a suffix, so `delete` of any closure in any process reaches them."""
         return tag_key(digest(shared_key(self._plain_key(key)), 8), self.state.prefix)
 
-    def _after_load(
-        self, key: str, fingerprint: bytes, args: Any, kwargs: Any
-    ) -> Callable[[bool], bool] | None:
+    def _after_load(self, key: str, args: Any, kwargs: Any) -> Callable[[bool], bool] | None:
         """For `Rules.may_store`."""
         guard = self._tracker.guard(args, kwargs)
         if not self._lazy.has_objects or (locate := self._tracker.frozen_locator(args, kwargs)) is None:
@@ -239,32 +237,31 @@ class Memo:
         def may_store(is_background: bool) -> bool:
             # During a background refresh the caller may change the arguments itself.
             if not is_background:
-                self._lazy.note(key, fingerprint, locate, args, kwargs)
+                self._lazy.note(key, locate, args, kwargs)
             return guard is None or guard(is_background)
 
         return may_store
 
-    def _rules(self, key: str, fingerprint: bytes, args: Any, kwargs: Any) -> Rules:
+    def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
         prefix, arguments = self.state.prefix, self._bind(*args, **kwargs) if self._bind else ()
         own = tag_key(self._own_tag, prefix)
         tags = [own, *tag_keys([tag.format(arguments) for tag in self._tags], prefix)]
         if self._plain_key(key) != key:
             tags.append(self._call_tag(key))
-        may_store = self._after_load(key, fingerprint, args, kwargs)
+        may_store = self._after_load(key, args, kwargs)
         return replace(self._plan.rules, tags=tuple(tags), function_tag=own, may_store=may_store)
 
     def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:
         if self._tracker.needs_new_locator():
             (key, fingerprint), fetched = self._locate_first(*args, **kwargs), UNSURE
-        load, rules = partial(self._function, *args, **kwargs), self._rules(key, fingerprint, args, kwargs)
+        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
         if rules.stale_ms and self._plan.signature.borrows(args, kwargs):
             rules = replace(rules, refreshes_inline=True)
         # Other fingerprints are expected if values or models count, and no other function has a default key.
         warns = shared_key(key) == key and (
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
         )
-        former = self._lazy.former_fingerprint(key, fingerprint, self.locate, args, kwargs)
-        reuse = Reuse(rules, (fingerprint, former), self.accepted)
+        reuse = Reuse(rules, fingerprint, self.accepted)
         store = Store(self._driver, fingerprint, warns=warns, reuse=reuse)
         return Handover(compute(store, key, fetched, load, rules, hands_over=True))
 
@@ -303,7 +300,7 @@ class Memo:
 
     def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
         key, fingerprint = self._locate_first(*args, **kwargs)
-        load, rules = partial(self._function, *args, **kwargs), self._rules(key, fingerprint, args, kwargs)
+        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
         others = self._other_keys(key, args, kwargs)
 
         async def refresh() -> Any:

@@ -8,6 +8,7 @@ A user's value of the same shape gets an envelope. The native reader leaves valu
 (`may_be_reserved` in `fetcher.rs`). Semaphores are leases, not keys, so they cannot collide.
 """
 
+import hashlib
 import os
 import re
 from typing import Final
@@ -27,6 +28,11 @@ _HOLDER: Final = re.compile(b"[0-9a-f]{24}")
 
 def new_generation() -> bytes:
     return b"\xff" + os.urandom(_GENERATION_BYTES - 1)
+
+
+def generation_of(stamp: int) -> bytes:
+    """A value for a tag's key that all clients derive alike from a stamp."""
+    return b"\xff" + hashlib.blake2b(b"%d" % stamp, digest_size=_GENERATION_BYTES - 1).digest()
 
 
 def new_lock_holder() -> bytes:

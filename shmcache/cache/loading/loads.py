@@ -28,6 +28,7 @@ from ..store import Entry, Store
 from .flights import Outcome
 from .handover import hand_over
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
+from .variants import variant_key, variant_rules
 
 Loader = Callable[[Sequence[bytes]], Awaitable[Sequence[Any]]]
 """The values of these keys, from their source."""
@@ -87,8 +88,14 @@ def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
 
 async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
     """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
-    call, name = _Call(store, _loader_of(store, load), rules), store.state.name(key)
+    loader, name = _loader_of(store, load), store.state.name(key)
     (entry,) = await store.look([key], [fetched])
+    if entry.is_rival and (variant := await variant_key(store, str(key), entry.stamp)):
+        # The second lookup counts the call.
+        store.state.counts["misses"] -= 1
+        key, name, rules = variant, store.state.name(variant), variant_rules(rules)
+        (entry,) = await store.look([key], [store.state.fetcher(store.fingerprint)(key)])
+    call = _Call(store, loader, rules)
     if rules.refreshes_inline and entry.is_usable(rules.stale_ms):
         return await _Call(store, hand_over, rules).refreshed(name, entry)
     usable = call.usable({name: entry})

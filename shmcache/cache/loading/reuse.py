@@ -1,8 +1,8 @@
 """Decides on a memoized result that the same call has stored under another TTL or other tags.
 
 The options change only the last 4 bytes of a fingerprint, by XOR with a mask. Such a result is therefore
-recognized, and is reused if it meets the reader's options. Otherwise processes with different options, or of
-a release that has no masks, would keep overwriting each other's results.
+recognized, and is reused if it meets the reader's options. An edit that relaxes the options, or an upgrade
+from a release that has no masks, thus keeps the stored results. For a rejected result, see `variants.py`.
 """
 
 from typing import Any, Final, NamedTuple
@@ -64,17 +64,14 @@ class Reuse(NamedTuple):
     """What one call accepts besides its own fingerprint."""
 
     rules: Rules
-    fingerprints: tuple[bytes, ...]
+    fingerprint: bytes
     accepted: Accepted
 
     def accept(self, name: bytes, stored: bytes, stamp: int) -> None:
-        """A former fingerprint is not remembered, because it holds only for this call's objects."""
-        own = self.fingerprints[0]
-        if own[:-_MASK_BYTES] == stored[:-_MASK_BYTES]:
-            self.accepted.add(name, own, stored, stamp)
+        self.accepted.add(name, self.fingerprint, stored, stamp)
 
     def is_same_call(self, stored: bytes) -> bool:
-        return any(one[:-_MASK_BYTES] == stored[:-_MASK_BYTES] for one in self.fingerprints)
+        return self.fingerprint[:-_MASK_BYTES] == stored[:-_MASK_BYTES]
 
     async def objection(self, driver: Driver, name: bytes, stamp: int, envelope: Envelope, value: Any) -> str:
         """Why the stored value does not meet the options; empty if it does."""
