@@ -1523,8 +1523,8 @@ class HubCore:
         """The results of a request of only PUBLISH, SPUBLISH and PING. None, and nothing done, for others."""
     def publish(self, is_shard: bool, channel: bytes, payload: bytes) -> int | tuple[str, str]:
         """The number of receivers, or an error's code and text."""
-    def announce(self, channel: bytes, payload: bytes) -> None:
-        """Publish a message of the hub itself, without checks."""
+    def announce(self, channel: bytes, payload: bytes) -> bool:
+        """Publish a message of the hub itself. False if subscribers get a gap instead: the name is too long."""
     def take(self, kind: bytes, channel: bytes, payload: bytes, origin: tuple[int, int, int, int]) -> bool:
         """Deliver another hub's message unless it was here before. `origin`: generation, number, hops, unix ms."""
     def skip(self, topic: bytes, count: int) -> None:

@@ -54,7 +54,6 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "estimator) can differ within the standard error of 0.81 %. PFCOUNT never writes to the key.",
     ),
     ("PFADD", "If the client retries it after a lost reply, it may return 0 although it changed the key."),
-    ("PFMERGE", "If it changes nothing, it may emit no keyspace notification."),
     # Keys
     ("DEL", "If the client retries it after a lost reply, it may return 0 although it deleted the key."),
     (
@@ -122,11 +121,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "LPOP, LREM, LTRIM",
         "That risk does not exist if it empties the list, or if LPOP or LTRIM remove more than they keep.",
     ),
-    ("LTRIM", "If it removes nothing, it emits no keyspace notification."),
     ("LINDEX, LSET", "It takes O(log n) time in a large list."),
     ("LINSERT", "Once the pivot is found, the insertion takes O(log n) time."),
     ("LPOS", "RANK -9223372036854775808 is an error, as in Redis 7.2."),
-    ("LMOVE", "Within one list, it emits only the keyspace notification of the push, not that of the pop."),
     (_BLOCKING_POPS, "A hexadecimal timeout is rejected. One between -0.001 and 0 means no timeout."),
     # Sorted sets and geospatial indexes
     ("ZINTER, ZINTERSTORE, ZUNION, ZUNIONSTORE", "AGGREGATE COUNT of Redis 8 is not supported."),

@@ -27,7 +27,7 @@ def test_letters() -> None:
         (b"__keyevent@0__:flush", b""),
         (b"__invalidate__", b""),
     ]
-    assert events_of(record("set", b"a\0b"), "KA") == []
+    assert events_of(record("set", b"a\0b"), "KA") == [(b"__keyspace@0__:a\0b", b"set")]
     assert events_of(record("a kind of later"), "KEIA") == []
 
 

@@ -22,6 +22,7 @@ from tests.support.wheels import BUILD_S_MAX
 Commands = list[list[str]]
 LONG = "v" * 20_000
 MANY = " ".join(str(number) for number in range(300))
+ROTATIONS = "RPOPLPUSH l l|LMOVE l l LEFT RIGHT|LMOVE l l LEFT LEFT|BLMOVE l l RIGHT RIGHT 1|BRPOPLPUSH l l 1"
 CASES = {
     "a hash with a TTL": "HSET h a 1|EXPIRE h 1000",
     "counters": "INCR a|INCR b|INCR a|INCR c|INCR b|SET a 1 EX 1000|SET a 2 KEEPTTL|PERSIST a|MSET b 1 b 2",
@@ -33,6 +34,10 @@ CASES = {
     "large collections": f"SADD u a|SADD u {MANY}|SREM u 1|EXPIRE u 1000;SADD u b|SADD u c|DEL u|SADD u a",
     "growing collections": f"HSET h a 1|HSET h {MANY}|ZADD z 1 a|ZADD z {MANY}|RPUSH l a|RPUSH l {MANY}",
     "capped streams": "XADD k MAXLEN 1 * a b|XADD k MAXLEN 1 * a b;XADD k MAXLEN 1 * a b|DEL k",
+    "rotations": f"RPUSH l a;{ROTATIONS};RPUSH l b c|{ROTATIONS};DEL l|RPUSH l a|{ROTATIONS}|DEL l",
+    "rotations of a large list": f"RPUSH l {LONG} {MANY};{ROTATIONS};EXPIRE l 1000|{ROTATIONS}",
+    "trims of nothing": f"LTRIM l 0 9|RPUSH l a|LTRIM l 0 9;LTRIM l 0 -1;RPUSH l {LONG} {MANY};LTRIM l 0 -1",
+    "merges of nothing": "PFADD a 1|PFADD b 1;PFMERGE a b;PFMERGE a|PFMERGE c|PFMERGE c|PFMERGE a b c",
     "failures": "SET a x|INCR a|APPEND a y|LPUSH a 1|SET b 1|BITOP OR c a b|BITOP OR a a b c|DEL a",
 }
 """Units between `;`, and their commands between `|`."""
@@ -85,7 +90,11 @@ def observers(redis_server_program: str) -> Iterator[dict[str, Observer]]:
 
 
 def wrapped(how: str, commands: Commands) -> Commands:
-    script = ["EVAL", SCRIPT, "0", json.dumps(commands)]
+    # Redis 7.0 refuses blocking commands in scripts.
+    allowed = [
+        words for words in commands if not (words[0].startswith(("BL", "BR", "BZ")) or "BLOCK" in words)
+    ]
+    script = ["EVAL", SCRIPT, "0", json.dumps(allowed)]
     return {"pipeline": commands, "transaction": [["MULTI"], *commands, ["EXEC"]], "script": [script]}[how]
 
 
@@ -115,12 +124,8 @@ def test_each_command_has_its_events(observers, case, how):
 
 
 def is_comparable(words: list[str]) -> bool:
-    """Without blocking commands, documented differences, and sketches, which string commands corrupt."""
-    is_blocking = words[0].startswith(("BL", "BR", "BZ")) or "BLOCK" in words
-    is_rotation = words[0] in ("LMOVE", "RPOPLPUSH") and words[1] == words[2]
-    return not (
-        is_blocking or is_rotation or words[0] in ("SWAPDB", "FLUSHDB", "FLUSHALL", "PFADD", "PFMERGE")
-    )
+    """Without commands that have more events than in Redis, and sketches, which string commands corrupt."""
+    return words[0] not in ("SWAPDB", "FLUSHDB", "FLUSHALL", "PFADD", "PFMERGE")
 
 
 @pytest.mark.slow

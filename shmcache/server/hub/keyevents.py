@@ -19,10 +19,9 @@ from ..._engine import (
     split_database,
 )
 from ...errors import InstanceNotFound
-from ...limits import CHANNEL_NAME_BYTES_MAX
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.regions import opened
-from ...protocol.wire.channels import END, INVALIDATE_CHANNEL
+from ...protocol.wire.channels import INVALIDATE_CHANNEL
 
 TAILER_NAME: Final = EVENTS_TAILER_NAME
 POLL_BYTES_MAX: Final = 1 << 18
@@ -90,8 +89,7 @@ def events_of(record: LogRecord, letters: str) -> list[tuple[bytes, bytes]]:
                 messages.append((b"__keyevent@%d__:%b" % (database, name), name_of_key))
     if "I" in letters and names and record.kind != "expire_at":
         messages.append((INVALIDATE_CHANNEL, key))
-    # A key that cannot be a channel's name has no keyspace channel.
-    return [m for m in messages if len(m[0]) <= CHANNEL_NAME_BYTES_MAX and END not in m[0]]
+    return messages
 
 
 def messages_of(records: list[LogRecord], letters: str) -> list[tuple[bytes, bytes]]:

@@ -1,4 +1,4 @@
-"""Warnings about messages that subscribers report as lost, at most one per channel and CHANNEL_EVENT_S."""
+"""Warnings about lost messages. Subscribers' reports cause at most one per channel and CHANNEL_EVENT_S."""
 
 import json
 from collections import Counter
@@ -14,6 +14,16 @@ class Losses:
         self._core, self._log = core, log
         self._warned: dict[bytes, float] = {}
         self.unreported: Counter[bytes] = Counter()
+        self._long_names = 0
+
+    def report_long_name(self, channel: bytes) -> None:
+        """Count a notification whose channel name does not fit into a message, and log at powers of two."""
+        self._long_names += 1
+        if self._long_names.bit_count() == 1:
+            start = channel[:64].decode("utf-8", "replace")
+            self._log.warning(
+                "keyspace notification dropped: the key is too long", channel=start, total=self._long_names
+            )
 
     def report(self, topic: bytes, count: int, now: float) -> None:
         self._core.count_dropped(topic, count)

@@ -182,7 +182,8 @@ class Hub:
             self._near.read_logs()
             if self._events is not None:
                 for channel, payload in self._events.poll():
-                    self.core.announce(channel, payload)
+                    if not self.core.announce(channel, payload):
+                        self._losses.report_long_name(channel)
             now = time.monotonic()
             if has_ticked := now >= due:
                 due = now + _TICK_S

@@ -17,6 +17,8 @@ pub const REQUEST: u8 = b'r';
 pub const FRAME: u8 = b'm';
 
 pub const NAME_BYTES_MAX: usize = 4_096;
+/// The longest channel name that a message's header can describe. Only keyspace channels exceed `NAME_BYTES_MAX`.
+pub const CARRIED_NAME_BYTES_MAX: usize = u16::MAX as usize;
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 /// Larger than any accepted message, so that an oversized one gets an error reply.
 pub const RECORD_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);

@@ -138,8 +138,8 @@ impl PyHubCore {
         }
     }
 
-    fn announce(&mut self, channel: &[u8], payload: &[u8]) {
-        self.0.channels.announce(channel, payload);
+    fn announce(&mut self, channel: &[u8], payload: &[u8]) -> bool {
+        self.0.channels.announce(channel, payload)
     }
 
     fn take(&mut self, kind: &[u8], channel: &[u8], payload: &[u8], origin: (u64, u64, u64, u64)) -> bool {

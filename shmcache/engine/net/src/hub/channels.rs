@@ -161,10 +161,26 @@ impl Channels {
         Ok(self.deliver(kind, channel, payload, origin))
     }
 
-    /// Publishes a message of the hub itself.
-    pub fn announce(&mut self, channel: &[u8], payload: &[u8]) {
+    /// Publishes a message of the hub itself. False if subscribers get a gap instead, because the channel's name is too long.
+    ///
+    /// A keyspace channel may have a name that cannot be a topic. It then has no sequence number, and only patterns match it.
+    pub fn announce(&mut self, channel: &[u8], payload: &[u8]) -> bool {
+        if channel.len() > hub_wire::CARRIED_NAME_BYTES_MAX {
+            return !self.skip_patterns(channel, 1);
+        }
         let origin = self.next_origin(now_ms());
-        self.deliver(CHANNEL, channel, payload, origin);
+        if hub_wire::check_name(channel).is_ok() {
+            self.deliver(CHANNEL, channel, payload, origin);
+        } else {
+            self.deliver_to_patterns(&Message {
+                generation: self.generation,
+                origin,
+                channel,
+                payload,
+                ..Message::default()
+            });
+        }
+        true
     }
 
     /// Delivers a message from another hub. False if it has been here before or has come too far.
@@ -198,10 +214,17 @@ impl Channels {
     /// As `skip`, for a channel and all patterns that match it.
     pub fn skip_channel(&mut self, channel: &[u8], count: u64) {
         self.skip(&hub_wire::topic_of(CHANNEL, channel), count);
-        for pattern in self.table.matching(channel, &self.limits).iter() {
+        self.skip_patterns(channel, count);
+    }
+
+    /// Advances the patterns that match a channel. False if there are none.
+    fn skip_patterns(&mut self, channel: &[u8], count: u64) -> bool {
+        let patterns = self.table.matching(channel, &self.limits);
+        for pattern in patterns.iter() {
             let entry = &mut self.table.topics[&**pattern];
             entry.seq = entry.seq.wrapping_add(count);
         }
+        !patterns.is_empty()
     }
 
     /// Counts messages that a subscriber has lost.
@@ -242,7 +265,7 @@ impl Channels {
             channel,
             payload,
         };
-        let (mut receivers, mut links) = self
+        let (receivers, links) = self
             .table
             .topics
             .get(&topic)
@@ -256,26 +279,38 @@ impl Channels {
             message.write(&mut frame);
             self.replay.add(&topic, seq, origin.unix_ms, frame, &self.limits);
         }
-        if kind == CHANNEL && self.table.patterns.count > 0 {
-            for pattern in self.table.matching(channel, &self.limits).iter() {
-                let entry = &mut self.table.topics[&**pattern];
-                entry.seq = entry.seq.wrapping_add(1);
-                receivers += entry.count;
-                links += entry.links;
-                let topic_seq = entry.seq;
-                self.send(
-                    pattern,
-                    &Message {
-                        kind: PATTERN,
-                        topic_seq,
-                        ..message
-                    },
-                );
-            }
-        }
         self.topic = topic;
         self.counts.delivered += receivers;
-        receivers - links
+        let by_pattern = if kind == CHANNEL {
+            self.deliver_to_patterns(&message)
+        } else {
+            0
+        };
+        receivers - links + by_pattern
+    }
+
+    /// Returns the number of clients' subscriptions that match.
+    fn deliver_to_patterns(&mut self, message: &Message) -> u64 {
+        if self.table.patterns.count == 0 {
+            return 0;
+        }
+        let mut clients = 0;
+        for pattern in self.table.matching(message.channel, &self.limits).iter() {
+            let entry = &mut self.table.topics[&**pattern];
+            entry.seq = entry.seq.wrapping_add(1);
+            clients += entry.clients();
+            self.counts.delivered += entry.count;
+            let topic_seq = entry.seq;
+            self.send(
+                pattern,
+                &Message {
+                    kind: PATTERN,
+                    topic_seq,
+                    ..*message
+                },
+            );
+        }
+        clients
     }
 
     fn track(&mut self, topic: &[u8]) -> &mut Channel {

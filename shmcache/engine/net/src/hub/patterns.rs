@@ -1,7 +1,7 @@
 //! The patterns in use, indexed by their literal prefixes: a channel is compared only with patterns that begin like it.
 
 use super::Names;
-use protocol::hub_wire::name_of;
+use protocol::hub_wire::{name_of, NAME_BYTES_MAX};
 use shm::glob;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -80,8 +80,10 @@ impl Patterns {
             .collect();
         found.sort_unstable_by_key(|&(_, &serial)| serial);
         let found: Arc<[_]> = found.into_iter().map(|(topic, _)| topic.clone()).collect();
-        self.cached += found.len();
-        self.cache.insert(channel.to_vec(), found.clone());
+        if channel.len() <= NAME_BYTES_MAX {
+            self.cached += found.len();
+            self.cache.insert(channel.to_vec(), found.clone());
+        }
         found
     }
 

@@ -21,6 +21,15 @@ fn rewrite(owner: &mut Owner, key: &[u8], entry: &Entry, elements: &[Element]) -
     Ok(())
 }
 
+/// Write a list unchanged, for the sake of the keyspace event.
+pub(super) fn touch(owner: &mut Owner, key: &[u8]) -> Result<(), Fail> {
+    match owner.open(key, Kind::List)? {
+        Opened::Missing => Ok(()),
+        Opened::Compact(entry) => rewrite(owner, key, &entry, &elements_of(owner, &entry)),
+        Opened::Large(large) => Ok(owner.put_root(key, &large)?),
+    }
+}
+
 /// Put elements to an end, one after the other; the new length.
 pub(super) fn push(owner: &mut Owner, key: &[u8], elements: &[&[u8]], end: End, only_existing: bool) -> Result<usize, Fail> {
     let limit = owner.compact_limits.list;
@@ -187,7 +196,7 @@ pub(super) fn trim(owner: &mut Owner, key: &[u8], first: i64, last: i64) -> Resu
         Opened::Compact(entry) => {
             let mut elements = elements_of(owner, &entry);
             let ranks = ranks(first, last, elements.len());
-            if ranks.len() < elements.len() {
+            if ranks.len() < elements.len() || owner.notifies() {
                 elements.truncate(ranks.end);
                 elements.drain(..ranks.start);
                 rewrite(owner, key, &entry, &elements)?;
@@ -196,6 +205,9 @@ pub(super) fn trim(owner: &mut Owner, key: &[u8], first: i64, last: i64) -> Resu
         }
         Opened::Large(large) => {
             let ranks = ranks(first, last, owner.length(&large));
+            if ranks.len() == owner.length(&large) && owner.notifies() {
+                return touch(owner, key);
+            }
             Ok(owner.keep_elements(key, &large, ranks)?)
         }
     }

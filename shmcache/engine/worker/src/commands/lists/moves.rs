@@ -3,7 +3,7 @@
 //! Those that wait are tried once here: nil says that there is nothing yet. `crate::parked` runs them again.
 
 use super::array;
-use super::changes::{peek, pop, push, rotate};
+use super::changes::{peek, pop, push, rotate, touch};
 use crate::owner::collections::list::End;
 use crate::owner::Owner;
 use protocol::number::{float_of, range_arg};
@@ -92,7 +92,17 @@ fn move_element(owner: &mut Owner, from: &[u8], to: &[u8], from_end: End, to_end
     };
     if from == to {
         owner.set_event(if to_end == End::Left { LPUSH } else { RPUSH });
-        rotate(owner, from, &element, from_end, to_end)?;
+        if owner.notifies() {
+            // A command has one event for a key, so the pop counts as a second command.
+            owner.grouped(|owner| {
+                rotate(owner, from, &element, from_end, to_end)?;
+                owner.next_command();
+                owner.set_event(popped_at(from_end));
+                touch(owner, from)
+            })?;
+        } else {
+            rotate(owner, from, &element, from_end, to_end)?;
+        }
     } else {
         if owner
             .lookup(to)

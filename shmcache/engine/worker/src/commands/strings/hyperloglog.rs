@@ -69,7 +69,7 @@ fn merge(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         .as_ref()
         .map(|entry| Sketch::open(owner.value(entry))?.ranks())
         .transpose()?;
-    if old.as_ref() != Some(&union.ranks) {
+    if old.as_ref() != Some(&union.ranks) || owner.notifies() {
         replace(owner, args[1], entry, &pack(family, &union.ranks))?;
     }
     out.ok();

@@ -57,6 +57,12 @@ impl Notices {
 }
 
 impl Owner {
+    /// Whether keyspace notifications are on. Only records cause them, so a command then also logs a write that changes nothing.
+    #[inline]
+    pub(crate) fn notifies(&self) -> bool {
+        self.log.has_tailer(notice::TAILER_NAME)
+    }
+
     /// Another command begins, perhaps within a group.
     #[inline]
     pub(crate) fn next_command(&mut self) {
@@ -107,7 +113,7 @@ impl Owner {
 
     /// The notices of the writes that `group.listed`, still in ascending order, leaves out. None is longer than its write's record.
     pub(super) fn unlisted_notices(&self, group: &Group) -> Vec<Notice> {
-        if group.listed.len() == group.overlay.writes.len() || !self.log.has_tailer(notice::TAILER_NAME) {
+        if group.listed.len() == group.overlay.writes.len() || !self.notifies() {
             return Vec::new();
         }
         let unlisted = (0..group.overlay.writes.len()).filter(|at| group.listed.binary_search(at).is_err());
