@@ -40,6 +40,7 @@ nav:
       - guides/memory.md
       - guides/testing.md
       - Django, Flask and others: guides/backends.md
+      - guides/django-celery.md
       - guides/client.md
       - guides/failover.md
   - Redis:
@@ -52,6 +53,7 @@ nav:
       - operations/install.md
       - operations/upgrade.md
       - operations/running.md
+      - guides/command-line.md
       - operations/sizing-and-eviction.md
       - operations/persistence.md
       - operations/import-export.md
@@ -98,7 +100,6 @@ nav:
       - internals/kubernetes.md
       - internals/slot-moves.md
       - internals/following.md
-      - internals/platforms.md
       - internals/platforms.md
       - internals/testing.md
       - internals/conformance.md

@@ -21,8 +21,8 @@ import pytest
 import redis
 
 import shmcache
-from tests.support.instance import START_S_MAX, STOP_S_MAX, remove_objects, running_instance
-from tests.support.markdown import code_blocks, code_in, shell_lines
+from tests.support.instance import START_S_MAX, STOP_S_MAX, remove_objects, running_instance, wait_until
+from tests.support.markdown import code_blocks, code_in, named_files, shell_lines
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
@@ -33,6 +33,9 @@ PAGES = [ROOT / "README.md", ROOT / "docs/tutorial.md", *sorted((ROOT / "docs/gu
 PAGES.remove(ROOT / "docs/guides/fastapi.md")  # test_fastapi_guide.py runs it
 WITH_ADAPTERS = ROOT / "docs/guides/local-reads.md"
 """tests/library/test_adapters.py runs its shell lines and its other languages."""
+WITH_CELERY = ROOT / "docs/guides/django-celery.md"
+"""Its Python blocks are the files of a project."""
+WITH_TRANSCRIPTS = [page for page in PAGES if code_in(page, "console")]
 
 EXEMPT = {
     "pip install .": "tests/packaging/test_distributions.py::test_pip_installs_all_of_a_clone",
@@ -53,7 +56,7 @@ def _prints(expected):
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_each_code_block_has_a_language_that_is_run(page):
-    languages = ("python", "sh", *(("c", "php", "go") if page == WITH_ADAPTERS else ()))
+    languages = ("python", "sh", "console", *(("c", "php", "go") if page == WITH_ADAPTERS else ()))
     assert not [block for block in code_blocks(page) if block.language not in languages]
 
 
@@ -86,10 +89,10 @@ def with_output_checks(program: str) -> str:
 
 
 @pytest.mark.slow_after_first
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", [one for one in PAGES if one != WITH_CELERY], ids=lambda page: page.stem)
 def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request):
     program = code_in(page, "python")
-    assert program, "each guide has an example"
+    assert program or page in WITH_TRANSCRIPTS, "each guide has an example"
     program = re.sub(r"shm://\w+", instance.url, program)
     program = re.sub(r"tcp://[\d.]+:\d+", instance.tcp, program)
     program = program.replace("port=6379", f"port={instance.resp_port}")
@@ -107,19 +110,24 @@ def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request
 
 
 class Host:
-    """A reader's host and clone in a temporary directory, with one instance name and one Redis port."""
+    """A reader's host and clone in a temporary directory, with its own instance names and ports."""
 
     def __init__(self, root: Path, cleanup: contextlib.ExitStack) -> None:
         self.root, self._cleanup = root, cleanup
         self.name, self.port = f"t{uuid.uuid4().hex[:10]}", free_port()
-        cleanup.callback(remove_objects, self.name)
+        self._names = {"main": self.name, "copy": f"t{uuid.uuid4().hex[:10]}"}
+        self._router_port = free_port()
+        for name in self._names.values():
+            cleanup.callback(remove_objects, name)
         for directory in (".venv/bin", "scripts", "etc/shmcache"):
             (root / directory).mkdir(parents=True)
         shutil.copy(ROOT / "scripts/serve", root / "scripts")
         # scripts/test has run the real one.
         self._script("scripts/setup", "true")
         self._script(".venv/bin/shmcache", f"exec '{sys.executable}' -m shmcache.cli \"$@\"")
-        self._variables = environment(
+        self._script(".venv/bin/python", f"exec '{sys.executable}' \"$@\"")
+        self._script(".venv/bin/celery", f"exec '{sys.executable}' -m celery \"$@\"")
+        self.variables = environment(
             PATH=f"{root}/.venv/bin:{os.environ['PATH']}",
             SHMCACHE_NAME=self.name,
             SHMCACHE_URL=f"shm://{self.name}",
@@ -139,6 +147,9 @@ class Host:
         source.client.set("from-redis", "copied", ex=3600)
         return f"redis://127.0.0.1:{source.port}"
 
+    def with_own_names(self, text: str) -> str:
+        return re.sub(r"\b(main|copy)\b", lambda found: self._names[found[0]], text)
+
     def _private(self, line: str) -> str:
         if line.startswith("redis-cli "):
             program_or_skip("redis-cli")
@@ -147,30 +158,36 @@ class Host:
         line = re.sub(r"--resp (0\.0\.0\.0:)?\d+", f"--resp 127.0.0.1:{self.port}", line)
         line = re.sub(r"redis://old-host:6379", lambda _: self._old_redis, line)
         line = re.sub(r"--memory \w+", "--memory 64MB", line)
-        line = re.sub(r"\bmain\b", self.name, line)
+        line = line.replace("tcp://127.0.0.1:7400", f"tcp://127.0.0.1:{self._router_port}")
+        line = self.with_own_names(line)
         line = re.sub(r"(?<=[ =])/(?=\w)", f"{self.root}/", line)
         assert set(re.findall(r"([\w.-]+):\d", line)) <= {"127.0.0.1"}, f"not a private address: {line}"
         return line
 
-    def run(self, line: str) -> None:
-        """A server or `--follow` keeps running, as in a second terminal. Other commands must exit with 0."""
-        options = {"cwd": self.root, "env": self._variables, "text": True}
+    def run(self, line: str) -> str:
+        """Returns what the command has printed. It must exit with 0.
+
+        A server, a Celery worker or `--follow` keeps running, as in a second terminal.
+        """
+        options = {"cwd": self.root, "env": self.variables, "text": True, "stdout": subprocess.PIPE}
         line = self._private(line)
-        if not re.search(r"(shmcache |scripts/)serve\b|--follow", line):
+        if not re.search(r"(shmcache |scripts/)serve\b|--follow|^celery ", line):
             typed = "secret\n" if "--askpass" in line else "yes\n" if "--cutover" in line else ""
             command = ["bash", "-eo", "pipefail", "-c", line]
-            done = subprocess.run(command, input=typed, capture_output=True, check=False, **options)
-            assert done.returncode == 0, (line, done.stdout, done.stderr)
-            return
+            done = subprocess.run(command, input=typed, stderr=subprocess.STDOUT, check=False, **options)
+            assert done.returncode == 0, (line, done.stdout)
+            return done.stdout
         if "--follow" in line:
             line += " 2>&1"
-        server = subprocess.Popen(["bash", "-c", f"exec env {line}"], stdout=subprocess.PIPE, **options)
+        server = subprocess.Popen(["bash", "-c", f"exec env {line}"], **options)
         self._cleanup.enter_context(server)
         self._cleanup.callback(server.kill)
         self._cleanup.callback(server.wait, STOP_S_MAX)
         self._cleanup.callback(server.terminate)
-        assert select.select([server.stdout], [], [], START_S_MAX)[0], line
-        assert re.search("is ready|^(waiting|copying|following):", server.stdout.readline()), line
+        if not line.startswith("celery "):
+            assert select.select([server.stdout], [], [], START_S_MAX)[0], line
+            assert re.search("is ready|^(waiting|copying|following):", server.stdout.readline()), line
+        return ""
 
 
 @pytest.fixture
@@ -209,10 +226,75 @@ OUTCOMES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "page", [one for one in PAGES if shell_lines(one) and one != WITH_ADAPTERS], ids=lambda page: page.stem
+    "page",
+    [one for one in PAGES if shell_lines(one) and one not in (WITH_ADAPTERS, WITH_CELERY, *WITH_TRANSCRIPTS)],
+    ids=lambda page: page.stem,
 )
 def test_shell_examples_of_a_page_run_in_order(page, host):
     for line in shell_lines(page):
         if line not in EXEMPT:
             host.run(line)
     OUTCOMES[page.stem](host)
+
+
+def is_shown_as(output: str, shown: str) -> bool:
+    """`...` matches any text, and the widths of columns do not count."""
+    parts = (re.escape(" ".join(part.split())) for part in shown.split("..."))
+    return re.fullmatch(".*".join(parts), " ".join(output.split())) is not None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", WITH_TRANSCRIPTS, ids=lambda page: page.stem)
+def test_commands_print_what_their_transcripts_show(page, host):
+    """The page's `sh` blocks start its servers."""
+    host.variables["SHMCACHE_WORKERS"] = "2"
+    for block in code_blocks(page):
+        if block.language == "sh":
+            host.run(block.text.strip())
+        elif block.language == "console":
+            before, *steps = re.split(r"^\$ ", block.text, flags=re.MULTILINE)
+            assert not before
+            for step in steps:
+                line, _, shown = step.partition("\n")
+                output = host.run(line)
+                assert is_shown_as(output, host.with_own_names(shown)), (line, output)
+
+
+@pytest.fixture
+def celery_project(host: Host) -> Host:
+    for name, text in named_files(WITH_CELERY).items():
+        (host.root / name).write_text(host.with_own_names(text).replace(":6379", f":{host.port}"))
+    return host
+
+
+FILL_THE_CACHE = """
+from django.core.cache import cache
+from tasks import build_report
+
+for number in range(10):
+    build_report.delay(number)
+for number in range(2000):
+    cache.set(f"page:{number}", bytes(50_000))
+cache.clear()
+"""
+
+
+@pytest.mark.slow
+def test_celery_s_jobs_outlast_a_full_cache_and_have_one_hash_tag(celery_project):
+    host = celery_project
+    serve, worker, _ = shell_lines(WITH_CELERY)
+    host.variables["SHMCACHE_WORKERS"] = "2"
+    host.run(serve)
+    (host.root / "fill.py").write_text(FILL_THE_CACHE)
+    host.run("python fill.py")
+    with redis.Redis("127.0.0.1", host.port) as client:
+        assert client.info("stats")["evicted_keys"] > 0
+        assert client.llen("{celery}celery") == 10
+        host.run(f"{worker} --concurrency 1")
+        wait_until(lambda: len(client.keys("django:*report:*")) == 10, START_S_MAX, "the jobs")
+        assert [key for key in client.scan_iter() if not key.startswith((b"django:", b"{celery}"))] == []
+
+
+@pytest.mark.slow
+def test_the_tests_of_the_celery_guide_pass_without_a_server(celery_project):
+    assert "2 passed" in celery_project.run(shell_lines(WITH_CELERY)[-1])

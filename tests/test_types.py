@@ -27,6 +27,14 @@ untyped_calls_exclude = redis.sentinel
 [mypy-pandas.*]
 # Its annotations are a separate package.
 ignore_missing_imports = True
+
+[mypy-celery.*,django.*]
+# Likewise.
+ignore_missing_imports = True
+
+[mypy-tasks]
+# So Celery's decorator has none.
+disallow_untyped_decorators = False
 """
 
 
