@@ -950,6 +950,8 @@ MEMO_ARGUMENT_CHARACTERS_MAX: Final = 200
 """Longer arguments stand in a key as their digest."""
 MEMO_UNPICKLED_CACHES_MAX: Final = 16
 """Cache objects that a process keeps for memoized functions that it has unpickled."""
+MEMOIZE_TAKEOVER_MS: Final = 600_000
+"""A memoized call replaces a rival's result at most once in this time. It also limits a variant's TTL and `stale`."""
 FINGERPRINT_CACHE_ENTRIES: Final = 4_096
 """Code objects, classes and function names of which a process remembers what it has computed."""
 FINGERPRINT_SOURCES_MAX: Final = 256

@@ -109,9 +109,10 @@ for read, make in [
 ]:
     function, argument = cache.memoize(read), make()
     key = function.key(argument)
-    function(argument)
+    result = function(argument)
     assert function.key(argument) == key
-    assert function(argument) == function(make()) and function.cache_info().misses == 1
+    assert function(make()) == result and function.cache_info().misses == 1
+    assert function(argument) == result
     assert function.delete(argument) and key not in cache
 
 for called, deleted in [(joined(), fetch()), (fetch(), created), [Product.objects.only("id").get()] * 2]:

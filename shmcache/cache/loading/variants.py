@@ -1,6 +1,6 @@
 """Keeps callers that share a key, but reject each other's results, from overwriting them in turn.
 
-A fingerprint replaces a rival's result at most once in TAKEOVER_MS. Until its next turn it uses a variant: a
+A fingerprint replaces a rival's result at most once in MEMOIZE_TAKEOVER_MS. Until its next turn it uses a variant: a
 key that is derived from the stamp of the rival's result. Any write, deletion or expiry of the plain key
 therefore makes all its variants unreachable, whichever client or release causes it.
 """
@@ -9,14 +9,13 @@ from dataclasses import replace
 from typing import Final
 
 from ...errors import ShmcacheError
+from ...limits import MEMOIZE_TAKEOVER_MS
 from ..arguments import Rules, tag_key
 from ..encoding.reserved import generation_of
 from ..fingerprints.bytecode import digest
 from ..outages.outage import UNREACHED
 from ..store import Store
 
-TAKEOVER_MS: Final = 600_000
-"""It also limits a variant's TTL and `stale`, because nothing deletes an unreachable variant."""
 _KEPT_CHARACTERS: Final = 256
 """So much of a key starts its variants, for key permissions and statistics."""
 
@@ -30,7 +29,7 @@ async def variant_key(store: Store, key: str, rival_stamp: int) -> str | None:
     try:
         last = await store.driver.call("GET", record)
         if last is None:
-            last = await store.driver.call("SET", record, replaced, "NX", "GET", "PX", TAKEOVER_MS)
+            last = await store.driver.call("SET", record, replaced, "NX", "GET", "PX", MEMOIZE_TAKEOVER_MS)
     except (ShmcacheError, *UNREACHED):
         # The load reports the failure, as `when_down` says.
         return None
@@ -42,6 +41,8 @@ async def variant_key(store: Store, key: str, rival_stamp: int) -> str | None:
 def variant_rules(rules: Rules) -> Rules:
     def life_ms(value: object) -> int:
         wanted_ms = rules.life_ms(value)
-        return TAKEOVER_MS if wanted_ms is None else min(wanted_ms, TAKEOVER_MS)
+        return MEMOIZE_TAKEOVER_MS if wanted_ms is None else min(wanted_ms, MEMOIZE_TAKEOVER_MS)
 
-    return replace(rules, ttl_ms=0, none_ttl_ms=0, ttl_of=life_ms, stale_ms=min(rules.stale_ms, TAKEOVER_MS))
+    return replace(
+        rules, ttl_ms=0, none_ttl_ms=0, ttl_of=life_ms, stale_ms=min(rules.stale_ms, MEMOIZE_TAKEOVER_MS)
+    )
