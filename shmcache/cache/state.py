@@ -263,7 +263,7 @@ class State:
         """Raise the error, unless the server is down and the caller is to go on without it."""
         if self.raises_when_down or not is_outage(error):
             raise error
-        self.warn("the cache cannot be reached; reads miss, and nothing is stored", error)
+        self.warn("the cache cannot be reached; nothing is stored, and reads may miss", error)
 
 
 def _all_states() -> list[State]:

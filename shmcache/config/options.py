@@ -64,7 +64,7 @@ class InstanceConfig(Group):
     pin: bool = Field(
         default=False, description="Bind each worker to its own core, if enough cores are not bound by other instances."
     )
-    cold: bool = Field(default=False, description="Start empty: remove what an earlier run left in /dev/shm.")
+    cold: bool = Field(default=False, description="Remove what an earlier run left in /dev/shm. The node starts empty, or from --data-dir.")
     ephemeral: bool = Field(
         default=False, description="Remove all data from /dev/shm at a stop, instead of keeping it for a warm restart."
     )
