@@ -30,7 +30,7 @@ from ..limits import FINGERPRINT_CACHE_ENTRIES
 from .encoding import packing
 from .fingerprints.bytecode import digest, facts_of
 from .fingerprints.contents import Describer, is_native, namespace_of
-from .fingerprints.django_state import MODELS_MODULE, split_model
+from .fingerprints.django_state import MODELS_MODULE, is_lazy_model, split_model
 from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
@@ -204,6 +204,8 @@ class Speller:
         elif kind is CodeType:
             items = [self.text((value.co_code, value.co_names, value.co_consts), details)]
             details.append(facts_of(value).digest)
+        elif self._lazy and is_lazy_model(value):
+            return self.text(value._wrapped, details)
         else:
             items = self._fields(value, kind, details)
         return f"{kind.__qualname__}({', '.join(items)})"

@@ -42,7 +42,7 @@ class Entry(NamedTuple):
     objection: str = ""
     """Why a stored value counts as missing."""
     is_rival: bool = False
-    """Whether the value counts as missing here, but is a fresh hit for callers with its fingerprint."""
+    """Whether the value counts as missing here, but is a hit for callers with its fingerprint."""
 
     @property
     def miss_reason(self) -> str:
@@ -133,8 +133,7 @@ class Store:
                     objection = await self._reuse.objection(self.driver, name, one[1], envelope, value)
                     if not objection and not self.state.near:
                         self._reuse.accept(name, other, one[1])
-            is_fresh = not envelope.fresh_until_ms or self.state.now_ms() < envelope.fresh_until_ms
-            is_rival = bool(other and objection) and is_fresh and standing.issuperset(envelope.tags)
+            is_rival = bool(other and objection) and standing.issuperset(envelope.tags)
             entries.append(Entry(one[1] if one else 0, MISSING if objection else value, envelope, self.state.now_ms, objection, is_rival))
             if self.state.near:
                 self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec, self.driver.owners)

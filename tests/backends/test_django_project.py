@@ -39,15 +39,18 @@ class Product(models.Model):
 
 class Stock(models.Model):
     product = models.OneToOneField(Product, models.CASCADE)
+
+class Manual(models.Model):
+    file = models.FileField()
 """
 WITH_ROWS = """
 import django
 django.setup()
 from django.db import connection, models
 from shop import cache
-from shop.models import Category, Product, Stock
+from shop.models import Category, Manual, Product, Stock
 with connection.schema_editor() as editor:
-    for model in (Category, Product, Stock):
+    for model in (Category, Manual, Product, Stock):
         editor.create_model(model)
 created = Product.objects.create(price=5, category=Category.objects.create(name="tea"))
 Stock.objects.create(product=created)
@@ -150,6 +153,32 @@ assert label(joined())[0] == "tea"
 
 def test_delete_finds_a_model_whatever_it_has_loaded_and_other_state_still_counts(project):
     project.run("-c", WITH_ROWS + DELETIONS)
+
+
+PROXIES = """
+from django.core.files.base import ContentFile
+from django.utils.functional import SimpleLazyObject
+
+for called, deleted in [(SimpleLazyObject(fetch), fetch()), (fetch(), SimpleLazyObject(fetch))]:
+    label(called)
+    assert label.delete(deleted) and label.key(called) not in cache
+
+name = cache.memoize(lambda manual: manual.file.name)
+Manual.objects.create(file="a.txt")
+for use in (Manual.save, Manual.full_clean, Manual.refresh_from_db, lambda manual: manual.file):
+    assert name(Manual.objects.get()) == "a.txt"
+    use(manual := Manual.objects.get())
+    assert name.delete(manual)
+name(manual)
+manual.file.name = "b.txt"
+assert name(manual) == "b.txt"
+manual.file = ContentFile(b"new", "a.txt")
+assert manual.file and name.key(manual) != name.key(Manual.objects.get())
+"""
+
+
+def test_delete_finds_a_model_behind_a_lazy_proxy_or_with_a_file(project):
+    project.run("-c", WITH_ROWS + PROXIES)
 
 
 @pytest.mark.timeout(1200)

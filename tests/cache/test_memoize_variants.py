@@ -166,6 +166,17 @@ def test_the_remaining_version_gets_the_key_and_variants_expire(options):
     assert cache.count() == 1
 
 
+def test_a_stale_result_is_not_replaced_by_a_rival():
+    cache = shmcache.Cache("memory://")
+    cache.clear()
+    functions = versions(cache, 2, ttl=100, stale=9000)
+    results = results_of(functions)
+    owner = results.index(cache.get(functions[0].key("a")))
+    Clock(cache).advance(101)
+    assert functions[1 - owner]("a") == results[1 - owner]
+    assert functions[owner]("a") == results[owner]
+
+
 def test_a_variant_keeps_a_short_ttl():
     cache = shmcache.Cache("memory://")
     short, tagged = cache.memoize(numbered, ttl=100), cache.memoize(numbered, tags=["all"])

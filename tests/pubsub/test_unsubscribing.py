@@ -2,14 +2,18 @@
 
 import asyncio
 import contextlib
+import random
 import threading
 import uuid
 
 import pytest
 
 import shmcache
+from shmcache.client.pubsub.hub_link import HubLink
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import stopped
+
+from .conftest import messages
 
 
 @pytest.fixture
@@ -65,6 +69,66 @@ def test_a_task_subscribes_again_while_another_unsubscribes(url, name):
                 assert (await pubsub.get_message(timeout=30))["data"] == b"%d" % number
 
     asyncio.run(main())
+
+
+def test_tasks_join_and_leave_one_channel(url, name):
+    async def toggle(pubsub, pick):
+        for _ in range(200):
+            await pubsub.subscribe(name)
+            await asyncio.sleep(pick.random() / 500)
+            await pubsub.unsubscribe(name)
+
+    async def main():
+        async with shmcache.aio.connect(url, timeout=30) as client, client.pubsub(True) as pubsub:
+            await asyncio.gather(*(toggle(pubsub, random.Random(seed)) for seed in range(6)))
+            await pubsub.subscribe(name)
+            assert await client.publish(name, "last") == 1
+            await pubsub.unsubscribe(name)
+            assert [one["data"] async for one in pubsub.listen()] == [b"last"]
+
+    asyncio.run(main())
+
+
+def test_a_long_backlog_of_another_channel_is_kept(url, name, monkeypatch):
+    for module in ("subscriber", "hub_link"):
+        monkeypatch.setattr(
+            f"shmcache.client.pubsub.{module}.CHANNEL_QUEUE_BYTES_MAX", 1 << 20
+        )
+    with shmcache.connect(url, timeout=30) as client, client.pubsub(True) as subscriber:
+        subscriber.subscribe(name, "idle")
+        for _ in range(40):
+            client.publish(name, bytes(100_000))
+        subscriber.unsubscribe("idle")
+        came = [one["type"] for one in messages(subscriber, 41, 30) if one["channel"] == name.encode()]
+        assert came == ["message"] * 40
+
+
+def test_the_last_messages_of_a_dead_hub_are_delivered(monkeypatch):
+    monkeypatch.setattr("shmcache.client.pubsub.hub_link.CHANNEL_UNSUBSCRIBE_S", 0.1)
+    with running_instance(channels=True) as instance, shmcache.connect(instance.url, timeout=30) as client:
+        with client.pubsub(True) as subscriber:
+            subscriber.subscribe("news")
+            client.publish("news", "last")
+            assert instance.stop() == 0
+            subscriber.unsubscribe()
+            assert rest_of(subscriber) == [("message", b"last"), ("missed", None)]
+
+
+@pytest.mark.parametrize("step", ["_expect_answers", "_probe", "drain", "_unsubscribe"])
+def test_an_interrupted_call_loses_no_message_silently(url, name, step, monkeypatch):
+    def interrupt(*_):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    with shmcache.connect(url, timeout=30) as client, client.pubsub(True) as subscriber:
+        subscriber.subscribe(name)
+        client.publish(name, "before")
+        monkeypatch.setattr(HubLink, step, interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            subscriber.unsubscribe(name)
+        assert rest_of(subscriber)[-1] == ("missed", None)
+        assert not subscriber.subscribed
+        wait_until(lambda: client.publish(name, "after") == 0)
 
 
 def test_unsubscribing_during_a_flood_has_no_gap(with_channels, name):

@@ -51,6 +51,19 @@ def _layout(kind: Any) -> tuple[tuple[str, ...], tuple[str, ...]]:
     return names, tuple(one.attname for one in fields if one.is_relation)
 
 
+def is_lazy_model(value: object) -> bool:
+    """Whether it is a proxy of a model, as `request.user` is. That loads the model into `_wrapped`."""
+    if type(value).__module__ != "django.utils.functional":
+        return False
+    return isinstance(value, getattr(sys.modules.get(MODELS_MODULE), "Model", ()))
+
+
+def _as_fetched(value: Any) -> Any:
+    """The first read of a file field replaces the file's name by an object. An upload stays as it is."""
+    base = getattr(sys.modules.get("django.db.models.fields.files"), "FieldFile", ())
+    return value.name if issubclass(type(value), base) and value._committed else value
+
+
 def split_model(model: Any) -> tuple[Any, object]:
     """Its `__reduce__` as if it had just been fetched; and what it holds besides its fields, or None."""
     reduced = model.__reduce_ex__(5)
@@ -59,7 +72,7 @@ def split_model(model: Any) -> tuple[Any, object]:
         # The class has a format of its own. Django's has copies, which the next lines change.
         return reduced, None
     names, foreign_keys = _layout(model.__class__)
-    fields = {name: given.pop(name) for name in names if name in given}
+    fields = {name: _as_fetched(given.pop(name)) for name in names if name in given}
     relations = vars(state).pop("fields_cache", {})
     # The order of a fetched model's attributes: setting a foreign key creates `fields_cache` first.
     attributes = sorted(vars(state).items())

@@ -21,6 +21,7 @@ from ...limits import (
     CHANNEL_PATTERNS_MAX,
     CHANNEL_PROBE_S,
     CHANNEL_PROBES_MAX,
+    CHANNEL_QUEUE_BYTES_MAX,
     CHANNEL_REFRESH_S,
     CHANNEL_TOPICS_MAX,
     CHANNEL_UNSUBSCRIBE_S,
@@ -35,7 +36,7 @@ from ..routing.hub_route import HubRoute
 from ..transport.sockets import leave_alone, open_sub
 from ..transport.streams import StreamSub
 from .hub import hub_steps
-from .subscriber import Entry, Subscriber
+from .subscriber import Ending, Entry, Subscriber
 from .waiters import Waiters
 
 TOPICS_AT_ONCE: Final = 500
@@ -165,7 +166,7 @@ class HubLink:
         """The socket stays the parent's. The next check opens another one."""
         leave_alone(self.socket)
         self.socket, self._waiters, self.check_at = None, waiters, 0.0
-        self.forget([topic for topic, entry in self.state.entries.items() if entry.is_ending])
+        self.forget([topic for topic, entry in self.state.entries.items() if entry.ending])
 
     def drain(self) -> bool:
         """Take some of what has come; whether something had."""
@@ -227,7 +228,7 @@ class HubLink:
                 socket.unsubscribe(probe)
                 socket.subscribe(probe)
                 # The hub forgets the sequence number of a pattern without subscribers.
-                entry.has_gap |= entry.is_ending and entry.topic[:1] == PATTERN
+                entry.has_gap |= bool(entry.ending) and entry.topic[:1] == PATTERN
             self._expect_answers(min(2 * self._repeat_s, _REPEAT_S_MAX))
         most = max(TOPICS_AT_ONCE, len(state.probes) + at_least)
         while socket is not None and state.unprobed and len(state.probes) < most:
@@ -274,21 +275,23 @@ class HubLink:
         state, until = self.state, real_seconds() + deadline.at - time.monotonic()
         if not state.probes:
             self._expect_answers(CHANNEL_PROBE_S)
-        for entry in entries:
+        unprobed = [entry for entry in entries if entry.ending == Ending.BEGUN]
+        for entry in unprobed:
+            state.unprobed.pop(entry.topic, None)
+            entry.ending = Ending.PROBED
             entry.has_gap |= self.socket is None or entry.topic in self._unsent
         # These show a gap at the end. Sent after the unsubscriptions, they would count later messages too.
-        probes = self._probe(entries)
+        probes = self._probe(unprobed)
         try:
             # In a flood the answers may be dropped until the subscriptions have ended.
             yield from self._answer_steps(probes, min(until, real_seconds() + CHANNEL_PROBE_S))
             self._unsubscribe(entry.topic for entry in entries if state.entries.get(entry.topic) is entry)
             probes += self._probe([Entry(entries[-1].topic)])
             yield from self._answer_steps(probes, until)
+            for entry in () if probes else entries:
+                entry.ending = Ending.DRAINED
         finally:
-            if unanswered := [probe for probe in probes if state.probes.pop(probe, None)]:
-                self._unsubscribe(unanswered)
-                for entry in entries:
-                    entry.has_gap = True
+            self._unsubscribe(probe for probe in probes if state.probes.pop(probe, None))
 
     def _probe(self, entries: list[Entry]) -> list[bytes]:
         if (socket := self.socket) is None:
@@ -301,7 +304,8 @@ class HubLink:
     def _answer_steps(self, probes: list[bytes], until: float) -> PubSubSteps:
         """Read until all are answered. A hub that stays silent is not waited for again until it sends something."""
         drains, silent_at = self._silent_at_drains, 0.0
-        while True:
+        # At the full limit, the messages of other subscriptions would be dropped.
+        while self.state.events.size_bytes < CHANNEL_QUEUE_BYTES_MAX // 2:
             if self.drain():
                 self._waiters.wake()
             while probes and probes[-1] not in self.state.probes:

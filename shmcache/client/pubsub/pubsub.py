@@ -25,7 +25,7 @@ from ..routing.hub_route import HubRoute
 from ..transport.sockets import leave_alone
 from .hub import as_bytes, asking, asking_steps, refused_steps
 from .hub_link import PAUSE, TOPICS_AT_ONCE, Call, HubLink, PubSubSteps, Readable, Subscribing
-from .subscriber import Entry, Events, Handler, Missed, PubSubMessage, Subscriber
+from .subscriber import Ending, Entry, Events, Handler, Missed, PubSubMessage, Subscriber
 from .waiters import ThreadWaiters, Waiters
 
 __all__ = ["Missed", "PubSub", "PubSubCore", "PubSubThread"]
@@ -44,13 +44,7 @@ class PubSubCore(Generic[Data]):
 
     _new_waiters: type[Waiters]
 
-    def __init__(
-        self,
-        client: Subscribing,
-        ignore_subscribe_messages: bool = False,
-        *,
-        on_missed: Handler | None = None,
-    ) -> None:
+    def __init__(self, client: Subscribing, ignore_subscribe_messages: bool = False, *, on_missed: Handler | None = None) -> None:
         self._client = client
         self._ignore, self._on_missed = ignore_subscribe_messages, on_missed
         self._events = Events()
@@ -128,7 +122,7 @@ class PubSubCore(Generic[Data]):
 
     def _is_changing(self, topic: bytes) -> bool:
         """Whether another caller is subscribing to it, or unsubscribing from it."""
-        return topic in self._subscribing or ((entry := self._entry(topic)) is not None and entry.is_ending)
+        return topic in self._subscribing or bool((entry := self._entry(topic)) and entry.ending)
 
     # --- hubs ------------------------------------------------------------------------------------
     def _set_for(self, topic: bytes, present: str | None = None) -> str | None:
@@ -178,15 +172,11 @@ class PubSubCore(Generic[Data]):
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}
         while any(map(self._is_changing, wanted)):
             if time.monotonic() >= deadline.at:
-                raise CacheTimeout(
-                    f"an earlier call for the same channel did not end within {deadline.timeout:g} s"
-                )
+                raise CacheTimeout(f"an earlier call for the same channel did not end within {deadline.timeout:g} s")
             yield Readable((), real_seconds() + POLL_S_MIN)
         fresh = {topic: None for topic in wanted if self._entry(topic) is None}
         if self._count() + len(fresh) > CHANNEL_SUBSCRIPTIONS_MAX:
-            raise LimitExceeded(
-                f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns"
-            )
+            raise LimitExceeded(f"a subscriber can have at most {CHANNEL_SUBSCRIPTIONS_MAX} channels and patterns")
         is_announced = self._ignore
 
         def announce() -> None:
@@ -207,20 +197,14 @@ class PubSubCore(Generic[Data]):
                 yield Call(self._session.discover_steps(self._client._deadline(timeout)))
             for topics in _parts(list(fresh)):
                 # The client's default limits each part, so that a call of any size can succeed.
-                own = (
-                    self._client._deadline(None)
-                    if timeout is None and len(fresh) > TOPICS_AT_ONCE
-                    else deadline
-                )
+                own = self._client._deadline(None) if timeout is None and len(fresh) > TOPICS_AT_ONCE else deadline
                 left = topics
                 for attempt in count(1):
                     entries = [Entry(topic, wanted[topic], holds=holds, announce=announce) for topic in left]
                     if not (left := (yield from self._add_steps(entries, replay, replay_seconds, own))):
                         break
                     self._forget(left)
-                    yield Call(
-                        refused_steps(self._session, map(name_of, left), own, _wrong_set(left[0]), attempt)
-                    )
+                    yield Call(refused_steps(self._session, map(name_of, left), own, _wrong_set(left[0]), attempt))
         except BaseException:
             self._forget(fresh)
             raise
@@ -234,9 +218,7 @@ class PubSubCore(Generic[Data]):
         if self._session.route.set_epoch is not None or self._session.sets is not None:
             self._plan_move(CHANNEL_CHECK_S)
 
-    def _add_steps(
-        self, entries: list[Entry], replay: int, replay_seconds: float, deadline: Deadline
-    ) -> PubSubSteps:
+    def _add_steps(self, entries: list[Entry], replay: int, replay_seconds: float, deadline: Deadline) -> PubSubSteps:
         """Subscribe at each topic's hub. Returns the topics that belong to another replica set."""
         by_set: dict[str | None, list[Entry]] = {}
         for entry in entries:
@@ -263,10 +245,12 @@ class PubSubCore(Generic[Data]):
             chosen = [entry.topic for entry in self._entries() if entry.topic[:1] == kind]
         for topics in _parts(list(dict.fromkeys(chosen))):
             entries = {topic: self._entry(topic) for topic in topics}
-            ending = {link: link.state.mark_ending(topics) for link in self._links.values()}
+            active = [entry for entry in entries.values() if entry and entry.confirmed and not entry.holds]
+            for entry in active:
+                entry.ending = entry.ending or Ending.BEGUN
             try:
-                for link, own in ending.items():
-                    if own:
+                for link in tuple(self._links.values()):
+                    if own := [entry for entry in active if link.state.entries.get(entry.topic) is entry]:
                         yield from link.end_steps(own, self._client._deadline(None))
             finally:
                 for topic, entry in entries.items():
@@ -281,9 +265,7 @@ class PubSubCore(Generic[Data]):
         echo = b"" if message is None else as_bytes(message)
         yield Call(asking_steps(self._session, asking(("PING",)), self._client._deadline(None)))
         data = echo.decode("utf-8", "replace") if self._client.decode_responses else echo
-        self._events.append(
-            ({"type": "pong", "pattern": None, "channel": None, "data": data, "seq": None}, None, 0)
-        )
+        self._events.append(({"type": "pong", "pattern": None, "channel": None, "data": data, "seq": None}, None, 0))
 
     def _tell(self, verb: str, topic: bytes, number: int) -> None:
         if not self._ignore:
@@ -334,12 +316,7 @@ class PubSubCore(Generic[Data]):
     def _move_steps(self) -> PubSubSteps:
         """Follow the slot owners. It also runs without a refusal: no hub reports that its set was removed."""
         session, deadline = self._session, Deadline.after(CHANNEL_REFRESH_S)
-        refused = [
-            topic
-            for link in self._links.values()
-            for topic in link.state.refused
-            if topic not in self._subscribing
-        ]
+        refused = [topic for link in self._links.values() for topic in link.state.refused if topic not in self._subscribing]
         with contextlib.suppress(ShmcacheError):
             if refused:
                 yield Call(refused_steps(session, map(name_of, refused), deadline, _wrong_set(refused[0]), 1))
@@ -377,7 +354,7 @@ class PubSubCore(Generic[Data]):
                 is_done = False
                 continue
             for former, entry in own:
-                if former.state.entries.get(entry.topic) is entry and not entry.is_ending:
+                if former.state.entries.get(entry.topic) is entry and not entry.ending:
                     former.forget([entry.topic])
                     self._link(name).add(Entry(entry.topic, entry.handler, has_gap=True))
         self._close_unused()

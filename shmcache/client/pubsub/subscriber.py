@@ -4,6 +4,7 @@ import os
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from enum import IntEnum
 from itertools import islice
 from typing import Any, Final, Generic, TypedDict
 
@@ -79,6 +80,16 @@ class Missed(dict[str, Any]):
         return self["data"]  # type: ignore[no-any-return]
 
 
+class Ending(IntEnum):
+    """How far `unsubscribe` is. Until it returns, a subscription takes the messages that the hub has sent."""
+
+    NO = 0
+    BEGUN = 1
+    PROBED = 2
+    DRAINED = 3
+    """All of them have come. A subscription that is removed earlier ends with a gap."""
+
+
 @dataclass(slots=True)
 class Entry:
     """One subscription."""
@@ -97,8 +108,7 @@ class Entry:
     """It was interrupted, or comes from another hub. A `Missed` is due as soon as it is in force again."""
     announce: Callable[[], None] | None = None
     """While `subscribe` runs: queues its confirmations, which precede the first message."""
-    is_ending: bool = False
-    """While `unsubscribe` runs: it still takes the messages that the hub has sent."""
+    ending: Ending = Ending.NO
 
 
 def _size_of(message: Message) -> int:
@@ -158,17 +168,7 @@ class Subscriber:
             self._round = iter(list(self.entries))
 
     def is_active(self, topic: bytes) -> bool:
-        return topic in self.entries and not self.entries[topic].is_ending
-
-    def mark_ending(self, topics: list[bytes]) -> list[Entry]:
-        """Mark and return the subscriptions that may have messages under way."""
-        entries = [
-            entry for entry in map(self.entries.get, topics) if entry and entry.confirmed and not entry.holds
-        ]
-        for entry in entries:
-            entry.is_ending = True
-            self.unprobed.pop(entry.topic, None)
-        return entries
+        return topic in self.entries and not self.entries[topic].ending
 
     def remove(self, topic: bytes) -> bool:
         """Whether it was subscribed."""
@@ -177,7 +177,8 @@ class Subscriber:
         if (entry := self.entries.pop(topic, None)) is None:
             return False
         self._take_held(entry)
-        if entry.is_ending:
+        if entry.ending:
+            entry.has_gap |= entry.ending != Ending.DRAINED
             self._note_arrival(entry)
         return True
 
@@ -186,7 +187,7 @@ class Subscriber:
         self.probes.clear()
         self.unprobed = OrderedDict.fromkeys(filter(self.is_active, self.entries))
         for topic, entry in self.entries.items():
-            if entry.is_ending or (entry.confirmed and topic[:1] == PATTERN):
+            if entry.ending or (entry.confirmed and topic[:1] == PATTERN):
                 entry.has_gap = True
 
     # --- what comes ------------------------------------------------------------------------------
@@ -216,9 +217,7 @@ class Subscriber:
         middle = at + HEADER_BYTES
         if len(frame) < middle:
             return False
-        version, _, _, flags, length, _, payload_length, _, seq, topic_seq, generation, _, _, _ = (
-            HEADER.unpack_from(frame, at)
-        )
+        version, _, _, flags, length, _, payload_length, _, seq, topic_seq, generation, _, _, _ = HEADER.unpack_from(frame, at)
         payload_at = middle + length
         if (
             payload_at + payload_length != len(frame)
@@ -269,7 +268,8 @@ class Subscriber:
         entry = self.entries.get(topic)
         if entry is None:
             return
-        if message.flags & REFUSED:
+        # The hub also refuses a probe of a topic that has lost its last subscriber.
+        if message.flags & REFUSED and not entry.ending:
             entry.refused, self.has_refusals = message.flags, True
             self.refused.add(topic)
             if entry.has_gap and entry.confirmed and not message.flags & FOREIGN:

@@ -253,9 +253,14 @@ class StreamSub:
             except BlockingIOError:
                 pass
             except OSError as error:
-                self._break()
                 if is_interrupt(error):
+                    self._break()
                     raise
+                if isinstance(error, ConnectionError):
+                    # The hub is gone. `recv` reconnects after it has read the last messages.
+                    self._unsent.clear()
+                else:
+                    self._break()
 
     def _break(self) -> None:
         if self._stream is not None:
