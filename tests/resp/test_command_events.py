@@ -26,6 +26,7 @@ ROTATIONS = "RPOPLPUSH l l|LMOVE l l LEFT RIGHT|LMOVE l l LEFT LEFT|BLMOVE l l R
 CASES = {
     "a hash with a TTL": "HSET h a 1|EXPIRE h 1000",
     "counters": "INCR a|INCR b|INCR a|INCR c|INCR b|SET a 1 EX 1000|SET a 2 KEEPTTL|PERSIST a|MSET b 1 b 2",
+    "a new key twice": "MSET n 1 n 2",
     "keys that come and go": "SET a 1|DEL a|RPUSH l x|LPOP l|SET b 1",
     "keys that go and come": "SET b 1;DEL b|SET b 2|DEL b|SET b 3;DEL b|SET b 1|DEL b",
     "sketches": "PFADD a 1|PFADD a 1|PFADD b 2|PFMERGE a b|PFADD a 3",

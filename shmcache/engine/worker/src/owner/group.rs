@@ -247,6 +247,8 @@ impl Owner {
             self.release_buckets();
             return Err(refused);
         }
+        // A key that is named twice is new only once.
+        let mut named = self.notifies().then(HashSet::new);
         // Their stamps are larger than those of what was evicted for them.
         let writes: Vec<(&[u8], Pending)> = entries
             .into_iter()
@@ -260,7 +262,7 @@ impl Owner {
                     effect: Effect::Set,
                     event,
                     existed: None,
-                    announced: None,
+                    announced: named.as_mut().is_some_and(|named| !named.insert(key)).then_some(true),
                 };
                 (key, pending)
             })
