@@ -91,9 +91,7 @@ def test_tasks_join_and_leave_one_channel(url, name):
 
 def test_a_long_backlog_of_another_channel_is_kept(url, name, monkeypatch):
     for module in ("subscriber", "hub_link"):
-        monkeypatch.setattr(
-            f"shmcache.client.pubsub.{module}.CHANNEL_QUEUE_BYTES_MAX", 1 << 20
-        )
+        monkeypatch.setattr(f"shmcache.client.pubsub.{module}.CHANNEL_QUEUE_BYTES_MAX", 1 << 20)
     with shmcache.connect(url, timeout=30) as client, client.pubsub(True) as subscriber:
         subscriber.subscribe(name, "idle")
         for _ in range(40):

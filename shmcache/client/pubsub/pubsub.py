@@ -253,9 +253,9 @@ class PubSubCore(Generic[Data]):
                     if own := [entry for entry in active if link.state.entries.get(entry.topic) is entry]:
                         yield from link.end_steps(own, self._client._deadline(None))
             finally:
-                for topic, entry in entries.items():
+                for topic, before in entries.items():
                     # Another caller may have unsubscribed and subscribed again.
-                    if self._entry(topic) is entry:
+                    if self._entry(topic) is before:
                         self._forget([topic])
                     self._tell(_VERBS[kind][1], topic, self._count())
             if len(topics) == TOPICS_AT_ONCE:
