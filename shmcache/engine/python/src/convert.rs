@@ -167,6 +167,8 @@ pub struct PySink<'py> {
     decode: bool,
     /// Arrays being filled: elements and how many are to come.
     open: Vec<(Vec<Bound<'py, PyAny>>, usize)>,
+    /// The first element's error. It becomes the result when the arrays are complete.
+    failed: Option<PyErr>,
     done: Option<PyResult<Bound<'py, PyAny>>>,
 }
 
@@ -176,6 +178,7 @@ impl<'py> PySink<'py> {
             py,
             decode,
             open: Vec::new(),
+            failed: None,
             done: None,
         }
     }
@@ -189,11 +192,7 @@ impl<'py> PySink<'py> {
         while let Some((items, missing)) = self.open.last_mut() {
             match object {
                 Ok(item) => items.push(item),
-                Err(error) => {
-                    self.open.clear();
-                    self.done = Some(Err(error));
-                    return;
-                }
+                Err(error) => self.failed = self.failed.take().or(Some(error)),
             }
             *missing -= 1;
             if *missing > 0 {
@@ -202,7 +201,7 @@ impl<'py> PySink<'py> {
             let (items, _) = self.open.pop().expect("just seen");
             object = PyList::new(self.py, items).map(Bound::into_any);
         }
-        self.done = Some(object);
+        self.done = Some(self.failed.take().map_or(object, Err));
     }
 }
 
@@ -247,7 +246,7 @@ impl Sink for PySink<'_> {
 
     fn rewind(&mut self, _: usize) {
         self.open.clear();
-        self.done = None;
+        (self.failed, self.done) = (None, None);
     }
 }
 
