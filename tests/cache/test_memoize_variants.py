@@ -1,4 +1,4 @@
-"""Callers that share a key but reject each other's results all get hits, and invalidation reaches them all."""
+"""Callers that share a key but reject each other's results all get hits, and invalidation reaches all."""
 
 import asyncio
 import contextlib
@@ -187,7 +187,8 @@ def test_a_variant_keeps_a_short_ttl():
 
 MODELS = """
 import django, django.conf, shmcache
-django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+django.conf.settings.configure(DATABASES={"default": database})
 django.setup()
 from django.db import connection, models
 

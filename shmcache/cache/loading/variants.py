@@ -1,8 +1,8 @@
 """Keeps callers that share a key, but reject each other's results, from overwriting them in turn.
 
-A fingerprint replaces a rival's result at most once in MEMOIZE_TAKEOVER_MS. Until its next turn it uses a variant: a
-key that is derived from the stamp of the rival's result. Any write, deletion or expiry of the plain key
-therefore makes all its variants unreachable, whichever client or release causes it.
+A fingerprint replaces a rival's result at most once in MEMOIZE_TAKEOVER_MS. Until its next turn it uses a
+variant: a key that is derived from the stamp of the rival's result. Any write, deletion or expiry of the
+plain key therefore makes all its variants unreachable, whichever client or release causes it.
 """
 
 from dataclasses import replace
@@ -21,7 +21,7 @@ _KEPT_CHARACTERS: Final = 256
 
 
 async def variant_key(store: Store, key: str, rival_stamp: int) -> str | None:
-    """Where the caller's result belongs while the key has this stamp. None: it replaces the rival's result."""
+    """Where the caller's result belongs while the key has this stamp. None: it replaces the rival's."""
     caller = digest(repr((key, store.fingerprint)))
     # The record of a takeover has the form of a tag, so listings and `delete_matching` skip it. It names the
     # replaced result, so concurrent callers all choose the plain key and share one load.

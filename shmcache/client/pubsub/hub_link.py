@@ -302,7 +302,7 @@ class HubLink:
         return probes
 
     def _answer_steps(self, probes: list[bytes], until: float) -> PubSubSteps:
-        """Read until all are answered. A hub that stays silent is not waited for again until it sends something."""
+        """Read until all are answered. A silent hub is not waited for again until it sends something."""
         drains, silent_at = self._silent_at_drains, 0.0
         # At the full limit, the messages of other subscriptions would be dropped.
         while self.state.events.size_bytes < CHANNEL_QUEUE_BYTES_MAX // 2:
