@@ -287,6 +287,17 @@ def test_decode_responses(connected: Any) -> None:
     assert cache.pipeline().get("a").set("a", 2).type("a").execute() == ["1", True, "string"]
 
 
+def test_an_element_that_is_not_text_fails_the_whole_reply(connected: Any) -> None:
+    cache = connected(decode_responses=True)
+    cache.rpush("list", "a", b"\xff", "b")
+    cache.hset("hash", mapping={"a": b"\xff", "b": "text"})
+    cache.zadd("zset", {"a": 1, b"\xff": 2, "b": 3})
+    for name, *arguments in [("lrange", "list", 0, -1), ("hgetall", "hash"), ("hmget", "hash", ["a", "b"]), ("zrange", "zset", 0, -1)]:
+        with pytest.raises(UnicodeDecodeError):
+            getattr(cache, name)(*arguments)
+    assert cache.lrange("list", 2, 2) == ["b"]
+
+
 def test_dumps_stay_bytes_with_decode_responses(connected: Any) -> None:
     cache = connected(decode_responses=True)
     cache.set("a", "é")
