@@ -1,5 +1,6 @@
 """`shmcache get`, `set`, `del`, `scan`: the everyday commands for scripts."""
 
+import math
 from typing import Annotated, Any
 
 import typer
@@ -44,6 +45,8 @@ def set_(
     timeout: Timeout = actions.TIMEOUT_S,
 ) -> None:
     """Set a key. Exits with 1 if --nx or --xx prevents the write."""
+    if ex is not None and not 0 < ex < math.inf:
+        fail(f"--ex needs a positive number of seconds, not {ex:g}")
     px = None if ex is None else max(1, round(ex * 1000))
     actions.set_(actions.Place(url, timeout, database), key, value, px=px, nx=nx, xx=xx, keepttl=keepttl)
 

@@ -97,6 +97,13 @@ def test_other_habits_are_refused_with_our_spelling(run, client, line, advice):
     assert client.get("cart") == b"kept"
 
 
+@pytest.mark.parametrize("seconds", ["0", "-1"])
+def test_set_refuses_a_ttl_that_would_delete_the_key(run, client, seconds):
+    client.set("cart", "kept")
+    refused(run(f"set cart new --ex {seconds}"), "positive", code=1)
+    assert client.get("cart") == b"kept"
+
+
 def test_exec_names_the_way_to_other_commands(run):
     for command, advice in {"SELECT 1": "-n", "SUBSCRIBE a": "shmcache subscribe", "MULTI": "--resp"}.items():
         refused(run(f"exec {command}"), advice)
