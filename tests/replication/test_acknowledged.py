@@ -117,6 +117,18 @@ def test_wait_counts_the_replicas_that_have_everything():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_wait_blocks_until_the_first_replica_starts_the_relay_and_has_the_writes(way):
+    with running_instance(workers=2) as one, shmcache.connect(getattr(one, way), timeout=60) as client:
+        client.mset({f"k{n}": n for n in range(1000)})
+        assert_duration(lambda: client.wait(1, 200), at_least_s=0.15, below_s=3)
+        with ThreadPoolExecutor(1) as pool:
+            waiting = pool.submit(client.wait, 1, 0)
+            with running_instance(replica_of=one.tcp) as two, shmcache.connect(two.url) as reader:
+                assert (waiting.result(), reader.dbsize()) == (1, 1000)
+
+
+@pytest.mark.slow
 def test_a_shard_without_any_record_keeps_nobody_waiting():
     """Its log is empty, and a replica acknowledges nothing of it."""
     with pair({"workers": 2}, {"workers": 1}) as (one, _), shmcache.connect(one.url, ack=1, ack_timeout=30, timeout=60) as client:

@@ -16,7 +16,7 @@ pub struct Progress {
     /// The number of replicas that count.
     pub replicas: u32,
     pub has_standby: bool,
-    /// Without a relay no acknowledgement can arrive.
+    /// Without a relay a write that needs replicas fails at once. WAIT waits, because the first replica starts the relay.
     pub has_relay: bool,
     /// The position on the disk.
     pub durable: u64,
@@ -123,10 +123,11 @@ impl Entry {
     fn due_at_us(&self, progress: &Progress) -> u64 {
         let after = |ms: u32| self.since_us + u64::from(ms) * 1000;
         let ([ack_ms, disk_ms, libraries_ms], verdict) = (progress.timeouts_ms, self.verdict(progress));
+        let may_wait = progress.has_relay || self.held.needs_disk || matches!(self.held.body, Body::Count);
         match () {
             _ if self.missing > 0 => u64::MAX,
             _ if self.held.needs_libraries => after(self.held.ack.timeout_ms.unwrap_or(libraries_ms)),
-            _ if verdict.acknowledged < verdict.needed => match progress.has_relay || self.held.needs_disk {
+            _ if verdict.acknowledged < verdict.needed => match may_wait {
                 true => after(self.held.ack.timeout_ms.unwrap_or(ack_ms)),
                 false => 0,
             },
