@@ -19,7 +19,8 @@ from tests.persistence.calls import execute
 from tests.replication.pairs import digests, pair, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.large_collections import LENGTH, TYPES, additions
-from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.replica_set import SETTLE_S, agent_call, replica_set
+from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 ELEMENTS = 1000
@@ -80,6 +81,21 @@ def test_restart_the_standby_then_stop_the_primary(etcd, counts):
         primary.start()
         wait_until(lambda: readiness(primary) == "ready: replica", what="`cluster probe ready`", **WALK)
         assert not is_walking(primary)
+
+
+@pytest.mark.slow
+def test_a_stopping_primary_waits_for_a_replica_that_it_last_heard_as_not_ready(etcd):
+    with replica_set(etcd, (1, 1), starts=False, failover_after="20s") as nodes:
+        a, b = nodes.nodes.values()
+        a.start()
+        execute(a, "SET", "k", "v")
+        # A replica asks the router for the relay's address.
+        with stopped(a.router_pid()):
+            b.start()
+            wait_until(lambda: agent_call(a, "state")["has_staying_replica"], SETTLE_S, "a replica")
+            assert agent_call(a, "state")["can_leave"]
+        assert a.stop() == 0
+        assert (nodes.primary(), execute(b, "EXISTS", "k")) == (b, 1)
 
 
 def test_restart_a_replica_as_a_primary():

@@ -245,11 +245,13 @@ class Agent:
         view, now_us = self._view, boot_us()
         peers = [view.peer(other.id) for other in view.others()]
         willing = (peer for peer in peers if peer.report.can_stand_by)
+        has_successor = any(now_us - peer.heard_us < view.timing.silence for peer in willing)
         # One slow answer must not turn a planned failover into an unplanned one.
         has_etcd = (
             view.reaches_etcd or now_us - self._region.word(Word.ETCD_CONTACT_US) < ETCD_SILENCE_S * 1e6
         )
-        return has_etcd and any(now_us - peer.heard_us < view.timing.silence for peer in willing)
+        # The report of a replica that has just started or synced can be a renewal behind.
+        return has_etcd and (has_successor or view.has_staying_replica(now_us))
 
     def _on_call(self, socket: Any, is_local: bool, message: list[bytes]) -> None:
         inner = message if is_local else control.unseal(message)
