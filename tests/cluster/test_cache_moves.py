@@ -131,6 +131,19 @@ def test_outdated_publishers_and_an_asyncio_subscriber(cluster, stack):
     assert asyncio.run(follow()) == {b"one", b"two", b"x"}
 
 
+def test_sunsubscribe_before_a_subscriber_has_followed_its_slot(cluster, stack):
+    url, channel = cluster.sets["s0"].primary().tcp, cluster.key_in("s0", "ending")
+    client = stack.enter_context(shmcache.connect(url, timeout=SETTLE_S))
+    subscriber = subscriber_at(stack, url)
+    subscriber.ssubscribe(channel)
+    assert client.spublish(channel, "before") == 1
+    move(cluster, channel, "s1")
+    subscriber.sunsubscribe(channel)
+    assert messages(subscriber, 1, SETTLE_S)[0]["data"] == b"before"
+    assert all(isinstance(one, Missed) for one in iter(subscriber.get_message, None))
+    assert (client.spublish(channel, "after"), subscriber.subscribed) == (0, False)
+
+
 def test_permits_stay_with_their_holders(cluster, stack):
     local, remote = caches_at(cluster, stack, "{c}")
     with local.semaphore("permit", 2), remote.semaphore("permit", 2, ttl=60):

@@ -224,3 +224,25 @@ def test_without_channels_there_is_an_error() -> None:
         for url in (instance.url, instance.tcp):
             with shmcache.connect(url) as client, pytest.raises(Unavailable, match="pub/sub"):
                 client.publish("a", "b", timeout=2)
+
+
+def test_a_message_that_is_not_utf_8_raises_in_its_place_with_decode_responses(url):
+    name = uuid.uuid4().hex
+    with shmcache.connect(url, decode_responses=True) as client, client.pubsub(True) as subscriber:
+        subscriber.subscribe(name)
+        for message in ("before", b"caf\xe9", "after"):
+            client.publish(name, message)
+        assert messages(subscriber, 1)[0]["data"] == "before"
+        with pytest.raises(UnicodeDecodeError) as caught:
+            subscriber.get_message(timeout=5)
+        assert (caught.value.object, messages(subscriber, 1)[0]["data"]) == (b"caf\xe9", "after")
+
+
+@pytest.mark.parametrize("option", ["replay", "replay_seconds", "timeout"])
+def test_a_handler_may_have_the_name_of_an_option(client, option):
+    subscriber, handled = client.pubsub(ignore_subscribe_messages=True), []
+    subscriber.subscribe(**{option: handled.append})
+    client.publish(option, "news")
+    subscriber.get_message(timeout=5)
+    assert [message["data"] for message in handled] == [b"news"]
+    subscriber.close()

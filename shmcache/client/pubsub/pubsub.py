@@ -167,6 +167,12 @@ class PubSubCore(Generic[Data]):
         replay_seconds: float,
         timeout: float | None,
     ) -> PubSubSteps:
+        # As in redis-py, `timeout=handler` subscribes to the channel "timeout".
+        options: dict[str, Any] = {"replay": replay, "replay_seconds": replay_seconds, "timeout": timeout}
+        if named := {name: value for name, value in options.items() if callable(value)}:
+            defaults = {name: None if name == "timeout" else 0 for name in named}
+            replay, replay_seconds, timeout = (options | defaults).values()
+            handlers = handlers | named
         deadline = self._client._deadline(timeout)
         wanted: dict[bytes, Handler | None] = {topic_of(kind, as_bytes(name)): None for name in _flat(names)}
         wanted |= {topic_of(kind, as_bytes(name)): handler for name, handler in handlers.items()}

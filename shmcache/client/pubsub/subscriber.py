@@ -115,6 +115,10 @@ def _size_of(message: Message) -> int:
     return _EVENT_BYTES + len(message.channel) + len(message.payload)
 
 
+def _raise_error(event: dict[str, Any]) -> None:
+    raise event["error"]
+
+
 class Subscriber:
     """Events for the caller collect in `events`, which all hubs of a subscriber share."""
 
@@ -301,16 +305,20 @@ class Subscriber:
     def _tell(self, entry: Entry, seq: int, channel: bytes, payload: bytes) -> None:
         if entry.announce is not None:
             entry.announce()
-        kind = entry.topic[:1]
-        event = {
-            "type": TYPES[kind],
-            "pattern": self.text(name_of(entry.topic)) if kind == PATTERN else None,
-            "channel": self.text(channel),
-            "data": self.text(payload),
-            "seq": seq,
-        }
+        kind, handler, decode = entry.topic[:1], entry.handler, self._decode
+        try:
+            event = {
+                "type": TYPES[kind],
+                "pattern": self.text(name_of(entry.topic)) if kind == PATTERN else None,
+                "channel": channel.decode() if decode else channel,
+                "data": payload.decode() if decode else payload,
+                "seq": seq,
+            }
+        except UnicodeDecodeError as error:
+            # The caller gets the error in the message's place, as with redis-py.
+            event, handler = {"error": error.with_traceback(None)}, _raise_error
         size = _EVENT_BYTES + len(channel) + len(payload)
-        self.events.append((event, entry.handler, size))
+        self.events.append((event, handler, size))
         self.events.size_bytes += size
 
     def _missed(self, entry: Entry, count: int | None) -> None:
