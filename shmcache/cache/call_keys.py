@@ -35,6 +35,7 @@ from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
 from .fingerprints.sources import file_of, is_application, module_name
+from .fingerprints.stand_ins import StandIn, stand_in_for
 from .fingerprints.watches import on_expiry
 from .loading.lazy_arguments import LazyArguments
 
@@ -77,6 +78,7 @@ class _Class(NamedTuple):
     """All state of its objects is in their `__dict__` or in their fields."""
     pickle_omits: bool
     """The pickle of its objects may lack some of their attributes."""
+    stand_in: StandIn | None
 
 
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
@@ -95,7 +97,8 @@ def _class(kind: type, package: str) -> _Class:
     )
     is_own = is_application(namespace_of(kind), package) or "<locals>" in kind.__qualname__
     code = definition_digest(kind, None, package) if is_own else ""
-    return _Class(_module(kind), issubclass(kind, Enum), code, fields, has_only_attributes, pickle_omits)
+    is_enum, stand_in = issubclass(kind, Enum), stand_in_for(kind, has_only_attributes=has_only_attributes)
+    return _Class(_module(kind), is_enum, code, fields, has_only_attributes, pickle_omits, stand_in)
 
 
 on_expiry(_class.cache_clear)
@@ -123,7 +126,7 @@ class _KeyPickler(pickle.Pickler):
             self.details.append(definition_digest(value, value.__code__, speller.package))
         elif (
             kind is object
-            or _class(kind, speller.package).pickle_omits
+            or speller.class_of(kind).pickle_omits
             or (callable(value) and hasattr(value, "__wrapped__"))
         ):
             self.details.append(speller.described(value))
@@ -162,6 +165,12 @@ class Speller:
         """
         self._lazy = lazy
         self.package, self._sentinels, self._example = package, sentinels or {}, example
+
+    def class_of(self, kind: type) -> _Class:
+        known = _class(kind, self.package)
+        if known.stand_in and self._lazy:
+            self._lazy.has_stand_ins = True
+        return known
 
     def arguments(self, arguments: Arguments, details: Details) -> str:
         try:
@@ -219,7 +228,7 @@ class Speller:
         return [text for text, _ in pairs]
 
     def _fields(self, value: Any, kind: type, details: Details) -> list[str]:
-        known = _class(kind, self.package)
+        known = self.class_of(kind)
         details.append(known.digest)
         if known.is_enum:
             return [known.module, self.text(value.value, details)]
@@ -240,6 +249,9 @@ class Speller:
             if type(value) is memoryview or hasattr(value, "__dict__"):
                 details.append(self.described(value))
             return packed
+        return self._pickled_or_refused(value, details)
+
+    def _pickled_or_refused(self, value: Any, details: Details) -> bytes:
         try:
             return self._pickled(value, details)
         except Exception as error:
@@ -293,6 +305,54 @@ class Speller:
         if describer.is_truncated:
             parts.append(os.urandom(8).hex())
         return " ".join(parts)
+
+
+class _SharedPickler(_KeyPickler):
+    """Its pickles are never loaded."""
+
+    def persistent_id(self, value: Any) -> str | None:
+        stand_in = self.speller.class_of(type(value)).stand_in
+        if stand_in is None:
+            return super().persistent_id(value)
+        return None if stand_in.is_state else self.speller.text(value, self.details)
+
+    def reducer_override(self, value: Any) -> Any:
+        stand_in = self.speller.class_of(type(value)).stand_in
+        if stand_in is None or not stand_in.is_state:
+            return NotImplemented
+        # As a state, it may refer back to the object.
+        return tuple, (type(value),), stand_in.of(value)
+
+
+class SharedSpeller(Speller):
+    """Writes the text that a call shares with the calls whose arguments are equal. It names a tag."""
+
+    def _replaced(self, value: Any) -> Any:
+        if type(value) in SIMPLE:
+            return value
+        if is_lazy_model(value):
+            value = value._wrapped
+        stand_in = self.class_of(type(value)).stand_in
+        return value if stand_in is None or stand_in.is_state else stand_in.of(value)
+
+    def arguments(self, arguments: Arguments, details: Details) -> str:
+        return super().arguments(tuple(map(self._replaced, arguments)), details)
+
+    def text(self, value: Any, details: Details) -> str:
+        return super().text(self._replaced(value), details)
+
+    def _content(self, value: Any, details: Details) -> bytes:
+        has_stand_in = self.class_of(type(value)).stand_in is not None
+        return self._pickled_or_refused(value, details) if has_stand_in else super()._content(value, details)
+
+    def _pickled(self, value: object, details: Details) -> bytes:
+        pickler = _SharedPickler(file := io.BytesIO(), 5)
+        pickler.speller, pickler.details = self, details
+        pickler.dump(value)
+        return file.getvalue()
+
+    def described(self, value: object) -> str:
+        return ""
 
 
 def _constant(value: Any, outer: Arguments) -> str:

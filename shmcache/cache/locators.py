@@ -69,11 +69,14 @@ def locator_of(
     warn: Warn,
     mask: int,
     lazy: LazyArguments | None,
+    spelling: type[Speller] = Speller,
 ) -> Locator:
     """`name` starts the keys. `is_lenient`: a wrapper may take other arguments than its signature shows."""
     if signature.ignored:
         fingerprint = fingerprint_of(repr(sorted(map(str, signature.ignored))), fingerprint)
-    locate = _plain_locator(signature, _Builder(signature, name, fingerprint, warn, mask, lazy), is_lenient)
+    speller = spelling(signature.package, signature.sentinels, signature.example_key, lazy)
+    builder = _Builder(signature, name, fingerprint, warn, mask, speller)
+    locate = _plain_locator(signature, builder, is_lenient)
     if not signature.hashes_key:
         return locate
     start = name
@@ -107,12 +110,12 @@ class _Builder:
         fingerprint: bytes,
         warn: Warn,
         mask: int,
-        lazy: LazyArguments | None,
+        speller: Speller,
     ) -> None:
         self._warn, self._mask, self._extended = warn, mask, partial(_extended, mask)
         self._signature, self._name, self._fingerprint = signature, name, masked(fingerprint, mask)
         self._parameters, self._package = list(signature.signature.parameters.values()), signature.package
-        self._speller = Speller(signature.package, signature.sentinels, signature.example_key, lazy)
+        self._speller = speller
 
     def _hidden(self, value: object) -> str:
         """A digest of a value that its key does not show. The key stays, for `cache.delete`."""

@@ -1,10 +1,11 @@
 """The decorator behind `Cache.memoize`."""
 
+import contextlib
 import inspect
 import math
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
-from functools import partial, update_wrapper
+from functools import cached_property, partial, update_wrapper
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -22,6 +23,7 @@ from ..client.transport.turns import end_turn, is_turn_over
 from ..errors import DataError, ShmcacheError
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_UNPICKLED_CACHES_MAX
 from .arguments import LoadOptions, Rules, Ttl, TtlOf, listed, tag_key, tag_keys
+from .call_keys import SharedSpeller
 from .drivers import run
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
@@ -220,13 +222,25 @@ class Memo:
         self.renew_locator()
         return self.locate(*args, **kwargs)
 
-    def _plain_key(self, key: str) -> str:
-        name, plain = self._tracker.name, self._plan.signature.name
-        return key if name == plain else plain + key.removeprefix(name)
+    @cached_property
+    def _locate_shared(self) -> Locator:
+        return self._locator_of(self._plan.signature.name, b"", mask=0, lazy=None, spelling=SharedSpeller)
 
-    def _call_tag(self, key: str) -> bytes:
-        """On results whose key has a suffix, so `delete` of any closure in any process reaches them."""
-        return tag_key(digest(shared_key(self._plain_key(key)), 8), self.state.prefix)
+    def _plain_keys(self, keys: set[str], args: Any, kwargs: Any) -> set[str]:
+        """The keys that a call shares with other closures of the function, and with equal arguments.
+
+        A result at any other key has a tag for each of these, so `delete` reaches it from any process.
+        """
+        name, plain = self._tracker.name, self._plan.signature.name
+        keys = {shared_key(key if name == plain else plain + key.removeprefix(name)) for key in keys}
+        if self._lazy.has_stand_ins and self._plan.signature.key is None:
+            # A class's own pickle may omit attributes that cannot be part of a key.
+            with contextlib.suppress(DataError):
+                keys.add(self._locate_shared(*args, **kwargs)[0])
+        return keys
+
+    def _call_tag(self, plain_key: str) -> bytes:
+        return tag_key(digest(plain_key, 8), self.state.prefix)
 
     def _after_load(self, key: str, args: Any, kwargs: Any) -> Callable[[bool], bool] | None:
         """For `Rules.may_store`."""
@@ -246,8 +260,7 @@ class Memo:
         prefix, arguments = self.state.prefix, self._bind(*args, **kwargs) if self._bind else ()
         own = tag_key(self._own_tag, prefix)
         tags = [own, *tag_keys([tag.format(arguments) for tag in self._tags], prefix)]
-        if self._plain_key(key) != key:
-            tags.append(self._call_tag(key))
+        tags += map(self._call_tag, sorted(self._plain_keys({key}, args, kwargs) - {shared_key(key)}))
         may_store = self._after_load(key, args, kwargs)
         return replace(self._plan.rules, tags=tuple(tags), function_tag=own, may_store=may_store)
 
@@ -272,22 +285,18 @@ class Memo:
     def _finish(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         return coroutine if self._plan.is_async else run(coroutine)
 
-    async def _delete_other_closures(self, key: str) -> None:
-        if self._plan.has_closures:
-            plain = [] if self._plain_key(key) == key else [self.state.name(self._plain_key(key))]
-            await Store(self._driver).delete([self._call_tag(key), *plain])
-
-    def _other_keys(self, key: str, args: Any, kwargs: Any) -> set[str]:
-        """The call's keys before it has changed its arguments, and in earlier releases."""
-        keys = {self._lazy.former_keys.get(key, key)}
+    def _other_names(self, key: str, args: Any, kwargs: Any) -> list[bytes]:
+        """The tags and keys to delete in addition to the call's own key."""
+        # The call's keys before it has changed its arguments, and in earlier releases.
+        keys = {key, self._lazy.former_keys.get(key, key)}
         if self._lazy.has_models:
             keys.add(self._locator_of(self._tracker.name, b"", mask=0, lazy=None)(*args, **kwargs)[0])
-        return keys - {key, shared_key(key)}
+        plain_keys = self._plain_keys(keys, args, kwargs) if self._plan.signature.key is None else set()
+        others = (keys | plain_keys) - {key, shared_key(key)}
+        return [*map(self._call_tag, plain_keys), *map(self.state.name, others)]
 
-    async def _delete(self, keys: set[str]) -> bool:
-        for key in keys:
-            await self._delete_other_closures(key)
-        return bool(keys and await Store(self._driver).delete_many(keys))
+    async def _delete(self, names: list[bytes]) -> bool:
+        return bool(names and await Store(self._driver).delete(names))
 
     def key(self, /, *args: Any, **kwargs: Any) -> str:
         if self.is_outdated and self.is_outdated():
@@ -296,19 +305,18 @@ class Memo:
 
     def delete(self, /, *args: Any, **kwargs: Any) -> Any:
         key = self.key(*args, **kwargs)
-        return self._finish(self._delete({key, *self._other_keys(key, args, kwargs)}))
+        return self._finish(self._delete([self.state.name(key), *self._other_names(key, args, kwargs)]))
 
     def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
         key, fingerprint = self._locate_first(*args, **kwargs)
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
-        others = self._other_keys(key, args, kwargs)
+        others = self._other_names(key, args, kwargs)
 
         async def refresh() -> Any:
             try:
-                await self._delete_other_closures(key)
                 await self._delete(others)
             except ShmcacheError as error:
-                self.state.warn("results of other closures of a function were not deleted", error)
+                self.state.warn("results for equal arguments or other closures were not deleted", error)
             return await recompute(Store(self._driver, fingerprint), key, load, rules)
 
         return self._finish(refresh())

@@ -155,6 +155,30 @@ def test_delete_finds_a_model_whatever_it_has_loaded_and_other_state_still_count
     project.run("-c", WITH_ROWS + DELETIONS)
 
 
+SAVED_ROWS = """
+from django.forms import modelform_factory
+
+other = Product.objects.create(price=7, category=created.category)
+label(other)
+for make in (lambda row: row, lambda row: [row], lambda row: {"row": row}):
+    function = cache.memoize(lambda argument: 1)
+    key = function.key(make(fetch(pk=1)))
+    function(make(fetch(pk=1)))
+    row = fetch(pk=1)
+    form = modelform_factory(Product, fields=["price"])({"price": row.price + 1}, instance=row)
+    assert function.key(make(saved := form.save())) != key and key in cache
+    assert function.delete(make(saved)) and key not in cache
+    assert not function.delete(make(saved))
+label(fetch(pk=1))
+assert label.delete(Product(pk="1")) and label.key(fetch(pk=1)) not in cache
+assert label.key(other) in cache
+"""
+
+
+def test_delete_finds_a_row_by_its_primary_key(project):
+    project.run("-c", WITH_ROWS + SAVED_ROWS)
+
+
 PROXIES = """
 from django.core.files.base import ContentFile
 from django.utils.functional import SimpleLazyObject

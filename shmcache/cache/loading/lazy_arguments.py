@@ -13,6 +13,8 @@ class LazyArguments:
     def __init__(self) -> None:
         self.has_objects = self.has_models = False
         """Whether an argument of the function has ever been pickled, and has held a Django model."""
+        self.has_stand_ins = False
+        """Whether an argument has ever held an object whose equals can have other keys (`stand_ins.py`)."""
         self.former_keys: dict[str, str] = {}
         """Only for deletions: a call with the changed arguments may have another result."""
 
