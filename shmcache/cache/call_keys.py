@@ -35,7 +35,7 @@ from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
 from .fingerprints.sources import file_of, is_application, module_name
-from .fingerprints.stand_ins import StandIn, stand_in_for
+from .fingerprints.stand_ins import StandIn, is_expired, is_sqlalchemy_row, stand_in_for
 from .fingerprints.watches import on_expiry
 from .loading.lazy_arguments import LazyArguments
 
@@ -79,6 +79,8 @@ class _Class(NamedTuple):
     pickle_omits: bool
     """The pickle of its objects may lack some of their attributes."""
     stand_in: StandIn | None
+    is_row: bool
+    """Of SQLAlchemy. Reading an attribute may run a query, so only its pickle is used."""
 
 
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
@@ -98,7 +100,8 @@ def _class(kind: type, package: str) -> _Class:
     is_own = is_application(namespace_of(kind), package) or "<locals>" in kind.__qualname__
     code = definition_digest(kind, None, package) if is_own else ""
     is_enum, stand_in = issubclass(kind, Enum), stand_in_for(kind, has_only_attributes=has_only_attributes)
-    return _Class(_module(kind), is_enum, code, fields, has_only_attributes, pickle_omits, stand_in)
+    fields = None if (is_row := is_sqlalchemy_row(kind)) else fields
+    return _Class(_module(kind), is_enum, code, fields, has_only_attributes, pickle_omits, stand_in, is_row)
 
 
 on_expiry(_class.cache_clear)
@@ -124,11 +127,12 @@ class _KeyPickler(pickle.Pickler):
             return None if "<locals>" in value.__qualname__ else f"{_module(value)}.{value.__qualname__}"
         if kind is FunctionType:
             self.details.append(definition_digest(value, value.__code__, speller.package))
-        elif (
-            kind is object
-            or speller.class_of(kind).pickle_omits
-            or (callable(value) and hasattr(value, "__wrapped__"))
-        ):
+            return None
+        known = speller.class_of(kind)
+        if known.is_row and is_expired(value):
+            # The values that the call will see are unknown, so no stored result may match.
+            self.details.append(os.urandom(8).hex())
+        elif kind is object or known.pickle_omits or (callable(value) and hasattr(value, "__wrapped__")):
             self.details.append(speller.described(value))
         return None
 
@@ -233,7 +237,7 @@ class Speller:
         if known.is_enum:
             return [known.module, self.text(value.value, details)]
         if known.fields is None:
-            return [digest(self._content(value, details))]
+            return [digest((self._pickled_or_refused if known.is_row else self._content)(value, details))]
         attributes = getattr(value, "__dict__", None)
         is_complete = known.has_only_attributes and (attributes is None or tuple(attributes) == known.fields)
         details.append("" if is_complete else self.described(value))

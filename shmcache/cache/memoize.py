@@ -226,13 +226,16 @@ class Memo:
     def _locate_shared(self) -> Locator:
         return self._locator_of(self._plan.signature.name, b"", mask=0, lazy=None, spelling=SharedSpeller)
 
+    def _closures_key(self, key: str) -> str:
+        name, plain = self._tracker.name, self._plan.signature.name
+        return shared_key(key if name == plain else plain + key.removeprefix(name))
+
     def _plain_keys(self, keys: set[str], args: Any, kwargs: Any) -> set[str]:
         """The keys that a call shares with other closures of the function, and with equal arguments.
 
         A result at any other key has a tag for each of these, so `delete` reaches it from any process.
         """
-        name, plain = self._tracker.name, self._plan.signature.name
-        keys = {shared_key(key if name == plain else plain + key.removeprefix(name)) for key in keys}
+        keys = set(map(self._closures_key, keys))
         if self._lazy.has_stand_ins and self._plan.signature.key is None:
             # A class's own pickle may omit attributes that cannot be part of a key.
             with contextlib.suppress(DataError):
@@ -285,13 +288,15 @@ class Memo:
     def _finish(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         return coroutine if self._plan.is_async else run(coroutine)
 
-    def _other_names(self, key: str, args: Any, kwargs: Any) -> list[bytes]:
+    def _other_names(self, key: str, args: Any, kwargs: Any, *, with_equals: bool) -> list[bytes]:
         """The tags and keys to delete in addition to the call's own key."""
         # The call's keys before it has changed its arguments, and in earlier releases.
         keys = {key, self._lazy.former_keys.get(key, key)}
         if self._lazy.has_models:
             keys.add(self._locator_of(self._tracker.name, b"", mask=0, lazy=None)(*args, **kwargs)[0])
-        plain_keys = self._plain_keys(keys, args, kwargs) if self._plan.signature.key is None else set()
+        plain_keys = set(map(self._closures_key, keys)) if self._plan.has_closures else set()
+        if with_equals and self._plan.signature.key is None:
+            plain_keys = self._plain_keys(keys, args, kwargs)
         others = (keys | plain_keys) - {key, shared_key(key)}
         return [*map(self._call_tag, plain_keys), *map(self.state.name, others)]
 
@@ -305,18 +310,20 @@ class Memo:
 
     def delete(self, /, *args: Any, **kwargs: Any) -> Any:
         key = self.key(*args, **kwargs)
-        return self._finish(self._delete([self.state.name(key), *self._other_names(key, args, kwargs)]))
+        others = self._other_names(key, args, kwargs, with_equals=True)
+        return self._finish(self._delete([self.state.name(key), *others]))
 
     def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
         key, fingerprint = self._locate_first(*args, **kwargs)
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
-        others = self._other_names(key, args, kwargs)
+        # The tag of equal arguments is also on the present result, which a failed load must leave.
+        others = self._other_names(key, args, kwargs, with_equals=False)
 
         async def refresh() -> Any:
             try:
                 await self._delete(others)
             except ShmcacheError as error:
-                self.state.warn("results for equal arguments or other closures were not deleted", error)
+                self.state.warn("results of other closures of a function were not deleted", error)
             return await recompute(Store(self._driver, fingerprint), key, load, rules)
 
         return self._finish(refresh())

@@ -172,6 +172,10 @@ for make in (lambda row: row, lambda row: [row], lambda row: {"row": row}):
 label(fetch(pk=1))
 assert label.delete(Product(pk="1")) and label.key(fetch(pk=1)) not in cache
 assert label.key(other) in cache
+
+count = cache.memoize(key="count:{manager}")(lambda manager: manager.count())
+categories = created.category, Category.objects.create(name="empty")
+assert [count(category.product_set) for category in categories] == [2, 0]
 """
 
 

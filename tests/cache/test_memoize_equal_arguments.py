@@ -1,13 +1,15 @@
-"""`delete` and `refresh` reach a call with equal arguments although it has another key, and no other call."""
+"""`delete` reaches a call with equal arguments although it has another key, and no other call."""
 
 import dataclasses
 import enum
 import itertools
 import threading
+from datetime import UTC, datetime
 from functools import cached_property
 
 import numpy as np
 import pydantic
+import pydantic.v1
 import pytest
 from sqlalchemy import ForeignKey, create_engine, event, orm
 
@@ -29,6 +31,16 @@ class Query(pydantic.BaseModel):
     @cached_property
     def title(self):
         return "title"
+
+
+class Event(pydantic.BaseModel):
+    at: datetime = datetime(2020, 1, 1, tzinfo=UTC)
+    price: float = 0
+    extras: dict[str, int] = {}
+
+
+class OldQuery(pydantic.v1.BaseModel):
+    page: int = 1
 
 
 class Node:
@@ -75,6 +87,12 @@ class Order(Base):
     user: orm.Mapped[int] = orm.mapped_column(ForeignKey("user.id"))
 
 
+class Team(orm.MappedAsDataclass, Base):
+    __tablename__ = "team"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    name: orm.Mapped[str] = orm.mapped_column(default="ann")
+
+
 def titled(value):
     assert value.title
     return value
@@ -86,6 +104,9 @@ TRIPLES = {
     "NumPy": (np.int64(1), 1, np.int64(2)),
     "set fields": (Query(), Query(page=1), Query(page=2)),
     "from JSON": (Query(words={"a"}), Query.model_validate_json('{"page": 1, "words": ["a"]}'), Query()),
+    "round trip": (Event(), Event.model_validate_json(Event().model_dump_json()), Event(price=0.5)),
+    "dict order": (Event(extras={"a": 1, "b": 2}), Event(extras={"b": 2, "a": 1}), Event(extras={"a": 2})),
+    "Pydantic 1": (OldQuery(), OldQuery(page=1), OldQuery(page=2)),
     "cached in a model": (Query(), titled(Query()), titled(Query(page=2))),
     "cached in a cycle": (Node("a"), titled(Node("a")), Node("b")),
     "in an object": (Box(Query()), Box(Query(page=1)), Box(Query(page=2))),
@@ -106,7 +127,7 @@ def one_numbered(argument):
 
 
 @pytest.mark.parametrize("case", TRIPLES)
-def test_delete_and_refresh_reach_equal_arguments(local, case):
+def test_delete_reaches_equal_arguments(local, case):
     first, second, unequal = TRIPLES[case]
     for shape, hash_key in itertools.product(SHAPES, (False, True)):
         spread = SHAPES[shape]
@@ -114,11 +135,10 @@ def test_delete_and_refresh_reach_equal_arguments(local, case):
         kept = function(*spread(unequal))
         for called, given in itertools.permutations([spread(first), spread(second)]):
             assert function.key(*called) != function.key(*given)
-            for invalidate in (function.delete, function.refresh):
-                before = function(*called)
-                assert function(*called) == before
-                assert invalidate(*given)
-                assert function(*called) != before
+            before = function(*called)
+            assert function(*called) == before
+            assert function.delete(*given)
+            assert function(*called) != before
         function.delete(*spread(first)), function.delete(*spread(second))
         assert not function.delete(*spread(second))
         assert function(*spread(unequal)) == kept
@@ -155,3 +175,39 @@ def test_delete_finds_a_sqlalchemy_row_after_a_commit_without_a_query(local):
         assert function.delete(user)
         assert (key in local, other_key in local, queries) == (False, True, [])
     engine.dispose()
+
+
+@pytest.mark.parametrize("kind", [User, Team])
+def test_an_expired_row_gets_no_old_result_and_delete_reads_no_attribute(local, kind):
+    engine, name = create_engine("sqlite://"), local.memoize(lambda row: row.name)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as session:
+        session.add(row := kind(id=1))
+        for row.name in "abab":
+            expected = row.name
+            session.commit()
+            assert name(row) == expected
+        key = name.key(row)
+        name(row)
+        session.commit()
+    assert name.delete(row) and key not in local
+    name(kind(id=1, name="c"))
+    name(unsaved := kind(id=None, name="d"))
+    assert name.delete(kind(id=1)) and not name.delete(kind(id=None)) and name.key(unsaved) in local
+    engine.dispose()
+
+
+DIVISORS = []
+
+
+def divided(status):
+    return 1 / DIVISORS.pop()
+
+
+def test_a_failed_refresh_leaves_the_result(local):
+    function = local.memoize(divided)
+    DIVISORS[:] = [0, 1]
+    assert function(Status.NEW) == 1
+    with pytest.raises(ZeroDivisionError):
+        function.refresh(Status.NEW)
+    assert function(Status.NEW) == 1
