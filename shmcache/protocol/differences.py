@@ -317,7 +317,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "has the writes. A replica that forwards writes forwards WAIT, too. Any other replica counts its own "
         "replicas, and refuses WAIT on a connection that has sent a write. WAIT fails with OUTCOMEUNKNOWN "
         "if the instance has begun a full or partial sync since the connection's last write. "
-        "Scripts cannot call it.",
+        "Scripts cannot call it. In the Python client and the command line, the client's timeout ends it.",
     ),
     (
         "WAITAOF",

@@ -122,6 +122,8 @@ def test_wait_blocks_until_the_first_replica_starts_the_relay_and_has_the_writes
     with running_instance(workers=2) as one, shmcache.connect(getattr(one, way), timeout=60) as client:
         client.mset({f"k{n}": n for n in range(1000)})
         assert_duration(lambda: client.wait(1, 200), at_least_s=0.15, below_s=3)
+        with pytest.raises(shmcache.errors.CommandFailed, match="negative"):
+            client.wait(1, -1)
         with ThreadPoolExecutor(1) as pool:
             waiting = pool.submit(client.wait, 1, 0)
             with running_instance(replica_of=one.tcp) as two, shmcache.connect(two.url) as reader:

@@ -191,6 +191,8 @@ class _Wait(CommandPlanner):
             replicas, timeout_ms = (int(part) for part in args[1:])
         except ValueError:
             raise CommandFailed("ERR", "WAIT takes a number of replicas and a timeout in ms") from None
+        if timeout_ms < 0:
+            raise CommandFailed("ERR", "timeout is negative")
         left_ms = max(1, int((self.deadline.at - time.monotonic()) * 1000) - WAIT_MARGIN_MS)
         # 0 means no limit but the call's own.
         timeout_ms = min(timeout_ms or left_ms, left_ms)
