@@ -126,8 +126,8 @@ class Rules:
     """The one of `tags` that all results of a memoized function share."""
     may_store: Callable[[bool], bool] | None = None
     """Called after a load, with whether it ran in the background. False: the value is not stored."""
-    refreshes_inline: bool = False
-    """The load uses objects that end with the call, so the caller itself refreshes a stale value."""
+    for_background: Callable[[], Callable[[], Any] | None] | None = None
+    """Gives a load that may outlast the call. If it gives None, the caller itself refreshes a stale value."""
     ttl_of: Callable[[Any], int | None] | None = None
     """Gives each value its TTL in milliseconds. `ttl_ms` is then 0."""
     times_out: bool = True

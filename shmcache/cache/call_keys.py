@@ -30,7 +30,7 @@ from ..limits import FINGERPRINT_CACHE_ENTRIES
 from .encoding import packing
 from .fingerprints.bytecode import digest, facts_of
 from .fingerprints.contents import Describer, is_native, namespace_of
-from .fingerprints.django_state import MODELS_MODULE, is_lazy_model, split_model
+from .fingerprints.django_state import MODELS_MODULE, is_lazy_model, is_lazy_text, split_model
 from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
@@ -83,6 +83,16 @@ class _Class(NamedTuple):
     """Of SQLAlchemy. Reading an attribute may run a query, so only its pickle is used."""
 
 
+def _generated_fields(kind: type) -> str:
+    """A class from `make_dataclass` or Pydantic's `create_model` has no code that shows its fields."""
+    if dataclasses.is_dataclass(kind):
+        fields = dataclasses.fields(kind)
+        return digest(
+            repr([(one.name, one.type, is_plain_data(one.default) and one.default) for one in fields])
+        )
+    return digest(repr(fields)) if (fields := vars(kind).get("__pydantic_fields__")) else ""
+
+
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
 def _class(kind: type, package: str) -> _Class:
     bases = kind.__mro__[:-1]
@@ -99,6 +109,8 @@ def _class(kind: type, package: str) -> _Class:
     )
     is_own = is_application(namespace_of(kind), package) or "<locals>" in kind.__qualname__
     code = definition_digest(kind, None, package) if is_own else ""
+    if getattr(sys.modules.get(kind.__module__), kind.__name__, None) is not kind:
+        code += _generated_fields(kind)
     is_enum, stand_in = issubclass(kind, Enum), stand_in_for(kind, has_only_attributes=has_only_attributes)
     fields = None if (is_row := is_sqlalchemy_row(kind)) else fields
     return _Class(_module(kind), is_enum, code, fields, has_only_attributes, pickle_omits, stand_in, is_row)
@@ -132,6 +144,8 @@ class _KeyPickler(pickle.Pickler):
         if known.is_row and is_expired(value):
             # The values that the call will see are unknown, so no stored result may match.
             self.details.append(os.urandom(8).hex())
+        elif is_lazy_text(kind):
+            self.details.append(digest(str(value)))
         elif kind is object or known.pickle_omits or (callable(value) and hasattr(value, "__wrapped__")):
             self.details.append(speller.described(value))
         return None
@@ -174,6 +188,7 @@ class Speller:
         known = _class(kind, self.package)
         if known.stand_in and self._lazy:
             self._lazy.has_stand_ins = True
+            self._lazy.has_rows |= known.is_row
         return known
 
     def arguments(self, arguments: Arguments, details: Details) -> str:

@@ -42,9 +42,9 @@ def _abbreviates(kind: type) -> bool:
     has_fields = dataclasses.is_dataclass(kind) or hasattr(kind, "__attrs_attrs__")
     is_record = (has_fields and printer is object) or str(printer.__module__).startswith("pydantic.main")
     is_array = hasattr(kind, "__array__") or hasattr(kind, "__arrow_c_stream__")
-    # The text of Django's related manager lacks the row that it belongs to.
-    is_manager = printer.__module__ == "django.db.models.manager"
-    return is_record or is_array or is_manager or kind in _CONTAINERS
+    # The text of Django's related manager lacks its row, and that of a SQLAlchemy statement its values.
+    is_query = str(printer.__module__).startswith(("django.db.models.manager", "sqlalchemy.sql."))
+    return is_record or is_array or is_query or kind in _CONTAINERS
 
 
 def _extended(mask: int, text: str, fingerprint: bytes) -> bytes:

@@ -29,6 +29,7 @@ from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
 from .fingerprints.isolation import Doubles, private_key, shared_key
 from .fingerprints.tracking import Identity, Locator, Tracker
+from .loading.background_calls import BackgroundCall
 from .loading.handover import Handover
 from .loading.lazy_arguments import LazyArguments
 from .loading.loads import compute, recompute
@@ -271,8 +272,14 @@ class Memo:
         if self._tracker.needs_new_locator():
             (key, fingerprint), fetched = self._locate_first(*args, **kwargs), UNSURE
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
-        if rules.stale_ms and self._plan.signature.borrows(args, kwargs):
-            rules = replace(rules, refreshes_inline=True)
+        if rules.stale_ms:
+            location, signature = (key, fingerprint), self._plan.signature
+            call = BackgroundCall(
+                self._function, signature, self.locate, location, args, kwargs, self._lazy.has_rows
+            )
+            rules = replace(
+                rules, for_background=call.detach, may_store=partial(call.may_store, rules.may_store)
+            )
         # Other fingerprints are expected if values or models count, and no other function has a default key.
         warns = shared_key(key) == key and (
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)

@@ -176,6 +176,12 @@ assert label.key(other) in cache
 count = cache.memoize(key="count:{manager}")(lambda manager: manager.count())
 categories = created.category, Category.objects.create(name="empty")
 assert [count(category.product_set) for category in categories] == [2, 0]
+
+from django.utils import translation
+heading, monday = cache.memoize(lambda text: str(text)), translation.gettext_lazy("Monday")
+for language, expected in [("de", "Montag"), ("fr", "lundi")]:
+    with translation.override(language):
+        assert heading(monday) == expected
 """
 
 

@@ -4,6 +4,7 @@ import dataclasses
 import enum
 import itertools
 import threading
+import time
 from datetime import UTC, datetime
 from functools import cached_property
 
@@ -11,7 +12,7 @@ import numpy as np
 import pydantic
 import pydantic.v1
 import pytest
-from sqlalchemy import ForeignKey, create_engine, event, orm
+from sqlalchemy import ForeignKey, create_engine, event, orm, select
 
 NUMBERS = itertools.count()
 
@@ -211,3 +212,21 @@ def test_a_failed_refresh_leaves_the_result(local):
     with pytest.raises(ZeroDivisionError):
         function.refresh(Status.NEW)
     assert function(Status.NEW) == 1
+
+
+def test_a_row_is_refreshed_in_its_callers_thread(local):
+    thread = local.memoize(0.001, stale=60)(lambda rows: (threading.get_ident(), next(NUMBERS)))
+    first = thread([User(id=1)])
+    time.sleep(0.002)
+    second = thread([User(id=1)])
+    assert (first[0], first[1] + 1) == second
+
+
+def test_generated_classes_of_one_name_and_statements_of_one_text_stay_apart(local):
+    function, names = local.memoize(one_numbered), ("phone", "email")
+    models = [pydantic.create_model("Form", **{name: (str, "")}) for name in names]
+    classes = [dataclasses.make_dataclass("Form", [name]) for name in names]
+    for first, second in (models, classes, [kind(1) for kind in classes]):
+        assert function(first) != function(second)
+    run = local.memoize(key="run:{argument}")(one_numbered)
+    assert run(select(User).where(User.id == 1)) != run(select(User).where(User.id == 2))

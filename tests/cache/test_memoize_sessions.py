@@ -102,3 +102,40 @@ def test_plain_arguments_are_still_refreshed_in_the_background(local):
     assert load("old") == "old"
     time.sleep(0.002)
     assert load("new") == "old"
+
+
+class Query:
+    def __init__(self):
+        self.page = 1
+
+
+RESUME = threading.Semaphore(0)
+
+
+def late_page(query):
+    if threading.current_thread() is not threading.main_thread():
+        assert RESUME.acquire(timeout=30)
+    return query["page"] if type(query) is dict else query.page
+
+
+@pytest.mark.parametrize(
+    ("make", "key"),
+    [
+        (lambda: {"page": 1}, None),
+        (lambda: {"page": 1}, "{query[page]}"),
+        (Query, None),
+        (Query, "{query.page}"),
+    ],
+)
+def test_a_background_refresh_stores_nothing_for_changed_arguments(local, make, key):
+    page, query = local.memoize(0.001, stale=60, key=key)(late_page), make()
+    assert page(query) == 1
+    time.sleep(0.002)
+    assert page(query) == 1
+    (query if type(query) is dict else vars(query))["page"] = 2
+    RESUME.release()
+    # It waits for the refresh.
+    local.close()
+    RESUME.release()
+    assert page(make()) == 1
+    local.close()

@@ -58,6 +58,11 @@ def is_lazy_model(value: object) -> bool:
     return isinstance(value, getattr(sys.modules.get(MODELS_MODULE), "Model", ()))
 
 
+def is_lazy_text(kind: type) -> bool:
+    """As of `gettext_lazy`. Its pickle lacks the active language."""
+    return issubclass(kind, getattr(sys.modules.get("django.utils.functional"), "Promise", ()))
+
+
 def _as_fetched(value: Any) -> Any:
     """The first read of a file field replaces the file's name by an object. An upload stays as it is."""
     base = getattr(sys.modules.get("django.db.models.fields.files"), "FieldFile", ())

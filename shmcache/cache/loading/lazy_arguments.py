@@ -15,6 +15,8 @@ class LazyArguments:
         """Whether an argument of the function has ever been pickled, and has held a Django model."""
         self.has_stand_ins = False
         """Whether an argument has ever held an object whose equals can have other keys (`stand_ins.py`)."""
+        self.has_rows = False
+        """Whether an argument has ever held a SQLAlchemy row."""
         self.former_keys: dict[str, str] = {}
         """Only for deletions: a call with the changed arguments may have another result."""
 

@@ -95,9 +95,11 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         store.state.counts["misses"] -= 1
         key, name, rules = variant, store.state.name(variant), variant_rules(rules)
         (entry,) = await store.look([key], [store.state.fetcher(store.fingerprint)(key)])
+    if rules.for_background and entry.is_usable(rules.stale_ms):
+        if entry.is_usable() or (detached := rules.for_background()) is None:
+            return await _Call(store, hand_over, rules).refreshed(name, entry)
+        loader = _loader_of(store, detached)
     call = _Call(store, loader, rules)
-    if rules.refreshes_inline and entry.is_usable(rules.stale_ms):
-        return await _Call(store, hand_over, rules).refreshed(name, entry)
     usable = call.usable({name: entry})
     if not usable:
         _log.debug("shmcache: miss of %r: %s", key, "caching is disabled" if store.state.is_disabled else entry.miss_reason)

@@ -234,7 +234,14 @@ fn held_replies_are_due_when_enough_replicas_have_them_or_when_they_time_out() {
     // Nothing was ever written.
     store.push(held(4, 2, 10), 0, 0);
     assert_eq!(due(&mut store, &progress(&[], 0), 6), [(4, verdict(2, 2, true))]);
-    store.push(Held { body: Body::Verdict, ..held(5, 1, 10) }, 100, 0);
+    store.push(
+        Held {
+            body: Body::Verdict,
+            ..held(5, 1, 10)
+        },
+        100,
+        0,
+    );
     store.push(held(6, 1, 10), 100, 0);
     let without_relay = Progress {
         has_relay: false,
