@@ -89,6 +89,7 @@ nav:
       - internals/protocol.md
       - internals/client.md
       - internals/fingerprints.md
+      - internals/router.md
       - internals/gateway.md
       - internals/library.md
       - internals/starts.md

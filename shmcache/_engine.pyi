@@ -330,8 +330,6 @@ def slow_down(path: str | None) -> None:
 def use_portable_backing() -> None:
     """Treat regions as on macOS from now on. For tests, before the process makes its first region."""
 
-LOG_HEAD_STAMP_AT: Final[int]
-"""Offset in a log region of the largest stamp of its published records."""
 LEASE_UNTIL_AT: Final[int]
 SERVED_SERIAL_AT: Final[int]
 CUTOVER_AT: Final[int]
@@ -455,6 +453,17 @@ class Line:
     is_awaited: bool
     """An event loop waits for a reply on it, so `Dispatcher` must not read from it."""
 
+    @staticmethod
+    def of_dealer(address: int, owner: object, silence_s_max: float) -> Line:
+        """Over a DEALER, by pyzmq's `underlying`. It must stay open, and unused by other threads, until `part`.
+
+        `Dispatcher` leaves it to Python after `silence_s_max` without a reply. It needs `load_libzmq`.
+        """
+    @property
+    def owner(self) -> Any:
+        """As given to `of_dealer`. None for other lines, and after `part`."""
+    def part(self) -> float:
+        """Stop using the DEALER. Returns the seconds since its last reply."""
     def __init__(self, memory_fd: int, bell_fd: int, frame_bytes_max: int) -> None:
         """`bell_fd`: a connected socket; how long reading it waits is how long `wait` does. Both descriptors are copied. A payload over
         `frame_bytes_max` ends the line. Raises `EngineError`: that is no line of this layout.
@@ -513,6 +522,54 @@ class SocketGuard:
 
     is_whole: bool
     """Whether the number still stands for that socket."""
+
+def load_libzmq(module_path: str) -> bool:
+    """Resolve libzmq's functions through pyzmq's extension module. False if it does not export them."""
+
+def plan_refusal(
+    tag: int, epoch: int | None, table_code: int, *, is_forwarded: bool, is_direct: bool
+) -> tuple[str, str] | None:
+    """Code and message for a request whose plan tag does not fit the replica set's `epoch` or this slot table."""
+
+@final
+class Router:
+    """The router's native threads (docs/internals/router.md).
+
+    A message is `[client, hop ..., header, payload]`, and `client` ends with the number of its socket.
+    """
+
+    def __new__(cls, sockets: list[tuple[int, int]], shards: int, /, **limits: Any) -> Router:
+        """`sockets`: by number, each ROUTER's thread and pyzmq's `underlying`. Python leaves them alone until `stop`.
+
+        `limits`: the fields of `net::router::Limits`, with `unavailable_wait_ms`. It needs `load_libzmq`.
+        """
+    def fileno(self) -> int:
+        """Readable while there are events."""
+    def take_events(self) -> list[tuple[str, Any]]:
+        """Each is a kind and its subject, as in `net::router::Event`."""
+    def set_view(self, **view: Any) -> None:
+        """The fields of `net::router::View`, with the packed `slots`, and `cluster` as a tuple."""
+    def expire_view(self) -> None:
+        """The next request causes the event `stale`, and waits for `set_view`."""
+    def add_line(self, thread: int, shard: int, memory: int, bell: int, frame_bytes_max: int) -> None:
+        """It takes both descriptors."""
+    def drain_lines(self, shard: int) -> None:
+        """The worker gets no further requests, which wait for its successor."""
+    def end_lines(self, shard: int) -> None: ...
+    def resume(self, request: list[bytes], passes: bool) -> None:
+        """Once for each event `asked`. If the request does not pass, the caller answers or refuses it."""
+    def answer(self, reply: list[bytes]) -> None: ...
+    def refuse(self, request: list[bytes], code: str, text: str) -> None: ...
+    def finish(self, route: list[bytes], request_id: int, reply: list[bytes] | None) -> None:
+        """Once for each event `write`, with header and payload if the client gets a reply."""
+    def take_heard(self, socket: int) -> tuple[list[int], bool]:
+        """The connections by which messages have come since the last call, and whether another one waits."""
+    def counts(self) -> list[tuple[int, int, int, int, int]]:
+        """By thread: requests, replies, refusals, outstanding requests, and those that wait for a worker."""
+    def begin_close(self) -> None:
+        """From now on, new requests are kept for `stop`."""
+    def stop(self, messages_max: int) -> None:
+        """Refuse all that no worker has, including so many messages of each socket, and end the threads."""
 
 def open_lines() -> int:
     """The number of `Line` objects in this process. Each has one descriptor."""
@@ -1093,9 +1150,6 @@ class Reader:
     def command(self, *args: bytes | str | int | float) -> Any:
         """Run any command flagged `local` and return its result as `Owner.command` does. Several keys may lie in several shards where the table splits
         the command, else they must share a slot: `CommandError` (CROSSSLOT)."""
-    def answer_batch(self, header: bytes, payload: bytes, epoch: int, /) -> tuple[bytes, bytes] | None:
-        """The reply of a shard's worker to a batch that only reads (docs/internals/protocol.md), out of shared memory. None: the worker has to be asked, also for what is
-        wrong with it. Raises `Retired`."""
     is_full: bool
     """Whether all shards are over their memory limits, and have nothing to evict."""
     has_databases: bool

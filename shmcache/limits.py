@@ -192,6 +192,16 @@ ROUTER_TIDY_MS: Final = 5
 """The same of a busy one."""
 ROUTER_BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Payload that the router holds for one shard whose worker is down."""
+ROUTER_THREADS_MAX: Final = 64
+"""libzmq's I/O threads in the router. A socket's affinity has 64 bits."""
+ROUTER_IO_THREADS_PER_LOOP: Final = 4
+"""libzmq's I/O threads do about three quarters of a request's work, and the routing thread the rest."""
+ROUTER_UNREAD_BYTES: Final = 64 * 1024 * 1024
+"""While a client has not read this much of its large replies, the router defers its requests."""
+ROUTER_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
+"""Above this, the replies that workers still deliver for that client are dropped."""
+ROUTER_DEFERRED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Of one client's deferred requests, of which there are at most HIGH_WATER_MESSAGES. Further ones get LIMIT."""
 ROUTER_OBSERVERS_MAX: Final = 32
 """Calls `overview` and `clients` that wait for their answers."""
 ROUTER_CLIENTS_LISTED_MAX: Final = 10_000

@@ -12,6 +12,7 @@ from ..limits import (
     DEFAULT_POLICY,
     PEERS_MAX,
     REPLICAS_MAX,
+    ROUTER_THREADS_MAX,
     SCRIPT_TIME_MS,
     WORKER_TIMEOUT_MS_MIN,
     WORKER_TIMEOUT_S,
@@ -141,6 +142,14 @@ class NetworkConfig(Group):
         default=(),
         description="Addresses for Python clients of other hosts and for replicas, `tcp://HOST:PORT`; port 0 takes a free one. "
         "The first may have a range of six ports, such as `7400-7405`: clients connect to the first, and the relay, agent and hub take the others.",
+    )
+
+    router_threads: int = Field(
+        default=0,
+        ge=0,
+        le=ROUTER_THREADS_MAX,
+        description="I/O threads for these connections; 0: one for every two workers, and at most half the cores. "
+        "The router adds a routing thread for every four.",
     )
 
     @field_validator("listen")

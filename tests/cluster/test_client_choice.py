@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from shmcache._engine import plan_refusal
 from shmcache.client.requests.shards import command_steps
 from shmcache.client.requests.transactions import TransactionPlanner
 from shmcache.client.requests.watching import guarded_steps
@@ -12,7 +13,7 @@ from shmcache.client.routing.exchange import Deadline, Reply, Send, refusal_of
 from shmcache.client.routing.nodes import Nodes
 from shmcache.client.routing.routes import RouterRoute
 from shmcache.errors import OutcomeUnknown, ReadOnly, ResponseError
-from shmcache.protocol.wire import control, frames, plans
+from shmcache.protocol.wire import control, frames
 from shmcache.protocol.wire.codec import encode_results
 
 A, B, C = ADDRESSES = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3)]
@@ -150,8 +151,8 @@ def dying(result, shards=1):
     """A takes a request and falls silent. B takes over, and answers `result`."""
 
     def answer(address, header):
-        assert plans.is_of_epoch(header.epoch, 1 + (address == B))
-        assert not plans.is_of_epoch(header.epoch, 1 + (address == A))
+        assert not plan_refusal(header.epoch, 1 + (address == B), 0, is_forwarded=False, is_direct=True)
+        assert plan_refusal(header.epoch, 1 + (address == A), 0, is_forwarded=False, is_direct=True)
         return network.fail_over(shards) if address == A else result
 
     network = Network(answer)

@@ -1,6 +1,7 @@
 """What a replica's router does with writes when its primary changes or falls silent. No processes."""
 
 import socket
+import struct
 from types import SimpleNamespace
 
 import zmq
@@ -9,14 +10,13 @@ from shmcache.errors import OutcomeUnknown, StalePlan, Unavailable
 from shmcache.limits import FORWARD_DRAIN_MS_MAX
 from shmcache.protocol.connections.security import Security
 from shmcache.protocol.shm.cluster import Memory
-from shmcache.protocol.shm.directory import new_snapshot
 from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.wire import codec, envelopes, frames
 from shmcache.protocol.wire.plans import plan_tag
 from shmcache.server.common.network.connection import Network
 from shmcache.server.common.network.poller import Selector
 from shmcache.server.router.forwarder import Primary
-from shmcache.server.router.routing import Routing
+from shmcache.server.router.upstream import Upstream
 from shmcache.server.router.upstream_sockets import UpstreamSocket
 from tests.support.instance import wait_until
 
@@ -24,10 +24,7 @@ MS = 1000
 AHEAD_US = 1_000_000 * MS
 """How far the primary's clock is ahead."""
 A, B = (Primary(f"tcp://{name}:1", name.encode(), 1500 * MS) for name in "ab")
-SETTINGS = SimpleNamespace(
-    outstanding_per_client=9, outstanding_per_shard=99, unavailable_wait_ms=5000, public=str
-)
-CLUSTER = SimpleNamespace(memory=Memory, refuse_partial=lambda *_: None)
+CLUSTER = SimpleNamespace(memory=Memory)
 
 
 class FakeWire:
@@ -55,17 +52,13 @@ class Replica:
 
     def __init__(self, primary=A):
         self.now_us, self.applied, self.wires, self.replies = 1000 * MS, [0, 0], [], []
-        self.routing = Routing(
-            new_snapshot("x", 1, 1),
-            SETTINGS,
-            self.replies.append,
-            lambda _shard, _message: 0,
-            clock=lambda: self.now_us / 1e6,
-            cluster=CLUSTER if primary.term else None,
-            replication=self,
-            connect=self._connect,
-        )
+        self.outstanding, cluster = 0, CLUSTER if primary.term else None
+        self.upstream = Upstream(self._finish, self._connect, self, cluster, 5, lambda: self.now_us / 1e6)
         self.follow(primary)
+
+    def _finish(self, route, _request_id, reply):
+        self.outstanding -= 1
+        self.replies += [[*route, *reply]] if reply else []
 
     def _connect(self, _primary, take):
         self.wires.append(FakeWire(take))
@@ -79,14 +72,13 @@ class Replica:
 
     def follow(self, primary):
         self._primary = primary
-        self.routing.follow_primary()
+        self.upstream.follow_primary()
         self.run(20)
 
     def run(self, ms):
         for _ in range(ms // 10):
             self.now_us += 10 * MS
-            self.routing.tick_forwarder()
-            self.routing.expire()
+            self.upstream.tick()
             for wire in self.wires:
                 while wire.questions and not wire.is_frozen and not wire.is_closed:
                     route, header, _ = wire.questions.pop()
@@ -94,7 +86,8 @@ class Replica:
 
     def write(self, number, *, route=(b"client",), tag=0):
         header = frames.pack_header(frames.HOST_CLOCK, 0, tag, number, self.now_us + 30_000 * MS)
-        self.routing.request([*route, header, codec.encode_commands([("INCR", "n")])])
+        self.outstanding += 1
+        self.upstream.write([*route, header, codec.encode_commands([("INCR", "n")])])
 
     def outcomes(self):
         """By request id: "OK", or the type of the error."""
@@ -120,7 +113,7 @@ def test_a_reply_waits_until_every_log_of_the_primary_is_applied():
     replica.run(10)
     ((_, header, _),) = replica.replies
     assert (header[1], frames.stamp_of(header)) == (frames.FORWARDED, 0)
-    assert (len(wire.writes), replica.routing.outstanding) == (1, 0)
+    assert (len(wire.writes), replica.outstanding) == (1, 0)
 
 
 def test_an_executed_write_is_answered_before_its_deadline_even_if_it_never_arrives():
@@ -147,18 +140,16 @@ def test_a_failover_from_a_frozen_primary_sends_nothing_twice():
     replica.run(1000)
     replica.write(2)
     replica.write(3, tag=plan_tag(2, forwarded=True))
-    for number in (1, 2):
-        replica.write(number)
     assert (len(old.writes), replica.replies) == (1, [])
     replica.primary_table = SlotTable(3)
     replica.follow(B)
     new = replica.wires[1]
     assert old.is_closed
     assert [frames.request_id_of(message[-2]) for message in new.writes] == [2]
-    assert envelopes.read_request(new.writes[0][-3])[1] == B.term
+    assert new.writes[0][-3].endswith(B.term)
     new.answer()
     assert replica.outcomes() == {1: OutcomeUnknown, 2: "OK", 3: StalePlan}
-    assert replica.routing.outstanding == 0
+    assert replica.outstanding == 0
 
 
 def test_a_former_primary_that_lives_still_answers():
@@ -181,7 +172,7 @@ def test_without_a_failover_a_write_is_given_up_only_when_the_primary_would_refu
     wire.is_frozen = True
     replica.run(300)
     replica.write(1)
-    arrive_by_us = envelopes.read_request(wire.writes[0][-3])[0] - AHEAD_US
+    arrive_by_us = struct.unpack_from("<Q", wire.writes[0][-3], len(envelopes.MARK))[0] - AHEAD_US
     replica.run((arrive_by_us - replica.now_us) // MS)
     assert not replica.replies
     replica.run(10)
@@ -195,7 +186,7 @@ def test_a_broken_connection_ends_its_requests_at_once():
         replica.write(1)
         replica.wires[0].is_broken = True
         replica.run(10)
-        assert (replica.outcomes(), replica.routing.outstanding) == (expected, 0)
+        assert (replica.outcomes(), replica.outstanding) == (expected, 0)
 
 
 def test_without_a_primary_writes_are_unavailable():
@@ -205,11 +196,8 @@ def test_without_a_primary_writes_are_unavailable():
     assert (replica.outcomes(), replica.wires) == ({1: Unavailable}, [])
 
 
-def test_a_replica_passes_on_writes_from_outside_of_its_cluster_only():
+def test_a_replica_passes_on_writes_from_outside_of_its_cluster():
     replica = Replica()
-    replica.write(1, route=(b"node", b"client", envelopes.for_request(1 << 62, A.term)))
-    assert (replica.outcomes(), replica.wires[0].writes) == ({1: Unavailable}, [])
-    replica.replies.clear()
     replica.applied = [5, 7]
     for client in (b"one", b"two"):
         replica.write(2, route=(b"outsider", client, envelopes.MARK))
@@ -218,29 +206,6 @@ def test_a_replica_passes_on_writes_from_outside_of_its_cluster_only():
     assert [reply[1:3] for reply in replica.replies] == [
         [client, envelopes.for_reply([5, 7])] for client in (b"one", b"two")
     ]
-
-
-def test_the_primary_answers_for_a_worker_that_exits():
-    replies, positions = [], iter((10, 20))
-    routing = Routing(
-        new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: next(positions), cluster=CLUSTER
-    )
-    routing.flush(0)
-    for number in (1, 2):
-        routing.request([b"node", b"client", envelopes.MARK, frames.pack_header(request_id=number), b"\x90"])
-    routing.lost(0, taken=10)
-    errors = {frames.request_id_of(reply[-2]): type(codec.decode_error(reply[-1])) for reply in replies}
-    assert (len(replies), errors, routing.outstanding) == (2, {1: OutcomeUnknown, 2: Unavailable}, 0)
-
-
-def test_the_limit_for_one_client_does_not_apply_to_a_whole_node():
-    replies = []
-    routing = Routing(new_snapshot("x", 1, 1), SETTINGS, replies.append, lambda *_: 1, cluster=CLUSTER)
-    for number in range(10):
-        header = frames.pack_header(request_id=number)
-        routing.request([b"node", b"client", envelopes.MARK, header, b"\x90"])
-        routing.request([b"client", header, b"\x90"])
-    assert [reply[0] for reply in replies] == [b"client"]
 
 
 def test_a_new_connection_resolves_the_name_again(monkeypatch):

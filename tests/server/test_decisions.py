@@ -1,21 +1,17 @@
-"""The server's decisions, without processes: routing, restarts, take-over, limits of paths and space."""
+"""The server's decisions, without processes: restarts, take-over, limits of paths and space."""
 
-from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from shmcache import _engine, config, limits
 from shmcache.errors import ConfigError, NoSpace
-from shmcache.protocol.shm.directory import SHARDS_MAX, DirectorySnapshot, even_slots, new_snapshot
+from shmcache.protocol.shm.directory import SHARDS_MAX, even_slots
 from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.shm.slots import slot_bitmap, slot_ranges
-from shmcache.protocol.wire import codec, frames
 from shmcache.server.common import paths
-from shmcache.server.router.routing import Routing
 from shmcache.server.supervisor import regions
-from shmcache.server.supervisor.plan import make_plan, router_settings
+from shmcache.server.supervisor.plan import make_plan
 from shmcache.server.supervisor.regions import Leftover
 from shmcache.server.supervisor.restarting import restarts
 
@@ -107,186 +103,3 @@ def test_socket_paths_are_bounded_and_folders_private(tmp_path: Path) -> None:
         paths.prepare_runtime_dir(link, -1)
     assert paths.runtime_dir("", {"SHMCACHE_RUNTIME_DIR": "/a"}) == Path("/a")
     assert paths.runtime_dir("", {"XDG_RUNTIME_DIR": "/b"}) == Path("/b/shmcache")
-
-
-class Bench:
-    """A `Routing` with recorded output and a hand-driven clock."""
-
-    def __init__(self, shards: int = 2, **changes: Any) -> None:
-        self.now = 0.0
-        self.replies: list[list[bytes]] = []
-        self.forwarded: list[tuple[int, list[bytes]]] = []
-        self.readable: dict[bytes, bytes] = {}
-        self.room = True
-        self.snapshot = new_snapshot("x", shards, 1)
-        options = config.load({"outstanding_per_client": "3", "outstanding_per_shard": "5", "unavailable_wait": "1000"}, environ={})
-        settings = router_settings(options, make_plan(options, {0}, Path("/tmp/x"), -1, 1))
-        self.routing = Routing(
-            self.snapshot, replace(settings, **changes), self.replies.append, self._forward, self._read, clock=lambda: self.now
-        )
-
-    def _forward(self, shard: int, message: list[bytes]) -> int:
-        if not self.room:
-            return 0
-        self.forwarded.append((shard, message))
-        return len(self.forwarded)
-
-    def _read(self, header: bytes, payload: bytes) -> tuple[bytes, bytes] | None:
-        return (header, self.readable[payload]) if payload in self.readable else None
-
-    def serve(self, generation: int, state: str = "serving") -> None:
-        from dataclasses import replace
-
-        records = tuple(
-            replace(record, state=state, generation=generation, endpoints=("ipc:///x",))  # type: ignore[arg-type]
-            for record in self.snapshot.shards
-        )
-        self.snapshot: DirectorySnapshot = replace(self.snapshot, shards=records)
-        for shard, endpoint in self.routing.update(self.snapshot):
-            if endpoint:
-                self.routing.flush(shard)
-
-    def request(self, request_id: int, client: bytes = b"c", slot: int = 0) -> None:
-        self.routing.request([client, frames.pack_header(slot=slot, request_id=request_id), b"\x90"])
-
-    def answer(self, place: int) -> None:
-        """The worker's answer to what was forwarded at that place."""
-        shard, (header, _) = self.forwarded[place]
-        self.routing.answered(shard, header, b"\x90")
-
-    def errors(self) -> list[str]:
-        return [type(codec.decode_error(reply[-1])).__name__ for reply in self.replies]
-
-
-def test_requests_go_to_the_shard_of_their_slot() -> None:
-    """The slot in the header decides, nothing else."""
-    bench = Bench()
-    bench.serve(1)
-    bench.request(1, slot=0)
-    bench.request(2, slot=16383)
-    assert [shard for shard, _ in bench.forwarded] == [0, 1]
-    bench.answer(0)
-    assert bench.routing.outstanding == 1
-    assert bench.replies[0][0] == b"c"
-    assert frames.request_id_of(bench.replies[0][1]) == 1
-
-
-def test_numbers_of_different_clients_do_not_meet() -> None:
-    """Each reply goes back to its own client, under the number that it gave."""
-    bench = Bench()
-    bench.serve(1)
-    bench.request(7, b"one")
-    bench.request(7, b"other")
-    bench.answer(1)
-    bench.answer(0)
-    assert [(reply[0], frames.request_id_of(reply[1])) for reply in bench.replies] == [(b"other", 7), (b"one", 7)]
-    assert bench.routing.outstanding == 0
-
-
-def test_a_read_takes_no_worker_unless_the_client_waits_for_something() -> None:
-    """It must not overtake the same client's write."""
-    bench = Bench()
-    bench.serve(1)
-    bench.readable[b"read"] = b"found"
-    read = frames.pack_header(frames.READ_ONLY, request_id=3)
-    bench.routing.request([b"c", read, b"read"])
-    assert bench.replies == [[b"c", read, b"found"]]
-    assert not bench.forwarded
-    bench.request(4)
-    bench.routing.request([b"c", read, b"read"])
-    assert len(bench.forwarded) == 2
-    bench.routing.request([b"other", read, b"read"])
-    assert bench.replies[1:] == [[b"other", read, b"found"]]
-    bench.answer(0)
-    bench.answer(1)
-    bench.routing.request([b"c", read, b"read"])
-    assert len(bench.forwarded) == 2
-
-
-def test_what_a_worker_never_took_is_refused_when_it_ends() -> None:
-    """Of the rest nobody knows whether it was executed: the client decides."""
-    bench = Bench()
-    bench.serve(1)
-    for request_id in (1, 2, 3):
-        bench.request(request_id)
-    bench.routing.lost(0, taken=1)
-    assert [frames.request_id_of(reply[1]) for reply in bench.replies] == [2, 3]
-    assert bench.errors() == ["Unavailable"] * 2
-    assert bench.routing.outstanding == 0
-    bench.request(4)
-    assert len(bench.forwarded) == 3
-    bench.routing.flush(0)
-    assert len(bench.forwarded) == 4
-
-
-def test_requests_for_a_shard_that_is_down_wait_for_its_worker() -> None:
-    """They are forwarded in order when it comes, or refused as not executed when it does not come in time."""
-    bench = Bench()
-    bench.request(1)
-    bench.request(2)
-    assert not bench.forwarded
-    assert not bench.replies
-    bench.serve(1)
-    assert [frames.request_id_of(message[-2]) & ~_engine.SENDER_BITS for _, message in bench.forwarded] == [1, 2]
-    bench.serve(1, "down")
-    assert bench.routing.outstanding == 0
-    bench.request(3)
-    bench.now = 0.9
-    bench.routing.expire()
-    assert not bench.replies
-    bench.now = 1.1
-    bench.routing.expire()
-    assert bench.errors() == ["Unavailable"]
-    assert bench.routing.outstanding == 0
-
-
-def test_outstanding_requests_are_bounded_per_client_and_per_shard() -> None:
-    """Over a limit is an error reply; an answer makes room again."""
-    bench = Bench()
-    bench.serve(1)
-    for request_id in range(4):
-        bench.request(request_id)
-    assert bench.errors() == ["LimitExceeded"]
-    assert len(bench.forwarded) == 3
-    for request_id in range(3):
-        bench.request(request_id, b"other")
-    assert bench.errors() == ["LimitExceeded"] * 2
-    assert len(bench.forwarded) == 5
-    bench.answer(0)
-    bench.request(9)
-    assert len(bench.forwarded) == 6
-
-
-def test_a_full_queue_to_a_worker_is_refused_not_waited_for() -> None:
-    """The router never blocks for one shard."""
-    bench = Bench()
-    bench.serve(1)
-    bench.room = False
-    bench.request(1)
-    assert bench.errors() == ["Unavailable"]
-    assert bench.routing.outstanding == 0
-
-
-def test_a_write_sent_again_is_not_forwarded_while_its_worker_has_it() -> None:
-    """The copy could wait for room, and then undo writes that followed the first reply."""
-    bench = Bench()
-    bench.serve(1)
-    bench.request(1)
-    bench.request(1)
-    assert len(bench.forwarded) == 1
-    bench.serve(2)
-    bench.request(1)
-    assert len(bench.forwarded) == 2
-
-
-def test_a_request_sent_again_counts_once() -> None:
-    """A client that repeats a request under its id does not use up its allowance."""
-    bench = Bench()
-    bench.serve(1)
-    for _ in range(10):
-        bench.routing.request([b"c", frames.pack_header(frames.READ_ONLY, request_id=1), b"read"])
-    assert bench.routing.outstanding == 1
-    for place in range(len(bench.forwarded)):
-        assert bench.routing.outstanding == 1
-        bench.answer(place)
-    assert bench.routing.outstanding == 0

@@ -170,7 +170,7 @@ class PubSubCore(Generic[Data]):
         # As in redis-py, `timeout=handler` subscribes to the channel "timeout".
         options: dict[str, Any] = {"replay": replay, "replay_seconds": replay_seconds, "timeout": timeout}
         if named := {name: value for name, value in options.items() if callable(value)}:
-            defaults = {name: None if name == "timeout" else 0 for name in named}
+            defaults: dict[str, Any] = {name: None if name == "timeout" else 0 for name in named}
             replay, replay_seconds, timeout = (options | defaults).values()
             handlers = handlers | named
         deadline = self._client._deadline(timeout)

@@ -13,7 +13,6 @@ from typing import Final
 
 MARK: Final = b"\0\xffSHMFWD"
 _DEADLINE: Final = struct.Struct("<Q")
-_TERM_AT: Final = len(MARK) + _DEADLINE.size
 
 
 def term_of(epoch: int, primary_id: str) -> bytes:
@@ -24,11 +23,6 @@ def term_of(epoch: int, primary_id: str) -> bytes:
 def for_request(arrive_by_us: int, term: bytes) -> bytes:
     """`arrive_by_us` is a time of the primary's monotonic clock."""
     return MARK + _DEADLINE.pack(arrive_by_us) + term
-
-
-def read_request(envelope: bytes) -> tuple[int, bytes]:
-    """Arrival deadline and term."""
-    return int.from_bytes(envelope[len(MARK) : _TERM_AT], "little"), envelope[_TERM_AT:]
 
 
 def for_reply(stamps: Sequence[int]) -> bytes:

@@ -1,7 +1,8 @@
 """Plan tags: a request says which slot map its client used to split the work.
 
 A command over all shards that was split for two shards misses one of three, without any error. So the
-router compares the tag with the map that is valid now, and refuses a stale request with `REPLAN`.
+router compares the tag with the map that is valid now, and refuses a stale request with `REPLAN`
+(engine/net/src/router/checks.rs).
 
 The tag takes the place of the epoch in the request's header, which no release checks:
 
@@ -19,11 +20,6 @@ _MARK: Final = 0xFF << 24
 _FORWARDED: Final = 1 << 16
 _EPOCH_AT: Final = 17
 _EPOCHS: Final = 127
-_EPOCH: Final = _EPOCHS << _EPOCH_AT
-_SHARDS: Final = _FORWARDED - 1
-MARK_AT: Final = slice(7, 8)
-MARK_BYTE: Final = b"\xff"
-"""A packed header with a tag has this byte at `MARK_AT`."""
 
 
 def plan_tag(shards: int, *, forwarded: bool) -> int:
@@ -39,19 +35,3 @@ def with_epoch(tag: int, epoch: int) -> int:
 def is_tag(epoch: int) -> bool:
     """Whether a header has a tag in place of its epoch."""
     return epoch & _MARK == _MARK
-
-
-def is_of_epoch(tag: int, epoch: int) -> bool:
-    """True also for a tag without an epoch."""
-    return tag & _EPOCH in (0, with_epoch(0, epoch) & _EPOCH)
-
-
-def is_current(tag: int, shards: int, *, forwarded: bool, is_direct: bool) -> bool:
-    """Whether a request may be executed by `shards` shards, here or, if `forwarded`, at the primary.
-
-    With 0 shards the primary is not known yet, and its own router decides. A request that is not direct
-    was forwarded by a replica, which has checked the role.
-    """
-    if not shards or (tag & _EPOCH and not tag & _SHARDS):
-        return True
-    return tag & ~_EPOCH == plan_tag(shards, forwarded=forwarded) if is_direct else tag & _SHARDS == shards

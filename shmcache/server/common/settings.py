@@ -137,6 +137,8 @@ class RouterSettings(Settings):
     unavailable_wait_ms: int
     security: dict[str, str]
     in_cluster: bool = False
+    io_threads: int = 1
+    """Of libzmq."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

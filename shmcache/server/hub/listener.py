@@ -12,7 +12,7 @@ import zmq
 from ...limits import CHANNEL_MESSAGE_BYTES_MAX, CHANNEL_NAME_BYTES_MAX, CHANNEL_RECEIVE_MESSAGES
 from ...protocol.connections.security import Security
 from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
-from ..common.network.unfinished import Unfinished
+from ..common.network.unfinished import Unfinished, polling
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
 from .backlogs import Backlogs
@@ -46,8 +46,8 @@ class Side:
             keep_alive(socket)
         self.connections = ConnectionCounter(self.out)
         self.counters = (self.connections, ConnectionCounter(self.control))
-        self.requests = Unfinished(self.control, self.counters[1], FRAME_BYTES_MAX, log)
-        self.topics = Unfinished(self.out, self.connections, TOPIC_BYTES_MAX, log)
+        self.requests = Unfinished(polling(self.control), self.counters[1], FRAME_BYTES_MAX, log)
+        self.topics = Unfinished(polling(self.out), self.connections, TOPIC_BYTES_MAX, log)
         self.backlogs = Backlogs(settings.queue_messages, earlier_message_bytes(settings), log)
         self.source: set[int] = set()
         """The descriptor of the current message at `out`. Those about an ended connection have none."""

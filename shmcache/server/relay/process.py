@@ -72,7 +72,7 @@ from ..common.network.sockets import (
     listen,
     send_now,
 )
-from ..common.network.unfinished import Unfinished
+from ..common.network.unfinished import Unfinished, polling
 from ..common.paths import bell_path, ipc_endpoint, remove_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import RelaySettings
@@ -118,7 +118,7 @@ class RelayProcess:
         self._log_socket.affinity = LOG_AFFINITY
         self._log_socket.sndhwm = PUBLISH_QUEUE_FRAMES
         self._unfinished = [
-            Unfinished(socket, ConnectionCounter(socket), message_bytes, log)
+            Unfinished(polling(socket), ConnectionCounter(socket), message_bytes, log)
             for socket, message_bytes in ((self._peers, RELAY_CALL_BYTES_MAX), (self._log_socket, SUBSCRIPTION_BYTES_MAX))
         ]
         self._workers: dict[int, WorkerLine] = {}

@@ -1,82 +1,134 @@
-"""The router's sockets towards clients: a plain one, and one with CURVE for the addresses that need it.
+"""The router's ROUTER sockets: for each native thread a plain one and one with CURVE, as far as needed.
 
-CURVE is a property of a whole ZeroMQ socket, and unix sockets stay plain: so there are two as soon as one
-address is secured. Their client identities may be the same, hence each client's gets the front's mark.
+CURVE is a property of a whole ZeroMQ socket, and Unix sockets stay plain. The threads share each TCP port
+by SO_REUSEPORT, and the first thread also has the Unix socket.
 """
 
-from collections.abc import Callable
+import socket as sockets
+from collections.abc import Callable, Iterator
 from typing import Any
 
+import psutil
 import zmq
 
+from ...errors import ConfigError
+from ...limits import LISTEN_BACKLOG_CONNECTIONS, ROUTER_IO_THREADS_PER_LOOP
+from ...protocol.connections.host_addresses import host_and_port, host_of
 from ...protocol.connections.security import Security
-from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen, send_now
+from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
+from ..common.network.tcp import bound_socket
 from ..common.network.unfinished import Unfinished
 from ..common.paths import remove_socket
 from ..common.settings import RouterSettings
 
-Message = list[bytes]
-PLAIN, SECURED = b"p", b"s"
+TakeHeard = Callable[[int], tuple[list[int], bool]]
+"""`_engine.Router.take_heard`."""
+
+
+def _host_to_bind(endpoint: str) -> str:
+    """As in ZeroMQ, the host may be `*` or a network interface."""
+    host = host_of(endpoint)
+    if host == "*":
+        return "0.0.0.0"
+    addresses = psutil.net_if_addrs().get(host, ())
+    return next((one.address for one in addresses if one.family == sockets.AF_INET), host)
+
+
+def _listeners(endpoint: str, count: int) -> Iterator[sockets.socket]:
+    """Raises ConfigError."""
+    host, port = _host_to_bind(endpoint), int(endpoint.rpartition(":")[2].replace("*", "0"))
+    try:
+        # SO_REUSEPORT alone would let two instances of one user share a port, and their clients.
+        with bound_socket(host, port, shared=False) as sole:
+            port = sole.getsockname()[1]
+            for _ in range(count):
+                with bound_socket(host, port, shared=count > 1) as listener:
+                    listener.listen(LISTEN_BACKLOG_CONNECTIONS)
+                    listener.setblocking(False)
+                    yield listener
+    except OSError as error:
+        raise ConfigError(f"cannot listen at {endpoint}: {error.strerror or error}") from None
 
 
 class Front:
-    """One ROUTER socket."""
+    """One ROUTER socket. After `Fronts.hand_over`, only its native thread may use it."""
 
-    def __init__(self, context: "zmq.Context[zmq.Socket[bytes]]", message_bytes: int, mark: bytes, log: Any) -> None:
-        self.socket = context.socket(zmq.ROUTER)
-        self.mark = mark
-        limit_router(self.socket, message_bytes)
-        keep_alive(self.socket)
+    def __init__(
+        self, socket: "zmq.Socket[bytes]", thread: int, message_bytes: int, poll: Callable[[], bool], log: Any
+    ) -> None:
+        self.socket, self.thread = socket, thread
+        limit_router(socket, message_bytes)
+        keep_alive(socket)
         # A host that restarts its client within the same port must not be locked out by the dead
         # connection's identity.
-        self.socket.router_handover = 1
-        self.connections = ConnectionCounter(self.socket)
-        self.unfinished = Unfinished(self.socket, self.connections, message_bytes, log)
+        socket.router_handover = 1
+        self.connections = ConnectionCounter(socket, is_secured=socket.get(zmq.MECHANISM) == zmq.CURVE)
+        self.unfinished = Unfinished(poll, self.connections, message_bytes, log)
 
-    def bind(self, endpoint: str, gid: int) -> str:
-        """Listen; returns the endpoint with the port in force. Raises zmq.ZMQError."""
-        return listen(self.socket, endpoint, gid)
+    def adopt(self, listener: sockets.socket) -> str:
+        """Returns the endpoint with the port in force."""
+        endpoint = f"tcp://{host_and_port(*listener.getsockname()[:2])}"
+        self.socket.set(zmq.IPV6, int(listener.family == sockets.AF_INET6))
+        self.socket.set(zmq.USE_FD, listener.detach())
+        bound = listen(self.socket, endpoint, -1)
+        self.socket.set(zmq.USE_FD, -1)
+        return bound
 
 
 class Fronts:
-    """All of them, as one."""
+    """All of them, as one. A socket's number is its position."""
 
     def __init__(
-        self, context: "zmq.Context[zmq.Socket[bytes]]", settings: RouterSettings, security: Security, log: Any
+        self,
+        context: "zmq.Context[zmq.Socket[bytes]]",
+        settings: RouterSettings,
+        security: Security,
+        log: Any,
     ) -> None:
         self._context, self._settings, self._security, self._log = context, settings, security, log
-        self._fronts: dict[bytes, Front] = {}
+        self._fronts: dict[tuple[int, bool], Front] = {}
+        """By thread, and whether it has CURVE."""
+        self.take_heard: TakeHeard = lambda _number: ([], False)
+        has_tcp = any(endpoint.startswith("tcp://") for endpoint in settings.listen)
+        self._io_threads = settings.io_threads if has_tcp else 1
+        self.threads = -(-self._io_threads // ROUTER_IO_THREADS_PER_LOOP)
+        # This must precede the context's first socket.
+        context.set(zmq.IO_THREADS, self._io_threads)
 
     def bind(self) -> list[str]:
         """Listen; returns the endpoints with the ports in force. Raises zmq.ZMQError, ConfigError."""
-        return [
-            self._front(endpoint).bind(endpoint, self._settings.gid)
-            for endpoint in self._settings.listen
-        ]
+        return list(map(self._bind, self._settings.listen))
 
-    def _front(self, endpoint: str) -> Front:
-        mark = SECURED if self._security.needs_curve(endpoint) else PLAIN
-        front = self._fronts.get(mark)
-        if front is None:
-            front = self._fronts[mark] = Front(self._context, self._settings.message_bytes, mark, self._log)
-            self._security.server(front.socket, endpoint)
-        return front
+    def _bind(self, endpoint: str) -> str:
+        if not endpoint.startswith("tcp://"):
+            return listen(self._front(0, endpoint).socket, endpoint, self._settings.gid)
+        fronts = [self._front(thread, endpoint) for thread in range(self.threads)]
+        listeners = _listeners(endpoint, len(fronts))
+        bound = [front.adopt(listener) for front, listener in zip(fronts, listeners, strict=True)]
+        return bound[0]
 
-    def takers(self, take: Callable[[Message], None]) -> "dict[zmq.Socket[bytes], Callable[[Message], None]]":
-        """For each socket what is to be done with its messages, so that `take` gets them marked."""
+    def _front(self, thread: int, endpoint: str) -> Front:
+        key, number = (thread, self._security.needs_curve(endpoint)), len(self._fronts)
 
-        def marking(mark: bytes) -> Callable[[Message], None]:
-            def marked(message: Message) -> None:
-                message[0] += mark
-                take(message)
+        def poll() -> bool:
+            heard, has_message = self.take_heard(number)
+            self._fronts[key].unfinished.heard.update(heard)
+            return has_message
 
-            return marked
+        if key not in self._fronts:
+            socket = self._context.socket(zmq.ROUTER)
+            try:
+                self._security.server(socket, endpoint)
+            except ConfigError:
+                socket.close()
+                raise
+            socket.affinity = sum(1 << io for io in range(thread, self._io_threads, self.threads))
+            self._fronts[key] = Front(socket, thread, self._settings.message_bytes, poll, self._log)
+        return self._fronts[key]
 
-        return {front.socket: marking(mark) for mark, front in self._fronts.items()}
-
-    def heard(self) -> "dict[zmq.Socket[bytes], set[int]]":
-        """For each socket what is to know by which connections messages come."""
-        return {front.socket: front.unfinished.heard for front in self._fronts.values()}
+    def hand_over(self) -> list[tuple[int, int]]:
+        """Each socket's thread and address, for `_engine.Router`."""
+        return [(front.thread, front.socket.underlying) for front in self._fronts.values()]
 
     def bells(self) -> dict[int, Callable[[], None]]:
         """Descriptors that announce new and ended connections, and what to call then."""
@@ -86,12 +138,6 @@ class Fronts:
     def has_tcp_peers(self) -> bool:
         """They need `update` regularly: ZeroMQ does not report an unfinished message or handshake."""
         return any(front.connections.tcp_since for front in self._fronts.values())
-
-    def send(self, message: Message) -> None:
-        """Send a reply through the front that its request came by. Raises zmq.ZMQError."""
-        marked = message[0]
-        message[0] = marked[:-1]
-        send_now(self._fronts[marked[-1:]].socket, message)
 
     def update(self) -> None:
         """Take note of connections that came and went, and end those that only send."""
@@ -111,10 +157,11 @@ class Fronts:
 
     def tcp_since(self) -> dict[int, float]:
         """When each connection by tcp was accepted, by its descriptor."""
-        return {fd: since for front in self._fronts.values() for fd, since in front.connections.tcp_since.items()}
+        counters = (front.connections for front in self._fronts.values())
+        return {fd: since for counter in counters for fd, since in counter.tcp_since.items()}
 
     def close(self) -> None:
-        """Send what is on its way, bounded by a second, and stop listening."""
+        """Send what is on its way, bounded by a second, and stop listening. The threads have stopped."""
         for front in self._fronts.values():
             front.connections.close()
             front.socket.close(linger=1000)

@@ -2,11 +2,11 @@
 
 from typing import Any, Final
 
+from ..._engine import Pages
 from ...errors import ProtocolError
 from ...protocol.commands import TABLE
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us
 from ...protocol.wire import codec, envelopes, frames, plans
-from ...protocol.wire.clocks import now_us
 from ...protocol.wire.membership import name_of
 from .forwarder import Primary
 
@@ -81,6 +81,16 @@ class ClusterView:
     def orders_serial(self) -> int:
         return self._region.word(Word.ORDERS)
 
+    def guards(self) -> list[tuple[Pages, int, int]]:
+        return [self._region.guard(word, self._region.word(word)) for word in (Word.BODY, Word.ORDERS)]
+
+    def terms(self, *, is_replica: bool) -> tuple[Pages, int, bytes | None, bool]:
+        """The argument `cluster` of `_engine.Router.set_view`."""
+        memory = self.memory()
+        orders = memory.orders
+        term = envelopes.term_of(orders.epoch, memory.node.id) if orders.role == "primary" else None
+        return self.guards()[0][0], memory.state.epoch, term, is_replica
+
     def primary(self, upstream: str) -> Primary:
         """Where a replica sends writes: nowhere, until its relay follows the primary that the agent names."""
         memory = self.memory()
@@ -90,16 +100,6 @@ class ClusterView:
         return Primary(
             upstream, envelopes.term_of(orders.epoch, orders.primary), memory.state.failover_ms * 1000
         )
-
-    def refuse_forwarded(self, envelope: bytes) -> Refusal | None:
-        """A write from another node counts only at the primary and in the epoch that it was sent to."""
-        arrive_by_us, term = envelopes.read_request(envelope)
-        memory = self.memory()
-        if memory.orders.role != "primary" or term != envelopes.term_of(memory.orders.epoch, memory.node.id):
-            return "UNAVAILABLE", "the write was forwarded to a node that is not the primary; not executed"
-        if now_us() > arrive_by_us:
-            return "UNAVAILABLE", "the forwarded write reached the primary too late; not executed"
-        return None
 
     def refuse_partial(self, header: frames.Header, payload: bytes) -> Refusal | None:
         """An earlier release would take one set's keys for all. It sends an epoch, but no plan tag."""
@@ -132,6 +132,3 @@ class ClusterView:
                 f"this node's primary lease ended {age_ms} ms ago; max_staleness allows {allowed_ms} ms",
             )
         return None
-
-    def close(self) -> None:
-        self._region.close()

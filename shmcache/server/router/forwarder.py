@@ -150,16 +150,6 @@ class Forwarder:
     def is_holding(self) -> bool:
         return bool(self._held)
 
-    @property
-    def outstanding(self) -> int:
-        return len(self._held) + sum(len(one.pending) for one in (self._current, self._retired) if one)
-
-    def has(self, key: Key) -> bool:
-        """Whether this request is on its way, or its reply is held."""
-        return key in self._held_keys or any(
-            one and key in one.pending for one in (self._current, self._retired)
-        )
-
     def follow(self, primary: Primary | None) -> None:
         """Send later writes to another primary, or to none."""
         former, self._current, self.primary = self._current, None, primary

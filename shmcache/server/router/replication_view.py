@@ -1,9 +1,10 @@
 """What a router knows of its instance's replication: the role, and how far the logs have come."""
 
+import contextlib
 import time
 from collections.abc import Sequence
 
-from ..._engine import LOG_HEAD_STAMP_AT, EngineError, Pages
+from ..._engine import EngineError, Pages
 from ...errors import ShmcacheError
 from ...limits import REPLICATION_LOOK_S
 from ...protocol.shm.directory import DirectorySnapshot, Trait, traits_of
@@ -87,16 +88,16 @@ class ReplicationView:
             return False
         return all(region.stamp(shard) >= stamp for shard, stamp in enumerate(stamps))
 
-    def head_stamps(self) -> list[int]:
-        """Of a primary: the newest stamp in each log. Empty if the workers store none."""
+    def guards(self) -> list[tuple[Pages, int, int]]:
+        return [] if self._region is None else self._region.guards(Word.BODY, Word.IS_REPLICA)
+
+    def logs(self) -> list[Pages]:
+        """Of a primary. Empty while they cannot be mapped."""
         if self.is_replica:
             return []
-        try:
+        with contextlib.suppress(OSError, EngineError, ShmcacheError):
             self._logs = self._logs or [_mapped(record.log_name) for record in self._snapshot.shards]
-        except (OSError, EngineError, ShmcacheError):
-            return []
-        stamps = [log.load(LOG_HEAD_STAMP_AT) for log in self._logs]
-        return stamps if any(stamps) else []
+        return self._logs
 
 
 def _mapped(name: str) -> Pages:

@@ -1,135 +1,106 @@
-"""The router's lines to the workers: made, and made anew, without waiting for anybody."""
+"""Opens a line from each native thread to each worker that the directory names, without waiting for one."""
 
+import contextlib
 import time
-from collections.abc import Callable
 from functools import partial
+from itertools import product
 from typing import Any, Final
 
 from ... import _engine
-from ...limits import ROUTER_BACKLOG_BYTES_MAX, ROUTER_POLL_MS
+from ...limits import MESSAGE_BYTES_MAX, ROUTER_POLL_MS
+from ...protocol.shm.directory import DirectorySnapshot, ShardRecord
 from ...protocol.wire.lines import Opening
 from ..common.network.poller import Selector
 
 _OPEN_MS: Final = 5
 """How long a worker that is busy may keep this process."""
 
+Place = tuple[int, int]
+"""Thread and shard."""
+
 
 class WorkerLines:
-    """A line to the worker of each shard, as long as the directory names one."""
-
-    def __init__(
-        self, selector: Selector, reached: Callable[[int], None], answered: Callable[[int, bytes, bytes], None], lost: Callable[[int, int], None], log: Any
-    ) -> None:
-        """`reached`: the worker can be sent something. `answered`: shard, header, payload. `lost`: the line to a shard's worker has ended, which had taken all up to
-        that position; it is made anew.
-        """
-        self._selector, self._reached, self._answered, self._lost, self._log = selector, reached, answered, lost, log
-        self._endpoints: dict[int, tuple[str, int]] = {}
-        """Where the workers listen, and their pids."""
-        self._openings: dict[int, Opening] = {}
-        self._lines: dict[int, _engine.Line] = {}
-        self._owed: dict[int, int] = {}
-        """How many answers each line owes."""
-        self._asked: set[int] = set()
-        """Shards that were sent something since `look`."""
+    def __init__(self, native: _engine.Router, threads: int, selector: Selector, log: Any) -> None:
+        self._native, self._threads, self._selector, self._log = native, range(threads), selector, log
+        self._workers: dict[int, ShardRecord] = {}
+        """Those that serve, and those that still answer what they were sent."""
+        self._missing: set[Place] = set()
+        self._openings: dict[Place, Opening] = {}
         self._again_at = 0.0
 
-    def lead(self, shard: int, endpoint: str | None, pid: int = 0) -> None:
-        """The worker is there now, or nowhere."""
-        self._end(shard)
-        self._endpoints.pop(shard, None)
-        if endpoint is not None:
-            self._endpoints[shard] = endpoint, pid
-            self._open(shard)
+    def follow(self, snapshot: DirectorySnapshot) -> None:
+        """Take note of the workers that came, went, or take no further requests."""
+        for record in snapshot.shards:
+            known = self._workers.get(record.shard)
+            if known is not None and known.generation == record.generation:
+                if known.state == record.state:
+                    continue
+                if record.state == "draining":
+                    self._workers[record.shard] = record
+                    self._stop_opening(record.shard)
+                    self._native.drain_lines(record.shard)
+                    continue
+            if self._workers.pop(record.shard, None) is not None:
+                self._stop_opening(record.shard)
+                self._native.end_lines(record.shard)
+            if record.state == "serving":
+                self._workers[record.shard] = record
+                self._missing.update(product(self._threads, [record.shard]))
+                self._again_at = 0.0
+        self.retry()
+
+    def note_lost(self, place: Place) -> None:
+        """A line has ended. It is opened again while the directory names its worker."""
+        if (worker := self._workers.get(place[1])) is not None and worker.state == "serving":
+            self._missing.add(place)
+            self._again_at = time.monotonic() + ROUTER_POLL_MS / 1000
 
     @property
     def is_complete(self) -> bool:
-        """Whether every worker that the directory names has a line."""
-        return len(self._lines) == len(self._endpoints)
+        return not self._missing
 
     def retry(self) -> None:
         """Ask again for the lines that are missing; to be called often."""
-        if self.is_complete or time.monotonic() < self._again_at:
-            return
-        for shard in self._endpoints:
-            if shard not in self._lines and shard not in self._openings:
-                self._open(shard)
-
-    def _open(self, shard: int) -> None:
-        self._again_at = time.monotonic() + ROUTER_POLL_MS / 1000
-        endpoint, pid = self._endpoints[shard]
-        try:
-            opening = Opening(endpoint, waits=False, is_router=True, open_ms=_OPEN_MS)
-        except OSError as error:
-            self._log.debug("no shared-memory channel to a worker yet", shard=shard, reason=str(error))
-            return
-        if opening.pid != pid:
-            # Its successor, at the same path: the directory will tell.
-            return opening.close()
-        self._openings[shard] = opening
-        self._selector.add_bell(opening.fileno(), partial(self._opened, shard))
-
-    def _opened(self, shard: int) -> None:
-        opening = self._openings.pop(shard)
-        self._selector.remove_bell(opening.fileno())
-        try:
-            line = opening.line()
-        except (OSError, _engine.EngineError) as error:
-            self._log.debug("a worker refused a shared-memory channel", shard=shard, reason=str(error))
-            line = None
-        if line is None:
-            opening.close()
-            return
-        self._lines[shard], self._owed[shard] = line, 0
-        self._selector.add_bell(line.fileno(), partial(self.hear, shard))
-        self._reached(shard)
-        # Having looked once, it is rung for.
-        self._asked.add(shard)
-
-    def send(self, shard: int, message: list[bytes]) -> int:
-        """The position behind it; 0: it is not sent."""
-        line = self._lines.get(shard)
-        if line is None or line.sent - line.taken > ROUTER_BACKLOG_BYTES_MAX:
-            return 0
-        self._asked.add(shard)
-        try:
-            line.send(*message)
-        except _engine.LineGone:
-            return 0
-        self._owed[shard] += 1
-        return line.sent
-
-    def look(self) -> None:
-        """After something was sent: take the answers that come at once. The others are rung for."""
-        asked, self._asked = self._asked, set()
-        for shard in asked:
-            if shard in self._lines:
-                self._take(shard, self._lines[shard].linger)
-            self.hear(shard)
-
-    def hear(self, shard: int) -> None:
-        """Take what has come."""
-        if shard in self._lines:
-            self._take(shard, self._lines[shard].take, until_empty=True)
-
-    def _take(self, shard: int, take: Callable[[], tuple[bytes, bytes] | None], *, until_empty: bool = False) -> None:
-        try:
-            while (until_empty or self._owed[shard] > 0) and (found := take()) is not None:
-                self._owed[shard] -= 1
-                self._answered(shard, *found)
-        except _engine.LineGone:
-            taken = self._lines[shard].taken
-            self._end(shard)
+        if self._missing and time.monotonic() >= self._again_at:
             self._again_at = time.monotonic() + ROUTER_POLL_MS / 1000
-            self._lost(shard, taken)
+            for place in self._missing - self._openings.keys():
+                self._open(place)
 
-    def _end(self, shard: int) -> None:
-        if (opening := self._openings.pop(shard, None)) is not None:
-            self._selector.remove_bell(opening.fileno())
+    def _open(self, place: Place) -> None:
+        worker = self._workers[place[1]]
+        try:
+            opening = Opening(worker.endpoints[-1], waits=False, is_router=True, open_ms=_OPEN_MS)
+        except OSError as error:
+            self._log.debug("no shared-memory channel to a worker yet", shard=place[1], reason=str(error))
+            return
+        if opening.pid != worker.owner_pid:
+            # Its successor, at the same path: the directory will tell.
             opening.close()
-        if (line := self._lines.pop(shard, None)) is not None:
-            self._selector.remove_bell(line.fileno())
+            return
+        self._openings[place] = opening
+        self._selector.add_bell(opening.fileno(), partial(self._opened, place))
+
+    def _opened(self, place: Place) -> None:
+        with contextlib.closing(self._forget(place)) as opening:
+            try:
+                if (descriptors := opening.descriptors()) is not None:
+                    self._native.add_line(*place, *descriptors, MESSAGE_BYTES_MAX)
+                    self._missing.discard(place)
+            except (OSError, _engine.EngineError) as error:
+                self._log.debug("a worker refused a shared-memory channel", shard=place[1], reason=str(error))
+
+    def _forget(self, place: Place) -> Opening:
+        opening = self._openings.pop(place)
+        self._selector.remove_bell(opening.fileno())
+        return opening
+
+    def _stop_opening(self, shard: int) -> None:
+        for place in product(self._threads, [shard]):
+            self._missing.discard(place)
+            if place in self._openings:
+                self._forget(place).close()
 
     def close(self) -> None:
-        for shard in list(self._endpoints):
-            self.lead(shard, None)
+        for shard in self._workers:
+            self._stop_opening(shard)
+            self._native.end_lines(shard)

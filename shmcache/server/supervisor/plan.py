@@ -10,7 +10,7 @@ from ... import _engine
 from ...config import Config, format_size
 from ...config.resp_options import RespConfig
 from ...errors import ConfigError
-from ...limits import LINK_SILENCE_MS_MAX
+from ...limits import LINK_SILENCE_MS_MAX, ROUTER_THREADS_MAX
 from ...persistence.credentials import check_credentials
 from ...protocol.connections.curve import is_loopback
 from ...protocol.connections.security import Security, security_settings
@@ -50,6 +50,7 @@ class Plan:
     """Of each shard."""
     is_spread: bool = False
     """See `SlotTable`."""
+    usable_cores: int = 1
 
     @property
     def table(self) -> SlotTable:
@@ -91,6 +92,7 @@ def make_plan(
         epoch,
         tuple(free[:workers] if pinned else ()),
         log_bytes,
+        usable_cores=usable,
     )
 
 
@@ -154,6 +156,7 @@ def router_settings(config: Config, plan: Plan) -> RouterSettings:
         unavailable_wait_ms=config.limits.unavailable_wait,
         security=security_settings(config),
         in_cluster=bool(config.cluster.cluster),
+        io_threads=config.network.router_threads or max(1, min(plan.workers // 2, plan.usable_cores // 2, ROUTER_THREADS_MAX)),
     )
 
 

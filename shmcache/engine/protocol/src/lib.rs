@@ -26,6 +26,7 @@ pub mod rows;
 pub mod scores;
 pub mod sockets;
 pub mod table;
+pub mod zmq;
 
 pub use fail::{unserved, Fail, Reason, Refused, ASK_OWNER, DEMOTED, WIDER, WRONG_SET};
 pub use resolve::{resolve, unknown_command, Args};

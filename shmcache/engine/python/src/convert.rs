@@ -129,6 +129,12 @@ pub fn owned_fd(fd: i32) -> OwnedFd {
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
+/// A socket by pyzmq's `underlying`, which Python does not use or close until the engine has given it back.
+pub fn zmq_socket(address: usize) -> PyResult<protocol::zmq::Socket> {
+    // SAFETY: the caller's promise, which `_engine.pyi` states.
+    unsafe { protocol::zmq::Socket::at(address) }.ok_or_else(|| EngineError::new_err("libzmq is not loaded"))
+}
+
 /// A slot table, 16384 little-endian u16, that names shards below `shards` only.
 pub fn slot_table(bytes: &[u8], shards: usize) -> PyResult<Vec<u16>> {
     if bytes.len() != SLOT_COUNT * 2 {

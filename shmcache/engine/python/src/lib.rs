@@ -26,6 +26,8 @@ mod port;
 mod reading;
 mod regions;
 mod results;
+#[cfg(target_os = "linux")]
+mod router;
 mod rows;
 mod values;
 
@@ -180,6 +182,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     owning::suspended::register(module)?;
     reading::reader::register(module)?;
     results::register(module)?;
+    #[cfg(target_os = "linux")]
+    router::register(module)?;
     rows::register(module)?;
     keys::register(module)?;
     reading::curve::register(module)?;

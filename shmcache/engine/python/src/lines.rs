@@ -3,11 +3,11 @@
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
 use crate::acks::{checked_shard, PyAcks};
-use crate::convert::{borrow_fd, owned_fd};
+use crate::convert::{borrow_fd, owned_fd, zmq_socket};
 use crate::errors::{EngineError, LineGone};
 use crate::owning::owner::{damaged, PyOwner};
 use crate::owning::suspended::PySuspended;
-use protocol::lines::{self, Bell, Gone, Header, Line, Link, Wire};
+use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, Wire};
 #[cfg(target_os = "linux")]
 use protocol::sockets::{watch, Events, ENDED};
 use pyo3::prelude::*;
@@ -52,6 +52,11 @@ fn format_line(memory_fd: i32) -> PyResult<()> {
     lines::format(borrow_fd(memory_fd)?).map_err(io)
 }
 
+#[pyfunction]
+fn load_libzmq(module_path: &str) -> bool {
+    protocol::zmq::load(module_path)
+}
+
 /// The `Line` objects of this process. Each has one descriptor.
 static OPEN_LINES: AtomicUsize = AtomicUsize::new(0);
 
@@ -67,6 +72,9 @@ pub struct PyLine {
     /// An event loop waits for a reply on this line, so `Dispatcher` must not read from it.
     #[pyo3(get, set)]
     pub is_awaited: bool,
+    /// What keeps a dealer's socket open. It is dropped after `line`.
+    #[pyo3(get)]
+    owner: Option<Py<PyAny>>,
 }
 
 impl Drop for PyLine {
@@ -78,7 +86,7 @@ impl Drop for PyLine {
 impl PyLine {
     fn of(line: Link) -> PyLine {
         OPEN_LINES.fetch_add(1, Relaxed);
-        PyLine { line, is_awaited: false }
+        PyLine { line, is_awaited: false, owner: None }
     }
 
     fn found<'py>(&mut self, py: Python<'py>, place: Option<Range<usize>>) -> Option<Frame<'py>> {
@@ -104,8 +112,22 @@ impl PyLine {
         Ok(PyLine::of(Link::Wire(Wire::new(connection, frame_bytes_max, came))))
     }
 
+    #[staticmethod]
+    fn of_dealer(address: usize, owner: Py<PyAny>, silence_s_max: f64) -> PyResult<PyLine> {
+        let mut line = PyLine::of(Link::Dealer(Dealer::new(zmq_socket(address)?, (silence_s_max * 1e6) as u64)));
+        line.owner = Some(owner);
+        Ok(line)
+    }
+
+    fn part(&mut self) -> f64 {
+        let Link::Dealer(dealer) = &mut self.line else { return 0.0 };
+        let silence_us = dealer.part();
+        self.owner = None;
+        silence_us as f64 / 1e6
+    }
+
     fn fileno(&self) -> i32 {
-        self.line.bell().as_raw_fd()
+        self.line.fd()
     }
 
     #[getter]
@@ -494,10 +516,10 @@ impl PyLines {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(format_line, module)?)?;
+    module.add_function(wrap_pyfunction!(load_libzmq, module)?)?;
     module.add_function(wrap_pyfunction!(open_lines, module)?)?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
-    module.add("LOG_HEAD_STAMP_AT", shm::layout::log::HEAD_STAMP)?;
     module.add("LEASE_UNTIL_AT", shm::served::LEASE_UNTIL_AT)?;
     module.add("LEASE_EPOCH_AT", shm::served::LEASE_EPOCH_AT)?;
     module.add("SERVED_SERIAL_AT", shm::served::SERVED_SERIAL_AT)?;

@@ -197,12 +197,13 @@ impl PyPort {
     }
 
     fn fileno(&self) -> i32 {
-        self.shared.told.as_raw_fd()
+        self.shared.events.as_raw_fd()
     }
 
     fn take_events(&self, py: Python) -> PyResult<Vec<Py<PyAny>>> {
         self.shared
-            .take_events()
+            .events
+            .take()
             .into_iter()
             .map(|event| event_row(py, event))
             .collect()

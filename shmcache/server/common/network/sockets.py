@@ -131,8 +131,9 @@ class ConnectionCounter:
     # The first two carry the descriptor, which tells the peers apart; EVENT_HANDSHAKE_SUCCEEDED carries none.
     _EVENTS: Final = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | _FAILURES | _UNACCEPTED
 
-    def __init__(self, socket: "zmq.Socket[bytes]") -> None:
-        self._socket = socket
+    def __init__(self, socket: "zmq.Socket[bytes]", *, is_secured: bool | None = None) -> None:
+        """With `is_secured`, `update` does not touch the socket, which another thread may then use."""
+        self._socket, self._is_secured = socket, is_secured
         # Without a filter of its own the PAIR socket keeps its context from ending: `close` must end it too.
         self._monitor = socket.get_monitor_socket(self._EVENTS)
         self._peers: set[int] = set()
@@ -166,7 +167,9 @@ class ConnectionCounter:
                     self._peers.add(event["value"])
                     if event["endpoint"].startswith(b"tcp:"):
                         self.tcp_since[event["value"]] = time.monotonic()
-                    if self._socket.get(zmq.MECHANISM) == zmq.CURVE:
+                    if self._is_secured is None:
+                        self._is_secured = self._socket.get(zmq.MECHANISM) == zmq.CURVE
+                    if self._is_secured:
                         self._handshakes.began(event["value"])
                 elif event["event"] & self._UNACCEPTED:
                     say_unaccepted(os.strerror(event["value"]))

@@ -30,8 +30,9 @@ _PAGE_BYTES: Final = resource.getpagesize()
 class Unfinished:
     """Of one listening socket. `heard` gets the descriptor of each message's connection (`selecting.receive`)."""
 
-    def __init__(self, listener: "zmq.Socket[bytes]", connections: ConnectionCounter, message_bytes: int, log: Any) -> None:
-        self._listener, self._connections, self._log = listener, connections, log
+    def __init__(self, has_message: Callable[[], bool], connections: ConnectionCounter, message_bytes: int, log: Any) -> None:
+        """`has_message`: whether the socket has one that is not taken yet."""
+        self._has_message, self._connections, self._log = has_message, connections, log
         self._most = message_bytes + message_bytes // 64 + UNFINISHED_SLACK_BYTES
         self.heard: set[int] = set()
         self._taken: dict[int, int] = {}
@@ -55,7 +56,7 @@ class Unfinished:
         if self._has_ended:
             self._has_ended = False
             _give_back()
-        if self._listener.poll(0):
+        if self._has_message():
             return
         self._connections.update()
         peers = self._connections.peers
@@ -86,6 +87,11 @@ class Unfinished:
     def close(self) -> None:
         """Before the listener is closed."""
         self._connections.close()
+
+
+def polling(listener: "zmq.Socket[bytes]") -> Callable[[], bool]:
+    """`has_message` for a socket that Python reads."""
+    return lambda: bool(listener.poll(0))
 
 
 def _resident_bytes() -> int:

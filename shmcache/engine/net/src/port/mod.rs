@@ -31,6 +31,7 @@ pub use tracking::Tracking;
 pub use waves::{Failure, Handed, Outcome};
 
 use crate::hub::feed::Feed;
+use crate::sharing::{lock, EventQueue};
 use protocol::calls::Calls;
 use protocol::plan::SlotMap;
 use protocol::sockets::Alarm;
@@ -40,7 +41,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 type Map<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
@@ -157,9 +158,7 @@ struct Mailbox {
 
 /// What the threads of a process share.
 pub struct Shared {
-    events: Mutex<Vec<Event>>,
-    /// Readable while there are events.
-    pub told: Alarm,
+    pub events: EventQueue<Event>,
     /// By thread.
     mailboxes: Vec<Mailbox>,
     /// The gateway's number, as it is in the ids of its connections.
@@ -168,10 +167,6 @@ pub struct Shared {
     clients: AtomicUsize,
     /// None if their region could not be made.
     pub permits: Option<Permits>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {
@@ -188,8 +183,7 @@ impl Shared {
             next_id: AtomicU64::new((gateway << ID_BITS) + 1),
             clients: AtomicUsize::new(0),
             permits,
-            events: Mutex::default(),
-            told: Alarm::new()?,
+            events: EventQueue::new()?,
             mailboxes: mailboxes.collect::<std::io::Result<_>>()?,
         })
     }
@@ -199,17 +193,7 @@ impl Shared {
     }
 
     fn tell(&self, event: Event) {
-        let mut events = lock(&self.events);
-        if events.is_empty() {
-            self.told.ring();
-        }
-        events.push(event);
-    }
-
-    pub fn take_events(&self) -> Vec<Event> {
-        let mut events = lock(&self.events);
-        self.told.silence();
-        std::mem::take(&mut events)
+        self.events.push(event);
     }
 }
 

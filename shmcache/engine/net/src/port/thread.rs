@@ -10,6 +10,7 @@ use super::tracking::Notice;
 use super::waves::{Failure, Known};
 use super::{lock, Context, Event, Map, Shared, Topology};
 use crate::hub::feed::Feed;
+use crate::sharing::Turns;
 use protocol::lines::{header as fields, Line};
 use protocol::results::{Malformed, Results};
 use protocol::sockets::{self, Epoll, Events, ENDED, READABLE, WRITABLE};
@@ -18,9 +19,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Read from a socket at a time.
@@ -60,9 +59,7 @@ pub struct Io {
 }
 
 pub struct Thread {
-    io: Mutex<Io>,
-    /// Callers that wait for the lock. The thread lets them go first.
-    wanted: AtomicUsize,
+    io: Turns<Io>,
 }
 
 impl Thread {
@@ -106,10 +103,7 @@ impl Thread {
             swept: now,
             is_stopping: false,
         };
-        let thread = Arc::new(Thread {
-            io: Mutex::new(io),
-            wanted: AtomicUsize::new(0),
-        });
+        let thread = Arc::new(Thread { io: Turns::new(io) });
         let own = thread.clone();
         std::thread::Builder::new()
             .name(format!("port {number}"))
@@ -124,10 +118,7 @@ impl Thread {
     fn run(&self, epoll: &Epoll) {
         let mut events = Events::default();
         loop {
-            while self.wanted.load(Relaxed) > 0 {
-                std::thread::yield_now();
-            }
-            let mut io = lock(&self.io);
+            let mut io = self.io.next_turn();
             if io.is_stopping {
                 io.listeners.sockets.clear();
                 return io.connections.clear();
@@ -140,9 +131,7 @@ impl Thread {
 
     /// Work on the state between two turns. `wakes`: the thread has a turn afterwards.
     pub fn with<T>(&self, wakes: bool, work: impl FnOnce(&mut Io) -> T) -> T {
-        self.wanted.fetch_add(1, Relaxed);
-        let mut io = lock(&self.io);
-        self.wanted.fetch_sub(1, Relaxed);
+        let mut io = self.io.between_turns();
         let result = work(&mut io);
         let (shared, number) = (io.cx.shared.clone(), io.number);
         drop(io);

@@ -17,6 +17,25 @@ pub const ASKS_CONFINED: u8 = 64;
 /// Those with which the engine can answer a request.
 pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK | SCRIPTS | ASKS_CONFINED;
 
+pub fn slot(header: &super::Header) -> u16 {
+    u16::from_le_bytes([header[2], header[3]])
+}
+
+/// Or a plan tag.
+pub fn epoch(header: &super::Header) -> u32 {
+    u32::from_le_bytes(*header[4..].first_chunk().expect("four bytes"))
+}
+
+pub fn request_id(header: &super::Header) -> u64 {
+    u64::from_le_bytes(*header[8..].first_chunk().expect("eight bytes"))
+}
+
+pub fn renumbered(mut header: super::Header, request_id: u64) -> super::Header {
+    header[8..16].copy_from_slice(&request_id.to_le_bytes());
+    header
+}
+
+/// In a reply: the shard's last stamp.
 pub fn deadline_us(header: &super::Header) -> u64 {
     u64::from_le_bytes(*header.last_chunk().expect("the last field"))
 }

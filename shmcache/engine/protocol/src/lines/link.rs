@@ -1,23 +1,25 @@
-//! Both ways of one who asks: the memory that it shares with a worker, or a connection to a router.
+//! How a client sends requests: through the memory that it shares with a worker, or by a connection to a router.
 
-use super::bell::Bell;
 use super::wire::Wire;
-use super::{Gone, Header, Line, Spin};
+use super::{Dealer, Gone, Header, Line, Spin};
 use std::ops::Range;
+use std::os::fd::{AsRawFd, RawFd};
 
 type Found = Result<Option<Range<usize>>, Gone>;
 
 pub enum Link {
     Line(Line),
     Wire(Wire),
+    Dealer(Dealer),
 }
 
-/// The same of both.
-macro_rules! both {
+/// The same for each kind.
+macro_rules! each {
     ($link:expr, $one:ident => $result:expr) => {
         match $link {
             Link::Line($one) => $result,
             Link::Wire($one) => $result,
+            Link::Dealer($one) => $result,
         }
     };
 }
@@ -25,47 +27,72 @@ macro_rules! both {
 impl Link {
     #[inline]
     pub fn send(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
-        both!(self, one => one.send(header, payload))
+        each!(self, one => one.send(header, payload))
     }
 
+    /// As `send`, for a further request of the same call. It may stay unsent until `wait`.
+    pub fn send_more(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
+        let Link::Wire(wire) = self else { return self.send(header, payload) };
+        wire.queue(header, payload);
+        Ok(())
+    }
+
+    /// False if a request could still go out after its caller has given up.
     pub fn is_pushed(&self) -> bool {
-        both!(self, one => one.is_pushed())
+        match self {
+            Link::Line(line) => line.is_pushed(),
+            Link::Wire(wire) => wire.is_pushed(),
+            Link::Dealer(dealer) => dealer.is_answered(),
+        }
     }
 
     pub fn wait(&mut self) -> Found {
-        both!(self, one => one.wait())
+        match self {
+            Link::Line(line) => line.wait(),
+            Link::Wire(wire) => wire.wait(),
+            Link::Dealer(dealer) => dealer.receive(true),
+        }
     }
 
     pub fn take(&mut self) -> Found {
-        both!(self, one => one.take())
+        match self {
+            Link::Line(line) => line.take(),
+            Link::Wire(wire) => wire.take(),
+            Link::Dealer(dealer) => dealer.receive(false),
+        }
     }
 
     #[inline]
     pub fn frame(&self, payload: Range<usize>) -> (&Header, &[u8]) {
-        both!(self, one => one.frame(payload))
+        each!(self, one => one.frame(payload))
     }
 
     #[inline]
     pub fn release_frames(&mut self) {
-        both!(self, one => one.release_frames())
+        each!(self, one => one.release_frames())
     }
 
-    pub fn bell(&self) -> &Bell {
-        both!(self, one => one.bell())
+    /// What to wait for. Python has a dealer's descriptor itself.
+    pub fn fd(&self) -> RawFd {
+        match self {
+            Link::Line(line) => line.bell().as_raw_fd(),
+            Link::Wire(wire) => wire.bell().as_raw_fd(),
+            Link::Dealer(_) => -1,
+        }
     }
 
     /// As of `Line`. What a router has taken nobody sees: nothing counts as not taken.
     pub fn sent(&self) -> u64 {
         match self {
             Link::Line(line) => line.sent(),
-            Link::Wire(_) => 0,
+            Link::Wire(_) | Link::Dealer(_) => 0,
         }
     }
 
     pub fn taken(&self) -> u64 {
         match self {
             Link::Line(line) => line.taken(),
-            Link::Wire(_) => 0,
+            Link::Wire(_) | Link::Dealer(_) => 0,
         }
     }
 
@@ -78,7 +105,7 @@ impl Link {
     pub fn begin(&mut self) -> Spin {
         match self {
             Link::Line(line) => line.begin(),
-            Link::Wire(_) => Spin::default(),
+            Link::Wire(_) | Link::Dealer(_) => Spin::default(),
         }
     }
 
@@ -87,7 +114,7 @@ impl Link {
     pub fn look(&mut self, spin: &mut Spin, looks: u32) -> Found {
         match self {
             Link::Line(line) => line.look(spin, looks),
-            Link::Wire(_) => Ok(None),
+            Link::Wire(_) | Link::Dealer(_) => Ok(None),
         }
     }
 
@@ -96,13 +123,15 @@ impl Link {
         match self {
             Link::Line(line) => line.linger(),
             Link::Wire(wire) => wire.take(),
+            // The tasks of a loop share it, so the next reply may be another task's.
+            Link::Dealer(_) => Ok(None),
         }
     }
 
     pub fn wait_on(&mut self, spin: Spin) -> Found {
         match self {
             Link::Line(line) => line.wait_on(spin),
-            Link::Wire(wire) => wire.wait(),
+            _ => self.wait(),
         }
     }
 }

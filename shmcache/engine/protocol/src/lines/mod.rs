@@ -6,6 +6,7 @@
 
 mod bell;
 pub mod buffers;
+mod dealer;
 pub mod header;
 mod link;
 pub mod patience;
@@ -26,6 +27,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 pub use bell::Bell;
+pub use dealer::Dealer;
 pub use link::Link;
 pub use patience::{Patience, Spin};
 pub use wire::Wire;
@@ -410,6 +412,11 @@ impl Line {
     pub fn rang(&mut self) -> bool {
         self.unheard += 1;
         self.unheard >= UNHEARD_MAX && self.listen() == Heard::Gone
+    }
+
+    /// Whether the other side is gone. The end shows only behind the last ring.
+    pub fn has_ended(&mut self) -> bool {
+        std::iter::repeat_with(|| self.listen()).find(|heard| *heard != Heard::Ring) == Some(Heard::Gone)
     }
 
     /// Take note of all rings. They may be more than `unheard`, since epoll reports rings that come together once, and a full socket wakes nobody.

@@ -57,10 +57,15 @@ impl Wire {
     pub fn send(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
         // It may have ended since it was used last.
         self.read(false)?;
+        self.queue(header, payload);
+        self.push()
+    }
+
+    /// The message goes out with the next `push`, `wait` or `take`.
+    pub fn queue(&mut self, header: &Header, payload: &[u8]) {
         put(&mut self.outbox, MORE, header);
         reserve(&mut self.outbox, payload.len());
         put(&mut self.outbox, 0, payload);
-        self.push()
     }
 
     pub fn push(&mut self) -> Result<(), Gone> {

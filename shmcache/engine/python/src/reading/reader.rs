@@ -2,7 +2,6 @@
 
 use crate::convert::{borrow_fd, bytes_of, served_slots, slot_bitmap, slot_table, to_bytes, value_object, PySink};
 use crate::errors::{self, EngineError};
-use crate::lines::Frame;
 use crate::regions::header_dict;
 use protocol::{resolve, table, Fail, ASK_OWNER};
 use pyo3::exceptions::PyMemoryError;
@@ -303,13 +302,6 @@ impl PyReader {
             (None, Err(fail)) => Err(errors::fail(py, fail)),
             (None, Ok(())) => sink.finish(),
         }
-    }
-
-    #[pyo3(signature = (header, payload, epoch, /))]
-    fn answer_batch<'py>(&self, py: Python<'py>, header: &[u8], payload: &[u8], epoch: u32) -> PyResult<Option<Frame<'py>>> {
-        let Ok(header) = header.try_into() else { return Ok(None) };
-        let reply = self.reply(header, payload, epoch).map_err(errors::unread)?;
-        Ok(reply.map(|(header, payload)| (PyBytes::new(py, &header), PyBytes::new(py, &payload))))
     }
 
     #[pyo3(signature = (shard, cursor, r#match, count, kind))]

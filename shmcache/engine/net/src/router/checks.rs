@@ -1,0 +1,115 @@
+//! What the router refuses before it looks at a request's commands, and which requests are special. No I/O.
+
+use super::message::Request;
+use super::View;
+use protocol::decode::{Batch, Decoder};
+use protocol::lines::header as fields;
+use protocol::number::parse_int;
+use protocol::{resolve, Fail};
+use shm::clock::{boot_us, monotonic_us};
+use shm::layout::MAX_KEY_BYTES;
+use shm::served::{LEASE_UNTIL_AT, SERVED_SERIAL_AT};
+
+// A plan tag, which `protocol/wire/plans.py` draws.
+const MARK: u32 = 0xff << 24;
+const FORWARDED: u32 = 1 << 16;
+const EPOCH_AT: u32 = 17;
+const EPOCHS: u32 = 127;
+
+/// WAIT stands this close to a request's end, unless options are repeated.
+const OPTIONS_BYTES: usize = 64;
+
+/// What a request would meet.
+pub struct Plan {
+    /// Of the replica set, in a cluster.
+    pub epoch: Option<u64>,
+    /// `SlotTable.code`. With 0 the primary is not known yet, and its own router decides.
+    pub table_code: u16,
+    /// The table is that of a primary elsewhere.
+    pub is_forwarded: bool,
+    /// False if a replica has forwarded the request, and so has checked the role.
+    pub is_direct: bool,
+}
+
+/// Refuse a request that its client has split by another slot map, or has sent in another epoch.
+pub fn plan_refusal(tag: u32, plan: &Plan) -> Option<Fail> {
+    if tag & MARK != MARK {
+        return None;
+    }
+    let (epoch, table_code) = (tag >> EPOCH_AT & EPOCHS, tag as u16);
+    if epoch != 0 && plan.epoch.is_some_and(|own| u64::from(epoch) != 1 + own % u64::from(EPOCHS)) {
+        return Some(Fail::new("UNAVAILABLE", "the primary has changed; not executed"));
+    }
+    let fits_all = plan.table_code == 0 || epoch != 0 && table_code == 0;
+    let fits = table_code == plan.table_code && (!plan.is_direct || (tag & FORWARDED != 0) == plan.is_forwarded);
+    (!fits_all && !fits).then(|| Fail::new("REPLAN", "the slot map has changed; not executed"))
+}
+
+/// A write from another node counts only at the primary, and in the epoch, that it was sent to.
+fn envelope_refusal(view: &View, envelope: &[u8]) -> Option<&'static str> {
+    // One hop only: replicas that disagree about the primary would pass a write in circles.
+    let Some(cluster) = view.cluster.as_ref().filter(|_| !view.forwards) else {
+        return Some("the write was forwarded to a replica; not executed");
+    };
+    match envelope
+        .split_first_chunk()
+        .filter(|(_, term)| cluster.term.as_deref() == Some(term))
+    {
+        None => Some("the write was forwarded to a node that is not the primary; not executed"),
+        Some((&arrive_by_us, _)) if monotonic_us() > u64::from_le_bytes(arrive_by_us) => {
+            Some("the forwarded write reached the primary too late; not executed")
+        }
+        Some(_) => None,
+    }
+}
+
+pub fn refusal(view: &View, request: &Request) -> Option<Fail> {
+    let envelope = request.route.envelope().filter(|envelope| !envelope.is_empty());
+    if let Some(text) = envelope.and_then(|envelope| envelope_refusal(view, envelope)) {
+        return Some(Fail::new("UNAVAILABLE", text));
+    }
+    let is_forwarded = view.forwards && request.may_write();
+    let plan = Plan {
+        epoch: view.cluster.as_ref().map(|cluster| cluster.epoch),
+        // Python compares the primary's table when it sends the write.
+        table_code: if is_forwarded { 0 } else { view.table_code },
+        is_forwarded,
+        is_direct: request.route.hops.is_empty(),
+    };
+    plan_refusal(fields::epoch(&request.header), &plan)
+}
+
+/// Control calls; in a cluster also reads without the primary lease, and requests that know nothing of several sets.
+pub fn needs_python(view: &View, request: &Request) -> bool {
+    if request.flags() & fields::CONTROL != 0 {
+        return true;
+    }
+    let Some(cluster) = &view.cluster else { return false };
+    let (epoch, word) = (fields::epoch(&request.header), |at| {
+        cluster.region.as_ref().map_or(0, |region| region.word(at))
+    });
+    let is_unleased = request.flags() & fields::READ_ONLY != 0 && !cluster.is_replica && boot_us() >= word(LEASE_UNTIL_AT);
+    is_unleased || epoch != 0 && epoch & MARK != MARK && word(SERVED_SERIAL_AT) != 0
+}
+
+/// Whether it is a LEASE or SET that may wait at its worker (docs/internals/leases.md).
+pub fn is_waiter(request: &Request) -> bool {
+    let (flags, payload) = (request.flags(), &*request.payload);
+    let end = &payload[payload.len().saturating_sub(OPTIONS_BYTES)..];
+    let may_wait = flags & (fields::TRANSACTION | fields::READ_ONLY | fields::CONTROL | fields::SCRIPTS) == 0
+        && payload.len() <= 2 * MAX_KEY_BYTES
+        && end.windows(4).any(|word| word.eq_ignore_ascii_case(b"WAIT"));
+    may_wait && wait_ms(flags, payload).is_some_and(|ms| ms > 0)
+}
+
+fn wait_ms(flags: u8, payload: &[u8]) -> Option<i64> {
+    let mut decoder = Decoder { data: payload, at: 0 };
+    if flags & fields::OPTIONS != 0 {
+        decoder.value().ok()?;
+    }
+    let batch = Batch::parse(&payload[decoder.at..], false)
+        .ok()
+        .filter(|batch| batch.count() == 1)?;
+    let args = batch.args(0);
+    parse_int(args[resolve(&args).ok()?.option_at(&args[..], "WAIT")?])
+}

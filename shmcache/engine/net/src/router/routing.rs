@@ -1,0 +1,567 @@
+//! What a thread decides: where a request goes, what waits, and what is refused. No sockets.
+//!
+//! A request passes `accept` (its client may have to wait), `check` (the role and the plan), `admit` (the limits) and
+//! `dispatch`. Each one that `admit` has counted ends in `settle` exactly once.
+
+use super::checks;
+use super::clients::{Clients, State};
+use super::lanes::{Lane, Sent, Waiting};
+use super::message::{Client, Outlet, Payload, Request, Route};
+use super::{Event, Shared, View};
+use protocol::lines::{header as fields, Header, Line};
+use protocol::reply::Sink;
+use protocol::sockets::Alarm;
+use protocol::Fail;
+use shm::layout::log::HEAD_STAMP;
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A smaller reply is copied, and only libzmq's limit on the number of messages bounds such replies.
+const LARGE_REPLY_BYTES: usize = 8 << 10;
+/// Deferred requests of one client in one turn.
+const RESUMED_MAX: usize = 64;
+
+#[derive(Clone, Copy, Default)]
+pub struct Counts {
+    pub requests: u64,
+    pub replies: u64,
+    pub refused: u64,
+    /// Requests without a reply.
+    pub outstanding: u64,
+    /// Those of them that wait for a worker to start.
+    pub waiting: u64,
+}
+
+#[derive(PartialEq)]
+enum Phase {
+    Open,
+    /// Requests are kept until the end. A client that were refused now would be back before this router has gone.
+    Closing,
+    Closed,
+}
+
+pub struct Routing<O> {
+    pub outlet: O,
+    pub counts: Counts,
+    shared: Arc<Shared>,
+    thread: usize,
+    alarm: Arc<Alarm>,
+    view: View,
+    /// False until Python sets a view, even if its guards hold.
+    has_view: bool,
+    /// Python has been told of that.
+    pub awaits_view: bool,
+    phase: Phase,
+    clients: Clients,
+    /// The clients that have deferred requests.
+    deferring: Vec<Client>,
+    lanes: Vec<Lane>,
+    /// The lanes that may have work. A turn visits only these, so its cost does not grow with the number of workers.
+    active: Vec<usize>,
+    /// The writes that Python has for the primary: of each copy, whether it is a waiter.
+    forwarded: HashMap<(Route, u64), Vec<bool>>,
+    late: Vec<(Route, Header)>,
+}
+
+fn unavailable(text: impl Into<Cow<'static, str>>) -> Fail {
+    Fail::new("UNAVAILABLE", text)
+}
+
+impl<O: Outlet> Routing<O> {
+    /// `alarm` wakes the thread.
+    pub fn new(shared: Arc<Shared>, thread: usize, alarm: Arc<Alarm>, outlet: O) -> Self {
+        Routing {
+            outlet,
+            counts: Counts::default(),
+            lanes: (0..shared.shards()).map(|_| Lane::default()).collect(),
+            shared,
+            thread,
+            alarm,
+            view: View::default(),
+            has_view: false,
+            awaits_view: false,
+            phase: Phase::Open,
+            clients: Clients::default(),
+            deferring: Vec::new(),
+            active: Vec::new(),
+            forwarded: HashMap::new(),
+            late: Vec::new(),
+        }
+    }
+
+    pub fn set_view(&mut self, mut view: View) {
+        // The first thread shares Python's readers.
+        if let Some(reader) = view.reader.as_mut().filter(|_| self.thread > 0) {
+            let former = self
+                .view
+                .reader
+                .take()
+                .filter(|former| Arc::ptr_eq(&former.slots, &reader.slots));
+            *reader = former.unwrap_or_else(|| reader.for_thread());
+        }
+        (self.view, self.has_view, self.awaits_view) = (view, true, false);
+    }
+
+    /// The next request waits for `set_view`.
+    pub fn expire_view(&mut self) {
+        self.has_view = false;
+    }
+
+    /// A change of the directory or of the role holds for the very next request.
+    fn is_current(&mut self) -> bool {
+        let is_current = self.has_view && self.view.guards.iter().all(|(pages, at, value)| pages.word(*at) == *value);
+        if !is_current && !std::mem::replace(&mut self.awaits_view, true) {
+            self.shared.events.push(Event::Stale);
+        }
+        is_current
+    }
+
+    // --- from clients ---
+
+    /// Take a message. `frames`: those after the identity.
+    pub fn accept(&mut self, client: Client, frames: &[impl Deref<Target = [u8]>]) {
+        self.counts.requests += 1;
+        let mut request = match Request::parse(client, frames) {
+            Ok(request) => request,
+            Err((route, fail)) => return self.refuse(route, &Header::default(), fail),
+        };
+        request.fix_deadline();
+        let state = self.clients.get(&request.route.client);
+        let must_wait = state.is_some_and(|state| !state.deferred.is_empty() || self.is_blocked(state));
+        match self.phase != Phase::Closed && (must_wait || !self.is_current()) {
+            true => self.defer(request),
+            false => self.check(request, false),
+        }
+    }
+
+    fn is_blocked(&self, state: &State) -> bool {
+        state.is_asked || state.unread_bytes() >= self.shared.limits.unread_bytes[0]
+    }
+
+    fn defer(&mut self, request: Request) {
+        let (limits, state) = (self.shared.limits, self.clients.state(&request.route.client));
+        let Some(newest) = state.deferred.back() else {
+            self.deferring.push(request.route.client.clone());
+            state.deferred_bytes = request.payload.len();
+            return state.deferred.push_back(request.into_owned());
+        };
+        if state.deferred.len() < limits.deferred_requests && state.deferred_bytes < limits.deferred_bytes {
+            state.deferred_bytes += request.payload.len();
+            state.deferred.push_back(request.into_owned());
+        } else if request.id() == 0 || request.id() > newest.id() {
+            // An older id may be that of a deferred write, which will still be executed and answered.
+            let (requests, bytes) = (limits.deferred_requests, limits.deferred_bytes);
+            let text = format!("{requests} requests or {bytes} bytes of this client wait, because it does not read its replies or sends control calls too fast");
+            self.refuse(request.route, &request.header, Fail::new("LIMIT", text));
+        }
+    }
+
+    /// Go on with deferred requests. Returns whether more of them could go on at once.
+    pub fn resume_clients(&mut self) -> bool {
+        let mut has_more = false;
+        for client in std::mem::take(&mut self.deferring) {
+            has_more |= (0..RESUMED_MAX).all(|_| self.resume_one(&client));
+            if self.clients.get(&client).is_some_and(|state| !state.deferred.is_empty()) {
+                self.deferring.push(client);
+            }
+        }
+        has_more
+    }
+
+    fn resume_one(&mut self, client: &Client) -> bool {
+        let state = self.clients.get(client);
+        if state.is_none_or(|state| state.deferred.is_empty() || self.is_blocked(state)) || !self.is_current() {
+            return false;
+        }
+        let state = self.clients.state(client);
+        let request = state.deferred.pop_front().expect("there is one");
+        state.deferred_bytes -= request.payload.len();
+        self.check(request, false);
+        true
+    }
+
+    /// Python's verdict on an `Event::Asked`: the request if it passes, or None if Python answers it.
+    pub fn resume(&mut self, client: &Client, passed: Option<Request>) {
+        self.clients.state(client).is_asked = false;
+        passed.into_iter().for_each(|request| self.check(request, true));
+    }
+
+    fn check(&mut self, mut request: Request, has_passed_python: bool) {
+        if self.phase == Phase::Closed {
+            return self.refuse(
+                request.route,
+                &request.header,
+                unavailable("the router stopped; not executed"),
+            );
+        }
+        if let Some(fail) = checks::refusal(&self.view, &request) {
+            return self.refuse(request.route, &request.header, fail);
+        }
+        if !has_passed_python && checks::needs_python(&self.view, &request) {
+            self.clients.state(&request.route.client).is_asked = true;
+            return self.shared.events.push(Event::Asked(request.into_owned()));
+        }
+        request.route = request.route.with_envelope(&[]);
+        if self.phase == Phase::Closing {
+            return self.put_aside(request);
+        }
+        match self.read(&request) {
+            Some((header, payload)) => self.answer(&request.route, &header, Cow::Owned(payload)),
+            None => self.admit(request),
+        }
+    }
+
+    /// The reply from shared memory. A read goes to the worker behind its client's unanswered writes.
+    fn read(&mut self, request: &Request) -> Option<(Header, Vec<u8>)> {
+        let reader = self
+            .view
+            .reader
+            .as_ref()
+            .filter(|_| !request.may_write() && request.route.hops.is_empty())?;
+        if self
+            .clients
+            .get(&request.route.client)
+            .is_some_and(|state| state.outstanding > 0)
+        {
+            return None;
+        }
+        reader
+            .reply(&request.header, &request.payload, self.view.epoch)
+            .unwrap_or_else(|_retired| {
+                self.view.reader = None;
+                self.shared.events.push(Event::Retired);
+                None
+            })
+    }
+
+    fn admit(&mut self, request: Request) {
+        let (limits, view) = (self.shared.limits, &self.view);
+        let is_forwarded = view.forwards && request.may_write();
+        let shard = if is_forwarded {
+            self.lanes.len()
+        } else {
+            view.shard_of[fields::slot(&request.header) as usize] as usize
+        };
+        let waiters = self.shared.waiters.load(Relaxed);
+        let is_waiter = waiters < limits.waiters && checks::is_waiter(&request);
+        let is_repeated = || match is_forwarded {
+            true => view.cluster.is_some() && self.forwarded.contains_key(&(request.route.clone(), request.id())),
+            false => self.lanes[shard].has(&request),
+        };
+        // The client gets the reply to its first copy.
+        if !is_waiter && is_repeated() {
+            return;
+        }
+        // Another node's router speaks for many clients, and has applied the limit to each.
+        let is_node = view.cluster.is_some() && request.route.envelope().is_some() && !view.forwards;
+        let state = self.clients.state(&request.route.client);
+        let text = if !is_waiter && !is_node && state.outstanding >= limits.outstanding_per_client {
+            format!(
+                "{} requests of this client are outstanding (outstanding_per_client)",
+                limits.outstanding_per_client
+            )
+        } else if self.shared.loads[shard].fetch_add(1, Relaxed) >= limits.outstanding_per_shard + waiters {
+            self.shared.loads[shard].fetch_sub(1, Relaxed);
+            format!(
+                "{} requests for shard {shard} are outstanding (outstanding_per_shard)",
+                limits.outstanding_per_shard
+            )
+        } else {
+            match is_waiter {
+                true => drop(self.shared.waiters.fetch_add(1, Relaxed)),
+                false => state.outstanding += 1,
+            }
+            self.counts.outstanding += 1;
+            return if is_forwarded {
+                self.forward(request, is_waiter)
+            } else {
+                self.dispatch(shard, request, is_waiter)
+            };
+        };
+        self.refuse(request.route, &request.header, Fail::new("LIMIT", text));
+    }
+
+    fn settle(&mut self, client: &Client, is_waiter: bool) {
+        self.counts.outstanding -= 1;
+        match is_waiter {
+            true => drop(self.shared.waiters.fetch_sub(1, Relaxed)),
+            false => self.clients.state(client).outstanding -= 1,
+        }
+    }
+
+    // --- to the primary ---
+
+    fn forward(&mut self, request: Request, is_waiter: bool) {
+        self.forwarded
+            .entry((request.route.clone(), request.id()))
+            .or_default()
+            .push(is_waiter);
+        self.shared.events.push(Event::Write(request.into_owned()));
+    }
+
+    /// Python is done with an `Event::Write`.
+    pub fn finish(&mut self, route: &Route, id: u64) {
+        let key = (route.clone().with_envelope(&[]), id);
+        let Some(copies) = self.forwarded.get_mut(&key) else { return };
+        let is_waiter = copies.pop().expect("an empty list is removed");
+        if copies.is_empty() {
+            self.forwarded.remove(&key);
+        }
+        self.shared.loads[self.lanes.len()].fetch_sub(1, Relaxed);
+        self.settle(&route.client, is_waiter);
+    }
+
+    // --- to and from the workers ---
+
+    /// Whatever the caller does with the lane, the next turn visits it.
+    pub fn lane(&mut self, shard: usize) -> &mut Lane {
+        let lane = &mut self.lanes[shard];
+        if !std::mem::replace(&mut lane.is_active, true) {
+            self.active.push(shard);
+        }
+        lane
+    }
+
+    fn dispatch(&mut self, shard: usize, request: Request, is_waiter: bool) {
+        let (limits, id) = (self.shared.limits, request.id());
+        let lane = self.lane(shard);
+        if !lane.is_up() && lane.backlog_bytes + request.payload.len() <= limits.backlog_bytes {
+            let refused_at = Instant::now() + limits.unavailable_wait;
+            lane.backlog_bytes += request.payload.len();
+            lane.backlog.push_back(Waiting {
+                request: request.into_owned(),
+                is_waiter,
+                refused_at,
+            });
+            return self.counts.waiting += 1;
+        }
+        let Some((number, end)) = lane.is_up().then(|| lane.send(&request, limits.backlog_bytes)).flatten() else {
+            return self.give_up(
+                shard,
+                request,
+                is_waiter,
+                format!("the worker of shard {shard} is not running"),
+            );
+        };
+        let client = request.route.client.clone();
+        let former = lane
+            .newest
+            .insert((client.clone(), id), number)
+            .map(|former| lane.sent[&former].is_waiter);
+        lane.sent.insert(
+            number,
+            Sent {
+                route: request.route,
+                id,
+                is_waiter,
+                end,
+            },
+        );
+        former.into_iter().for_each(|is_waiter| self.settle(&client, is_waiter));
+    }
+
+    fn give_up(&mut self, shard: usize, request: Request, is_waiter: bool, reason: String) {
+        self.shared.loads[shard].fetch_sub(1, Relaxed);
+        self.settle(&request.route.client, is_waiter);
+        self.refuse(request.route, &request.header, unavailable(reason + "; not executed"));
+    }
+
+    fn pop_backlog(&mut self, shard: usize) -> Option<Waiting> {
+        self.lanes[shard].pop_backlog().inspect(|_| self.counts.waiting -= 1)
+    }
+
+    fn remove_sent(&mut self, shard: usize, number: u64) -> Option<Sent> {
+        let (sent, counts) = self.lanes[shard].remove(number)?;
+        self.shared.loads[shard].fetch_sub(1, Relaxed);
+        if counts {
+            self.settle(&sent.route.client, sent.is_waiter);
+        }
+        Some(sent)
+    }
+
+    /// The lane must have no line. Its backlog is sent in order.
+    pub fn add_line(&mut self, shard: usize, line: Line) {
+        let lane = self.lane(shard);
+        (lane.line, lane.is_draining, lane.has_ended) = (Some(line), false, false);
+        while let Some(waiting) = self.pop_backlog(shard) {
+            self.dispatch(shard, waiting.request, waiting.is_waiter);
+        }
+    }
+
+    fn take_replies(&mut self, shard: usize) {
+        let Some(mut line) = self.lanes[shard].line.take() else {
+            return;
+        };
+        // What a worker has answered before its end still counts.
+        let mut has_ended = line.push().is_err();
+        while let Ok(Some(place)) = line.next_frame().inspect_err(|_| has_ended = true) {
+            let (header, payload) = line.frame(place);
+            let Some(Sent { mut route, id, .. }) = self.remove_sent(shard, fields::request_id(header)) else {
+                continue;
+            };
+            if header[1] & fields::ERROR != 0 {
+                // SUPERSEDED names the number of a newer copy of the request, whose reply the client waits for.
+                let newer = self.lanes[shard].sent.get(&fields::deadline_us(header));
+                if newer.is_some_and(|newer| newer.id == id && newer.route == route) {
+                    continue;
+                }
+            } else if route.envelope().is_some() {
+                let stamps: Vec<u8> = self
+                    .view
+                    .logs
+                    .iter()
+                    .flat_map(|log| log.word(HEAD_STAMP).to_le_bytes())
+                    .collect();
+                route = route.with_envelope(if stamps.iter().any(|&byte| byte != 0) { &stamps } else { &[] });
+            }
+            self.answer(&route, &fields::renumbered(*header, id), Cow::Borrowed(payload));
+        }
+        line.release_frames();
+        let lane = &mut self.lanes[shard];
+        (lane.line, lane.has_ended) = (Some(line), lane.has_ended || has_ended);
+    }
+
+    /// Close the line after its last replies. Of a request that the worker has taken, only the client can decide what to do.
+    pub fn end_line(&mut self, shard: usize) {
+        let lane = &mut self.lanes[shard];
+        lane.has_ended |= lane.line.as_mut().is_some_and(Line::has_ended);
+        self.take_replies(shard);
+        let lane = &mut self.lanes[shard];
+        let Some(line) = lane.line.take() else { return };
+        // A worker that still runs may yet take the rest.
+        let taken = if std::mem::take(&mut lane.has_ended) {
+            line.taken()
+        } else {
+            u64::MAX
+        };
+        let mut numbers: Vec<u64> = lane.sent.keys().copied().collect();
+        numbers.sort_unstable_by_key(|number| number & !fields::SENDER_BITS);
+        for number in numbers {
+            let Sent { route, id, end, .. } = self.remove_sent(shard, number).expect("it was listed");
+            let fail = if end > taken {
+                unavailable("the worker exited before it received the request; not executed")
+            } else if self.view.cluster.is_some() && route.envelope().is_some() {
+                // The other node cannot see that this worker has exited.
+                Fail::new(
+                    "OUTCOMEUNKNOWN",
+                    "a worker of the primary has exited; the write may or may not have been executed",
+                )
+            } else {
+                continue;
+            };
+            self.refuse(route, &fields::renumbered(Header::default(), id), fail);
+        }
+    }
+
+    /// Hand on the workers' replies, and refuse what has waited too long for a worker.
+    pub fn serve_lanes(&mut self, now: impl Fn() -> Instant) {
+        for at in 0..self.active.len() {
+            let shard = self.active[at];
+            self.take_replies(shard);
+            if self.lanes[shard].has_ended {
+                self.end_line(shard);
+                self.shared.events.push(Event::Lost(self.thread, shard));
+            }
+            while self.lanes[shard]
+                .backlog
+                .front()
+                .is_some_and(|waiting| waiting.refused_at <= now())
+            {
+                let Waiting { request, is_waiter, .. } = self.pop_backlog(shard).expect("there is one");
+                self.give_up(
+                    shard,
+                    request,
+                    is_waiter,
+                    format!("the worker of shard {shard} is not running"),
+                );
+            }
+        }
+    }
+
+    /// Ask the workers to ring. Returns how long the thread may sleep; None: until it is woken.
+    pub fn prepare_sleep(&mut self) -> Option<Duration> {
+        let mut wait: Option<Duration> = None;
+        let mut limit = |time: Duration| wait = Some(wait.map_or(time, |wait| wait.min(time)));
+        self.active.retain(|&shard| {
+            let lane = &mut self.lanes[shard];
+            if lane.has_ended || !lane.sent.is_empty() && lane.line.as_mut().is_some_and(|line| !line.may_sleep()) {
+                limit(Duration::ZERO);
+            }
+            if let Some(waiting) = lane.backlog.front() {
+                limit(waiting.refused_at.saturating_duration_since(Instant::now()));
+            }
+            lane.is_active = lane.has_ended || !lane.sent.is_empty() || !lane.backlog.is_empty();
+            lane.is_active
+        });
+        wait
+    }
+
+    // --- the end ---
+
+    /// From now on nothing is sent to a worker. What they have is still answered.
+    pub fn begin_close(&mut self) {
+        self.phase = Phase::Closing;
+    }
+
+    fn put_aside(&mut self, request: Request) {
+        match self.late.len() < self.shared.limits.deferred_requests {
+            true => self.late.push((request.route, request.header)),
+            false => self.refuse(
+                request.route,
+                &request.header,
+                unavailable("the router is stopping; not executed"),
+            ),
+        }
+    }
+
+    /// Refuse all that no worker has, so that the clients repeat it at the next router.
+    pub fn close(&mut self) {
+        self.phase = Phase::Closed;
+        for shard in 0..self.lanes.len() {
+            while let Some(waiting) = self.pop_backlog(shard) {
+                self.give_up(shard, waiting.request, waiting.is_waiter, "the router stopped".into());
+            }
+        }
+        for client in std::mem::take(&mut self.deferring) {
+            let deferred = std::mem::take(&mut self.clients.state(&client).deferred);
+            self.late
+                .extend(deferred.into_iter().map(|request| (request.route, request.header)));
+        }
+        for (route, header) in std::mem::take(&mut self.late) {
+            self.refuse(route, &header, unavailable("the router stopped; not executed"));
+        }
+    }
+
+    // --- to clients ---
+
+    /// `request`: its header, for the slot and the id.
+    fn refuse(&mut self, route: Route, request: &Header, fail: Fail) {
+        self.refuse_with(route, request, fail.code, &fail.message);
+    }
+
+    pub fn refuse_with(&mut self, route: Route, request: &Header, code: &str, text: &str) {
+        self.counts.refused += 1;
+        let (mut header, mut payload) = (*request, Vec::new());
+        header[..2].copy_from_slice(&[fields::VERSION, fields::ERROR]);
+        header[4..8].copy_from_slice(&self.view.epoch.to_le_bytes());
+        header[16..].fill(0);
+        payload.error(code, text);
+        self.outlet.send(&route.with_envelope(&[]), &header, Payload::Small(&payload));
+    }
+
+    pub fn answer(&mut self, route: &Route, header: &Header, payload: Cow<[u8]>) {
+        self.counts.replies += 1;
+        if payload.len() < LARGE_REPLY_BYTES {
+            return self.outlet.send(route, header, Payload::Small(&payload));
+        }
+        let ([resume_below, bytes_max], state) = (self.shared.limits.unread_bytes, self.clients.state(&route.client));
+        if state.unread_bytes() < bytes_max {
+            let queued = state.queue(payload.into_owned(), resume_below, &self.alarm);
+            self.outlet.send(route, header, Payload::Large(queued));
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! A thread's ROUTER sockets. Only this module of the router sends or receives by libzmq.
+
+use super::message::{Client, Outlet, Payload, Route, FRAMES_MAX};
+use protocol::lines::Header;
+use protocol::zmq::{Frame, Socket};
+use shm::name_sets::IdHasher;
+use std::collections::HashSet;
+use std::hash::BuildHasherDefault;
+
+pub struct Listener {
+    /// Unique in the process.
+    pub number: u8,
+    pub socket: Socket,
+    /// It has signalled, or was used since `receive` last failed, so it may have a message.
+    pub is_due: bool,
+    /// The descriptors of the connections by which messages have come (`network/unfinished.py`).
+    pub heard: HashSet<u64, BuildHasherDefault<IdHasher>>,
+}
+
+impl Listener {
+    /// The sender of the next message, whose first frame is its identity.
+    pub fn receive(&mut self, frames: &mut Vec<Frame>) -> Option<Client> {
+        self.is_due = self.socket.receive(frames, FRAMES_MAX + 1, false);
+        let mut client = Client::from_slice(frames.first().filter(|_| self.is_due)?);
+        client.push(self.number);
+        self.heard.extend(frames.last()?.source().map(|fd| fd as u64));
+        Some(client)
+    }
+}
+
+pub struct Listeners(pub Vec<Listener>);
+
+impl Listeners {
+    pub fn numbered(&mut self, number: u8) -> Option<&mut Listener> {
+        self.0.iter_mut().find(|listener| listener.number == number)
+    }
+}
+
+impl Outlet for Listeners {
+    fn send(&mut self, route: &Route, header: &Header, payload: Payload) {
+        let Some(Listener { socket, is_due, .. }) = self.numbered(route.socket()) else {
+            return;
+        };
+        *is_due = true;
+        // A ROUTER accepts every frame, and drops the message if it cannot be delivered.
+        socket.send(&route.client[..route.client.len() - 1], true);
+        route.hops.iter().for_each(|hop| _ = socket.send(hop, true));
+        socket.send(header, true);
+        match payload {
+            Payload::Small(payload) => _ = socket.send(payload, false),
+            Payload::Large(queued) => socket.send_last(Frame::of(queued)),
+        }
+    }
+}

@@ -1,0 +1,15 @@
+"""Lets the engine use the sockets of pyzmq's libzmq (engine/protocol/src/zmq.rs)."""
+
+import sys
+from functools import cache
+
+import zmq.backend
+
+from ..._engine import load_libzmq
+
+
+@cache
+def is_native() -> bool:
+    """False if pyzmq's extension module hides the functions of libzmq."""
+    module = sys.modules[zmq.backend.Socket.__module__]
+    return load_libzmq(module.__file__ or "")
