@@ -9,6 +9,7 @@ from shmcache.client.routing.policy import Next, Silence, after_silence, retry_d
 from shmcache.client.routing.url import Address, parse
 from shmcache.errors import ConfigError, CrossSlot
 from shmcache.protocol.commands import SlotMap, pack_cursor, plan, unpack_cursor
+from shmcache.protocol.repeats import are_repeatable
 
 SLOTS = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
 
@@ -84,3 +85,9 @@ def test_addresses() -> None:
     for wrong in ("", "a", "shm://a/b", "tcp://h", "tcp://h:0", "redis://h:1"):
         with pytest.raises(ConfigError):
             parse(wrong)
+
+
+def test_a_read_before_a_write_of_its_key_is_not_repeated():
+    assert are_repeatable([("SET", "k", 1), ("GET", "k"), ("GET", "other"), ("DEL", "third")])
+    for read, write in [(("LRANGE", "l", 0, -1), ("DEL", b"l")), (("GET", 1), ("FLUSHDB",)), (("DBSIZE",), ("DEL", "k"))]:
+        assert are_repeatable([write, read]) and not are_repeatable([read, write])

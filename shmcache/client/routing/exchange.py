@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
-from ..._engine import is_repeatable
 from ...errors import (
     REPLICA,
     CacheTimeout,
@@ -37,6 +36,7 @@ from ...limits import (
     REQUEST_BYTES_SOFT_MAX,
 )
 from ...protocol.commands import READ_ONLY, Args
+from ...protocol.repeats import are_repeatable
 from ...protocol.waits import wait_ms, with_wait
 from ...protocol.wire import frames
 from ...protocol.wire.clocks import RemoteClock
@@ -205,11 +205,8 @@ class Request:
 
     @property
     def repeatable(self) -> bool:
-        """Whether sending it twice does no harm. Asked only when a reply does not come.
-
-        Repeating a batch repeats its order too: SET a, GET a, SET a ends as it would have.
-        """
-        return all(map(is_repeatable, self.commands))
+        """Whether sending it twice does no harm. Asked only when a reply does not come."""
+        return are_repeatable(self.commands)
 
     def header(self, route: "Route", at: float, endpoint: str) -> bytes:
         """Of the message, which keeps its number when it is sent once more. `at`: its deadline, monotonic clock."""

@@ -7,7 +7,6 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from ..._engine import is_repeatable
 from ...client.pubsub.hub import asking
 from ...client.requests.legacy import divide_by_shards
 from ...client.requests.shards import ShardPlanner
@@ -28,6 +27,7 @@ from ...errors import (
 from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
 from ...protocol.databases import OF_ALL_KEYS
+from ...protocol.repeats import are_repeatable
 from ...protocol.scripts import split_caller
 from ...protocol.wire import codec
 from . import blocking, databases
@@ -75,7 +75,7 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
     for unit in reversed(units):
         # A read that is repeated would see the writes that came after it.
         error = later if not unit.writes else unit.refusal if _may_have_happened(unit.refusal) else None
-        if unit.is_lost and not all(map(is_repeatable, unit.commands)):
+        if unit.is_lost and not are_repeatable(unit.commands):
             error = silence_error(Next.OUTCOME_UNKNOWN, 0, gateway.route.where, RESP_TIMEOUT_S)
         elif unit.writes:
             later = error or later
