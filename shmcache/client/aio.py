@@ -50,7 +50,7 @@ class Client(AsyncCommands[Data]):
         return AsyncScript(self, script)
 
     async def _run_async(self, args: tuple[Any, ...], timeout: float | None) -> Any:
-        channels, is_read = self._channels, args[0] in LOCAL
+        channels, is_read = self._channels, args[0] in LOCAL and self._route.sees_workers
         timeout = self.timeout if timeout is None else timeout
         sent: tuple[Any, ...] = ()
         if is_read or channels.loop is asyncio.get_running_loop():

@@ -24,7 +24,6 @@ from .requests.arguments import Key, Value, key_list, plain
 from .requests.options import RequestOptions
 from .requests.replies import Data
 from .routing.exchange import Request, Step
-from .routing.routes import LocalRoute
 from .routing.url import Url
 from .transport.channels import Channels
 from .transport.lines import Rest
@@ -101,13 +100,6 @@ class Client(SyncCommands[Data]):
             sent = detour.args
         # Behind the block, so that an error does not name the detour as its context.
         return self._run_on(args, self.timeout if timeout is None else timeout, sent)
-
-    def _run_scan(self, args: tuple[Any, ...], timeout: float | None) -> Any:
-        route = self._route
-        if isinstance(route, LocalRoute) or (route.nodes is None and route.ready):
-            return self._run(args, timeout)
-        # The native dispatcher would not mark the cursor.
-        return self._drive(self._steps(plain(args), timeout))
 
     def _run_on(self, args: tuple[Any, ...], timeout: float, sent: tuple[Any, ...]) -> Any:
         """Run a command that the dispatcher has refused, or continue one that it has `sent`."""

@@ -22,6 +22,7 @@ from ..protocol.wire.needs import Ack
 from .commands.methods import CommandMethods
 from .commands.server_methods import ServerMethods
 from .pubsub.hub import ChannelMethods, publisher
+from .requests.arguments import plain
 from .requests.blocking_commands.parking import park_steps
 from .requests.blocking_commands.waiting import waiting_steps
 from .requests.calls import Call, Network, Pools, calling, dispatcher, no_call
@@ -256,6 +257,17 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             except EngineError:
                 pass
         return NOT_READ
+
+    @abstractmethod
+    def _drive(self, steps: Steps) -> Any:
+        """The result of the steps, or an awaitable of it."""
+
+    def _run_scan(self, args: tuple[Any, ...], timeout: float | None) -> Any:
+        route = self._route
+        if isinstance(route, LocalRoute) or (route.nodes is None and route.ready):
+            return self._run(args, timeout)
+        # The native dispatcher would not mark the cursor.
+        return self._drive(self._steps(plain(args), timeout))
 
     def _finished(self, args: tuple[Any, ...], result: Any) -> Any:
         return finish(args, without_prefixes(args, result) if self._database else result, self.decode_responses)

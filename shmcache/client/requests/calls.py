@@ -29,7 +29,8 @@ class Pools(Protocol):
     dispatchers: dict[object, tuple[object, Dispatcher]]
     """By route: what was known of the instance, and the dispatcher for that. The client's views share it."""
 
-    def has_lines(self, endpoint: str) -> bool: ...
+    def can_lend(self, endpoint: str) -> bool:
+        """Whether `lines` will have a line to that endpoint."""
 
     def lines(self, endpoint: str) -> LinePool: ...
 
@@ -78,7 +79,7 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
     slots = attachment.slots
     ways = [
         (pools.lines(target.endpoint), (target, slots))
-        if target and pools.has_lines(target.endpoint)
+        if target and pools.can_lend(target.endpoint)
         else None
         for target in attachment.targets
     ]
@@ -96,7 +97,7 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
 
 def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]] | None:
     target, slots = route.target(0), route.known
-    if target is None or slots is None or route.forwards or not pools.has_lines(target.endpoint):
+    if target is None or slots is None or route.forwards or not pools.can_lend(target.endpoint):
         return None
     ahead_us = (target.node or route).clock.ahead_us
     if ahead_us is None:
@@ -110,7 +111,7 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         "epoch": route.epoch if target.epoch is None else with_epoch(0, target.epoch),
         "plan": slots.tag if target.epoch is None else with_epoch(slots.tag, target.epoch),
         "ahead_us": ahead_us,
-        "reaches": False,
+        "reaches": slots.reaches,
     }
 
 

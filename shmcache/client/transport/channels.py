@@ -7,12 +7,13 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Generator, Sequence
 from itertools import chain
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import zmq
 
-from ..._engine import Dispatcher, LinePool
+from ..._engine import Dispatcher, Line, LinePool
 from ...limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS, DNS_SILENCE_S
+from ...protocol.connections import libzmq
 from ...protocol.wire.frames import request_id_of
 from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import same_path
@@ -102,8 +103,33 @@ class _Channel:
         """Not if a reply is owed: what the socket may still hold unsent must not go out later. Nor if it never had any: nobody would look at its watch."""
         return not self.owed and self.watch is None
 
+    def lend(self) -> Line:
+        """For the dispatcher. Only the line refers to this channel, until `take_back`."""
+        return Line.of_dealer(self.socket.underlying, _Lent(self), DNS_SILENCE_S)
+
+    @staticmethod
+    def take_back(line: Line) -> "_Channel":
+        channel: _Channel = line.owner.pop()
+        channel._heard_at = time.monotonic() - line.part()
+        return channel
+
+    def expect(self, number: int) -> None:
+        """The dispatcher has sent this request."""
+        self.owed.append(number)
+
     def close(self) -> None:
         close_dealer(self.socket, self.watch)
+
+
+class _Lent(list[_Channel]):
+    """Closes the channel of a line that is dropped."""
+
+    def __init__(self, channel: _Channel) -> None:
+        super().__init__([channel])
+
+    def __del__(self) -> None:
+        for channel in self:
+            channel.close()
 
 
 AnyChannel = _Channel | StreamChannel | LineChannel
@@ -127,6 +153,9 @@ class Channels:
         is_plain = self.access is None or not endpoint.startswith("tcp://")
         return endpoint.startswith(LINE) or (is_plain and endpoint.startswith(ZMTP) and not endpoint.endswith(_PLAIN_PROBE))
 
+    def can_lend(self, endpoint: str) -> bool:
+        return self.has_lines(endpoint) or (endpoint.startswith(ZMTP) and libzmq.is_native())
+
     def lines(self, endpoint: str) -> LinePool:
         """The lines to one worker, or router; those to its predecessors will not be used again."""
         if endpoint not in self._lines:
@@ -142,14 +171,24 @@ class Channels:
         used: dict[str, AnyChannel] = {}
         early: deque[Reply] = deque()
         try:
-            for one in sent:
-                endpoint = one.known[0].endpoint
-                used[endpoint] = LineChannel(endpoint, one.line, 0 if one.reply else one.number)
-                early.extend([Reply(*one.reply)] if one.reply else [])
+            self._adopt(sent, used, early)
             return self._drive(steps, used, early)
         finally:
             for channel in used.values():
                 self._give_back(channel)
+            if isinstance(sent, list):
+                # An error's traceback would keep the lines open until the next garbage collection.
+                sent.clear()
+
+    def _adopt(self, sent: Sequence[Sent], used: dict[str, AnyChannel], early: deque[Reply]) -> None:
+        """The frames for a router share one line."""
+        for one in sent:
+            endpoint = one.known[0].endpoint
+            if endpoint not in used and (one.line is not None or self.has_lines(endpoint)):
+                used[endpoint] = _channel_of(endpoint, one.line)
+            if one.number and not one.reply:
+                cast(_Channel | LineChannel, used[endpoint]).expect(one.number)
+            early.extend([Reply(*one.reply)] if one.reply else [])
 
     def _drive(self, steps: Generator[Step, object, _Result], used: dict[str, AnyChannel], early: deque[Reply]) -> _Result:
         answer: object = None
@@ -199,8 +238,9 @@ class Channels:
             self._give_back(used.pop(settled))
 
     def _take_idle(self, endpoint: str) -> AnyChannel | None:
-        if self.has_lines(endpoint) and (line := self.lines(endpoint).take()) is not None:
-            return LineChannel(endpoint, line)
+        is_pooled = self.has_lines(endpoint) or endpoint in self._lines
+        if is_pooled and (line := self.lines(endpoint).take()) is not None:
+            return _channel_of(endpoint, line)
         try:
             return self._free[endpoint].pop()
         except IndexError:
@@ -226,6 +266,9 @@ class Channels:
             self.lines(channel.endpoint).give(line)
             del line
             BUDGET.trim()
+        elif type(channel) is _Channel and channel.endpoint in self._lines:
+            self.lines(channel.endpoint).give(channel.lend())
+            BUDGET.trim()
         elif type(channel) is LineChannel and not (channel.is_opening and BUDGET.is_below_target()):
             channel.close()
         elif len(free := self._free[channel.endpoint]) < CLIENT_IDLE_SOCKETS_MAX:
@@ -237,8 +280,9 @@ class Channels:
         """In a child: the parent's sockets stay the parent's."""
         # Their descriptors are this process' own copies, and the other side would take them for the parent.
         for pool in self._lines.values():
-            while pool.take() is not None:
-                pass
+            while (line := pool.take()) is not None:
+                if line.owner is not None:
+                    leave_alone(_Channel.take_back(line))
         inherited, self._free = self._free, defaultdict(list)
         for channel in chain.from_iterable(inherited.values()):
             if isinstance(channel, _Channel):
@@ -254,6 +298,10 @@ class Channels:
         for channels in self._free.values():
             while channels:
                 channels.pop().close()
+
+
+def _channel_of(endpoint: str, line: Line | None) -> _Channel | LineChannel:
+    return LineChannel(endpoint, line) if line is None or line.owner is None else _Channel.take_back(line)
 
 
 def _settled(used: dict[str, AnyChannel]) -> list[str]:

@@ -51,6 +51,7 @@ class Rest:
         """The pinned client that has sent the frames, in a cluster of several sets."""
         self.done: list[Any] = done
         self.sent = list(map(Sent._make, sent))
+        sent.clear()
         self.deadline = Deadline(until, timeout)
 
     @property
@@ -93,8 +94,7 @@ class LineChannel:
 
     __slots__ = ("_is_whole", "_line", "_opening", "_pause_s", "_refused", "endpoint", "owed")
 
-    def __init__(self, endpoint: str, line: Line | None = None, owed: int = 0) -> None:
-        """`owed`: a request that was sent by this line."""
+    def __init__(self, endpoint: str, line: Line | None = None) -> None:
         self.endpoint = endpoint
         self._line = line
         self._opening: Opening | Dialing | None = None
@@ -104,8 +104,11 @@ class LineChannel:
         self._refused: deque[Reply] = deque()
         self.owed: dict[int, int] = {}
         """Requests that are not answered, and where each ends in the line."""
-        if line is not None and owed:
-            self.owed[owed] = line.sent
+
+    def expect(self, number: int) -> None:
+        """The dispatcher has sent this request."""
+        assert self._line is not None
+        self.owed[number] = self._line.sent
 
     @property
     def socket(self) -> int:

@@ -5,6 +5,7 @@ every send, whatever is there must be taken, because the loop is not told a seco
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
@@ -14,9 +15,11 @@ import zmq
 from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
 from ...errors import NotAuthorized
 from ...limits import CLIENT_CALLS_PER_TURN_MAX
+from ...protocol.connections import libzmq
 from ...protocol.wire.frames import request_id_of
 from ...protocol.wire.lines import PARKED, Opening, same_path
 from ...protocol.wire.lines import SCHEME as LINE
+from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ..routing.access import Access
 from ..routing.endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
 from ..routing.exchange import POLL_S, Reply, Send, Step, refusal_of
@@ -58,8 +61,11 @@ class Inbox:
 class _Channel:
     """One DEALER in one loop, and who waits for which reply."""
 
-    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, access: Access | None) -> None:
+    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, access: Access | None, pool: LinePool) -> None:
+        """`pool` lends the socket to the dispatcher while it is connected."""
         self.socket, self.watch = open_dealer(endpoint, access)
+        self._pool = pool
+        self._line = Line.of_dealer(self.socket.underlying, self.socket, math.inf) if libzmq.is_native() else None
         self.use = unmarked(endpoint)[1]
         self.waiting: dict[int, Inbox] = {}
         self.refused = False
@@ -87,12 +93,23 @@ class _Channel:
                 self._look()
             self.drain()
             return False
-        self.waiting[request_id] = inbox
+        self.expect(request_id, inbox)
         self.drain()
+        self._pool.take()
+        if self._line is not None and (self.watch is None or self.watch.is_connected):
+            self._pool.give(self._line)
         return True
 
+    def expect(self, request_id: int, inbox: Any) -> None:
+        self.waiting[request_id] = inbox
+
     def drain(self) -> None:
-        while self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
+        if (line := self._line) is not None:
+            while (found := line.take()) is not None:
+                if (inbox := self.waiting.pop(request_id_of(found[0]), None)) is not None:
+                    inbox.put(Reply(*found))
+            return
+        while not self.socket.closed and self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
             try:
                 frames = self.socket.recv_multipart(_NOW)
             except zmq.Again:
@@ -107,6 +124,8 @@ class _Channel:
             self.refused = True
             for request_id, inbox in self.waiting.items():
                 self._report_refusal(request_id, inbox)
+        if not self.watch.is_connected:
+            self._pool.take()
 
     def _report_refusal(self, request_id: int, inbox: Inbox) -> bool:
         """End a request if the server refuses the connection, unless a write may have got through."""
@@ -122,6 +141,10 @@ class _Channel:
         return True
 
     def close(self) -> None:
+        self._pool.take()
+        line, self._line = self._line, None
+        if line is not None:
+            line.part()
         if not self._loop.is_closed():
             self._loop.remove_reader(self._fd)
             if self.watch is not None:
@@ -265,8 +288,8 @@ class LoopChannels:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
 
-    def has_lines(self, endpoint: str) -> bool:
-        return endpoint.startswith(LINE)
+    def can_lend(self, endpoint: str) -> bool:
+        return endpoint.startswith(LINE) or (endpoint.startswith(ZMTP) and libzmq.is_native())
 
     def lines(self, endpoint: str) -> LinePool:
         """Holds the line to one worker, if there is one."""
@@ -292,11 +315,12 @@ class LoopChannels:
             elif one.number:
                 endpoint = one.known[0].endpoint
                 channel = used[endpoint] = self._channels[endpoint]
-                assert type(channel) is _LineChannel
+                assert not isinstance(channel, LoopStream)
                 channel.expect(one.number, inbox)
                 sent.append((channel, one.number))
-                # This also asks the worker to ring.
-                channel.drain()
+        for channel in used.values():
+            # This also asks the worker to ring.
+            channel.drain()
         until = min(rest.deadline.at, time.monotonic() + POLL_S)
         try:
             while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
@@ -415,7 +439,7 @@ class LoopChannels:
             elif endpoint.startswith(UNIX):
                 channel = LoopStream(endpoint, loop)
             else:
-                channel = _Channel(endpoint, loop, self.access)
+                channel = _Channel(endpoint, loop, self.access, LinePool() if unmarked(endpoint)[1] == PROBE else self.lines(endpoint))
             self._channels[endpoint] = channel
         return channel
 

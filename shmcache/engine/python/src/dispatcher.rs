@@ -12,8 +12,8 @@ use crate::results::result_of;
 use crate::values::unpacking::Unpacker;
 use protocol::decode::MAX_TRANSACTION_COMMANDS;
 use protocol::dispatch::{ask, is_plain, next_wave, Asked, Frame, Kind, Request, Unit};
-use protocol::lines::header::{OPTIONS, READ_ONLY, TRANSACTION};
-use protocol::lines::Link;
+use protocol::lines::header::{request_id, OPTIONS, READ_ONLY, TRANSACTION};
+use protocol::lines::{Header, Link};
 use protocol::plan::{Reach, SlotMap};
 use protocol::reply::Sink;
 use protocol::reply_types::Reply;
@@ -76,8 +76,16 @@ struct Flight {
     slot: u16,
     /// None once it has ended without taking the request.
     line: Option<Py<PyLine>>,
+    /// It uses the line of the call's first flight, because a router has one connection for all shards.
+    is_guest: bool,
     asked: Option<Asked>,
-    reply: Option<Range<usize>>,
+    reply: Option<Answer>,
+}
+
+enum Answer {
+    /// The payload's place in the line.
+    InLine(Range<usize>),
+    Copied(Box<(Header, Vec<u8>)>),
 }
 
 const OK: &[u8] = b"\x91\xa2OK";
@@ -143,12 +151,22 @@ fn deadline(timeout: f64) -> PyResult<(Duration, u64)> {
 }
 
 impl Flight {
+    #[inline]
+    fn with_reply<T>(&self, py: Python, take: impl FnOnce(&Header, &[u8]) -> T) -> Option<T> {
+        Some(match self.reply.as_ref()? {
+            Answer::Copied(reply) => take(&reply.0, &reply.1),
+            Answer::InLine(place) => {
+                let line = self.line.as_ref()?.borrow(py);
+                let (header, payload) = line.line.frame(place.clone());
+                take(header, payload)
+            }
+        })
+    }
+
     /// The payload of its reply, if that holds results.
     #[inline]
     fn with_results<T>(&self, py: Python, take: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        let line = self.line.as_ref()?.borrow(py);
-        let (header, payload) = line.line.frame(self.reply.clone()?);
-        is_plain(header).then(|| take(payload))?
+        self.with_reply(py, |header, payload| is_plain(header).then(|| take(payload))?)?
     }
 }
 
@@ -190,10 +208,17 @@ impl PyDispatcher {
 
     /// A flight with an idle line to the frame's worker, if there is one.
     #[inline(always)]
-    fn flight(&self, frame: Frame, slot: Option<u16>) -> Option<Flight> {
+    fn flight(&self, py: Python, frame: Frame, slot: Option<u16>, host: Option<&Py<PyLine>>) -> Option<Flight> {
         let (pool, _) = self.instance.ways[frame.shard as usize].as_ref()?;
+        let line = host.map_or_else(|| pool.get().take(), |line| Some(line.clone_ref(py)))?;
+        let is_new_at_router = self.instance.reader.is_none() && host.is_none();
+        if is_new_at_router && matches!(&line.borrow(py).line, Link::Dealer(dealer) if dealer.is_outdated()) {
+            pool.get().give(py, line);
+            return None;
+        }
         Some(Flight {
-            line: Some(pool.get().take()?),
+            line: Some(line),
+            is_guest: host.is_some(),
             slot: slot.unwrap_or(self.slots.slot_in(frame.shard)),
             frame,
             asked: None,
@@ -215,7 +240,8 @@ impl PyDispatcher {
             until_us,
             ahead_us: self.instance.ahead_us,
         };
-        flight.asked = (flight.line.as_ref()).and_then(|line| ask(&mut line.borrow_mut(py).line, &request, payload).ok());
+        let line = flight.line.as_ref();
+        flight.asked = line.and_then(|line| ask(&mut line.borrow_mut(py).line, &request, payload, flight.is_guest).ok());
         if flight.asked.is_none() {
             flight.line = None;
         }
@@ -246,7 +272,30 @@ impl PyDispatcher {
                 }
             }
             let Ok(Some(reply)) = found else { break };
-            flight.reply = Some(reply);
+            flight.reply = Some(Answer::InLine(reply));
+        }
+        Ok(())
+    }
+
+    /// As `wait`, for flights on one connection. Their replies come in any order.
+    fn wait_at_router(&self, py: Python, flights: &mut [Flight]) -> PyResult<()> {
+        let Some(line) = flights[0].line.as_ref().filter(|_| !self.instance.in_loop).map(|line| line.clone_ref(py)) else {
+            return Ok(());
+        };
+        let (began, mut missing) = (Instant::now(), flights.iter().filter(|flight| flight.asked.is_some()).count());
+        while missing > 0 && began.elapsed() < WAIT {
+            let line = &mut line.borrow_mut(py).line;
+            let found = py.detach(|| line.wait());
+            let Ok(Some(place)) = found else {
+                py.check_signals()?;
+                if found.is_err() { break } else { continue }
+            };
+            let (header, payload) = line.frame(place);
+            let is_its = |flight: &&mut Flight| flight.asked.as_ref().is_some_and(|asked| asked.number == request_id(header));
+            if let Some(flight) = flights.iter_mut().find(is_its).filter(|flight| flight.reply.is_none()) {
+                flight.reply = Some(Answer::Copied(Box::new((*header, payload.to_vec()))));
+                missing -= 1;
+            }
         }
         Ok(())
     }
@@ -256,7 +305,7 @@ impl PyDispatcher {
     fn release(&self, py: Python, flights: &mut [Flight]) {
         for flight in flights {
             let is_reusable = |line: &Py<PyLine>| self.instance.in_loop || flight.asked.is_none() || line.borrow(py).line.is_pushed();
-            if let Some(line) = flight.line.take().filter(is_reusable) {
+            if let Some(line) = flight.line.take().filter(|line| !flight.is_guest && is_reusable(line)) {
                 self.way(flight).0.get().give(py, line);
             }
         }
@@ -267,11 +316,7 @@ impl PyDispatcher {
     fn hand_over<T>(&self, py: Python, flights: &mut [Flight], done: &[Bound<PyAny>], until_us: u64) -> PyResult<T> {
         let sent = PyList::empty(py);
         for flight in flights.iter() {
-            let reply = flight.line.as_ref().zip(flight.reply.clone()).map(|(line, place)| {
-                let line = line.borrow(py);
-                let (header, payload) = line.line.frame(place);
-                (PyBytes::new(py, header), PyBytes::new(py, payload))
-            });
+            let reply = flight.with_reply(py, |header, payload| (PyBytes::new(py, header), PyBytes::new(py, payload)));
             let (frame, known) = (&flight.frame, &self.way(flight).1);
             let number = flight.asked.as_ref().map_or(0, |asked| asked.number);
             sent.append((frame.shard, flight.slot, &frame.places[..], known, flight.line.as_ref(), number, reply))?;
@@ -342,12 +387,15 @@ impl PyDispatcher {
     /// Flights for all frames and their payloads, or for none if one is too large or lacks a line.
     fn prepare(&self, py: Python, frames: Vec<Frame>, is_mixed: bool, data: &[u8], units: &[Unit]) -> Option<(Vec<Flight>, Vec<Vec<u8>>)> {
         let fits = |frame: &Frame| frame.places.iter().map(|&at| units[at].bytes.len()).sum::<usize>() <= self.instance.frame_bytes;
-        // A router's shards share one endpoint, and `exchange` continues only one line per endpoint.
-        if !self.is_current() || frames.len() > 1 && self.instance.reader.is_none() || !frames.iter().all(fits) {
+        if !self.is_current() || !frames.iter().all(fits) {
             return None;
         }
-        let count = frames.len();
-        let mut flights: Vec<Flight> = frames.into_iter().map_while(|frame| self.flight(frame, None)).collect();
+        let (count, mut flights) = (frames.len(), Vec::<Flight>::new());
+        for frame in frames {
+            let host = flights.first().filter(|_| self.instance.reader.is_none()).and_then(|first| first.line.as_ref());
+            let Some(flight) = self.flight(py, frame, None, host) else { break };
+            flights.push(flight);
+        }
         let takes_units = |line: &Py<PyLine>| matches!(&line.borrow(py).line, Link::Line(line) if line.takes_units());
         if flights.len() < count || is_mixed && !flights[0].line.as_ref().is_some_and(takes_units) {
             self.release(py, &mut flights);
@@ -421,7 +469,7 @@ impl PyDispatcher {
             keep_scratch(payload);
             return result;
         }
-        let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(frame, slot)).flatten() else {
+        let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(py, frame, slot, None)).flatten() else {
             return detour();
         };
         let flights = &mut [flight];
@@ -474,10 +522,17 @@ impl PyDispatcher {
             let Some((mut flights, payloads)) = self.prepare(py, frames, is_mixed, &data, &units) else {
                 return self.hand_over(py, &mut [], &results[..done], until_us);
             };
-            for (flight, payload) in flights.iter_mut().zip(payloads) {
-                self.send(py, flight, instance.plan, until_us, &payload);
+            for (at, payload) in payloads.iter().enumerate() {
+                if flights[at].is_guest && flights[0].line.is_none() {
+                    flights[at].line = None;
+                }
+                self.send(py, &mut flights[at], instance.plan, until_us, payload);
             }
-            self.wait(py, &mut flights, None).inspect_err(|_| self.release(py, &mut flights))?;
+            let waited = match flights.last().is_some_and(|flight| flight.is_guest) {
+                true => self.wait_at_router(py, &mut flights),
+                false => self.wait(py, &mut flights, None),
+            };
+            waited.inspect_err(|_| self.release(py, &mut flights))?;
             let mut unpack = |flight: &Flight| {
                 flight.with_results(py, |payload| {
                     let mut unpacker = Unpacker::new(py, payload, flight.frame.places.len(), false)?;

@@ -66,7 +66,7 @@ fn main() -> std::io::Result<()> {
                 if parts {
                     owner.execute(&payload, 0, &mut latencies).expect("a batch");
                 } else {
-                    let mut asked = ask(&mut client, &request, &payload).expect("a line");
+                    let mut asked = ask(&mut client, &request, &payload, false).expect("a line");
                     lines.look(&mut owner, &mut latencies, &mut Turn::default());
                     asked.look(&mut client).expect("a line").expect("an answer");
                 }

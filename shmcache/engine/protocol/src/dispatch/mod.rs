@@ -57,10 +57,14 @@ impl Request {
     }
 }
 
+/// `is_further`: the call has sent another request by this link.
 #[inline(always)]
-pub fn ask(line: &mut Link, request: &Request, payload: &[u8]) -> Result<Asked, Gone> {
+pub fn ask(line: &mut Link, request: &Request, payload: &[u8], is_further: bool) -> Result<Asked, Gone> {
     let (number, header) = request.numbered();
-    line.send(&header, payload)?;
+    match is_further {
+        true => line.send_more(&header, payload)?,
+        false => line.send(&header, payload)?,
+    }
     Ok(Asked {
         number,
         until_us: request.until_us,
