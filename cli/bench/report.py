@@ -55,7 +55,7 @@ SECTIONS: Final = {
     "commands": Section(
         "Single commands",
         "One Python client waits for each reply; redis-py uses a Unix socket.",
-        "--rows set,idle,crowded,remote,port,connections,sparse,contended,queues,client",
+        "--rows set,idle,crowded,port,connections,sparse,contended,queues,client,router,remote",
         "--seconds 0.005 --rounds 1",
     ),
     "languages": Section(

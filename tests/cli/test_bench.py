@@ -29,11 +29,11 @@ def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_pr
 @pytest.mark.slow
 def test_commands_are_compared_with_every_peer(redis_server_program: str):
     """Each row that is asked for has its peers, percentiles and ratios; a peer that is not here is named."""
-    found = json.loads(preloaded.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,remote,redis"]))["rows"]
+    found = json.loads(preloaded.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,redis"]))["rows"]
     measured = [row for row in found if "peer missing" not in row["note"]]
-    assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server", "bare pyzmq echo"}
+    assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server"}
     assert all(row["ratio"] > 0 for row in measured)
-    assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms idle", "SET while all cores are busy", "GET", "GET over TCP", "ZADD, -c 50 -P 16"}
+    assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms idle", "SET while all cores are busy", "GET", "ZADD, -c 50 -P 16"}
 
 
 def test_every_benchmark_names_its_module():

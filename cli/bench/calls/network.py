@@ -1,6 +1,5 @@
-"""Round trips and batches to a worker, over ZeroMQ and as local clients have them, against a bare pyzmq echo, redis-py and others."""
+"""A local client's round trips and pipelines, against redis-py and others."""
 
-import tempfile
 import time
 from collections.abc import Callable
 from typing import Any
@@ -8,47 +7,28 @@ from typing import Any
 import numpy as np
 
 import shmcache
-from shmcache.protocol.wire import codec, frames
 
 from ..common import temporary
 from ..common.launcher import PeerMissing
-from ..common.peers import echo, memcached_socket, redis_benchmark, redis_server, round_trip
+from ..common.peers import memcached_socket, redis_benchmark, redis_server
 from ..common.region import VALUE, key_of
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, clock_overhead_ns, percentiles, single_calls
 
 BATCH = 100
 SECONDS = 2.0
-ECHO_BLOCKS = 5
-SINGLE_CALLS = 1_000
-"""In each block."""
+BLOCKS = 5
 
 
 def run(keys: int) -> list[Row]:
     """One client process; `keys` round trips each."""
-    rows = []
-    with temporary.instance(memory=256 << 20, workers=1, pin="false") as name, tempfile.TemporaryDirectory() as folder:
-        worker = temporary.snapshot_of(name).shards[0].endpoints[0]
-        message = [frames.pack_header(request_id=1), codec.encode_commands([(b"SET", b"k" * 16, VALUE)])]
-        bare = f"ipc://{folder}/echo.sock"
-        with shmcache.connect(f"shm://{name}") as client, echo(bare), round_trip(worker, message) as raw, round_trip(bare, message) as echoed:
-            ours, peer, through = _interleaved([raw, echoed, lambda: client.set(b"k" * 16, VALUE)], keys // ECHO_BLOCKS)
-        rows.append(
-            Row("round trip of one SET, p50", ours.p50_us, "us", "<= 1.2x echo", "bare pyzmq echo", peer.p50_us,
-                round(peer.p50_us / ours.p50_us, 3), ours.p50_us, ours.p99_us, ours.p999_us, "raw ZeroMQ frames, one worker")
-        )  # fmt: skip
-        rows.append(
-            Row("round trip of Client.set, p50", through.p50_us, "us", "<= 1.2x echo", "bare pyzmq echo", peer.p50_us,
-                round(peer.p50_us / through.p50_us, 3), through.p50_us, through.p99_us, through.p999_us, "shared-memory channel, one worker")
-        )  # fmt: skip
     with temporary.instance(memory=256 << 20) as name:
-        rows += _pipelines(name)
-    return rows
+        return _pipelines(name, max(1, keys // BLOCKS))
 
 
 def _interleaved(calls: list[Callable[[], Any]], per_block: int) -> list[Percentiles]:
     """Blocks of each call in turns, so that all see the same machine."""
-    rounds = [[single_calls(call, [()] * per_block) for call in calls] for _ in range(ECHO_BLOCKS)]
+    rounds = [[single_calls(call, [()] * per_block) for call in calls] for _ in range(BLOCKS)]
     overhead = clock_overhead_ns()
     return [percentiles(np.concatenate(blocks), overhead) for blocks in zip(*rounds, strict=True)]
 
@@ -69,7 +49,7 @@ def _per_second(pipeline: Callable[[], Any], command: str) -> float:
     return done / elapsed
 
 
-def _pipelines(name: str) -> list[Row]:
+def _pipelines(name: str, per_block: int) -> list[Row]:
     """SET and INCR, because a local pipeline of reads never goes to the worker."""
     rows = []
     with shmcache.connect(f"shm://{name}") as client:
@@ -77,7 +57,7 @@ def _pipelines(name: str) -> list[Row]:
     try:
         with redis_server() as server:
             redis = server.client
-            rows.append(_one_by_one(name, redis))
+            rows.append(_one_by_one(name, redis, per_block))
             for command, rate in ours.items():
                 theirs = _per_second(lambda: redis.pipeline(transaction=False), command)
                 rows.append(Row(f"{command}, batches of {BATCH}", rate, "per s", ">= 2x", "redis-py", theirs, rate / theirs))
@@ -93,10 +73,10 @@ def _pipelines(name: str) -> list[Row]:
     return rows
 
 
-def _one_by_one(name: str, redis: Any) -> Row:
+def _one_by_one(name: str, redis: Any, per_block: int) -> Row:
     """SETs of one client, each after the answer to the one before; in turns, so that both see the same machine."""
     with shmcache.connect(f"shm://{name}") as client:
-        own, peer = _interleaved([lambda: client.set(b"k" * 16, VALUE), lambda: redis.set(b"k" * 16, VALUE)], SINGLE_CALLS)
+        own, peer = _interleaved([lambda: client.set(b"k" * 16, VALUE), lambda: redis.set(b"k" * 16, VALUE)], per_block)
     ratio = round(peer.p50_us / own.p50_us, 1)
     return Row("Client.set, p50", own.p50_us, "us", "", "redis-py", peer.p50_us, ratio, own.p50_us, own.p99_us, own.p999_us)
 

@@ -16,7 +16,7 @@ from ..common import temporary
 from ..common.contest import PEERS
 from ..common.cores import on_cores
 from ..common.launcher import PeerMissing, Process, free_port, program
-from ..common.peers import echo, lmdb_store, redis_server, round_trip
+from ..common.peers import lmdb_store, redis_server
 from ..common.plot import Plot
 from ..common.region import VALUE
 from ..common.results import Libraries, Row, chosen_rows, emit, missing
@@ -30,7 +30,7 @@ PIPELINES = {1: 40_000, 16: 400_000}
 """Requests a second, roughly: how many are sent goes by it."""
 KEY = b"k" * 16
 
-ROWS = ("set", "idle", "crowded", "get", "remote", "redis")
+ROWS = ("set", "idle", "crowded", "get", "redis")
 SECONDS = 0.3
 GROUP_SECONDS = 0.5
 GROUP_ROUNDS = 3
@@ -69,8 +69,7 @@ def commands(
 
 def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> list[Row]:
     ports = {"shmcache": free_port()}
-    tcp = f"tcp://127.0.0.1:{free_port()}"
-    options: dict[str, Any] = {"memory": 256 << 20, "listen": tcp, "resp": f"127.0.0.1:{ports['shmcache']}"}
+    options: dict[str, Any] = {"memory": 256 << 20, "resp": f"127.0.0.1:{ports['shmcache']}"}
     name = running.enter_context(temporary.instance(**options))
     client = running.enter_context(shmcache.connect(f"shm://{name}"))
     sets: Calls = {"shmcache": partial(client.set, KEY, VALUE)}
@@ -102,14 +101,6 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
             rows += in_turns("SET while all cores are busy", "< redis-py", sets, seconds)
     if "get" in chosen:
         rows += in_turns("GET", "<= 0.17", gets, seconds)
-    if "remote" in chosen:
-        remote = running.enter_context(shmcache.connect(tcp))
-        endpoint = f"tcp://127.0.0.1:{free_port()}"
-        running.enter_context(echo(endpoint))
-        # Two frames as large as a SET's.
-        bare = running.enter_context(round_trip(endpoint, [bytes(24), bytes(96)]))
-        rows += in_turns("GET over TCP", "<= 1.5x echo", {"shmcache": partial(remote.get, KEY), "bare pyzmq echo": bare}, seconds)
-        rows += in_turns("SET over TCP", "<= 2x echo", {"shmcache": partial(remote.set, KEY, VALUE), "bare pyzmq echo": bare}, seconds)
     if "redis" in chosen:
         rows += _redis_clients(ports, seconds)
     return rows

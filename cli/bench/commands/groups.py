@@ -15,7 +15,7 @@ from shmcache.errors import ShmcacheError
 from ..common.contest import RunFailed, Server, servers
 from ..common.launcher import PeerMissing
 from ..common.results import Row, missing
-from . import client_rows, connection_rows, port_rows, queue_rows
+from . import client_rows, connection_rows, port_rows, queue_rows, router_rows
 
 GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "port": tuple(port_rows.WORKS),
@@ -24,7 +24,10 @@ GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "contended": ("get", "set"),
     "queues": tuple(queue_rows.QUEUES),
     "client": tuple(client_rows.CALLS),
+    "router": tuple(router_rows.ROUTER),
+    "remote": tuple(router_rows.REMOTE),
 }
+_OF_ROUTER: Final = ("router", "remote")
 NAMES: Final = (*GROUPS, *(f"{group}:{name}" for group, names in GROUPS.items() for name in names))
 
 
@@ -52,7 +55,9 @@ def run(chosen: list[str], settings: Settings) -> list[Row]:
 
     with contextlib.ExitStack() as running:
         tls = {}
-        if any(group == "port" and port_rows.WORKS[name].tls for group, name in wanted):
+        if any(
+            group in _OF_ROUTER or (group == "port" and port_rows.WORKS[name].tls) for group, name in wanted
+        ):
             with contextlib.suppress(PeerMissing):
                 tls = port_rows.tls_options(Path(running.enter_context(tempfile.TemporaryDirectory())))
         among, absent = running.enter_context(servers(**tls))
@@ -83,6 +88,8 @@ def _measure(
         return queue_rows.queue(among, name, seconds, rounds, settings.libraries)
     if group == "client":
         return client_rows.client(among, name, seconds, rounds)
+    if group in _OF_ROUTER:
+        return router_rows.rows(among, group, name, seconds, rounds, tls)
     if group == "contended":
         return port_rows.contended(among, name, seconds, rounds)
     return port_rows.sparse(among, seconds, rounds)

@@ -83,7 +83,7 @@ def tls_options(folder: Path) -> dict[str, str]:
     return {"resp_tls": str(free_port()), "resp_tls_cert": certificate, "resp_tls_key": key}
 
 
-def _tls_port(server: Server, tls: dict[str, str]) -> int:
+def tls_port(server: Server, tls: dict[str, str]) -> int:
     """Opens it first if the server is a peer."""
     import redis
 
@@ -209,7 +209,7 @@ def port(
     with contextlib.ExitStack() as cleanup:
         for server in among:
             try:
-                ports[server.name] = _tls_port(server, tls) if work.tls else server.port
+                ports[server.name] = tls_port(server, tls) if work.tls else server.port
             except PeerMissing as reason:
                 rows.append(missing(work.title, server.name, str(reason)))
                 continue

@@ -128,7 +128,7 @@ def drive(
                 connection = by_fd[fd]
                 try:
                     data = connection.socket.recv(RECEIVE_BYTES_MAX)
-                except ssl.SSLWantReadError:
+                except (BlockingIOError, ssl.SSLWantReadError):
                     continue
                 if not data or b"\n-" in data or (data[:1] == b"-" and not connection.in_line):
                     raise RunFailed(f"the server answered {data[:200]!r}")

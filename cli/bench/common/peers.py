@@ -1,24 +1,16 @@
-"""The peers that are measured in the same run: Redis, Valkey, Memcached, LMDB and a bare pyzmq echo."""
+"""The peers that are measured in the same run: Redis, Valkey, Memcached and LMDB."""
 
 import contextlib
 import importlib
 import socket
 import subprocess
-import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, ClassVar, Final
 
 from .launcher import PeerMissing, Process, free_port, program
 
 _RUN_S_MAX: Final = 300
-_ECHO: Final = """
-import sys, zmq
-socket = zmq.Context().socket(zmq.ROUTER)
-socket.bind(sys.argv[1])
-while True:
-    socket.send_multipart(socket.recv_multipart())
-"""
 
 
 def library(module: str, title: str) -> Any:
@@ -128,25 +120,3 @@ def lmdb_store() -> Iterator[Any]:
         lmdb.open(folder, map_size=64 << 20) as store,
     ):
         yield store
-
-
-def echo(endpoint: str) -> Process:
-    """A pyzmq ROUTER that sends back what it gets."""
-    return Process(sys.executable, "-c", _ECHO, endpoint)
-
-
-@contextlib.contextmanager
-def round_trip(endpoint: str, message: list[bytes]) -> Iterator[Callable[[], Any]]:
-    """A call that sends the message through a connected DEALER, and waits for the reply."""
-    import zmq
-
-    with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
-        dealer.linger = 0
-        dealer.connect(endpoint)
-
-        def trip() -> Any:
-            dealer.send_multipart(message)
-            return dealer.recv_multipart()
-
-        trip()
-        yield trip

@@ -5,6 +5,7 @@ import gc
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -74,6 +75,12 @@ def cpu_time_ns(pid: int) -> int:
     """The CPU time of a process, finer than the 10 ms ticks of /proc. Raises OSError if it has ended."""
     # The clock id of clock_getcpuclockid(3).
     return time.clock_gettime_ns(~pid << 3 | 2)
+
+
+def thread_times_ns(pids: list[int]) -> dict[Path, int]:
+    """The CPU time of each thread of these processes."""
+    files = (file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+    return {file: int(file.read_text().split()[0]) for file in files}
 
 
 @contextlib.contextmanager

@@ -23,6 +23,7 @@ from ..common.launcher import HOST, OPERATION_S_MAX, PeerMissing, wait_for
 from ..common.peers import Redis
 from ..common.results import Row, missing
 from ..common.temporary import instance, replica_of, snapshot_of
+from ..common.timing import thread_times_ns
 
 _VALUE_BYTES: Final = 4 << 10
 _BACKLOG_VALUES: Final = 12_288
@@ -76,13 +77,9 @@ def _write(client: Any, count: int, tag: str = "") -> None:
 
 def _thread_seconds(pid: int, work: Callable[[], object]) -> list[float]:
     """The CPU time of each of its threads meanwhile."""
-
-    def read() -> dict[Path, int]:
-        return {one: int(one.read_text().split()[0]) for one in Path(f"/proc/{pid}/task").glob("*/schedstat")}
-
-    before = read()
+    before = thread_times_ns([pid])
     work()
-    return [(spent - before.get(thread, 0)) / 1e9 for thread, spent in read().items()]
+    return [(spent - before.get(thread, 0)) / 1e9 for thread, spent in thread_times_ns([pid]).items()]
 
 
 @contextlib.contextmanager
