@@ -75,6 +75,7 @@ def test_watches_fail_and_scans_start_again_after_a_failover(pair):
     scans = [remote.scan_iter("scan:*", 20), remote.sscan_iter("members", count=20)]
     seen = [set(itertools.islice(scan, 450)) for scan in scans]
     cursor, keys = remote.scan(0, "scan:*", 200)
+    assert remote.execute_command("SSCAN", "members", 0)[0] == remote.sscan("members")[0] > 1 << 64
 
     hand_over(pair)
 

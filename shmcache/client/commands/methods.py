@@ -27,6 +27,7 @@ from ..requests.arguments import (
     unix_seconds,
 )
 from ..requests.blocking_commands.waiting import WAITING
+from ..requests.cursors import CURSOR_AT
 from ..requests.replies import Data, Result
 from .base import Timeout
 from .bit_methods import BitMethods
@@ -58,7 +59,8 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         name = args[0].decode() if isinstance(args[0], bytes) else str(args[0])
         if name.upper() in WAITING and len(args) > 2:
             return self._run_waiting((name.upper(), *args[1:]))
-        return self._run((name.upper(), *args[1:]), timeout)
+        run = self._run_scan if name.upper() in CURSOR_AT else self._run
+        return run((name.upper(), *args[1:]), timeout)
 
     # --- strings ---------------------------------------------------------------------------------
     def get(self, name: Key, *, timeout: Timeout = None) -> Result[Data | None]:
