@@ -90,7 +90,7 @@ def _generated_fields(kind: type) -> str:
         return digest(
             repr([(one.name, one.type, is_plain_data(one.default) and one.default) for one in fields])
         )
-    return digest(repr(fields)) if (fields := vars(kind).get("__pydantic_fields__")) else ""
+    return digest(repr(declared)) if (declared := vars(kind).get("__pydantic_fields__")) else ""
 
 
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
