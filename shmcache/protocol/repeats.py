@@ -21,6 +21,9 @@ def are_repeatable(commands: Sequence[Args]) -> bool:
     read: set[bytes] = set()
     has_read_all = False
     for args in commands:
+        if args[0] == "CHECKSTAMP":
+            # If the first copy has written the watched key, the second one does nothing.
+            continue
         if args[0] in READ_ONLY:
             read |= _keys(args)
             has_read_all |= _uses_all_keys(args)
