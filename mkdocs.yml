@@ -69,6 +69,7 @@ nav:
       - reference/guarantees.md
       - Commands: reference/commands.md
       - reference/compatibility.md
+      - reference/releases.md
       - Options: reference/configuration.md
       - Command line: reference/cli.md
       - Python API: reference/python-api.md
