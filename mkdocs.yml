@@ -69,6 +69,7 @@ nav:
       - reference/guarantees.md
       - Commands: reference/commands.md
       - reference/compatibility.md
+      - Pub/sub: reference/pubsub.md
       - reference/releases.md
       - Options: reference/configuration.md
       - Command line: reference/cli.md
