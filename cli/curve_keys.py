@@ -1,11 +1,13 @@
 """`shmcache keys`: make, show and authorize CURVE keys (docs/operations/security.md); make keys for data on disk (docs/operations/persistence.md)."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from shmcache.protocol.shown import shown
+
+from .common.spellings import Rewriting
 
 Authorized = Annotated[
     Path,
@@ -17,6 +19,17 @@ Authorized = Annotated[
 ]
 
 keys = typer.Typer(no_args_is_help=True, help="Manage CURVE keys and keys for encryption at rest.")
+
+
+class _KeyCommand(Rewriting):
+    """A public key has 40 characters and may begin with dashes. Its letters are not options such as `-h`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        valued = {flag for one in self.get_params(ctx) if not getattr(one, "is_flag", False) for flag in one.opts if flag[0] == "-"}
+        for at, (before, word) in enumerate(zip(["", *args], args, strict=False)):
+            if len(word) == 40 and word[0] == "-" and "--" not in args and valued.isdisjoint((before, word.partition("=")[0])):
+                return super().parse_args(ctx, [*args[:at], *args[at + 1 :], "--", word])
+        return super().parse_args(ctx, args)
 
 
 def register(app: typer.Typer) -> None:
@@ -47,7 +60,7 @@ def generate(
     print(f"{secret}  secret: only for the hosts that use this key pair\n{public}  {curve.public_key(public).decode()}")
 
 
-@keys.command(context_settings={"ignore_unknown_options": True})
+@keys.command(cls=_KeyCommand, context_settings={"ignore_unknown_options": True})
 def show(
     file: Annotated[str, typer.Argument(help="A .key or .pub file.")],
     url: Annotated[bool, typer.Option("--url", help="URL-encode the key, for ?server_key=...")] = False,
@@ -61,8 +74,7 @@ def show(
     print(quote(key, safe="") if url else key)
 
 
-# A key may begin with a dash, and is no option then.
-@keys.command(context_settings={"ignore_unknown_options": True})
+@keys.command(cls=_KeyCommand, context_settings={"ignore_unknown_options": True})
 def authorize(
     key: Annotated[
         str, typer.Argument(metavar="PUBLICKEY|FILE", help="A public key, or a file that contains it.")

@@ -123,7 +123,7 @@ def test_a_refusal_that_precedes_the_first_request_reaches_the_asyncio_client(se
         wait_until(watch.refusal, what="the refusal")
         return socket, watch
 
-    monkeypatch.setattr("shmcache.client.transport.loop.open_dealer", open_until_refused)
+    monkeypatch.setattr("shmcache.client.transport.loop_dealer.open_dealer", open_until_refused)
     with pytest.raises(NotAuthorized, match="does not accept this client's key"):
         ask_async(secured.tcp, **keys.of_client("stranger"))
 
@@ -267,7 +267,9 @@ def test_keys_commands(tmp_path: Path) -> None:
     assert curve.load_keypair(tmp_path / "web.key").secret not in made.stdout
     folder = str(tmp_path / "authorized")
     assert command("keys", "authorize", public, "--name", "web", "--authorized", folder).returncode == 0
-    dashed = "-" + "0" * 39
+    dashed = "-h" + "0" * 38
+    for key in (dashed, "--" + "h" * 38):
+        assert command("keys", "show", key).stdout.decode().strip() == key
     assert command("keys", "authorize", dashed, "--name", "dash", "--authorized", folder).returncode == 0
     listed = command("keys", "list", SHMCACHE_AUTHORIZED=folder).stdout.decode().splitlines()
     assert sorted(listed) == sorted([f"{public} web", f"{dashed} dash"])
