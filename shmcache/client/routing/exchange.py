@@ -8,7 +8,8 @@ one native call, and hand over to an exchange when anything but plain results co
 import math
 import time
 from collections.abc import Generator, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from enum import Enum, auto
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
@@ -63,6 +64,8 @@ _OTHER_TIME_NAMESPACE = (
     "or upgrade the server and let both read /proc/self/timens_offsets"
 )
 _OVERDUE_S = CLIENT_OVERDUE_MS / 1000
+_EMPTY = encode_commands([])
+"""The payload of an inquiry, and of its reply."""
 next_request_id = count(1).__next__
 _clock = time.monotonic
 
@@ -173,6 +176,19 @@ class Arbiter(Protocol):
         """The error that a refused request ends with; None: the usual rules apply."""
 
 
+class Inquiry(Enum):
+    """A late reply need not be lost, and a second SET could undo another client's write. So the client asks first.
+
+    An inquiry is an empty batch with the request's id. The router drops it, or answers it after the request. Only
+    if its reply comes first is the request lost.
+    """
+
+    SENT = auto()
+    ANSWERED = auto()
+    REPEATED = auto()
+    """The request itself was sent again."""
+
+
 @dataclass(slots=True, eq=False)
 class Request:
     """One message to one shard, and where it stands."""
@@ -202,6 +218,7 @@ class Request:
     """The reply's payload, or why there is none."""
     plan: int = 0
     """The tag of the slot map that it depends on (protocol/wire/plans.py); 0: it is right with any map."""
+    inquiry: Inquiry | None = None
 
     @property
     def repeatable(self) -> bool:
@@ -366,8 +383,13 @@ def exchange(
                 _review(route, waiting, idle, deadline)
                 if search is not None and (error := search.departure()):
                     _abandon(error, waiting, idle, deadline)
-            elif (request := waiting.pop(frames.request_id_of(reply.header), None)) is not None:
-                _take(route, request, reply, idle, deadline)
+            elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
+                if request.inquiry is None or reply.payload != _EMPTY:
+                    _take(route, waiting.pop(request.number), reply, idle, deadline)
+                elif request.inquiry is Inquiry.SENT:
+                    request.inquiry = Inquiry.ANSWERED
+                    request.attempts -= 1
+                    idle += [] if request in idle else [request]
             if until_first and any(request.outcome is not None for request in requests):
                 break
             if search is not None and idle and search.has_moved():
@@ -468,9 +490,14 @@ def _send_all(
         if target is not None:
             if request.sent_to is not None:
                 request.shorten_wait(now)
-            header = request.header_for(route, deadline.of_message(target), target)
-            sent = yield Send(target.endpoint, request.number, header, request.payload, deadline.at)
+            inquires = request.number in waiting and request.inquiry is not Inquiry.ANSWERED
+            # A worker recognises the copy of a request with WAIT.
+            inquires = inquires and bool(request.commands) and not request.waits_until
+            message = replace(request, flags=request.flags & frames.READ_ONLY, payload=_EMPTY) if inquires else request
+            header = message.header_for(route, deadline.of_message(target), target)
+            sent = yield Send(target.endpoint, request.number, header, message.payload, deadline.at)
             if sent:
+                request.inquiry = Inquiry.SENT if inquires else request.inquiry and Inquiry.REPEATED
                 request.is_sent(target, now)
                 waiting[request.number] = request
                 continue
