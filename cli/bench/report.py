@@ -159,6 +159,14 @@ GROUPS: Final = {
         "Empty jobs through the Redis port, ten at a time. BullMQ is its Python package.",
     ),
     "client": ("Multi-key and asyncio calls", "The Python client; redis-py uses a Unix socket."),
+    "router": (
+        "The router",
+        "50 ZeroMQ connections over loopback, and as many to Redis. Encrypted means CURVE or TLS.",
+    ),
+    "remote": (
+        "The Python client over TCP",
+        "One client waits for each call. shmcache has eight workers unless the row says otherwise.",
+    ),
     "acknowledged": (
         "Acknowledged writes",
         "One client writes once a millisecond, and each primary has one replica on loopback. shmcache has "

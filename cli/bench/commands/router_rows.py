@@ -9,6 +9,8 @@ import dataclasses
 import itertools
 import math
 import random
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -23,7 +25,7 @@ from shmcache.protocol.connections import curve
 from shmcache.protocol.wire import codec, frames
 
 from ..common import dealers, load, temporary
-from ..common.contest import OURS, REPLY_S_MAX, Sample, Server, alternate, compare
+from ..common.contest import OURS, REPLY_S_MAX, RunFailed, Sample, Server, alternate, compare
 from ..common.launcher import HOST
 from ..common.region import key_of
 from ..common.results import Row
@@ -32,7 +34,7 @@ from .port_rows import tls_port
 from .resp import CLIENTS
 
 _KEYS: Final = [key_of(number).decode() for number in range(1000)]
-_CLIENT_WORKERS: Final = 8
+_CHANNEL: Final = "news"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,8 @@ class Work:
     threads: int = 0
     """If set, the row has the CPU time of the busiest thread."""
     is_async: bool = False
+    workers: int = 8
+    """In the rows of `remote`."""
 
 
 ROUTER: Final = {
@@ -55,12 +59,14 @@ ROUTER: Final = {
     "get4k": Work("CPU time, GET of 4 KB", (2.0, 1.4), value_bytes=4096),
     "pipeline": Work("CPU time per GET in pipelines of 100", (1.0, 1.0), count=100),
     "threads": Work("busiest thread, GET, 16 router threads", (0.3, 0.3), threads=16),
+    "publish": Work("CPU time, PUBLISH to one subscriber", (1.8, 1.1), "PUBLISH"),
 }
 REMOTE: Final = {
     "get": Work("GET over TCP", (0.9, 1.2)),
     "set": Work("SET over TCP", (1.2, 1.6), "SET"),
     "mget": Work("MGET of 10 over TCP", (1.0, 1.2), "MGET", 10),
     "pipeline": Work("pipeline of 100 SETs over TCP", (0.8, 0.8), "SET", 100),
+    "wide": Work("pipeline of 100 SETs over TCP, 64 workers", (0.8, 0.8), "SET", 100, workers=64),
     "asyncio": Work("asyncio GET over TCP", (0.9, 1.2), is_async=True),
 }
 
@@ -71,18 +77,21 @@ class _Contest:
     ports: dict[str, int]
     keys: dict[str, Any]
     """The client's arguments for CURVE; empty without encryption."""
+    hub: str
+    """The endpoint for PUBLISH."""
 
     @property
     def endpoint(self) -> str:
         return f"tcp://{HOST}:{self.ports[OURS]}"
 
-    def connections(self, server: Server) -> Any:
+    def connections(self, server: Server, work: Work) -> Any:
         """A context manager that gives the sockets for `load.drive`."""
         if server.name != OURS:
             return load.connections(self.ports[server.name], CLIENTS, bool(self.keys))
+        endpoint = self.hub if work.command == "PUBLISH" else self.endpoint
         if self.keys:
-            return dealers.secured_connections(self.endpoint, CLIENTS, self._secure)
-        return dealers.plain_connections(self.endpoint, CLIENTS)
+            return dealers.secured_connections(endpoint, CLIENTS, self._secure)
+        return dealers.plain_connections(endpoint, CLIENTS)
 
     def _secure(self, socket: Any) -> None:
         own, server = curve.load_keypair(self.keys["client_key"]), curve.public_key(self.keys["server_key"])
@@ -118,7 +127,31 @@ def _contest(among: list[Server], work: Work, tls: dict[str, str], **options: An
             with client:
                 client.mset(dict.fromkeys(_KEYS, "v" * work.value_bytes))
         ports = {peer.name: tls_port(peer, tls) if tls else peer.port for peer in peers}
-        yield _Contest([ours, *peers], ports | {OURS: port}, keys)
+        yield _Contest(
+            [ours, *peers], ports | {OURS: port}, keys, temporary.snapshot_of(name).hub_endpoints[2]
+        )
+
+
+@contextlib.contextmanager
+def _subscriber(contest: _Contest, server: Server) -> Iterator[None]:
+    """A process of its own, which does not compete with the generator for the GIL."""
+    ours = "shmcache.connect", {"url": contest.endpoint, **contest.keys}
+    client, options = ours if server.name == OURS else ("redis.Redis", contest.redis_options(server))
+    program = f"""
+import {client.partition(".")[0]}
+subscriber = {client}(**{options!r}).pubsub()
+subscriber.subscribe({_CHANNEL!r})
+for message in subscriber.listen():
+    if message["type"] == "subscribe":
+        print(flush=True)
+"""
+    with subprocess.Popen([sys.executable, "-P", "-c", program], stdout=subprocess.PIPE) as process:
+        try:
+            if process.stdout is None or not process.stdout.readline():
+                raise RunFailed("the subscriber did not start")
+            yield
+        finally:
+            process.kill()
 
 
 def _packet(commands: list[list[str]], *, is_secured: bool) -> bytes:
@@ -128,9 +161,9 @@ def _packet(commands: list[list[str]], *, is_secured: bool) -> bytes:
 
 
 def _server_rows(contest: _Contest, work: Work, seconds: float, rounds: int) -> list[Row]:
-    value = ["v" * work.value_bytes] * (work.command == "SET")
-    pick = random.Random(0).choices
-    requests = [[[work.command, key, *value] for key in pick(_KEYS, k=work.count)] for _ in range(200)]
+    value = ["v" * work.value_bytes] * (work.command != "GET")
+    pick, keys = random.Random(0).choices, [_CHANNEL] if work.command == "PUBLISH" else _KEYS
+    requests = [[[work.command, key, *value] for key in pick(keys, k=work.count)] for _ in range(200)]
     own_packets = [_packet(request, is_secured=bool(contest.keys)) for request in requests]
     packets = {True: own_packets, False: list(map(load.encode, requests))}
 
@@ -138,7 +171,7 @@ def _server_rows(contest: _Contest, work: Work, seconds: float, rounds: int) -> 
         is_ours, count = server.name == OURS, max(CLIENTS, math.ceil(count))
         lines = 1 if is_ours else work.count * (1 if value else 2)
         pids = [process.pid for process in (server.process, *server.process.children(recursive=True))]
-        with contest.connections(server) as sockets:
+        with contest.connections(server, work) as sockets:
             before = thread_times_ns(pids)
             result = load.drive(sockets, packets[is_ours], lines, count, per_s)
             spent = [ns - before.get(thread, 0) for thread, ns in thread_times_ns(pids).items()]
@@ -214,9 +247,11 @@ def rows(
     """The plain rows, and the encrypted ones if there is a certificate in `tls`."""
     work, found = (ROUTER if group == "router" else REMOTE)[name], []
     options = (
-        {"workers": 2, "router_threads": work.threads} if group == "router" else {"workers": _CLIENT_WORKERS}
+        {"workers": 2, "router_threads": work.threads} if group == "router" else {"workers": work.workers}
     )
     for encryption in ({}, tls) if tls else ({},):
-        with _contest(among, work, encryption, **options) as contest:
+        with _contest(among, work, encryption, **options) as contest, contextlib.ExitStack() as subscribed:
+            for server in contest.among if work.command == "PUBLISH" else ():
+                subscribed.enter_context(_subscriber(contest, server))
             found += (_server_rows if group == "router" else _client_rows)(contest, work, seconds, rounds)
     return found
