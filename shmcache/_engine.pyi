@@ -499,6 +499,9 @@ class Line:
     def linger(self) -> tuple[bytes, bytes] | None:
         """The next frame, if it comes within some microseconds; how many goes by what has paid lately. Nobody else runs meanwhile. Raises `LineGone`."""
 
+    def take_replies(self, reads: bool) -> tuple[list[tuple[bytes, bytes]], bool]:
+        """A router's replies so far, unbundled, and whether the connection has ended. A plain one is read once if `reads`."""
+
     def take(self) -> tuple[bytes, bytes] | None:
         """The next frame if there is one. After None the descriptor becomes readable when there is. Raises `LineGone`."""
 
@@ -522,6 +525,9 @@ class SocketGuard:
 
     is_whole: bool
     """Whether the number still stands for that socket."""
+
+def unbundle(header: bytes, payload: bytes) -> list[tuple[bytes, bytes]]:
+    """The replies in a message: itself, unless it answers a bundle of `Dispatcher`."""
 
 def load_libzmq(module_path: str) -> bool:
     """Resolve libzmq's functions through pyzmq's extension module. False if it does not export them."""
@@ -664,6 +670,7 @@ class Dispatcher:
         frame_commands: int,
         decode: bool,
         in_loop: bool,
+        bundles: bool = False,
     ) -> None:
         """Describe an instance.
 
@@ -676,6 +683,7 @@ class Dispatcher:
         * `reaches`: whether workers coordinate other shards. If not, only commands with one key are taken.
         * `frame_bytes`, `frame_commands`: the limits of a frame.
         * `in_loop`: it never sleeps, and lines stay in their pools after a `Detour`.
+        * `bundles`: the router takes all frames of a wave as one message.
         """
 
     @property
@@ -1565,8 +1573,20 @@ class HubCore:
         """Refuse larger messages, because a linked hub would not accept them."""
     def listen(self, listener_fd: int, outer_fd: int) -> None:
         """Accept at a copy of the listener from the next `tick` on. `serve` returns when `outer_fd` is readable."""
+    def add_sides(self, sides: list[tuple[int, int]], unchecked_frame_bytes: int, unchecked_bytes: int) -> None:
+        """Serve these ROUTER and XPUB sockets, by pyzmq's `underlying`, until `close`. It needs `load_libzmq`.
+
+        `flush` returns a frame for `send_frame` if it is larger than the first limit, or `take_sent` is due by the second.
+        """
+    def take_requests(self) -> list[tuple[int, list[bytes]]]:
+        """The side and the frames of each message that `serve` has left to Python."""
+    def take_heard(self, side: int) -> tuple[list[int], bool]:
+        """As of `Router`."""
+    def take_sent(self) -> list[tuple[bytes, int, int]]:
+        """For each topic, the bytes of its frames and of the largest. Empty before `unchecked_bytes` in all."""
+    def send_frame(self, frame: bytes) -> None: ...
     def serve(self, timeout_s: float) -> tuple[int, bytes] | None:
-        """Serve the stream socket without the GIL until Python is needed. A (peer, request) result needs a `reply`."""
+        """Serve the sockets without the GIL until Python is needed. A (peer, request) result needs a `reply`."""
     def reply(self, peer: int, body: bytes) -> None: ...
     def flush(self) -> list[tuple[str, Any]]:
         """Send what was published, and return the work for Python in order (`hub::Work`)."""

@@ -202,6 +202,8 @@ ROUTER_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Above this, the replies that workers still deliver for that client are dropped."""
 ROUTER_DEFERRED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Of one client's deferred requests, of which there are at most HIGH_WATER_MESSAGES. Further ones get LIMIT."""
+ROUTER_SPARE_BYTES: Final = 32 * 1024 * 1024
+"""A router that has grown by more returns its free memory to the system, every IDLE_SLEEP_MS_MAX."""
 ROUTER_OBSERVERS_MAX: Final = 32
 """Calls `overview` and `clients` that wait for their answers."""
 ROUTER_CLIENTS_LISTED_MAX: Final = 10_000

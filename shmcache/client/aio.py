@@ -165,7 +165,7 @@ class Client(AsyncCommands[Data]):
         await self.close()
 
     async def close(self) -> None:
-        """Close sockets and unmap shared memory. The client reconnects if it is used again."""
+        """Close sockets and unmap shared memory. Calls in flight go on. The client reconnects if it is used again."""
         self._channels.close()
         self._leave_reader()
         self._route.detach()

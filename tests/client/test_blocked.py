@@ -272,7 +272,7 @@ def test_a_task_keeps_waiting_when_its_client_is_closed(three_workers, key):
             task = asyncio.create_task(pop(client, key))
             await asyncio.to_thread(await_waiters, three_workers, 1)
             await client.close()
-            await_waiters(three_workers, 0)
+            assert waiters(three_workers) == 1, "it keeps its place"
             await client.rpush(key, "new")
             return await asyncio.wait_for(task, 20)
 

@@ -53,12 +53,18 @@ class Replica:
     def __init__(self, primary=A):
         self.now_us, self.applied, self.wires, self.replies = 1000 * MS, [0, 0], [], []
         self.outstanding, cluster = 0, CLUSTER if primary.term else None
-        self.upstream = Upstream(self._finish, self._connect, self, cluster, 5, lambda: self.now_us / 1e6)
+        self.upstream = Upstream(
+            self._finish, self._refuse, self._connect, self, cluster, 5, lambda: self.now_us / 1e6
+        )
         self.follow(primary)
 
     def _finish(self, route, _request_id, reply):
         self.outstanding -= 1
         self.replies += [[*route, *reply]] if reply else []
+
+    def _refuse(self, message, code, text):
+        header = frames.pack_header(frames.ERROR, request_id=frames.request_id_of(message[-2]))
+        self.replies.append([*message[:-2], header, codec.encode_error(code, text)])
 
     def _connect(self, _primary, take):
         self.wires.append(FakeWire(take))

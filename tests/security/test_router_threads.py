@@ -191,3 +191,22 @@ def test_a_forked_child_leaves_its_parents_connection_alone(client):
     if not (child := os.fork()):
         os._exit(int(client.get(KEYS[0]) != b"v"))
     assert (os.waitpid(child, 0)[1], client.get(KEYS[1])) == (0, b"v")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("site", ["plain"], indirect=True)
+def test_the_router_returns_the_memory_of_a_burst(site, client, dealer):
+    def private_mb():
+        memory = psutil.Process(site.instance.router_pid()).memory_info()
+        return (memory.rss - memory.shared) >> 20
+
+    client.set("{b}large", bytes(50_000))
+    before, lazy = private_mb(), [dealer(rcvhwm=1, rcvbuf=4096) for _ in range(6)]
+    for one in lazy * 1000:
+        one.send(["GET", "{b}large"], flags=frames.READ_ONLY)
+    wait_until(lambda: private_mb() > before + 150)
+    # Their state lies behind the replies in the heap.
+    assert all(dealer().ask(["PING"]) == ["PONG"] for _ in range(20))
+    for one in lazy:
+        one.socket.close(0)
+    wait_until(lambda: private_mb() < before + 50)

@@ -8,8 +8,9 @@ import threading
 class Valve:
     """A wire to a TCP server. `budget` bytes more go to the server, then it stands still until there is more; None: no limit."""
 
-    def __init__(self, to: int) -> None:
-        self._to = to
+    def __init__(self, to: int, *, of_replies: bool = False) -> None:
+        """`of_replies`: the budget is that of the other direction."""
+        self._to, self._of_replies = to, of_replies
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = int(self._listener.getsockname()[1])
         self._budget: int | None = None
@@ -38,7 +39,7 @@ class Valve:
             except OSError:
                 return
             self._sockets += [theirs, ours]
-            for source, target, limited in ((theirs, ours, True), (ours, theirs, False)):
+            for source, target, limited in ((theirs, ours, not self._of_replies), (ours, theirs, self._of_replies)):
                 thread = threading.Thread(target=self._carry, args=(source, target, limited), daemon=True)
                 self._threads.append(thread)
                 thread.start()

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 
-from ..transport.loop import _wake
+from ..transport.loop_inbox import _wake
 from .waiters import Waiters
 
 

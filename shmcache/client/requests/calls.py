@@ -111,6 +111,7 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         "epoch": route.epoch if target.epoch is None else with_epoch(0, target.epoch),
         "plan": slots.tag if target.epoch is None else with_epoch(slots.tag, target.epoch),
         "ahead_us": ahead_us,
+        "bundles": route.takes_bundles,
         "reaches": slots.reaches,
     }
 

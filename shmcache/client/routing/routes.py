@@ -421,7 +421,7 @@ class RouterRoute:
     In a cluster, `nodes` chooses the router.
     """
 
-    sees_workers = by_shard = has_own_clock = False
+    sees_workers = by_shard = has_own_clock = takes_bundles = False
     memory = None
     message_bytes = MESSAGE_BYTES_MAX
 
@@ -505,6 +505,7 @@ class RouterRoute:
         known, self.epoch, clock_us = read_topology(answer)
         self._write_slots = read_write_slots(answer)
         self.is_replicated = self.forwards or answer.get("is_replicated") is True
+        self.takes_bundles = answer.get("bundles") is True
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
         return clock_us

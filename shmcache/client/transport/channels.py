@@ -11,31 +11,29 @@ from typing import TypeVar, cast
 
 import zmq
 
-from ..._engine import Dispatcher, Line, LinePool
+from ..._engine import Dispatcher, Line, LinePool, unbundle
 from ...limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS, DNS_SILENCE_S
 from ...protocol.connections import libzmq
 from ...protocol.wire.frames import request_id_of
-from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import same_path
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ..routing.access import Access
 from ..routing.endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
 from ..routing.exchange import Reply, Send, Step, refusal_of
 from .budget import BUDGET
-from .lines import LineChannel, Sent
+from .lines import LineChannel, Sent, has_lines
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
 from .streams import StreamChannel
 
 _Result = TypeVar("_Result")
 _POLL_S = CLIENT_POLL_MS / 1000
-_PLAIN_PROBE = f"?{PROBE}"
 _READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
 
 
 class _Channel:
     """One socket to one endpoint, in use by at most one call."""
 
-    __slots__ = ("_access", "_heard_at", "endpoint", "owed", "socket", "use", "watch")
+    __slots__ = ("_access", "_heard_at", "endpoint", "owed", "ready", "socket", "use", "watch")
 
     def __init__(self, endpoint: str, access: Access | None) -> None:
         self.endpoint, self._access, self.use = endpoint, access, unmarked(endpoint)[1]
@@ -43,6 +41,8 @@ class _Channel:
         """The watch is there until the first reply."""
         self.owed: list[int] = []
         """Numbers of the requests that are not answered, one for each time that they were sent."""
+        self.ready: deque[Reply] = deque()
+        """The rest of a bundle."""
         self._heard_at = time.monotonic()
 
     def send(self, number: int, header: bytes, payload: bytes) -> bool:
@@ -81,6 +81,8 @@ class _Channel:
 
     def receive(self, flags: int = 0) -> Reply | None:
         """The next message, empty if it is no reply. Waits up to CLIENT_POLL_MS; with DONTWAIT not at all."""
+        if self.ready:
+            return self._next_ready()
         try:
             message = self.socket.recv_multipart(flags)
         except zmq.Again:
@@ -90,9 +92,12 @@ class _Channel:
         if self.watch is not None:
             self.watch.close()
             self.watch = None
-        if len(message) != 2:
-            return Reply(b"", b"")
-        reply = Reply(*message)
+        if len(message) == 2:
+            self.ready.extend(map(Reply._make, unbundle(*message)))
+        return self._next_ready() if self.ready else Reply(b"", b"")
+
+    def _next_ready(self) -> Reply:
+        reply = self.ready.popleft()
         number = request_id_of(reply.header)
         if number in self.owed:
             self.owed.remove(number)
@@ -149,9 +154,7 @@ class Channels:
         self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
 
     def has_lines(self, endpoint: str) -> bool:
-        """Whether requests go there without a socket of ZeroMQ: to workers, and to routers without CURVE."""
-        is_plain = self.access is None or not endpoint.startswith("tcp://")
-        return endpoint.startswith(LINE) or (is_plain and endpoint.startswith(ZMTP) and not endpoint.endswith(_PLAIN_PROBE))
+        return has_lines(endpoint, self.access)
 
     def can_lend(self, endpoint: str) -> bool:
         return self.has_lines(endpoint) or (endpoint.startswith(ZMTP) and libzmq.is_native())
@@ -323,6 +326,8 @@ def _receive(used: dict[str, AnyChannel], until: float) -> Reply | None:
         # A line rings only for those who have looked before.
         if type(channel) is LineChannel and (reply := channel.receive(zmq.DONTWAIT)) is not None:
             return reply
+        if type(channel) is _Channel and channel.ready:
+            return channel.receive()
         if type(channel) is _Channel and (reply := channel.refused_probe()) is not None:
             return reply
     poller = zmq.Poller()

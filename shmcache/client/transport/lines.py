@@ -5,15 +5,17 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from ..._engine import EngineError, Line, LineGone, is_interrupt
+from ..._engine import EngineError, Line, LineGone, is_interrupt, unbundle
 from ...errors import NotAuthorized
 from ...limits import CLIENT_RETRY_DELAY_MAX_MS
 from ...protocol.commands import SlotMap
 from ...protocol.wire import frames
 from ...protocol.wire.codec import decode_results
 from ...protocol.wire.lines import PARKED, SCHEME, Opening
+from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ...protocol.wire.zmtp import Dialing
-from ..routing.endpoints import unmarked
+from ..routing.access import Access
+from ..routing.endpoints import PROBE, unmarked
 from ..routing.exchange import Deadline, Reply, Target, refusal_of
 from .budget import BUDGET
 
@@ -22,6 +24,12 @@ _GONE_PAUSE_S: Final = 0.002
 
 It doubles: a thousand callers that look so often would leave the supervisor no time to start the next worker."""
 _DATA: Final = frozenset({bytes, str, int, list, type(None)})
+
+
+def has_lines(endpoint: str, access: Access | None) -> bool:
+    """Whether requests go there without a socket of ZeroMQ: to workers, and to routers without CURVE."""
+    is_plain = access is None or not endpoint.startswith("tcp://")
+    return endpoint.startswith(SCHEME) or (is_plain and endpoint.startswith(ZMTP) and not endpoint.endswith(f"?{PROBE}"))
 
 
 class Sent(NamedTuple):
@@ -92,7 +100,7 @@ def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:
 class LineChannel:
     """A line to one worker, or router, made when it is used first, and anew when the other side has gone."""
 
-    __slots__ = ("_is_whole", "_line", "_opening", "_pause_s", "_refused", "endpoint", "owed")
+    __slots__ = ("_is_whole", "_line", "_opening", "_pause_s", "_ready", "endpoint", "owed")
 
     def __init__(self, endpoint: str, line: Line | None = None) -> None:
         self.endpoint = endpoint
@@ -101,7 +109,8 @@ class LineChannel:
         self._pause_s = _GONE_PAUSE_S
         self._is_whole = True
         """Whether all of the last request is in the ring."""
-        self._refused: deque[Reply] = deque()
+        self._ready: deque[Reply] = deque()
+        """Refusals of its own, and the rest of a bundle."""
         self.owed: dict[int, int] = {}
         """Requests that are not answered, and where each ends in the line."""
 
@@ -155,30 +164,29 @@ class LineChannel:
 
     def receive(self, flags: int = 0) -> Reply | None:
         """The next reply; None if there is none within CLIENT_POLL_MS, or with a flag at once."""
-        if self._refused:
-            return self._refusal()
+        if self._ready:
+            return self._next_ready()
         line = self._line
         try:
             found = None if line is None else line.take() if flags else line.wait()
         except LineGone:
             assert line is not None
             self._line = None
-            self._refused.extend(refusals(line, self.owed))
+            self._ready.extend(refusals(line, self.owed))
             # What it had taken stays owed: the directory tells what to do about that.
-            return self._refusal()
+            return self._next_ready()
         if found is None:
             if line is None and not flags:
                 time.sleep(self._pause_s)
                 self._pause_s = min(2 * self._pause_s, CLIENT_RETRY_DELAY_MAX_MS / 1000)
             return None
-        reply = Reply(*found)
-        self.owed.pop(frames.request_id_of(reply.header), None)
-        return reply
+        self._ready.extend(map(Reply._make, unbundle(*found)))
+        return self._next_ready()
 
-    def _refusal(self) -> Reply | None:
-        if not self._refused:
+    def _next_ready(self) -> Reply | None:
+        if not self._ready:
             return None
-        reply = self._refused.popleft()
+        reply = self._ready.popleft()
         self.owed.pop(frames.request_id_of(reply.header), None)
         return reply
 
@@ -193,7 +201,7 @@ class LineChannel:
         """
         if any(number & PARKED for number in self.owed):
             return False
-        return ((self._is_whole and self._is_of_worker) or not self.owed) and not self._refused
+        return ((self._is_whole and self._is_of_worker) or not self.owed) and not self._ready
 
     def part(self) -> Line | None:
         """Give the line away, if there is one: it can be used by somebody else."""

@@ -1,19 +1,13 @@
-"""Carries out the steps of an exchange in an asyncio loop: one socket per endpoint, shared by all tasks.
-
-A ZeroMQ socket tells of events through a descriptor that is edge-triggered: after every look at it, and after
-every send, whatever is there must be taken, because the loop is not told a second time.
-"""
+"""Carries out the steps of an exchange in an asyncio loop: one socket per endpoint, shared by all tasks."""
 
 import asyncio
-import math
+import contextlib
+import threading
 import time
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
-import zmq
-
 from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
-from ...errors import NotAuthorized
 from ...limits import CLIENT_CALLS_PER_TURN_MAX
 from ...protocol.connections import libzmq
 from ...protocol.wire.frames import request_id_of
@@ -21,135 +15,19 @@ from ...protocol.wire.lines import PARKED, Opening, same_path
 from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ..routing.access import Access
-from ..routing.endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
-from ..routing.exchange import POLL_S, Reply, Send, Step, refusal_of
+from ..routing.endpoints import DATA, PROBE, UNIX, unmarked
+from ..routing.exchange import POLL_S, Reply, Send, Step
 from .budget import BUDGET
-from .lines import Rest, refusals
+from .lines import Rest, has_lines, refusals
+from .loop_dealer import LoopDealer
+from .loop_inbox import Inbox, wait_for_reply
 from .loop_stream import LoopStream
-from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
+from .loop_wire import LoopWire
+from .sockets import leave_alone
 
 _Result = TypeVar("_Result")
-_READABLE, _NOW = int(zmq.POLLIN), int(zmq.DONTWAIT)
-"""As int: combining pyzmq's enums takes a microsecond."""
 _OPEN_MS = 5
 """How long a worker that is busy may keep the loop; then the request is tried again later."""
-
-
-class Inbox:
-    """Replies of one call, and the future that it waits with."""
-
-    __slots__ = ("refusal", "replies", "waiter")
-
-    def __init__(self) -> None:
-        self.replies: list[Reply] = []
-        self.refusal: NotAuthorized | None = None
-        self.waiter: asyncio.Future[None] | None = None
-
-    def put(self, reply: Reply) -> None:
-        self.replies.append(reply)
-        self.wake()
-
-    def refuse(self, error: NotAuthorized) -> None:
-        self.refusal = error
-        self.wake()
-
-    def wake(self) -> None:
-        if self.waiter is not None and not self.waiter.done():
-            self.waiter.set_result(None)
-
-
-class _Channel:
-    """One DEALER in one loop, and who waits for which reply."""
-
-    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, access: Access | None, pool: LinePool) -> None:
-        """`pool` lends the socket to the dispatcher while it is connected."""
-        self.socket, self.watch = open_dealer(endpoint, access)
-        self._pool = pool
-        self._line = Line.of_dealer(self.socket.underlying, self.socket, math.inf) if libzmq.is_native() else None
-        self.use = unmarked(endpoint)[1]
-        self.waiting: dict[int, Inbox] = {}
-        self.refused = False
-        """Dead for good: whoever begins a call needs a new one."""
-        self._loop = loop
-        if self.watch is not None:
-            loop.add_reader(self.watch.fd, self._look)
-        self._fd = self.socket.fileno()
-        loop.add_reader(self._fd, self.drain)
-
-    def send(self, request_id: int, header: bytes, payload: bytes, inbox: Any) -> bool:
-        if self.watch is not None and not self.watch.is_connected:
-            self._look()
-            # The refusal may have come before this request, and the dead socket may still accept it.
-            if self._report_refusal(request_id, inbox):
-                self.waiting[request_id] = inbox
-                return True
-            if not self.watch.is_connected:
-                self.socket.follow()
-        try:
-            self.socket.send(header, MORE_NOW)
-            self.socket.send(payload)
-        except zmq.Again:
-            if self.watch is not None:
-                self._look()
-            self.drain()
-            return False
-        self.expect(request_id, inbox)
-        self.drain()
-        self._pool.take()
-        if self._line is not None and (self.watch is None or self.watch.is_connected):
-            self._pool.give(self._line)
-        return True
-
-    def expect(self, request_id: int, inbox: Any) -> None:
-        self.waiting[request_id] = inbox
-
-    def drain(self) -> None:
-        if (line := self._line) is not None:
-            while (found := line.take()) is not None:
-                if (inbox := self.waiting.pop(request_id_of(found[0]), None)) is not None:
-                    inbox.put(Reply(*found))
-            return
-        while not self.socket.closed and self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
-            try:
-                frames = self.socket.recv_multipart(_NOW)
-            except zmq.Again:
-                return
-            inbox = self.waiting.pop(request_id_of(frames[0]), None)
-            if inbox is not None and len(frames) == 2:
-                inbox.put(Reply(frames[0], frames[1]))
-
-    def _look(self) -> None:
-        assert self.watch is not None
-        if self.watch.refusal() is not None and not self.refused:
-            self.refused = True
-            for request_id, inbox in self.waiting.items():
-                self._report_refusal(request_id, inbox)
-        if not self.watch.is_connected:
-            self._pool.take()
-
-    def _report_refusal(self, request_id: int, inbox: Inbox) -> bool:
-        """End a request if the server refuses the connection, unless a write may have got through."""
-        assert self.watch is not None
-        if not self.refused or (refusal := self.watch.refusal()) is None:
-            return False
-        if self.use == PROBE:
-            inbox.put(refusal_of(request_id, REFUSED, str(refusal)))
-        elif self.watch.connected_once:
-            return False
-        else:
-            inbox.refuse(refusal)
-        return True
-
-    def close(self) -> None:
-        self._pool.take()
-        line, self._line = self._line, None
-        if line is not None:
-            line.part()
-        if not self._loop.is_closed():
-            self._loop.remove_reader(self._fd)
-            if self.watch is not None:
-                self._loop.remove_reader(self.watch.fd)
-        close_dealer(self.socket, self.watch)
 
 
 class _LineChannel:
@@ -269,13 +147,14 @@ class _LineChannel:
         self._give_up_opening()
 
 
-Channel = _Channel | _LineChannel | LoopStream
+Channel = LoopDealer | _LineChannel | LoopStream | LoopWire
 
 
 class LoopChannels:
     """The channels of one asyncio client.
 
-    They belong to one loop; in another one (or a child) they are made anew.
+    They belong to one loop, and pass to the next one when that loop has ended. A loop that runs in another thread
+    meanwhile gets channels of its own, without the dispatcher.
     """
 
     in_loop = True
@@ -286,15 +165,21 @@ class LoopChannels:
         self._pools: dict[str, LinePool] = {}
         self._calls = 0
         self.loop: asyncio.AbstractEventLoop | None = None
+        self._thread = threading.current_thread()
+        """Of `loop`."""
+        self._guests: dict[asyncio.AbstractEventLoop, LoopChannels] = {}
+        self._lock = threading.Lock()
+        self._closing: dict[str, Channel] = {}
+        """Channels that `close` has left to the calls that still wait for a reply."""
         self.dispatchers: dict[object, tuple[object, Dispatcher]] = {}
 
     def can_lend(self, endpoint: str) -> bool:
-        return endpoint.startswith(LINE) or (endpoint.startswith(ZMTP) and libzmq.is_native())
+        return has_lines(endpoint, self.access) or (endpoint.startswith(ZMTP) and libzmq.is_native())
 
     def lines(self, endpoint: str) -> LinePool:
         """Holds the line to one worker, if there is one."""
         if endpoint not in self._pools:
-            self._pools = {known: pool for known, pool in self._pools.items() if not same_path(known, endpoint)}
+            self._pools = {known: pool for known, pool in self._pools.copy().items() if not same_path(known, endpoint)}
         return self._pools.setdefault(endpoint, LinePool())
 
     def owes_a_turn(self) -> bool:
@@ -326,19 +211,40 @@ class LoopChannels:
             while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
                 await wait_for_reply(inbox, until)
         except BaseException:
-            for channel, number in sent:
-                channel.waiting.pop(number, None)
+            self._end_call(sent)
             raise
         results = rest.results(inbox.replies, commands)
         if results is None:
             return await self._drive(steps, inbox, sent, used)
+        if self._closing:
+            self._close_unused()
         if self.owes_a_turn():
             await asyncio.sleep(0)
         return finish(results)
 
     async def run(self, steps: Generator[Step, object, _Result]) -> _Result:
         """Drive an exchange to its end."""
-        return await self._drive(steps, Inbox(), [], {})
+        return await self._of_this_loop()._drive(steps, Inbox(), [], {})
+
+    def _of_this_loop(self) -> "LoopChannels":
+        if (loop := asyncio.get_running_loop()) is self.loop:
+            return self
+        with self._lock:
+            if loop in self._guests:
+                return self._guests[loop]
+            for ended in [known for known, guest in self._guests.items() if guest._is_abandoned]:
+                self._guests.pop(ended)._close_all()
+            own = self if self._is_abandoned else self._guests.setdefault(loop, LoopChannels(self.access))
+            own._close_all()
+            own.loop, own._thread = loop, threading.current_thread()
+            return own
+
+    @property
+    def _is_abandoned(self) -> bool:
+        """Whether no other thread can be using the channels."""
+        if self.loop is None or self.loop.is_closed():
+            return True
+        return not self.loop.is_running() and (self._thread is threading.current_thread() or not self._thread.is_alive())
 
     async def _drive(
         self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
@@ -349,13 +255,15 @@ class LoopChannels:
                 step = steps.send(answer)
                 if type(step) is Send:
                     channel = used.get(step.endpoint)
-                    if channel is None or (type(channel) is _Channel and channel.socket.closed):
+                    if channel is None or (type(channel) is LoopDealer and channel.socket.closed) or type(channel) is LoopWire:
                         channel = used[step.endpoint] = self.channel(step.endpoint)
                     may_send = True
                     if type(channel) is _LineChannel and not channel.has_descriptor:
                         may_send = await self._make_room(used, inbox)
                         # Another task may have replaced it meanwhile.
                         channel = used[step.endpoint] = self.channel(step.endpoint)
+                    elif type(channel) is LoopWire and channel.line is None:
+                        await channel.connect(step.until)
                     answer = may_send and channel.send(step.request_id, step.header, step.payload, inbox)
                     if answer:
                         sent.append((channel, step.request_id))
@@ -378,14 +286,18 @@ class LoopChannels:
             return stop.value  # type: ignore[no-any-return]
         finally:
             steps.close()
-            unanswered = [channel for channel, request_id in sent if channel.waiting.pop(request_id, None)]
-            if unanswered:
-                self._close_probes(unanswered)
+            self._end_call(sent)
+
+    def _end_call(self, sent: list[tuple[Channel, int]]) -> None:
+        if unanswered := [channel for channel, request_id in sent if channel.waiting.pop(request_id, None)]:
+            self._close_probes(unanswered)
+        if self._closing:
+            self._close_unused()
 
     def _close_probes(self, unanswered: list[Channel]) -> None:
         """The next probe to a silent node connects again, and so resolves its name again."""
         for endpoint, channel in list(self._channels.items()):
-            if type(channel) is _Channel and channel.use == PROBE and channel in unanswered and not channel.waiting:
+            if type(channel) is LoopDealer and channel.use == PROBE and channel in unanswered and not channel.waiting:
                 self._channels.pop(endpoint).close()
 
     async def _make_room(self, used: dict[str, Channel], inbox: Inbox) -> bool:
@@ -415,9 +327,8 @@ class LoopChannels:
         """The connection to that endpoint, for as long as it is not `refused`. Its `send(request_id, header, payload, inbox)` gives the reply to `inbox.put`, and is False if
         the queue is full."""
         loop = asyncio.get_running_loop()
-        if loop is not self.loop:
-            self.close()
-            self.loop = loop
+        if (own := self._of_this_loop()) is not self:
+            return own.channel(endpoint)
         channel = self._channels.get(endpoint)
         if channel is not None and channel.refused:
             self._channels.pop(endpoint).close()
@@ -438,8 +349,10 @@ class LoopChannels:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
             elif endpoint.startswith(UNIX):
                 channel = LoopStream(endpoint, loop)
+            elif has_lines(endpoint, self.access):
+                channel = LoopWire(endpoint, loop, self.lines(endpoint))
             else:
-                channel = _Channel(endpoint, loop, self.access, LinePool() if unmarked(endpoint)[1] == PROBE else self.lines(endpoint))
+                channel = LoopDealer(endpoint, loop, self.access, LinePool() if unmarked(endpoint)[1] == PROBE else self.lines(endpoint))
             self._channels[endpoint] = channel
         return channel
 
@@ -447,11 +360,33 @@ class LoopChannels:
         """In a child: the parent's sockets stay the parent's."""
         for pool in self._pools.values():
             pool.take()
-        leave_alone(self._channels)
-        self._channels = {}
+        leave_alone((self._channels, self._guests))
+        self._channels, self._guests, self._lock = {}, {}, threading.Lock()
         self.loop = None
 
     def close(self) -> None:
+        """Calls in flight still get their replies, and then close their channels."""
+        with self._lock:
+            for own in (self, *self._guests.values()):
+                if own.loop is None or own._is_abandoned:
+                    own._close_all()
+                elif own.loop is asyncio._get_running_loop():
+                    own._begin_close()
+                else:
+                    # The loop may have been closed just now.
+                    with contextlib.suppress(RuntimeError):
+                        own.loop.call_soon_threadsafe(own._begin_close)
+
+    def _begin_close(self) -> None:
+        self._closing, self.dispatchers = dict(self._channels), {}
+        self._close_unused()
+
+    def _close_unused(self) -> None:
+        for endpoint in [known for known, channel in self._closing.items() if not channel.waiting]:
+            if self._closing.pop(endpoint) is self._channels.get(endpoint):
+                self._channels.pop(endpoint).close()
+
+    def _close_all(self) -> None:
         for channel in self._channels.values():
             channel.close()
         self._channels.clear()
@@ -464,18 +399,3 @@ def _next_review(until: float, used: dict[str, Channel]) -> float:
     if until > soon and any(type(channel) is _LineChannel and not channel.has_line for channel in used.values()):
         return soon
     return until
-
-
-async def wait_for_reply(inbox: Inbox, until: float) -> None:
-    inbox.waiter = waiter = asyncio.get_running_loop().create_future()
-    timer = waiter.get_loop().call_later(max(0.0, until - time.monotonic()), _wake, waiter)
-    try:
-        await waiter
-    finally:
-        inbox.waiter = None
-        timer.cancel()
-
-
-def _wake(waiter: "asyncio.Future[None]") -> None:
-    if not waiter.done():
-        waiter.set_result(None)

@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 from ..routing.exchange import Reply, Send, Step
 from ..routing.memory import MemoryInstance
-from .loop import Channel, Inbox, LoopChannels, wait_for_reply
+from .loop import Channel, LoopChannels
+from .loop_inbox import Inbox, wait_for_reply
 from .memory import Call, Frame
 
 _Result = TypeVar("_Result")
@@ -18,6 +19,10 @@ class LoopMemoryChannels(LoopChannels):
     def __init__(self, memory: MemoryInstance) -> None:
         super().__init__()
         self._memory = memory
+
+    def _of_this_loop(self) -> LoopChannels:
+        """There is no socket that would belong to one loop."""
+        return self
 
     async def _drive(
         self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[Any], used: dict[str, Channel]

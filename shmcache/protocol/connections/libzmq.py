@@ -7,6 +7,8 @@ import zmq.backend
 
 from ..._engine import load_libzmq
 
+HIDDEN = "this build of pyzmq hides libzmq's functions: install pyzmq's wheel"
+
 
 @cache
 def is_native() -> bool:

@@ -124,12 +124,17 @@ class MechanismProbe(_Handshake):
 class Dialing(_Handshake):
     """A connection that is being made, waited for in pieces."""
 
-    def line(self) -> _engine.Line | None:
-        """The connection, None if it has not come about within CLIENT_POLL_MS.
+    @property
+    def awaited(self) -> tuple[int, int | None]:
+        """After `line` has returned None: the descriptor, and the event of `poll` that it waits for."""
+        return self._socket.fileno(), self._event
+
+    def line(self, wait_s: float = CLIENT_POLL_MS / 1000) -> _engine.Line | None:
+        """The connection, None if it has not come about within `wait_s`.
 
         Raises OSError: nobody is there, or no router; NotAuthorized: it demands CURVE.
         """
-        if (came := self._advance(CLIENT_POLL_MS / 1000)) is None:
+        if (came := self._advance(wait_s)) is None:
             return None
         # For the kernel: Python's own timeouts cost a system call more, and the line knows nothing of them.
         self._socket.setblocking(True)

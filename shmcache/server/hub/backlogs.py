@@ -20,7 +20,7 @@ from typing import Any, Final
 from ...limits import CHANNEL_QUEUE_BYTES_MAX
 from ...protocol.wire.channels import ANY_SIZE, END, LINK, PROBE
 
-_STEP_BYTES: Final = 4 << 20
+STEP_BYTES: Final = 4 << 20
 """The backlogs are updated each time that the hub has sent this much."""
 _IDLE_S: Final = 1.0
 """A connection whose socket is empty, and has carried nothing for this long, has no backlog."""
@@ -69,15 +69,12 @@ class _Subscriber:
 class Backlogs:
     def __init__(self, queue_frames: int, earlier_message_bytes: int, log: Any) -> None:
         self._queue_frames, self._log = queue_frames, log
-        self._earlier_frame_bytes = 2 * earlier_message_bytes + (1 << 20)
+        self.earlier_frame_bytes = 2 * earlier_message_bytes + (1 << 20)
         """After a larger frame, the SUB socket of an earlier release's hub never reconnects."""
         self._by_fd: dict[int, _Subscriber] = {}
         self._by_prefix: dict[bytes, set[_Subscriber]] = {}
         self._lengths: Counter[int] = Counter()
         """Of the keys of `_by_prefix`."""
-        self._sent: dict[bytes, list[int]] = {}
-        """The sizes of each topic's frames since the last update."""
-        self._sent_bytes = 0
 
     def note_subscription(self, fd: int, prefix: bytes, is_added: bool) -> None:
         if prefix[:1] == PROBE and prefix != ANY_SIZE:
@@ -98,31 +95,25 @@ class Backlogs:
             subscriber.prefixes.remove(prefix)
             self._remove(subscriber, prefix)
 
-    def note_frame(self, frame: bytes) -> None:
-        """Call it before the frame is sent."""
-        topic, size = frame[: frame.find(END) + 1], len(frame)
-        if size > self._earlier_frame_bytes:
+    def check_size(self, frame: bytes) -> None:
+        """Call it before a frame over `earlier_frame_bytes` is sent."""
+        if len(frame) > self.earlier_frame_bytes:
+            topic = frame[: frame.find(END) + 1]
             for hub in [one for one in self._by_prefix.get(topic + LINK, ()) if ANY_SIZE not in one.prefixes]:
-                self._disconnect(hub, "a message is too large for its release", self._earlier_frame_bytes)
-        if self._sent_bytes >= _STEP_BYTES:
-            self._update()
-        self._sent.setdefault(topic, []).append(size)
-        self._sent_bytes += size
+                self._disconnect(hub, "a message is too large for its release", self.earlier_frame_bytes)
 
     def tick(self, connected: Set[int], now: float) -> None:
         for fd in self._by_fd.keys() - connected:
             self._forget(fd)
-        if self._sent_bytes >= _STEP_BYTES:
-            self._update()
-        for subscriber in [one for one in self._by_fd.values() if one.backlog_bytes > _STEP_BYTES]:
+        for subscriber in [one for one in self._by_fd.values() if one.backlog_bytes > STEP_BYTES]:
             self._check(subscriber, now)
 
-    def _update(self) -> None:
-        sent, self._sent, self._sent_bytes = self._sent, {}, 0
+    def update(self, sent: list[tuple[bytes, int, int]]) -> None:
+        """`sent`: from `HubCore.take_sent`."""
         now = time.monotonic()
         changed: set[_Subscriber] = set()
-        for topic, sizes in sent.items():
-            start, total, largest = topic + LINK, sum(sizes), max(sizes)
+        for topic, total, largest in sent:
+            start = topic + LINK
             matched = {one for length in self._lengths for one in self._by_prefix.get(start[:length], ())}
             for subscriber in matched:
                 subscriber.backlog_bytes += total

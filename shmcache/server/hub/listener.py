@@ -12,7 +12,7 @@ import zmq
 from ...limits import CHANNEL_MESSAGE_BYTES_MAX, CHANNEL_NAME_BYTES_MAX, CHANNEL_RECEIVE_MESSAGES
 from ...protocol.connections.security import Security
 from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
-from ..common.network.unfinished import Unfinished, polling
+from ..common.network.unfinished import Poll, Unfinished, polling
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
 from .backlogs import Backlogs
@@ -29,8 +29,9 @@ class Side:
     """A ROUTER for requests and an XPUB for messages. `local`: by unix sockets, so file permissions guard it."""
 
     def __init__(
-        self, context: "zmq.Context[Socket]", settings: HubSettings, endpoints: Sequence[str], security: Security, log: Any
+        self, context: "zmq.Context[Socket]", settings: HubSettings, endpoints: Sequence[str], security: Security, poll: Poll, log: Any
     ) -> None:
+        """`HubCore` reads the ROUTER, and `poll` tells of that."""
         self._settings, self._endpoints, self._security = settings, endpoints, security
         self.local = endpoints[0].startswith("ipc://")
         self.control = context.socket(zmq.ROUTER)
@@ -46,13 +47,11 @@ class Side:
             keep_alive(socket)
         self.connections = ConnectionCounter(self.out)
         self.counters = (self.connections, ConnectionCounter(self.control))
-        self.requests = Unfinished(polling(self.control), self.counters[1], FRAME_BYTES_MAX, log)
+        self.requests = Unfinished(poll, self.counters[1], FRAME_BYTES_MAX, log)
         self.topics = Unfinished(polling(self.out), self.connections, TOPIC_BYTES_MAX, log)
         self.backlogs = Backlogs(settings.queue_messages, earlier_message_bytes(settings), log)
         self.source: set[int] = set()
         """The descriptor of the current message at `out`. Those about an ended connection have none."""
-        self.subscriptions = 0
-        """Probes and refused ones included: without any, nothing needs to be sent here."""
 
     def bind(self) -> list[str]:
         """Listen; returns the endpoints with the ports in force. Raises zmq.ZMQError, ConfigError."""
@@ -72,7 +71,6 @@ class Side:
         if not change or change[0] > SUBSCRIBED:
             return None
         added = change[0] == SUBSCRIBED
-        self.subscriptions += 1 if added else -1
         if fd is not None:
             self.backlogs.note_subscription(fd, change[1:], added)
         return added, change[1:]

@@ -16,6 +16,7 @@ import zmq
 from ... import limits
 from ..._engine import HubCore
 from ...errors import ConfigError
+from ...protocol.connections import libzmq
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.connections.security import Security
 from ...protocol.connections.socket_files import private_socket
@@ -32,6 +33,7 @@ from ..common.paths import bell_path, remove_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import HubSettings
 from ..common.stats import process_stats
+from .backlogs import STEP_BYTES
 from .earlier_hubs import EarlierHubs, earlier_message_bytes
 from .keyevents import TAILER_NAME, LogEvents
 from .listener import Side
@@ -41,7 +43,6 @@ from .requests import Forwarded, Requests
 from .sets import OtherSets, SetLink
 from .upstream import UpstreamLink
 
-_NOW: Final = int(zmq.NOBLOCK)
 _TICK_S: Final = 0.05
 _EVENTS_SLEEP_S: Final = 1.0
 """Longest sleep with key events: a worker may die between a write and the ring."""
@@ -70,9 +71,6 @@ class Hub:
         self._context.set(zmq.MAX_SOCKETS, limits.SOCKETS_MAX)
         self._security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         listen = settings.listen
-        self._sides = [
-            Side(self._context, settings, listen[at : at + 2], self._security, log) for at in range(0, len(listen), 2)
-        ]
         self._selector = Selector()
         chosen = {
             "message_bytes": settings.message_bytes,
@@ -82,6 +80,10 @@ class Hub:
             "replay_bytes": settings.replay_bytes,
         }
         self.core = HubCore(self.generation, LIMITS | chosen)
+        self._sides = [
+            Side(self._context, settings, listen[at : at + 2], self._security, partial(self.core.take_heard, at // 2), log)
+            for at in range(0, len(listen), 2)
+        ]
         self._earlier = EarlierHubs(self.core, earlier_message_bytes(settings))
         self._losses = Losses(self.core, log)
         self._stream_path = stream_path(listen[1])
@@ -102,6 +104,7 @@ class Hub:
         )  # fmt: skip
         self._handlers: dict[str, Callable[[Any], None]] = {
             "frame": self._send_frame,
+            "subscriptions": lambda _: self._selector.recheck(),
             "forward": forward,
             "subscribe": self._link.subscribe,
             "unsubscribe": self._link.unsubscribe,
@@ -159,11 +162,11 @@ class Hub:
         endpoints = []
         for side in self._sides:
             endpoints += side.bind()
-            answer = partial(self._answer, side, partial(self._reply_later, side))
-            self._selector.add(side.control, answer, side.requests.heard)
             self._selector.add(side.out, partial(self._note_subscriptions, side), side.source)
             for counter in side.counters:
                 self._selector.add_bell(counter.fileno(), counter.update)
+        sockets = [(side.control.underlying, side.out.underlying) for side in self._sides]
+        self.core.add_sides(sockets, self._sides[0].backlogs.earlier_frame_bytes, STEP_BYTES)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
         remove_socket(self._stream_path)
         with socket.socket(socket.AF_UNIX) as listener:
@@ -197,6 +200,8 @@ class Hub:
             self._flush()
             if asked is not None and (reply := self._requests.answer([b"", *split_request(asked[1])])) is not None:
                 self.core.reply(asked[0], reply[-2] + reply[-1])
+            for side, message in self.core.take_requests():
+                self._answer(self._sides[side], message)
 
     def _sleep_s(self, has_ticked: bool) -> float:
         """How long Python has nothing to do, unless a descriptor wakes it."""
@@ -217,8 +222,8 @@ class Hub:
             return 0 if self._selector.has_unread else max(_TICK_S, self._link.idle_s(time.monotonic()))
         return limits.IDLE_SLEEP_MS_MAX / 1000 if events is None else _EVENTS_SLEEP_S
 
-    def _answer(self, side: Side, later: Callable[[list[bytes]], None], message: list[bytes]) -> None:
-        reply = self._requests.answer(message, side.local, later)
+    def _answer(self, side: Side, message: list[bytes]) -> None:
+        reply = self._requests.answer(message, side.local, partial(self._reply, side))
         if reply is not None:
             self._reply(side, reply)
 
@@ -227,10 +232,6 @@ class Hub:
             send_now(side.control, reply)
         except zmq.ZMQError as error:
             self._log.debug("reply dropped", reason=error.strerror)
-
-    def _reply_later(self, side: Side, reply: list[bytes]) -> None:
-        self._reply(side, reply)
-        self._selector.used(side.control)
 
     def _note_subscriptions(self, side: Side, message: list[bytes]) -> None:
         change = side.subscription(message)
@@ -246,11 +247,15 @@ class Hub:
                 self._handlers[what](subject)
 
     def _send_frame(self, frame: bytes) -> None:
+        self._update_backlogs()
         for side in self._sides:
-            if side.subscriptions:
-                side.backlogs.note_frame(frame)
-                side.out.send(frame, _NOW)
-                self._selector.used(side.out)
+            side.backlogs.check_size(frame)
+        self.core.send_frame(frame)
+
+    def _update_backlogs(self) -> None:
+        if sent := self.core.take_sent():
+            for side in self._sides:
+                side.backlogs.update(sent)
 
     def _probe(self, probe: bytes) -> None:
         if self._sets is not None:
@@ -272,6 +277,7 @@ class Hub:
                 # This node no longer sees the writes to keys that have moved away.
                 self.core.announce(INVALIDATE_CHANNEL, b"")
         self._near.tick(now)
+        self._update_backlogs()
         for side in self._sides:
             for counter in side.counters:
                 counter.update()
@@ -318,6 +324,8 @@ class Hub:
 @process_main("hub", HubSettings)
 def main(settings: HubSettings, stop: StopFlag, log: Any) -> int:
     """Carry messages until SIGTERM; returns the exit code."""
+    if not libzmq.is_native():
+        return start_failed(settings, libzmq.HIDDEN)
     try:
         hub = Hub(settings, log)
         endpoints = hub.bind()

@@ -17,7 +17,7 @@ from ...protocol.connections.host_addresses import host_and_port, host_of
 from ...protocol.connections.security import Security
 from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
 from ..common.network.tcp import bound_socket
-from ..common.network.unfinished import Unfinished
+from ..common.network.unfinished import Poll, Unfinished
 from ..common.paths import remove_socket
 from ..common.settings import RouterSettings
 
@@ -54,7 +54,7 @@ class Front:
     """One ROUTER socket. After `Fronts.hand_over`, only its native thread may use it."""
 
     def __init__(
-        self, socket: "zmq.Socket[bytes]", thread: int, message_bytes: int, poll: Callable[[], bool], log: Any
+        self, socket: "zmq.Socket[bytes]", thread: int, message_bytes: int, poll: Poll, log: Any
     ) -> None:
         self.socket, self.thread = socket, thread
         limit_router(socket, message_bytes)
@@ -109,12 +109,6 @@ class Fronts:
 
     def _front(self, thread: int, endpoint: str) -> Front:
         key, number = (thread, self._security.needs_curve(endpoint)), len(self._fronts)
-
-        def poll() -> bool:
-            heard, has_message = self.take_heard(number)
-            self._fronts[key].unfinished.heard.update(heard)
-            return has_message
-
         if key not in self._fronts:
             socket = self._context.socket(zmq.ROUTER)
             try:
@@ -123,7 +117,9 @@ class Fronts:
                 socket.close()
                 raise
             socket.affinity = sum(1 << io for io in range(thread, self._io_threads, self.threads))
-            self._fronts[key] = Front(socket, thread, self._settings.message_bytes, poll, self._log)
+            self._fronts[key] = Front(
+                socket, thread, self._settings.message_bytes, lambda: self.take_heard(number), self._log
+            )
         return self._fronts[key]
 
     def hand_over(self) -> list[tuple[int, int]]:

@@ -17,6 +17,7 @@ from ...limits import (
     ROUTER_DEFERRED_BYTES_MAX,
     ROUTER_DRAIN_S_MAX,
     ROUTER_POLL_MS,
+    ROUTER_SPARE_BYTES,
     ROUTER_TIDY_MS,
     ROUTER_UNREAD_BYTES,
     ROUTER_UNREAD_BYTES_MAX,
@@ -29,6 +30,7 @@ from ...protocol.shm.cluster import known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common import exit_codes
+from ..common.malloc import private_bytes, release_free_memory
 from ..common.network.connection import Network
 from ..common.network.poller import Selector
 from ..common.paths import socket_folder
@@ -82,7 +84,7 @@ class Router:
         self._native = native = _start_threads(settings, fronts, len(snapshot.shards))
         cluster = ClusterView(settings.instance) if settings.in_cluster else None
         replication, wait_s = ReplicationView(snapshot, cluster), settings.unavailable_wait_ms / 1000
-        self._upstream = Upstream(native.finish, self._connect, replication, cluster, wait_s)
+        self._upstream = Upstream(native.finish, native.refuse, self._connect, replication, cluster, wait_s)
         self._workers = WorkerLines(native, fronts.threads, self._selector, log)
         self._view = InstanceView(
             native, directory, snapshot, replication, cluster, self._upstream, self._workers
@@ -92,6 +94,7 @@ class Router:
             native, self._view, self._observers, settings.public, self._figures, self._start_relay
         )
         self._relay_starter: threading.Thread | None = None
+        self._start_bytes, self._shrink_at = private_bytes(), 0.0
         for fd, heard in (fronts.bells() | {native.fileno(): self._take_events}).items():
             self._selector.add_bell(fd, heard)
 
@@ -101,10 +104,7 @@ class Router:
         self._selector.wake_on_signals()
         self._view.refresh()
         while not stop.set:
-            if is_idle:
-                # A replication region may appear during the sleep, so the next request wakes this loop.
-                self._native.expire_view()
-            is_woken = self._turn(IDLE_SLEEP_MS_MAX if is_idle else ROUTER_POLL_MS)
+            is_woken = self._sleep(stop) if is_idle else self._turn(ROUTER_POLL_MS)
             is_idle = False
             if (now := time.monotonic()) >= tidy_at:
                 tidy_at = now + ROUTER_TIDY_MS / 1000
@@ -112,6 +112,23 @@ class Router:
                 before, counts = counts, self._native.counts()
                 is_idle = not is_woken and counts == before and self._may_sleep()
         self._drain()
+
+    def _sleep(self, stop: StopFlag) -> bool:
+        """Until a descriptor wakes it, which returns True, or the directory has changed."""
+        # A replication region may appear meanwhile, so the next request has to wake this loop.
+        self._native.expire_view()
+        version = self._view.directory.version
+        while not (is_woken := self._selector.run(IDLE_SLEEP_MS_MAX)):
+            if stop.set or self._view.directory.version != version:
+                break
+            self._shrink()
+        return is_woken
+
+    def _shrink(self) -> None:
+        if (now := time.monotonic()) >= self._shrink_at:
+            self._shrink_at = now + IDLE_SLEEP_MS_MAX / 1000
+            if private_bytes() > self._start_bytes + ROUTER_SPARE_BYTES:
+                release_free_memory()
 
     def _turn(self, timeout_ms: int) -> bool:
         """Whether anything has woken it."""
@@ -133,6 +150,7 @@ class Router:
         self._upstream.tick()
         self._workers.retry()
         self._fronts.update()
+        self._shrink()
 
     def _drain(self) -> None:
         """A client that has just had a reply sends its next request, so the router waits for a pause."""
@@ -173,9 +191,6 @@ class Router:
     def _figures(self) -> dict[str, int]:
         figures = dict(zip(_COUNTS, map(sum, zip(*self._native.counts(), strict=True)), strict=True))
         figures["waiting"] += self._upstream.waiting
-        # The threads have counted these as replies.
-        figures["refused"] += self._upstream.refused
-        figures["replies"] -= self._upstream.refused
         return figures | self._fronts.figures()
 
     def _connect(self, primary: Primary, take: Callable[[Message], None]) -> Wire | None:
@@ -207,7 +222,7 @@ class Router:
 def main(settings: RouterSettings, stop: StopFlag, log: Any) -> int:
     """Route until SIGTERM; returns the exit code."""
     if not libzmq.is_native():
-        return start_failed(settings, "this build of pyzmq hides libzmq's functions: install pyzmq's wheel")
+        return start_failed(settings, libzmq.HIDDEN)
     context = zmq.Context()
     context.set(zmq.MAX_SOCKETS, SOCKETS_MAX)
     security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))

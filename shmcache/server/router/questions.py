@@ -84,6 +84,7 @@ class Questions:
         primary = replication.primary_table if view.upstream.forwards else None
         coordinates = replication.primary_coordinates
         result = topology(view.snapshot, primary, coordinates=coordinates, is_compact=is_compact)
+        result["bundles"] = True
         if replication.is_replicated:
             result["is_replicated"] = True
         if (cluster := view.cluster) is not None:

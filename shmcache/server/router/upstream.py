@@ -7,7 +7,7 @@ from typing import Final
 
 from ..._engine import plan_refusal
 from ...limits import ROUTER_BACKLOG_BYTES_MAX
-from ...protocol.wire import codec, frames
+from ...protocol.wire import frames
 from .cluster_view import ClusterView
 from .forwarder import Forwarder, Message, Primary, Wire
 from .replication_view import ReplicationView
@@ -19,6 +19,7 @@ class Upstream:
     def __init__(
         self,
         finish: Callable[[Message, int, Message | None], None],
+        refuse: Callable[[Message, str, str], None],
         connect: Callable[[Primary, Callable[[Message], None]], Wire | None],
         replication: ReplicationView,
         cluster: ClusterView | None,
@@ -27,14 +28,13 @@ class Upstream:
     ) -> None:
         """`finish` is called once for each write. `wait_s`: how long one waits for a primary."""
         self._finish, self._replication, self._cluster = finish, replication, cluster
-        self._wait_s, self._clock = wait_s, clock
+        self._send_refusal, self._wait_s, self._clock = refuse, wait_s, clock
         self._forwarder = Forwarder(connect, replication, finish, lambda: round(clock() * 1e6))
         self.forwards = False
         """Whether writes belong here."""
         self._backlog: deque[tuple[float, Message]] = deque()
         """With the monotonic time at which each is refused."""
         self._backlog_bytes = 0
-        self.refused = 0
 
     @property
     def waiting(self) -> int:
@@ -103,7 +103,5 @@ class Upstream:
             self.write(message)
 
     def _refuse(self, message: Message, code: str, text: str) -> None:
-        self.refused += 1
-        request = frames.unpack_header(message[-2])
-        header = frames.pack_header(frames.ERROR, request.slot, 0, request.request_id)
-        self._finish(message[:-2], request.request_id, [header, codec.encode_error(code, text)])
+        self._finish(message[:-2], frames.request_id_of(message[-2]), None)
+        self._send_refusal(message, code, text)

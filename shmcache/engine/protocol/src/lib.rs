@@ -4,6 +4,7 @@
 //! Not a goal: executing a command.
 
 pub mod acl;
+pub mod bundle;
 pub mod calls;
 pub mod decode;
 pub mod dispatch;

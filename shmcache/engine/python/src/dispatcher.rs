@@ -10,8 +10,9 @@ use crate::pages::PyPages;
 use crate::reading::reader::PyReader;
 use crate::results::result_of;
 use crate::values::unpacking::Unpacker;
+use protocol::bundle;
 use protocol::decode::MAX_TRANSACTION_COMMANDS;
-use protocol::dispatch::{ask, is_plain, next_wave, Asked, Frame, Kind, Request, Unit};
+use protocol::dispatch::{ask, ask_all, is_plain, next_wave, Asked, Frame, Kind, Request, Unit};
 use protocol::lines::header::{request_id, OPTIONS, READ_ONLY, TRANSACTION};
 use protocol::lines::{Header, Link};
 use protocol::plan::{Reach, SlotMap};
@@ -55,6 +56,9 @@ struct Instance {
     plan: u32,
     ahead_us: i64,
     reaches: bool,
+    /// The router takes bundles, and its workers take mixed batches.
+    #[pyo3(default)]
+    bundles: bool,
     frame_bytes: usize,
     frame_commands: usize,
     decode: bool,
@@ -232,14 +236,40 @@ impl PyDispatcher {
     }
 
     #[inline(always)]
-    fn send(&self, py: Python, flight: &mut Flight, epoch: u32, until_us: u64, payload: &[u8]) {
-        let request = Request {
+    fn request(&self, flight: &Flight, epoch: u32, until_us: u64) -> Request {
+        Request {
             flags: flight.frame.flags,
             slot: flight.slot,
             epoch,
             until_us,
             ahead_us: self.instance.ahead_us,
-        };
+        }
+    }
+
+    /// Sends the frames of a wave: to a router as one message, if they fit into one.
+    fn send_all(&self, py: Python, flights: &mut [Flight], until_us: u64, payloads: &[Vec<u8>]) {
+        let Instance { plan, bundles, frame_bytes, .. } = *self.instance;
+        let bytes = payloads.iter().map(|payload| bundle::PART_BYTES + payload.len());
+        if bundles && flights.len() > 1 && bytes.sum::<usize>() < frame_bytes {
+            let requests = flights.iter().map(|flight| self.request(flight, plan, until_us));
+            let requests: Vec<_> = requests.zip(payloads.iter().map(Vec::as_slice)).collect();
+            let asked = flights[0].line.as_ref().and_then(|line| ask_all(&mut line.borrow_mut(py).line, &requests).ok());
+            return match asked {
+                Some(asked) => flights.iter_mut().zip(asked).for_each(|(flight, asked)| flight.asked = Some(asked)),
+                None => flights.iter_mut().for_each(|flight| flight.line = None),
+            };
+        }
+        for (at, payload) in payloads.iter().enumerate() {
+            if flights[at].is_guest && flights[0].line.is_none() {
+                flights[at].line = None;
+            }
+            self.send(py, &mut flights[at], plan, until_us, payload);
+        }
+    }
+
+    #[inline(always)]
+    fn send(&self, py: Python, flight: &mut Flight, epoch: u32, until_us: u64, payload: &[u8]) {
+        let request = self.request(flight, epoch, until_us);
         let line = flight.line.as_ref();
         flight.asked = line.and_then(|line| ask(&mut line.borrow_mut(py).line, &request, payload, flight.is_guest).ok());
         if flight.asked.is_none() {
@@ -291,11 +321,13 @@ impl PyDispatcher {
                 if found.is_err() { break } else { continue }
             };
             let (header, payload) = line.frame(place);
-            let is_its = |flight: &&mut Flight| flight.asked.as_ref().is_some_and(|asked| asked.number == request_id(header));
-            if let Some(flight) = flights.iter_mut().find(is_its).filter(|flight| flight.reply.is_none()) {
-                flight.reply = Some(Answer::Copied(Box::new((*header, payload.to_vec()))));
-                missing -= 1;
-            }
+            bundle::each_reply(header, payload, |header, payload| {
+                let is_its = |flight: &&mut Flight| flight.asked.as_ref().is_some_and(|asked| asked.number == request_id(header));
+                if let Some(flight) = flights.iter_mut().find(is_its).filter(|flight| flight.reply.is_none()) {
+                    flight.reply = Some(Answer::Copied(Box::new((*header, payload.to_vec()))));
+                    missing -= 1;
+                }
+            });
         }
         Ok(())
     }
@@ -397,7 +429,7 @@ impl PyDispatcher {
             flights.push(flight);
         }
         let takes_units = |line: &Py<PyLine>| matches!(&line.borrow(py).line, Link::Line(line) if line.takes_units());
-        if flights.len() < count || is_mixed && !flights[0].line.as_ref().is_some_and(takes_units) {
+        if flights.len() < count || is_mixed && !self.instance.bundles && !flights[0].line.as_ref().is_some_and(takes_units) {
             self.release(py, &mut flights);
             return None;
         }
@@ -522,12 +554,7 @@ impl PyDispatcher {
             let Some((mut flights, payloads)) = self.prepare(py, frames, is_mixed, &data, &units) else {
                 return self.hand_over(py, &mut [], &results[..done], until_us);
             };
-            for (at, payload) in payloads.iter().enumerate() {
-                if flights[at].is_guest && flights[0].line.is_none() {
-                    flights[at].line = None;
-                }
-                self.send(py, &mut flights[at], instance.plan, until_us, payload);
-            }
+            self.send_all(py, &mut flights, until_us, &payloads);
             let waited = match flights.last().is_some_and(|flight| flight.is_guest) {
                 true => self.wait_at_router(py, &mut flights),
                 false => self.wait(py, &mut flights, None),

@@ -1,10 +1,10 @@
 //! `HubCore`: the native part of the hub process.
 
-use crate::convert::borrow_fd;
+use crate::convert::{borrow_fd, zmq_socket};
 use net::hub::{Hub, Limits, Work};
 use protocol::hub_wire::{Origin, CHANNEL, SHARD};
 use pyo3::prelude::*;
-use pyo3::types::{IntoPyDict, PyDict, PyTuple};
+use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyTuple};
 use pyo3::IntoPyObjectExt;
 use shm::clock::now_ms;
 use shm::glob;
@@ -77,6 +77,32 @@ impl PyHubCore {
             .listen(borrow_fd(listener_fd)?.try_clone_to_owned()?.into(), outer_fd)?)
     }
 
+    fn add_sides(&mut self, sides: Vec<(usize, usize)>, unchecked_frame_bytes: usize, unchecked_bytes: usize) -> PyResult<()> {
+        (self.0.remote.unchecked_frame_bytes, self.0.remote.unchecked_bytes) = (unchecked_frame_bytes, unchecked_bytes);
+        sides
+            .into_iter()
+            .try_for_each(|(control, out)| Ok(self.0.add_side(zmq_socket(control)?, zmq_socket(out)?)?))
+    }
+
+    fn take_requests<'py>(&mut self, py: Python<'py>) -> Vec<(u8, Vec<Bound<'py, PyBytes>>)> {
+        let requests = self.0.remote.requests.drain(..);
+        requests
+            .map(|(side, frames)| (side, frames.iter().map(|frame| PyBytes::new(py, frame)).collect()))
+            .collect()
+    }
+
+    fn take_heard(&mut self, side: u8) -> (Vec<RawFd>, bool) {
+        self.0.remote.controls.take_heard(side)
+    }
+
+    fn take_sent(&mut self) -> Vec<(Vec<u8>, usize, usize)> {
+        self.0.remote.take_sent()
+    }
+
+    fn send_frame(&mut self, frame: &[u8]) {
+        self.0.remote.send(frame.to_vec());
+    }
+
     fn serve(&mut self, py: Python, timeout_s: f64) -> Option<(RawFd, Vec<u8>)> {
         py.detach(|| self.0.serve(Duration::from_secs_f64(timeout_s.max(0.0))))
     }
@@ -88,6 +114,7 @@ impl PyHubCore {
     fn flush<'py>(&mut self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyTuple>>> {
         let convert = |work| match work {
             Work::Frame(frame) => ("frame", frame).into_pyobject(py),
+            Work::Subscriptions => ("subscriptions", py.None()).into_pyobject(py),
             Work::Refused(count) => ("refused", count).into_pyobject(py),
             Work::Unaccepted(error) => ("unaccepted", error.to_string()).into_pyobject(py),
             Work::Forward {

@@ -7,6 +7,7 @@ use crate::convert::{borrow_fd, owned_fd, zmq_socket};
 use crate::errors::{EngineError, LineGone};
 use crate::owning::owner::{damaged, PyOwner};
 use crate::owning::suspended::PySuspended;
+use protocol::bundle;
 use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, Wire};
 #[cfg(target_os = "linux")]
 use protocol::sockets::{watch, Events, ENDED};
@@ -55,6 +56,20 @@ fn format_line(memory_fd: i32) -> PyResult<()> {
 #[pyfunction]
 fn load_libzmq(module_path: &str) -> bool {
     protocol::zmq::load(module_path)
+}
+
+fn push_replies<'py>(py: Python<'py>, (header, payload): (&Header, &[u8]), replies: &mut Vec<Frame<'py>>) {
+    bundle::each_reply(header, payload, |header, payload| replies.push((PyBytes::new(py, header), PyBytes::new(py, payload))));
+}
+
+#[pyfunction]
+fn unbundle<'py>(header: Bound<'py, PyBytes>, payload: Bound<'py, PyBytes>) -> Vec<Frame<'py>> {
+    let mut replies = Vec::new();
+    match <&Header>::try_from(header.as_bytes()) {
+        Ok(own) if lines::header::request_id(own) & bundle::ID_BIT != 0 => push_replies(header.py(), (own, payload.as_bytes()), &mut replies),
+        _ => replies.push((header, payload)),
+    }
+    replies
 }
 
 /// The `Line` objects of this process. Each has one descriptor.
@@ -169,6 +184,21 @@ impl PyLine {
     fn linger<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Frame<'py>>> {
         let place = self.line.linger().map_err(gone)?;
         Ok(self.found(py, place))
+    }
+
+    fn take_replies<'py>(&mut self, py: Python<'py>, reads: bool) -> (Vec<Frame<'py>>, bool) {
+        let (mut replies, mut has_ended) = (Vec::new(), false);
+        if let Link::Wire(wire) = &mut self.line {
+            has_ended = wire.push().is_err() | (reads && wire.read(false).is_err());
+        }
+        loop {
+            let found = if let Link::Wire(wire) = &mut self.line { wire.parse() } else { self.line.take() };
+            let Ok(Some(place)) = found else {
+                self.line.release_frames();
+                return (replies, has_ended || found.is_err());
+            };
+            push_replies(py, self.line.frame(place), &mut replies);
+        }
     }
 
     fn take<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Frame<'py>>> {
@@ -518,6 +548,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(format_line, module)?)?;
     module.add_function(wrap_pyfunction!(load_libzmq, module)?)?;
     module.add_function(wrap_pyfunction!(open_lines, module)?)?;
+    module.add_function(wrap_pyfunction!(unbundle, module)?)?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
     module.add("LEASE_UNTIL_AT", shm::served::LEASE_UNTIL_AT)?;

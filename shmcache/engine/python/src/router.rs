@@ -254,7 +254,7 @@ impl PyRouter {
     }
 
     fn take_heard(&self, py: Python, socket: u8) -> PyResult<(Vec<i32>, bool)> {
-        self.at_socket(py, socket, |state| state.take_heard(socket))
+        self.at_socket(py, socket, |state| state.routing.outlet.take_heard(socket))
     }
 
     fn counts(&self, py: Python) -> Vec<(u64, u64, u64, u64, u64)> {

@@ -4,35 +4,35 @@ The kernel says how much came over each connection, each message that is taken s
 nothing more is an unfinished message; a connection whose has grown beyond the limit is ended, and its memory is free.
 """
 
-import ctypes
 import fcntl
 import os
-import resource
 import socket
 import struct
 import termios
 import time
 from collections.abc import Callable
-from functools import cache
 from typing import Any, Final
 
 import zmq
 
 from ....limits import UNFINISHED_LOOK_S, UNFINISHED_SLACK_BYTES
+from ..malloc import private_bytes, release_free_memory
 from .sockets import ConnectionCounter
 
 _RECEIVED: Final = struct.Struct("@Q")
 _RECEIVED_AT: Final = 128
 """`tcpi_bytes_received` in the kernel's tcp_info."""
-_PAGE_BYTES: Final = resource.getpagesize()
+
+
+Poll = Callable[[], tuple[list[int], bool]]
+"""The descriptors by which the engine has taken messages since the last call, and whether another message waits."""
 
 
 class Unfinished:
     """Of one listening socket. `heard` gets the descriptor of each message's connection (`selecting.receive`)."""
 
-    def __init__(self, has_message: Callable[[], bool], connections: ConnectionCounter, message_bytes: int, log: Any) -> None:
-        """`has_message`: whether the socket has one that is not taken yet."""
-        self._has_message, self._connections, self._log = has_message, connections, log
+    def __init__(self, poll: Poll, connections: ConnectionCounter, message_bytes: int, log: Any) -> None:
+        self._poll, self._connections, self._log = poll, connections, log
         self._most = message_bytes + message_bytes // 64 + UNFINISHED_SLACK_BYTES
         self.heard: set[int] = set()
         self._taken: dict[int, int] = {}
@@ -41,7 +41,7 @@ class Unfinished:
         self._look_at = 0.0
         self._has_ended = False
         """Some frames are free now."""
-        self._calm_bytes = _resident_bytes()
+        self._calm_bytes = private_bytes()
 
     def look(self) -> None:
         """Now and then, when there may be nothing left to take. Costs little while the process does not grow."""
@@ -49,14 +49,16 @@ class Unfinished:
         if now < self._look_at:
             return
         self._look_at = now + UNFINISHED_LOOK_S
-        resident = _resident_bytes()
+        resident = private_bytes()
         self._calm_bytes = min(self._calm_bytes, resident)
         if resident < self._calm_bytes + UNFINISHED_SLACK_BYTES:
             return
         if self._has_ended:
             self._has_ended = False
-            _give_back()
-        if self._has_message():
+            release_free_memory()
+        heard, has_message = self._poll()
+        self.heard.update(heard)
+        if has_message:
             return
         self._connections.update()
         peers = self._connections.peers
@@ -89,26 +91,9 @@ class Unfinished:
         self._connections.close()
 
 
-def polling(listener: "zmq.Socket[bytes]") -> Callable[[], bool]:
-    """`has_message` for a socket that Python reads."""
-    return lambda: bool(listener.poll(0))
-
-
-def _resident_bytes() -> int:
-    return int(os.pread(_statm(os.getpid()), 128, 0).split()[1]) * _PAGE_BYTES
-
-
-@cache
-def _statm(_pid: int) -> int:
-    """A descriptor that stays open, one for each process: opening the file costs far more than reading it."""
-    return os.open("/proc/self/statm", os.O_RDONLY)
-
-
-def _give_back() -> None:
-    """What is free between what is not: the C library keeps it otherwise."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None:
-        trim(0)
+def polling(listener: "zmq.Socket[bytes]") -> Poll:
+    """For a socket that Python reads."""
+    return lambda: ([], bool(listener.poll(0)))
 
 
 def _with_socket(fd: int, do: Callable[[socket.socket], int]) -> int:

@@ -1,13 +1,14 @@
 //! Pub/sub (docs/internals/protocol.md): the hub's numbering, matching, replay and stream socket, and the Redis port's client.
 //!
-//! The hub has one thread. It stays in `Hub::serve` until there is work for its Python side, which owns the ZeroMQ sockets,
-//! the upstream link and the control calls.
+//! The hub has one thread. It stays in `Hub::serve` until there is work for its Python side, which has the upstream link,
+//! the control calls and the ZeroMQ subscriptions.
 
 pub mod channels;
 pub mod feed;
 mod patterns;
 mod peers;
 mod poll;
+mod remote;
 mod replay;
 mod serving;
 mod table;
@@ -37,8 +38,10 @@ pub struct Limits {
 
 /// Work for the Python side, in order.
 pub enum Work {
-    /// For the ZeroMQ subscribers.
+    /// For the ZeroMQ subscribers. Python gets it only behind other work, or to check their backlogs first.
     Frame(Vec<u8>),
+    /// An XPUB socket has a message.
+    Subscriptions,
     /// The number of refused subscriptions so far, at each power of two.
     Refused(u64),
     Unaccepted(std::io::Error),

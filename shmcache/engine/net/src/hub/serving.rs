@@ -1,11 +1,14 @@
-//! The hub's loop: reads the stream socket and answers publications and subscriptions.
+//! The hub's loop: reads the stream socket and the ROUTER sockets, and answers publications and subscriptions.
 
 use super::channels::Channels;
+use super::remote::Remote;
 use super::table::TOPIC_BYTES_MAX;
 use super::{Limits, Work};
+use crate::router::{Outlet, Payload, Request, FRAMES_MAX};
 use protocol::hub_wire::{self, Records, CHANNEL, PROBE, REQUEST, SHARD, SUBSCRIBE, UNSUBSCRIBE};
 use protocol::lines::{header, Header, Patience};
 use protocol::reply::Sink;
+use protocol::zmq::Socket;
 use rmp::decode::{read_array_len, read_int};
 use shm::clock::{monotonic_us, now_ms};
 use smallvec::SmallVec;
@@ -20,6 +23,9 @@ use std::time::{Duration, Instant};
 /// Longer batches are left to the Python side, which refuses those over its own limit.
 const BATCH_COMMANDS_MAX: u32 = 10_000;
 const PROBE_BYTES_MAX: usize = TOPIC_BYTES_MAX + 64;
+/// From one ROUTER, before other connections have their turn.
+const MESSAGES_PER_TURN: usize = 128;
+const BYTES_PER_TURN: usize = 1 << 20;
 
 /// Kind, channel and payload of a publication; None is PING.
 type Command<'a> = Option<(u8, &'a [u8], Cow<'a, [u8]>)>;
@@ -35,6 +41,7 @@ enum Stop {
 
 pub struct Hub {
     pub channels: Channels,
+    pub remote: Remote,
     listener: Option<UnixListener>,
     /// False after a failure to accept, usually for lack of descriptors, until the next `tick`.
     is_accepting: bool,
@@ -53,6 +60,7 @@ impl Hub {
     pub fn new(generation: u64, limits: Limits) -> io::Result<Hub> {
         Ok(Hub {
             channels: Channels::new(generation, limits)?,
+            remote: Remote::default(),
             listener: None,
             is_accepting: false,
             outer: -1,
@@ -72,6 +80,15 @@ impl Hub {
         Ok(())
     }
 
+    /// Serves a ROUTER and an XPUB until `close`. The sides are numbered from 0.
+    pub fn add_side(&mut self, mut control: Socket, out: Socket) -> io::Result<()> {
+        self.channels.peers.poll.add(control.fd())?;
+        self.remote.fds.push(control.fd());
+        self.remote.controls.add(self.remote.outs.len() as u8, control);
+        self.remote.outs.push(out);
+        Ok(())
+    }
+
     /// Starts or resumes accepting, and expires the replay buffer.
     pub fn tick(&mut self) {
         if let Some(listener) = self.listener.as_ref().filter(|_| !self.is_accepting) {
@@ -84,12 +101,17 @@ impl Hub {
     pub fn serve(&mut self, timeout: Duration) -> Option<(RawFd, Vec<u8>)> {
         let until = Instant::now() + timeout;
         let (mut left, mut is_last) = (timeout, false);
+        // Python may have consumed their signals. They come first, or a stream of requests for Python would starve them.
+        self.remote.controls.set_all_due();
+        self.serve_controls();
         loop {
             while let Some(fd) = self.paused.or_else(|| self.ready.pop_front()) {
                 if fd == self.outer {
                     is_last = true;
                 } else if self.listener.as_ref().is_some_and(|listener| listener.as_raw_fd() == fd) {
                     self.accept();
+                } else if let Some(side) = self.remote.fds.iter().position(|&own| own == fd) {
+                    self.remote.controls.0[side].is_due = true;
                 } else {
                     match self.serve_peer(fd) {
                         Stop::Exhausted => {}
@@ -98,12 +120,19 @@ impl Hub {
                     }
                 }
             }
-            if is_last || !self.channels.work.is_empty() {
+            self.serve_controls();
+            self.send_frames();
+            if self.remote.has_unannounced() {
+                self.channels.work.push(Work::Subscriptions);
+            }
+            let needs_python = !self.channels.work.is_empty() || !self.remote.requests.is_empty();
+            if is_last {
                 return None;
             }
-            self.wait(left);
+            let is_due = needs_python || self.remote.is_due();
+            self.wait(if is_due { Duration::ZERO } else { left });
             left = until.saturating_duration_since(Instant::now());
-            is_last = left.is_zero() || self.ready.is_empty();
+            is_last = needs_python || left.is_zero() || self.ready.is_empty() && !is_due;
         }
     }
 
@@ -118,13 +147,14 @@ impl Hub {
     pub fn flush(&mut self) -> Vec<Work> {
         self.channels.end_frame();
         self.channels.peers.write(None);
+        self.send_frames();
         self.channels.work_bytes = 0;
         take(&mut self.channels.work)
     }
 
     pub fn close(&mut self) {
         self.channels.peers.close();
-        self.listener = None;
+        (self.listener, self.remote) = (None, Remote::default());
     }
 
     /// Executes a short-form message or a batch of PUBLISH, SPUBLISH and PING. False, and nothing done, for other payloads.
@@ -141,6 +171,54 @@ impl Hub {
         }
         self.channels.end_frame();
         true
+    }
+
+    /// Sends the frames at the front of the work.
+    fn send_frames(&mut self) {
+        let mut sent = 0;
+        while let Some(Work::Frame(frame)) = self.channels.work.get_mut(sent) {
+            if !self.remote.may_send(frame) {
+                break;
+            }
+            self.remote.send(take(frame));
+            sent += 1;
+        }
+        self.channels.work.drain(..sent);
+        if self.channels.work.is_empty() {
+            self.channels.work_bytes = 0;
+        }
+    }
+
+    fn serve_controls(&mut self) {
+        let (mut frames, mut results) = (Vec::new(), take(&mut self.reply));
+        for side in 0..self.remote.controls.0.len() {
+            let mut bytes = 0;
+            for _ in 0..MESSAGES_PER_TURN {
+                let control = &mut self.remote.controls.0[side];
+                let may_receive = control.is_due && bytes + self.channels.work_bytes < BYTES_PER_TURN;
+                let Some(client) = may_receive.then(|| control.receive(&mut frames)).flatten() else {
+                    break;
+                };
+                bytes += frames.iter().map(|frame| frame.len()).sum::<usize>();
+                results.clear();
+                // No request overtakes one that waits for Python.
+                let request = Request::parse(client, &frames[1..])
+                    .ok()
+                    .filter(|_| self.remote.requests.is_empty());
+                match request.filter(|request| self.execute_request(&request.header, &request.payload, &mut results)) {
+                    Some(request) => {
+                        self.channels.peers.write(None);
+                        self.send_frames();
+                        let header = hub_wire::request_header(request.id());
+                        self.remote.controls.send(&request.route, &header, Payload::Small(&results));
+                    }
+                    // Its last frames may have been cut off, so it has no header to answer.
+                    None if frames.len() > FRAMES_MAX => {}
+                    None => self.remote.requests.push((side as u8, take(&mut frames))),
+                }
+            }
+        }
+        self.reply = results;
     }
 
     fn wait(&mut self, timeout: Duration) {
@@ -215,21 +293,25 @@ impl Hub {
         Ok(Stop::Exhausted)
     }
 
-    /// None for requests that `execute` does not take, and for those to be refused.
-    fn answer(&mut self, fd: RawFd, request: &[u8]) -> Option<()> {
-        let (head, payload): (&Header, _) = request.split_first_chunk()?;
+    /// As `execute`, but also false for a request that is to be refused.
+    fn execute_request(&mut self, head: &Header, payload: &[u8], out: &mut Vec<u8>) -> bool {
         let deadline_us = header::deadline_us(head);
         let is_late = head[1] & header::HOST_CLOCK != 0 && deadline_us != 0 && monotonic_us() > deadline_us;
-        if head[0] != header::VERSION || u16::from_le_bytes([head[2], head[3]]) > header::SLOT_MAX || is_late {
-            return None;
-        }
+        let is_valid = head[0] == header::VERSION && header::slot(head) <= header::SLOT_MAX;
+        let is_done = is_valid && !is_late && self.execute(head[1], payload, out);
+        self.channels.counts.requests += u64::from(is_done);
+        is_done
+    }
+
+    /// None if Python has to answer.
+    fn answer(&mut self, fd: RawFd, request: &[u8]) -> Option<()> {
+        let (head, payload): (&Header, _) = request.split_first_chunk()?;
         let mut reply = take(&mut self.reply);
         reply.clear();
         hub_wire::begin_record(&mut reply, REQUEST);
         reply.extend_from_slice(&hub_wire::request_header(hub_wire::request_id(head)));
-        let is_done = self.execute(head[1], payload, &mut reply);
+        let is_done = self.execute_request(head, payload, &mut reply);
         if is_done {
-            self.channels.counts.requests += 1;
             hub_wire::end_record(&mut reply, 0);
             self.channels.peers.put(fd, &reply[..].into(), false);
         }

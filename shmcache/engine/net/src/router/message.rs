@@ -2,7 +2,7 @@
 
 use super::clients::Queued;
 use protocol::lines::{header as fields, Header};
-use protocol::Fail;
+use protocol::{bundle, Fail};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -22,6 +22,13 @@ pub struct Route {
 }
 
 impl Route {
+    pub fn direct(client: Client) -> Route {
+        Route {
+            client,
+            hops: Vec::new(),
+        }
+    }
+
     pub fn socket(&self) -> u8 {
         *self.client.last().expect("it ends with the socket's number")
     }
@@ -39,6 +46,17 @@ impl Route {
     }
 }
 
+fn header_fault(header: &Header) -> Option<String> {
+    let (version, slot) = (header[0], fields::slot(header));
+    if version != fields::VERSION {
+        return Some(format!(
+            "protocol version {version}; this release supports version {}",
+            fields::VERSION
+        ));
+    }
+    (slot > fields::SLOT_MAX).then(|| format!("slot {slot} is not in 0..{}", fields::SLOT_MAX))
+}
+
 #[derive(Debug)]
 pub struct Request<'a> {
     pub route: Route,
@@ -49,10 +67,7 @@ pub struct Request<'a> {
 impl<'a> Request<'a> {
     /// `frames`: those after the identity. An error has the route for its reply.
     pub fn parse(client: Client, frames: &'a [impl Deref<Target = [u8]>]) -> Result<Request<'a>, (Route, Fail)> {
-        let mut route = Route {
-            client,
-            hops: Vec::new(),
-        };
+        let mut route = Route::direct(client);
         let malformed = |route, text: String| Err((route, Fail::new("PROTOCOL", text)));
         let [hops @ .., header, payload] = frames else {
             return malformed(route, "malformed message: expected [header][payload]".into());
@@ -67,27 +82,40 @@ impl<'a> Request<'a> {
                 format!("a header has {} bytes, not {}", size_of::<Header>(), header.len()),
             );
         };
-        if header[0] != fields::VERSION {
-            return malformed(
-                route,
-                format!(
-                    "protocol version {}; this release supports version {}",
-                    header[0],
-                    fields::VERSION
-                ),
-            );
-        }
-        if fields::slot(&header) > fields::SLOT_MAX {
-            return malformed(
-                route,
-                format!("slot {} is not in 0..{}", fields::slot(&header), fields::SLOT_MAX),
-            );
+        if let Some(text) = header_fault(&header) {
+            return malformed(route, text);
         }
         Ok(Request {
             route,
             header,
             payload: Cow::Borrowed(payload),
         })
+    }
+
+    /// The requests in a bundle: at least one.
+    pub fn parts(&self) -> Result<Vec<Request<'_>>, Fail> {
+        let malformed = |text: &str| Err(Fail::new("PROTOCOL", format!("malformed bundle: {text}")));
+        if !self.route.hops.is_empty() {
+            return malformed("it has frames before its header");
+        }
+        let Some(parts) = bundle::parts(&self.header, &self.payload) else {
+            return malformed(&format!(
+                "expected as many parts as its slot field says, from 1 to {}",
+                bundle::PARTS_MAX
+            ));
+        };
+        if let Some(text) = parts.iter().find_map(|(header, _)| header_fault(header)) {
+            return malformed(&text);
+        }
+        if !parts.is_sorted_by(|one, next| fields::request_id(one.0).checked_add(1) == Some(fields::request_id(next.0))) {
+            return malformed("the ids of its parts are not consecutive");
+        }
+        let request = |(&header, payload)| Request {
+            route: self.route.clone(),
+            header,
+            payload: Cow::Borrowed(payload),
+        };
+        Ok(parts.into_iter().map(request).collect())
     }
 
     pub fn id(&self) -> u64 {

@@ -14,8 +14,10 @@ mod tests;
 mod thread;
 
 pub use checks::{plan_refusal, Plan};
+pub(crate) use message::{Outlet, FRAMES_MAX};
 pub use message::{Payload, Request, Route};
 pub use routing::Counts;
+pub use sockets::Listeners;
 pub use thread::{Loop, Thread};
 
 use crate::sharing::EventQueue;

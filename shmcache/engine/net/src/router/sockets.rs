@@ -1,4 +1,4 @@
-//! A thread's ROUTER sockets. Only this module of the router sends or receives by libzmq.
+//! The ROUTER sockets of a routing thread, or of the hub. Only this module of the router sends or receives by libzmq.
 
 use super::message::{Client, Outlet, Payload, Route, FRAMES_MAX};
 use protocol::lines::Header;
@@ -6,6 +6,7 @@ use protocol::zmq::{Frame, Socket};
 use shm::name_sets::IdHasher;
 use std::collections::HashSet;
 use std::hash::BuildHasherDefault;
+use std::os::fd::RawFd;
 
 pub struct Listener {
     /// Unique in the process.
@@ -28,9 +29,35 @@ impl Listener {
     }
 }
 
+#[derive(Default)]
 pub struct Listeners(pub Vec<Listener>);
 
 impl Listeners {
+    pub fn add(&mut self, number: u8, socket: Socket) {
+        self.0.push(Listener {
+            number,
+            socket,
+            is_due: true,
+            heard: HashSet::default(),
+        });
+    }
+
+    pub fn set_all_due(&mut self) {
+        self.0.iter_mut().for_each(|listener| listener.is_due = true);
+    }
+
+    /// The connections by which messages have come since the last call, and whether another message waits.
+    pub fn take_heard(&mut self, socket: u8) -> (Vec<RawFd>, bool) {
+        let Some(listener) = self.numbered(socket) else {
+            return Default::default();
+        };
+        listener.is_due = true;
+        (
+            listener.heard.drain().map(|fd| fd as RawFd).collect(),
+            listener.socket.has_message(),
+        )
+    }
+
     pub fn numbered(&mut self, number: u8) -> Option<&mut Listener> {
         self.0.iter_mut().find(|listener| listener.number == number)
     }

@@ -3,6 +3,7 @@
 use super::message::{Client, Outlet, ENVELOPE};
 use super::routing::Routing;
 use super::*;
+use protocol::bundle::{self, Bundle};
 use protocol::lines::{header as fields, testing, Header, Line};
 use protocol::reply::Sink;
 use protocol::results::{Results, Value};
@@ -33,6 +34,13 @@ impl Outlet for Recorded {
     fn send(&mut self, route: &Route, header: &Header, payload: Payload) {
         let mut code = "OK".to_string();
         match payload {
+            Payload::Small(payload) if bundle::is_bundle(header, payload) => {
+                let parts = bundle::parts(header, payload).unwrap();
+                code = format!(
+                    "{:?}",
+                    parts.iter().map(|part| fields::request_id(part.0)).collect::<Vec<_>>()
+                );
+            }
             Payload::Large(queued) => self.unread.push(queued),
             Payload::Small(payload) if header[1] & fields::ERROR != 0 => {
                 let Ok(Value::Error(found, ..)) = Results(payload).value() else {
@@ -50,6 +58,7 @@ struct Bench {
     routing: Routing<Recorded>,
     shared: Arc<Shared>,
     workers: [Option<Line>; 2],
+    began: Instant,
 }
 
 fn view() -> View {
@@ -90,6 +99,7 @@ impl Bench {
             routing,
             shared,
             workers: [None, None],
+            began: Instant::now(),
         }
     }
 
@@ -118,6 +128,13 @@ impl Bench {
         self.send(name, header(id, 0), EMPTY);
     }
 
+    /// Its id is 100.
+    fn bundle(&mut self, ids: &[u64]) {
+        let mut bundle = Bundle::default();
+        ids.iter().for_each(|&id| bundle.push(&header(id, 0), EMPTY));
+        self.send("c", bundle.header(100), &bundle.payload);
+    }
+
     fn forward(&mut self, id: u64, envelope: &[u8]) {
         self.routing.accept(
             client("node"),
@@ -134,7 +151,7 @@ impl Bench {
     fn answer(&mut self, request: &Header, payload: &[u8]) {
         let reply = testing::header(fields::request_id(request));
         self.workers[0].as_mut().unwrap().send(&reply, payload).unwrap();
-        self.routing.serve_lanes(Instant::now);
+        self.routing.serve_lanes(|| self.began);
     }
 
     fn replies(&mut self) -> Vec<String> {
@@ -413,6 +430,47 @@ fn a_closing_router_refuses_at_its_end_what_no_worker_has() {
     bench.assert_settled();
 }
 
+#[test]
+fn the_parts_of_a_bundle_meet_the_limits_and_have_one_reply() {
+    let mut bench = Bench::new();
+    bench.bundle(&[1, 2, 3, 4]);
+    bench.write("other", 2);
+    bench.taken(0).iter().rev().for_each(|request| bench.answer(request, EMPTY));
+    assert_eq!(bench.replies(), ["other 2 OK", "c 100 [4, 3, 2, 1]"]);
+    assert_eq!((bench.routing.counts.refused, bench.routing.prepare_sleep()), (1, None));
+    bench.assert_settled();
+}
+
+#[test]
+fn a_late_worker_does_not_hold_back_the_rest_of_a_bundle() {
+    let mut bench = Bench::new();
+    bench.bundle(&[1, 2]);
+    let taken = bench.taken(0);
+    bench.answer(&taken[1], EMPTY);
+    let wait = bench.routing.prepare_sleep().unwrap();
+    bench.routing.serve_lanes(|| Instant::now() + wait);
+    assert_eq!(bench.replies(), ["c 100 [2]"]);
+    bench.answer(&taken[0], EMPTY);
+    assert_eq!(bench.replies(), ["c 1 OK"]);
+}
+
+#[test]
+fn nothing_of_a_malformed_bundle_is_executed() {
+    let mut bench = Bench::new();
+    for ids in [
+        &[][..],
+        &[1, 3],
+        &[u64::MAX, 0],
+        &Vec::from_iter(0..=bundle::PARTS_MAX as u64),
+    ] {
+        bench.bundle(ids);
+        assert_eq!(
+            (bench.replies(), bench.taken(0).len()),
+            (vec!["c 100 PROTOCOL".to_string()], 0)
+        );
+    }
+}
+
 /// Random messages, views, answers and exits of workers.
 #[test]
 fn no_history_panics_or_leaves_a_request_counted() {
@@ -428,6 +486,11 @@ fn no_history_panics_or_leaves_a_request_counted() {
             header(random(4) as u64, [0, 0, 2, 4, 16][random(5)]).to_vec(),
             waiter.to_vec(),
         ];
+        if random(4) == 0 {
+            let (mut bundle, first) = (Bundle::default(), random(4) as u64);
+            (first..first + 3).for_each(|id| bundle.push(&header(id, frames[0][1]), waiter));
+            frames = vec![bundle.header(100).to_vec(), bundle.payload];
+        }
         for _ in 0..random(3) {
             let frame = &mut frames[random(2)];
             let at = random(frame.len());

@@ -1,14 +1,13 @@
 //! One thread of the router: an epoll loop over its sockets and its lines to the workers.
 
 use super::routing::Routing;
-use super::sockets::{Listener, Listeners};
+use super::sockets::Listeners;
 use super::Shared;
 use crate::sharing::Turns;
 use protocol::lines::Line;
 use protocol::sockets::{Alarm, Epoll, Events, ENDED};
 use protocol::zmq::{Frame, Socket};
 use std::io;
-use std::os::fd::RawFd;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,18 +35,13 @@ pub struct Thread {
 impl Thread {
     /// `sockets`: with their numbers. The thread owns them until `Loop::stop`.
     pub fn start(shared: Arc<Shared>, number: usize, sockets: Vec<(u8, Socket)>) -> io::Result<Arc<Thread>> {
-        let (epoll, alarm, mut listeners) = (Arc::new(Epoll::new()?), Arc::new(Alarm::new()?), Vec::new());
+        let (epoll, alarm, mut listeners) = (Arc::new(Epoll::new()?), Arc::new(Alarm::new()?), Listeners::default());
         epoll.add(&*alarm, ALARM)?;
         for (number, mut socket) in sockets {
             epoll.add(&socket.fd(), SOCKETS_FROM + u64::from(number))?;
-            listeners.push(Listener {
-                number,
-                socket,
-                is_due: true,
-                heard: Default::default(),
-            });
+            listeners.add(number, socket);
         }
-        let routing = Routing::new(shared, number, alarm.clone(), Listeners(listeners));
+        let routing = Routing::new(shared, number, alarm.clone(), listeners);
         let state = Loop {
             routing,
             epoll: epoll.clone(),
@@ -150,23 +144,11 @@ impl Loop {
         Ok(())
     }
 
-    /// The connections by which messages have come since the last call, and whether another message waits.
-    pub fn take_heard(&mut self, socket: u8) -> (Vec<RawFd>, bool) {
-        let Some(listener) = self.routing.outlet.numbered(socket) else {
-            return Default::default();
-        };
-        listener.is_due = true;
-        (
-            listener.heard.drain().map(|fd| fd as RawFd).collect(),
-            listener.socket.has_message(),
-        )
-    }
-
     /// Refuse all that no worker has, including up to `messages_max` from each socket, and give the sockets back.
     pub fn stop(&mut self, messages_max: usize) {
         self.routing.close();
         self.routing.awaits_view = false;
-        self.routing.outlet.0.iter_mut().for_each(|listener| listener.is_due = true);
+        self.routing.outlet.set_all_due();
         self.receive(messages_max);
         self.routing.outlet.0.clear();
         self.is_stopping = true;

@@ -4,6 +4,7 @@
 
 mod units;
 
+use crate::bundle::{Bundle, ID_BIT};
 use crate::lines::{header as fields, Gone, Header, Link, Spin};
 use shm::clock::monotonic_coarse_us;
 use std::ops::Range;
@@ -46,6 +47,11 @@ impl Request {
     #[inline(always)]
     pub fn numbered(&self) -> (u64, Header) {
         let number = NUMBERS.fetch_add(1, Relaxed);
+        (number, self.header(number))
+    }
+
+    #[inline(always)]
+    fn header(&self, number: u64) -> Header {
         let mut header: Header = [0; size_of::<Header>()];
         header[0] = fields::VERSION;
         header[1] = fields::HOST_CLOCK | self.flags;
@@ -53,7 +59,7 @@ impl Request {
         header[4..8].copy_from_slice(&self.epoch.to_le_bytes());
         header[8..16].copy_from_slice(&number.to_le_bytes());
         header[16..].copy_from_slice(&self.until_us.saturating_add_signed(self.ahead_us).max(1).to_le_bytes());
-        (number, header)
+        header
     }
 }
 
@@ -70,6 +76,17 @@ pub fn ask(line: &mut Link, request: &Request, payload: &[u8], is_further: bool)
         until_us: request.until_us,
         spin: line.begin(),
     })
+}
+
+/// Send the requests to a router as one bundle.
+pub fn ask_all(line: &mut Link, requests: &[(Request, &[u8])]) -> Result<Vec<Asked>, Gone> {
+    let (first, mut bundle) = (NUMBERS.fetch_add(requests.len() as u64, Relaxed), Bundle::default());
+    let add = |(number, (request, payload)): (u64, &(Request, &[u8]))| {
+        bundle.push(&request.header(number), payload);
+        Asked { number, until_us: request.until_us, spin: Spin::default() }
+    };
+    let asked = (first..).zip(requests).map(add).collect();
+    line.send(&bundle.header(first | ID_BIT), &bundle.payload).map(|()| asked)
 }
 
 impl Asked {

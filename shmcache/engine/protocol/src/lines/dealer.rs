@@ -1,6 +1,7 @@
 //! A DEALER socket of libzmq, used as a line to a router: with CURVE, and in an event loop.
 
 use super::{Gone, Header};
+use crate::bundle;
 use crate::zmq::{Frame, Socket};
 use shm::clock::monotonic_coarse_us;
 use std::ops::Range;
@@ -55,7 +56,7 @@ impl Dealer {
     pub fn send(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
         let socket = self.socket.as_mut().ok_or(Gone)?;
         (socket.send(header, true) && socket.send(payload, false))
-            .then(|| self.owed += 1)
+            .then(|| self.owed += bundle::count(header))
             .ok_or(Gone)
     }
 
@@ -65,7 +66,8 @@ impl Dealer {
         while socket.receive(&mut self.frames, 3, waits) {
             // Any other message is skipped.
             if self.frames.len() == 2 && self.frames[0].len() == size_of::<Header>() {
-                (self.owed, self.heard_us) = (self.owed.saturating_sub(1), monotonic_coarse_us());
+                let replies = bundle::count(self.frame(0..0).0);
+                (self.owed, self.heard_us) = (self.owed.saturating_sub(replies), monotonic_coarse_us());
                 return Ok(Some(0..self.frames[1].len()));
             }
         }

@@ -122,9 +122,8 @@ impl Link {
     pub fn linger(&mut self) -> Found {
         match self {
             Link::Line(line) => line.linger(),
-            Link::Wire(wire) => wire.take(),
             // The tasks of a loop share it, so the next reply may be another task's.
-            Link::Dealer(_) => Ok(None),
+            Link::Wire(_) | Link::Dealer(_) => Ok(None),
         }
     }
 

@@ -134,7 +134,7 @@ impl Wire {
     }
 
     /// Whether something came.
-    fn read(&mut self, waits: bool) -> Result<bool, Gone> {
+    pub fn read(&mut self, waits: bool) -> Result<bool, Gone> {
         self.release_frames();
         self.inbox.drain(..self.parsed);
         self.parsed = 0;
@@ -149,7 +149,8 @@ impl Wire {
         }
     }
 
-    fn parse(&mut self) -> Result<Option<Range<usize>>, Gone> {
+    /// The next message among the bytes that were read.
+    pub fn parse(&mut self) -> Result<Option<Range<usize>>, Gone> {
         loop {
             let (mut at, mut frames, mut first) = (self.parsed, 0, 0..0);
             let (flags, body) = loop {

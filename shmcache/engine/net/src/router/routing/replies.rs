@@ -1,0 +1,132 @@
+//! Replies and refusals on their way to a client. Those to the parts of a bundle are collected into one message.
+
+use super::Routing;
+use crate::router::message::{Client, Outlet, Payload, Route};
+use protocol::bundle::Bundle;
+use protocol::lines::{header as fields, Header};
+use protocol::reply::Sink;
+use protocol::Fail;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// A smaller reply is copied, and only libzmq's limit on the number of messages bounds such replies.
+const LARGE_REPLY_BYTES: usize = 8 << 10;
+/// A slow or dead worker delays the other shards' replies by this much. Later replies are sent one by one.
+pub const COLLECT_TIME: Duration = Duration::from_millis(20);
+const COLLECT_BYTES_MAX: usize = 256 << 10;
+
+/// A bundle's client, and the id of its first part.
+type Key = (Client, u64);
+
+struct Collection {
+    id: u64,
+    parts: usize,
+    replies: Bundle,
+}
+
+#[derive(Default)]
+pub struct Collections {
+    open: BTreeMap<Key, Collection>,
+    /// When each is sent at the latest, in order. It may have been sent already.
+    due: VecDeque<(Instant, Key)>,
+}
+
+impl Collections {
+    pub fn next_due(&mut self) -> Option<Instant> {
+        while !self.open.contains_key(&self.due.front()?.1) {
+            self.due.pop_front();
+        }
+        Some(self.due[0].0)
+    }
+
+    fn of_part(&mut self, route: &Route, id: u64) -> Option<(&Key, &mut Collection)> {
+        if self.open.is_empty() || !route.hops.is_empty() {
+            return None;
+        }
+        let found = self.open.range_mut(..=(route.client.clone(), id)).next_back();
+        found.filter(|((client, first), found)| *client == route.client && id - first < found.parts as u64)
+    }
+}
+
+impl<O: Outlet> Routing<O> {
+    /// `id`: of the bundle.
+    pub(super) fn begin_collection(&mut self, key: Key, id: u64, parts: usize) {
+        // A client may use an id twice.
+        self.send_collection(key.clone());
+        self.collections.due.push_back((Instant::now() + COLLECT_TIME, key.clone()));
+        self.collections.open.insert(
+            key,
+            Collection {
+                id,
+                parts,
+                replies: Bundle::default(),
+            },
+        );
+    }
+
+    pub(super) fn send_due_collections(&mut self, now: impl Fn() -> Instant) {
+        while self.collections.next_due().is_some_and(|due| due <= now()) {
+            let (_, key) = self.collections.due.pop_front().expect("there is one");
+            self.send_collection(key);
+        }
+    }
+
+    fn send_collection(&mut self, key: Key) {
+        if let Some(Collection { id, replies, .. }) = self.collections.open.remove(&key).filter(|found| found.replies.parts > 0) {
+            self.counts.replies += 1;
+            self.send(&Route::direct(key.0), &replies.header(id), Cow::Owned(replies.payload));
+        }
+    }
+
+    /// False if the reply needs a message of its own. It then follows those that were collected.
+    fn collect(&mut self, route: &Route, header: &Header, payload: &[u8]) -> bool {
+        let Some((key, collection)) = self.collections.of_part(route, fields::request_id(header)) else {
+            return false;
+        };
+        let fits = collection.replies.payload.len() + payload.len() <= COLLECT_BYTES_MAX;
+        if fits {
+            collection.replies.push(header, payload);
+        }
+        if !fits || collection.replies.parts == collection.parts {
+            let key = key.clone();
+            self.send_collection(key);
+        }
+        fits
+    }
+
+    /// `request`: its header, for the slot and the id.
+    pub(super) fn refuse(&mut self, route: Route, request: &Header, fail: Fail) {
+        self.refuse_with(route, request, fail.code, &fail.message);
+    }
+
+    pub fn refuse_with(&mut self, route: Route, request: &Header, code: &str, text: &str) {
+        self.counts.refused += 1;
+        let (mut header, mut payload) = (*request, Vec::new());
+        header[..2].copy_from_slice(&[fields::VERSION, fields::ERROR]);
+        header[4..8].copy_from_slice(&self.view.epoch.to_le_bytes());
+        header[16..].fill(0);
+        payload.error(code, text);
+        if !self.collect(&route, &header, &payload) {
+            self.send(&route.with_envelope(&[]), &header, Cow::Owned(payload));
+        }
+    }
+
+    pub fn answer(&mut self, route: &Route, header: &Header, payload: Cow<[u8]>) {
+        if !self.collect(route, header, &payload) {
+            self.counts.replies += 1;
+            self.send(route, header, payload);
+        }
+    }
+
+    fn send(&mut self, route: &Route, header: &Header, payload: Cow<[u8]>) {
+        if payload.len() < LARGE_REPLY_BYTES {
+            return self.outlet.send(route, header, Payload::Small(&payload));
+        }
+        let ([resume_below, bytes_max], state) = (self.shared.limits.unread_bytes, self.clients.state(&route.client));
+        if state.unread_bytes() < bytes_max {
+            let queued = state.queue(payload.into_owned(), resume_below, &self.alarm);
+            self.outlet.send(route, header, Payload::Large(queued));
+        }
+    }
+}
