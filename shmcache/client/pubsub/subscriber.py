@@ -13,7 +13,6 @@ from ...limits import CHANNEL_QUEUE_BYTES_MAX
 from ...protocol.wire.channels import (
     CHANNEL,
     END,
-    EVENTS_CHANNEL,
     FOREIGN,
     HEADER,
     HEADER_BYTES,
@@ -134,10 +133,11 @@ class Subscriber:
         """Topics that are due for a probe."""
         self.probes: dict[bytes, Entry] = {}
         """Questions that are not answered yet, oldest first."""
-        self.sentinel = probe_topic(bytes(2) + os.urandom(NONCE_BYTES - 2), topic_of(CHANNEL, EVENTS_CHANNEL))
+        self.sentinel = probe_topic(bytes(2) + os.urandom(NONCE_BYTES - 2), topic_of(CHANNEL, b"\1"))
         """A probe that stays subscribed. Sockets repeat it when they reconnect, so a second answer shows that.
 
-        ZeroMQ repeats subscriptions in byte order, and the zeros put this one first.
+        ZeroMQ repeats subscriptions in byte order, and the zeros put this one first. The name is short, because the
+        hub's XPUB visits each byte of each subscriber's sentinel whenever one disconnects.
         """
         self.connections = 0
         """Answers to `sentinel`."""
