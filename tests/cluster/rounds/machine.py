@@ -84,11 +84,14 @@ class Machine:
 
     def processes(self, role=""):
         """Of one role; by default all, the supervisor first."""
+        found = []
         with contextlib.suppress(psutil.Error):
             if self.runs:
                 pids = self.node.pids_of(role) if role else [self.node.pid, *self.node.child_pids()]
-                return [psutil.Process(pid) for pid in pids if psutil.pid_exists(pid)]
-        return []
+                for pid in pids:
+                    with contextlib.suppress(psutil.Error):
+                        found.append(psutil.Process(pid))
+        return found
 
     def stop(self, *, is_graceful):
         processes = self.processes()
