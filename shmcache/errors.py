@@ -52,6 +52,7 @@ from typing import Any, Final
 # Values of an error's field `reason`, for codes that have several meanings (docs/internals/protocol.md).
 IN_MEMORY: Final = "in_memory"
 NO_FUNCTION: Final = "no_function"
+OUTSTANDING: Final = "outstanding"
 REPLICA: Final = "replica"
 
 
@@ -158,6 +159,8 @@ class ProtocolError(ShmcacheError):
 
 class LimitExceeded(ShmcacheError):
     """A message, batch or queue is over its limit. Nothing was executed."""
+
+    reason = ""
 
 
 class BadChannel(ShmcacheError, ValueError):
@@ -345,13 +348,14 @@ _REFUSALS: dict[str, type[ShmcacheError]] = {
 }
 _REASONS_OF_OLDER_SERVERS: Final = {
     "ERR": ("Function not found", NO_FUNCTION),
+    "LIMIT": ("(outstanding_per_", OUTSTANDING),
     "NOTDURABLE": ("executed in memory", IN_MEMORY),
     "READONLY": ("replica", REPLICA),
 }
 """By code: the words by which a server that sends no `reason` says it."""
 
 
-def _set_reason(error: ResponseError | NotDurable, code: str, message: str, fields: dict[str, Any] | None) -> None:
+def _set_reason(error: ResponseError | NotDurable | LimitExceeded, code: str, message: str, fields: dict[str, Any] | None) -> None:
     if fields and "reason" in fields:
         error.reason = fields["reason"]
     elif (older := _REASONS_OF_OLDER_SERVERS.get(code)) and older[0] in message:
@@ -373,6 +377,6 @@ def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) 
     if refusal is NotReplicated and fields:
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))
     error = refusal(message)
-    if isinstance(error, NotDurable):
+    if isinstance(error, NotDurable | LimitExceeded):
         _set_reason(error, code, message, fields)
     return error

@@ -46,6 +46,12 @@ CLIENT_RESEND_MS: Final = 500
 """A tcp client asks again for an idempotent command after this long without a reply (doubles each time)."""
 CLIENT_RESEND_BYTES_PER_S: Final = 8 * 1024 * 1024
 """Later by the time that a large request takes at this rate: it may still be on its way."""
+CLIENT_HEARTBEAT_S: Final = 5.0
+"""An asyncio client sends a heartbeat on a plain connection that has owed a reply for this long."""
+CLIENT_HEARTBEATS_MAX: Final = 5
+"""It replaces the connection after so many intervals of silence."""
+CLIENT_TOPOLOGY_CALLS_MAX: Final = 32
+"""Concurrent calls of a client that may ask for the topology within CLIENT_RESEND_MS. The others wait for their result."""
 CLIENT_OVERDUE_MS: Final = 100
 """In a cluster, a client that has waited this long for a reply asks for the topology."""
 CLIENT_SEARCH_MS: Final = 20

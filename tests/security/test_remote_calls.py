@@ -10,7 +10,9 @@ import pytest
 
 import shmcache
 from shmcache._engine import open_lines
-from shmcache.client.routing import exchange
+from shmcache.client.routing import exchange, routes
+from shmcache.client.transport import loop_wire
+from shmcache.errors import CacheTimeout, Unavailable
 from tests.security.conftest import router_figures
 from tests.support.instance import running_instance, wait_until
 from tests.support.releases import RELEASES, cases, release_python, served_by
@@ -97,7 +99,7 @@ def test_a_late_reply_does_not_make_the_client_repeat_its_commands(site, module,
         valve.set(None)
         assert results.result() == [True, large]
         assert result(client.get("{a}k")) == b"second"
-        assert valve.passed < 2 * len(large)
+        assert (valve.passed < 2 * len(large), valve.connections) == (True, 1)
 
 
 @both_clients
@@ -146,6 +148,58 @@ def test_a_call_in_flight_gets_its_reply_after_aclose(site, address):
         assert open_lines() <= before
 
     asyncio.run(run())
+
+
+def test_a_burst_of_first_calls_shares_the_topology_and_waits_at_the_routers_limit(site, monkeypatch):
+    asked, calling = [], routes.calling
+    monkeypatch.setattr(routes, "calling", lambda *call, **more: asked.append(call) or calling(*call, **more))
+    site.local.delete("")
+
+    async def run():
+        async with contextlib.aclosing(shmcache.aio.connect(site.instance.tcp, **site.options)) as client:
+            refused = router_figures(site.instance)["refused"]
+            with stopped(site.instance.worker_pid(0)):
+                counts = asyncio.gather(*(client.incr("") for _ in range(1100)))
+                await asyncio.to_thread(
+                    wait_until, lambda: router_figures(site.instance)["refused"] > refused
+                )
+            return await counts
+
+    assert sorted(asyncio.run(run())) == list(range(1, 1101))
+    assert len(asked) < 500
+
+
+def test_concurrent_calls_survive_a_wrong_idea_of_the_servers_clock(site):
+    async def run():
+        async with shmcache.aio.connect(site.instance.tcp, **site.options) as client:
+            client._route.clock.ahead_us -= 100_000_000
+            client._leave_reader()
+            return await asyncio.gather(*(client.set(key, 1) for key in KEYS[:10]))
+
+    assert all(asyncio.run(run()))
+
+
+@pytest.mark.parametrize("site", ["plain"], indirect=True)
+def test_asyncio_replaces_a_silent_connection_but_waits_for_a_slow_worker(site, monkeypatch):
+    monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 0.1)
+
+    async def run(valve):
+        async with shmcache.aio.connect(f"tcp://127.0.0.1:{valve.port}", **site.options) as client:
+            await client.set("", 1)
+            with stopped(site.instance.worker_pid(0)):
+                counted = asyncio.create_task(client.incr(""))
+                await asyncio.sleep(0.8)
+            assert (await counted, valve.connections) == (2, 1)
+            valve.set(0)
+            async with asyncio.timeout(30):
+                while valve.connections == 1:
+                    with pytest.raises((CacheTimeout, Unavailable)):
+                        await client.get("", timeout=0.1)
+            valve.set(None)
+            assert await client.get("") == b"2"
+
+    with contextlib.closing(Valve(int(site.instance.tcp.rpartition(":")[2]))) as valve:
+        asyncio.run(run(valve))
 
 
 @pytest.mark.parametrize("release", cases(*RELEASES))

@@ -27,6 +27,11 @@ class Valve:
             self._condition.notify_all()
 
     @property
+    def connections(self) -> int:
+        """How many it has accepted."""
+        return len(self._sockets) // 2
+
+    @property
     def is_shut(self) -> bool:
         with self._condition:
             return self._budget is not None and self._budget <= 0

@@ -64,7 +64,7 @@ _OTHER_TIME_NAMESPACE = (
     "or upgrade the server and let both read /proc/self/timens_offsets"
 )
 _OVERDUE_S = CLIENT_OVERDUE_MS / 1000
-_EMPTY = encode_commands([])
+INQUIRY = encode_commands([])
 """The payload of an inquiry, and of its reply."""
 next_request_id = count(1).__next__
 _clock = time.monotonic
@@ -219,6 +219,8 @@ class Request:
     plan: int = 0
     """The tag of the slot map that it depends on (protocol/wire/plans.py); 0: it is right with any map."""
     inquiry: Inquiry | None = None
+    is_repeated: bool = False
+    """More than an inquiry has followed its first message."""
 
     @property
     def repeatable(self) -> bool:
@@ -384,7 +386,7 @@ def exchange(
                 if search is not None and (error := search.departure()):
                     _abandon(error, waiting, idle, deadline)
             elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
-                if request.inquiry is None or reply.payload != _EMPTY:
+                if request.inquiry is None or reply.payload != INQUIRY:
                     _take(route, waiting.pop(request.number), reply, idle, deadline)
                 elif request.inquiry is Inquiry.SENT:
                     request.inquiry = Inquiry.ANSWERED
@@ -493,10 +495,11 @@ def _send_all(
             inquires = request.number in waiting and request.inquiry is not Inquiry.ANSWERED
             # A worker recognises the copy of a request with WAIT.
             inquires = inquires and bool(request.commands) and not request.waits_until
-            message = replace(request, flags=request.flags & frames.READ_ONLY, payload=_EMPTY) if inquires else request
+            message = replace(request, flags=request.flags & frames.READ_ONLY, payload=INQUIRY) if inquires else request
             header = message.header_for(route, deadline.of_message(target), target)
             sent = yield Send(target.endpoint, request.number, header, message.payload, deadline.at)
             if sent:
+                request.is_repeated |= request.sent_to is not None and not inquires
                 request.inquiry = Inquiry.SENT if inquires else request.inquiry and Inquiry.REPEATED
                 request.is_sent(target, now)
                 waiting[request.number] = request
@@ -562,6 +565,8 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         request.forwarded = bool(reply.header[1] & frames.FORWARDED)
         if not request.flags & (frames.READ_ONLY | frames.CONTROL):
             route.wrote(forwarded=request.forwarded)
+        if request.inquiry is not None and not request.is_repeated:
+            request.may_have_happened = False
         request.outcome = reply.payload
         return
     refusal = decode_error(reply.payload)
@@ -572,7 +577,7 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
     if isinstance(refusal, CacheTimeout) and route.sees_workers:
         if (early_s := deadline.at - _clock()) > _CLOCK_SKEW_S_MIN:
             refusal = CacheTimeout(f"{refusal}, {early_s:.1f} s early: {_OTHER_TIME_NAMESPACE}")
-    elif isinstance(refusal, CacheTimeout) and clock.ahead_us is not None and _clock() < deadline.at:
+    elif isinstance(refusal, CacheTimeout) and _clock() < deadline.at:
         # Too late by a clock that is not the one there any more: another host answers at that address, or it has started anew.
         clock.forget()
         return _postpone(request, idle)
@@ -582,7 +587,8 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         request.outcome = _final(route, request, refusal, deadline)
         return
     request.refusal = refusal
-    route.forget()
+    if not isinstance(refusal, LimitExceeded):
+        route.forget()
     _postpone(request, idle)
 
 

@@ -3,7 +3,16 @@
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from ...errors import CacheTimeout, Moved, NotReplicated, OutcomeUnknown, ShmcacheError, Unavailable
+from ...errors import (
+    OUTSTANDING,
+    CacheTimeout,
+    LimitExceeded,
+    Moved,
+    NotReplicated,
+    OutcomeUnknown,
+    ShmcacheError,
+    Unavailable,
+)
 from ...limits import CLIENT_RETRY_DELAY_MAX_MS, CLIENT_RETRY_DELAY_MS
 
 
@@ -45,6 +54,8 @@ def after_silence(silence: Silence) -> Next:
 
 def tries_again(refusal: ShmcacheError) -> bool:
     """Whether a message that was refused, hence not executed, may succeed a little later."""
+    if isinstance(refusal, LimitExceeded):
+        return refusal.reason == OUTSTANDING
     return isinstance(refusal, Unavailable | Moved) and not isinstance(refusal, OutcomeUnknown)
 
 

@@ -7,6 +7,7 @@ handler or a finalizer that calls the same client, and would wait for itself. Tw
 import array
 import contextlib
 import time
+from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from itertools import count
@@ -14,7 +15,13 @@ from typing import TYPE_CHECKING, Any
 
 from ..._engine import Embedded, Pages, Reader
 from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable, WrongSet
-from ...limits import CLIENT_RECHECK_S, MESSAGE_BYTES_MAX, START_WAIT_S_MAX
+from ...limits import (
+    CLIENT_RECHECK_S,
+    CLIENT_RESEND_MS,
+    CLIENT_TOPOLOGY_CALLS_MAX,
+    MESSAGE_BYTES_MAX,
+    START_WAIT_S_MAX,
+)
 from ...protocol.attach import open_reader
 from ...protocol.commands import SlotMap
 from ...protocol.connections.host_addresses import hosts_of, prefetch
@@ -31,7 +38,7 @@ from ...protocol.wire.codec import decode_results
 from ...protocol.wire.lines import endpoint_of
 from ...protocol.wire.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
 from .endpoints import DATA, marked
-from .exchange import Deadline, Probes, Receive, Step, Target, calling, exchange
+from .exchange import POLL_S, Deadline, Probes, Receive, Step, Target, calling, exchange
 from .explanation import explanation
 from .ignored_options import warn_of_ignored_options
 from .launcher import Launcher
@@ -448,6 +455,8 @@ class RouterRoute:
         """What is known may not be true any more."""
         self._is_direct, self.only_loopback, self._changed = is_direct, only_loopback, changed
         self._recheck_at = 0.0
+        self._asked_at: deque[float] = deque(maxlen=CLIENT_TOPOLOGY_CALLS_MAX)
+        """When the latest calls since the last answer have asked for the topology."""
         self.set_epoch: int | None = None
         self.is_replicated = False
         """As in `LocalRoute`, by the latest `topology` reply."""
@@ -552,12 +561,16 @@ class RouterRoute:
 
     def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
         """Ask the router for the topology and its clock, once, and again when an answer shows that one of them has changed."""
+        while not self.ready and self._must_wait_to_ask(deadline):
+            yield Receive(time.monotonic() + POLL_S)
         if self.ready:
             return
         if self.nodes is not None:
             return (yield from self.find(deadline))
         request = calling("topology", **QUESTION)
+        self._asked_at.append(time.monotonic())
         yield from exchange(self, [request], deadline)
+        self._asked_at.clear()
         if not isinstance(request.outcome, bytes):
             assert request.outcome is not None
             why = explanation(self.endpoint) or request.outcome
@@ -572,6 +585,12 @@ class RouterRoute:
             return (yield from self.prepare(deadline))
         self.clock.learn(self._adopt(answer))
         self._stale = False
+
+    def _must_wait_to_ask(self, deadline: Deadline) -> bool:
+        """Thousands of tasks may make a client's first calls, and a topology takes milliseconds to read."""
+        now, asked_at = time.monotonic(), list(self._asked_at)
+        is_crowded = len(asked_at) == CLIENT_TOPOLOGY_CALLS_MAX and now < asked_at[0] + CLIENT_RESEND_MS / 1000
+        return is_crowded and now + POLL_S < deadline.at
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
         return self._target

@@ -14,14 +14,13 @@ import zmq
 from ..._engine import Dispatcher, Line, LinePool, unbundle
 from ...limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS, DNS_SILENCE_S
 from ...protocol.connections import libzmq
-from ...protocol.wire.frames import request_id_of
 from ...protocol.wire.lines import same_path
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ..routing.access import Access
 from ..routing.endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
-from ..routing.exchange import Reply, Send, Step, refusal_of
+from ..routing.exchange import INQUIRY, Reply, Send, Step, refusal_of
 from .budget import BUDGET
-from .lines import LineChannel, Sent, has_lines
+from .lines import LineChannel, Sent, answered_by, has_lines
 from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
 from .streams import StreamChannel
 
@@ -33,7 +32,7 @@ _READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
 class _Channel:
     """One socket to one endpoint, in use by at most one call."""
 
-    __slots__ = ("_access", "_heard_at", "endpoint", "owed", "ready", "socket", "use", "watch")
+    __slots__ = ("_access", "_heard_at", "_inquired", "endpoint", "owed", "ready", "socket", "use", "watch")
 
     def __init__(self, endpoint: str, access: Access | None) -> None:
         self.endpoint, self._access, self.use = endpoint, access, unmarked(endpoint)[1]
@@ -41,6 +40,7 @@ class _Channel:
         """The watch is there until the first reply."""
         self.owed: list[int] = []
         """Numbers of the requests that are not answered, one for each time that they were sent."""
+        self._inquired: set[int] = set()
         self.ready: deque[Reply] = deque()
         """The rest of a bundle."""
         self._heard_at = time.monotonic()
@@ -64,6 +64,9 @@ class _Channel:
                 self.close()
                 self.socket, self.watch = open_dealer(self.endpoint, self._access)
             return False
+        if payload == INQUIRY and self.owed.count(number) > 1:
+            self.owed.remove(number)
+            self._inquired.add(number)
         return True
 
     def _check(self) -> None:
@@ -98,7 +101,7 @@ class _Channel:
 
     def _next_ready(self) -> Reply:
         reply = self.ready.popleft()
-        number = request_id_of(reply.header)
+        number = answered_by(reply, self._inquired)
         if number in self.owed:
             self.owed.remove(number)
         return reply

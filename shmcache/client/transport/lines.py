@@ -16,7 +16,7 @@ from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ...protocol.wire.zmtp import Dialing
 from ..routing.access import Access
 from ..routing.endpoints import PROBE, unmarked
-from ..routing.exchange import Deadline, Reply, Target, refusal_of
+from ..routing.exchange import INQUIRY, Deadline, Reply, Target, refusal_of
 from .budget import BUDGET
 
 _GONE_PAUSE_S: Final = 0.002
@@ -84,6 +84,15 @@ class Rest:
         return results
 
 
+def answered_by(reply: Reply, inquired: set[int]) -> int:
+    """The request that a reply ends; 0 for the reply to one of the inquiries."""
+    number = frames.request_id_of(reply.header)
+    if number in inquired and reply.payload == INQUIRY:
+        return 0
+    inquired.discard(number)
+    return number
+
+
 def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:
     """Replies for a line that has ended, to the requests that the worker never took and to parked ones. `ends`: by number, the position behind each."""
     taken, replies = line.taken, []
@@ -100,7 +109,7 @@ def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:
 class LineChannel:
     """A line to one worker, or router, made when it is used first, and anew when the other side has gone."""
 
-    __slots__ = ("_is_whole", "_line", "_opening", "_pause_s", "_ready", "endpoint", "owed")
+    __slots__ = ("_inquired", "_is_whole", "_line", "_opening", "_pause_s", "_ready", "endpoint", "owed")
 
     def __init__(self, endpoint: str, line: Line | None = None) -> None:
         self.endpoint = endpoint
@@ -111,6 +120,7 @@ class LineChannel:
         """Whether all of the last request is in the ring."""
         self._ready: deque[Reply] = deque()
         """Refusals of its own, and the rest of a bundle."""
+        self._inquired: set[int] = set()
         self.owed: dict[int, int] = {}
         """Requests that are not answered, and where each ends in the line."""
 
@@ -142,6 +152,8 @@ class LineChannel:
         except LineGone:
             self._line = None
             return False
+        if payload == INQUIRY and number in self.owed:
+            self._inquired.add(number)
         self.owed[number] = self._line.sent
         return True
 
@@ -187,7 +199,7 @@ class LineChannel:
         if not self._ready:
             return None
         reply = self._ready.popleft()
-        self.owed.pop(frames.request_id_of(reply.header), None)
+        self.owed.pop(answered_by(reply, self._inquired), None)
         return reply
 
     @property

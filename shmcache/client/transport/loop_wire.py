@@ -7,8 +7,9 @@ from typing import Any
 
 from ..._engine import EngineError, Line, LineGone, LinePool, is_interrupt
 from ...errors import NotAuthorized
-from ...limits import REQUEST_BYTES_SOFT_MAX
-from ...protocol.wire.frames import request_id_of
+from ...limits import CLIENT_HEARTBEAT_S, CLIENT_HEARTBEATS_MAX, REQUEST_BYTES_SOFT_MAX
+from ...protocol.wire.codec import encode_control
+from ...protocol.wire.frames import CONTROL, pack_header, request_id_of
 from ...protocol.wire.zmtp import Dialing
 from ..routing.endpoints import unmarked
 from ..routing.exchange import POLL_S, Reply
@@ -32,6 +33,10 @@ class LoopWire:
         """The descriptor that the loop watches."""
         self._queued_bytes: int | None = None
         """What was sent since the kernel's buffer became full. None while it is not."""
+        self._heartbeat: asyncio.TimerHandle | None = None
+        self._silent_intervals = 0
+        self._is_owed = False
+        """No bytes have moved since the last request."""
 
     async def connect(self, until: float) -> None:
         """Wait briefly for a connection. Raises NotAuthorized if the router requires CURVE."""
@@ -84,13 +89,30 @@ class LoopWire:
         return True
 
     def expect(self, request_id: int, inbox: Any) -> None:
-        self.waiting[request_id] = inbox
+        self.waiting[request_id], self._is_owed = inbox, True
+        if self._heartbeat is None:
+            self._heartbeat = self._loop.call_later(CLIENT_HEARTBEAT_S, self._check_silence)
 
-    def drain(self, is_readable: bool = False) -> None:
+    def _check_silence(self) -> None:
+        """A proxy answers TCP's keepalives, even if it has lost the router."""
+        self._heartbeat = None
+        if not self._is_owed:
+            return
+        self._silent_intervals += 1
+        if self._silent_intervals > CLIENT_HEARTBEATS_MAX:
+            return self.close()
+        self._heartbeat = self._loop.call_later(CLIENT_HEARTBEAT_S, self._check_silence)
+        if self._silent_intervals == 2:
+            self.send(0, pack_header(CONTROL), encode_control("clock", {}), Inbox())
+            self.waiting.pop(0, None)
+
+    def drain(self, is_ready: bool = False) -> None:
         """It must follow each send, which may have read replies and left a part of the request."""
         if (line := self.line) is None:
             return
-        replies, has_ended = line.take_replies(is_readable)
+        replies, has_ended = line.take_replies(is_ready)
+        if is_ready or replies:
+            self._is_owed, self._silent_intervals = False, 0
         for header, payload in replies:
             if (inbox := self.waiting.pop(request_id_of(header), None)) is not None:
                 inbox.put(Reply(header, payload))
@@ -100,7 +122,7 @@ class LoopWire:
             if self._queued_bytes is None:
                 self._queued_bytes = 0
                 self._pool.take()
-                self._loop.add_writer(self._fd, self.drain)
+                self._loop.add_writer(self._fd, self.drain, True)
         elif self._queued_bytes is not None:
             self._queued_bytes = None
             self._pool.give(line)
@@ -124,4 +146,7 @@ class LoopWire:
         self._end_dialing()
         if self.line is not None:
             self._pool.take()
-        self.line = self._queued_bytes = None
+        if self._heartbeat is not None:
+            self._heartbeat.cancel()
+        self.line = self._queued_bytes = self._heartbeat = None
+        self._silent_intervals = 0

@@ -17,6 +17,7 @@ pub enum Reason {
     LargerThanMemory,
     NoFunction,
     Replica,
+    Outstanding,
 }
 
 impl Reason {
@@ -25,13 +26,19 @@ impl Reason {
             Reason::LargerThanMemory => "too_large",
             Reason::NoFunction => "no_function",
             Reason::Replica => "replica",
+            Reason::Outstanding => "outstanding",
         }
     }
 
     pub fn named(name: &str) -> Option<Reason> {
-        [Reason::LargerThanMemory, Reason::NoFunction, Reason::Replica]
-            .into_iter()
-            .find(|reason| reason.name() == name)
+        [
+            Reason::LargerThanMemory,
+            Reason::NoFunction,
+            Reason::Replica,
+            Reason::Outstanding,
+        ]
+        .into_iter()
+        .find(|reason| reason.name() == name)
     }
 }
 

@@ -235,7 +235,7 @@ impl PyRouter {
     fn refuse(&self, py: Python, request: Frames, code: &str, text: String) -> PyResult<()> {
         let Request { route, header, .. } = message_of(&request)?;
         self.at_socket(py, route.socket(), |state| {
-            state.routing.refuse_with(route, &header, code, &text)
+            state.routing.refuse_with(route, &header, code, &text, None)
         })
     }
 

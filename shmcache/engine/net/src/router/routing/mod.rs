@@ -14,7 +14,7 @@ use super::{Event, Shared, View};
 use protocol::bundle;
 use protocol::lines::{header as fields, Header};
 use protocol::sockets::Alarm;
-use protocol::Fail;
+use protocol::{Fail, Reason};
 use replies::{Collections, COLLECT_TIME};
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -67,6 +67,14 @@ pub struct Routing<O> {
     forwarded: HashMap<(Route, u64), Vec<bool>>,
     collections: Collections,
     late: Vec<(Route, Header)>,
+}
+
+/// The client may send the request again later.
+fn too_many(text: String) -> Fail {
+    Fail {
+        reason: Some(Reason::Outstanding),
+        ..Fail::new("LIMIT", text)
+    }
 }
 
 fn unavailable(text: impl Into<Cow<'static, str>>) -> Fail {
@@ -176,7 +184,7 @@ impl<O: Outlet> Routing<O> {
             // An older id may be that of a deferred write, which will still be executed and answered.
             let (requests, bytes) = (limits.deferred_requests, limits.deferred_bytes);
             let text = format!("{requests} requests or {bytes} bytes of this client wait, because it does not read its replies or sends control calls too fast");
-            self.refuse(request.route, &request.header, Fail::new("LIMIT", text));
+            self.refuse(request.route, &request.header, too_many(text));
         }
     }
 
@@ -302,7 +310,7 @@ impl<O: Outlet> Routing<O> {
                 self.dispatch(shard, request, is_waiter)
             };
         };
-        self.refuse(request.route, &request.header, Fail::new("LIMIT", text));
+        self.refuse(request.route, &request.header, too_many(text));
     }
 
     fn settle(&mut self, client: &Client, is_waiter: bool) {

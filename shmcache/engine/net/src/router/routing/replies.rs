@@ -5,7 +5,7 @@ use crate::router::message::{Client, Outlet, Payload, Route};
 use protocol::bundle::Bundle;
 use protocol::lines::{header as fields, Header};
 use protocol::reply::Sink;
-use protocol::Fail;
+use protocol::{Fail, Reason};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -97,16 +97,16 @@ impl<O: Outlet> Routing<O> {
 
     /// `request`: its header, for the slot and the id.
     pub(super) fn refuse(&mut self, route: Route, request: &Header, fail: Fail) {
-        self.refuse_with(route, request, fail.code, &fail.message);
+        self.refuse_with(route, request, fail.code, &fail.message, fail.reason);
     }
 
-    pub fn refuse_with(&mut self, route: Route, request: &Header, code: &str, text: &str) {
+    pub fn refuse_with(&mut self, route: Route, request: &Header, code: &str, text: &str, reason: Option<Reason>) {
         self.counts.refused += 1;
         let (mut header, mut payload) = (*request, Vec::new());
         header[..2].copy_from_slice(&[fields::VERSION, fields::ERROR]);
         header[4..8].copy_from_slice(&self.view.epoch.to_le_bytes());
         header[16..].fill(0);
-        payload.error(code, text);
+        payload.error_with(code, text, reason);
         if !self.collect(&route, &header, &payload) {
             self.send(&route.with_envelope(&[]), &header, Cow::Owned(payload));
         }
