@@ -38,7 +38,7 @@ class RespConfig(Group):
         default=0,
         ge=0,
         le=RESP_THREADS_MAX,
-        description="I/O threads of each of these processes; 0: together one for every two workers, at most 24. "
+        description="I/O threads of each of these processes; 0: together one for every two workers, at most 24 and half the cores. "
         "With more in total, client tracking may have to invalidate all keys.",
     )
     resp_clients: int = Field(

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 OPTIONS: Final = ("busy-reply-threshold", "lua-time-limit")
 """Two names of one option, in ms; 0: no client is told."""
+_LOOKS_PER_THRESHOLD: Final = 10
 _BUSY: Final = "Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 _ALLOWED: Final = frozenset(
     f"{name}|{part.name}" for name, parts in SUBCOMMANDS.items() for part in parts.values() if "allow_busy" in part.flags
@@ -32,6 +33,13 @@ class Busy:
         self._gateway = gateway
         self.threshold_ms = 5_000
         self.is_on = False
+        self._looked_at = 0.0
+
+    def note_late_frames(self) -> None:
+        """Under load, every I/O thread reports some 20 times a second, and a look lists a directory."""
+        if (now := time.monotonic()) >= self._looked_at + self.threshold_ms / 1000 / _LOOKS_PER_THRESHOLD:
+            self._looked_at = now
+            self.look()
 
     def look(self) -> None:
         """A worker tells of a long script by a file."""

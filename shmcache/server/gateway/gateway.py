@@ -296,7 +296,7 @@ class Gateway:
         elif name == "closed":
             self._take_end(*fields)
         elif name == "late":
-            self.busy.look()
+            self.busy.note_late_frames()
         elif name == "called":
             monitoring.show(self, fields[0], "lua", fields[1])
         elif name == "slow":

@@ -17,6 +17,7 @@ from ...protocol.connections.security import Security, security_settings
 from ...protocol.shm.directory import even_slots
 from ...protocol.shm.slot_table import SlotTable
 from ...protocol.shm.slots import slot_ranges
+from ..common.ack_waiters import port_threads
 from ..common.paths import ipc_endpoint, state_dir
 from ..common.settings import (
     GatewaySettings,
@@ -311,7 +312,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         protected=options.resp_protected,
         acl_file=_absolute(options.resp_acl_file),
         processes=options.resp_processes,
-        threads=options.resp_threads,
+        threads=options.resp_threads or port_threads(0, min(plan.workers, plan.usable_cores), options.resp_processes),
         clients_max=options.resp_clients,
         timeout_s=options.resp_timeout,
         output_bytes=options.resp_output,

@@ -127,6 +127,8 @@ pub struct Wave {
 
 /// Single-shard units in front of a cross-shard unit join its frame, unless there are more than this.
 const JOINING_MAX: usize = 8;
+/// So many single-shard units behind a cross-shard unit get a wave of their own. In its frame they would lock their shards.
+const FOLLOWING_MAX: usize = 64;
 
 impl Wave {
     pub fn of(reaches: impl ExactSizeIterator<Item = Reach> + Clone) -> Wave {
@@ -137,10 +139,18 @@ impl Wave {
                 joined: None,
             },
             Some(units) if units > JOINING_MAX => Wave { units, joined: None },
-            Some(_) => Wave {
-                units: all,
-                joined: Some(reaches.fold(Reach::Any, Reach::and).shard()),
-            },
+            Some(_) => {
+                let mut run = 0;
+                let long_run_end = reaches.clone().position(|reach| {
+                    run = if matches!(reach, Reach::Several(_)) { 0 } else { run + 1 };
+                    run == FOLLOWING_MAX
+                });
+                let units = long_run_end.map_or(all, |end| end + 1 - FOLLOWING_MAX);
+                Wave {
+                    units,
+                    joined: Some(reaches.take(units).fold(Reach::Any, Reach::and).shard()),
+                }
+            }
         }
     }
 }
@@ -194,5 +204,13 @@ mod tests {
         );
         let long = [&[One(3); 20][..], &[Several(2)]].concat();
         assert_eq!(wave(&long), Wave { units: 20, joined: None });
+        let long = [&[One(3), Several(2)], &[One(1); 100][..]].concat();
+        assert_eq!(
+            wave(&long),
+            Wave {
+                units: 2,
+                joined: Some(2)
+            }
+        );
     }
 }
