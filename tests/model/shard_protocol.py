@@ -32,6 +32,9 @@ class Rule(Enum):
     RESULTS_BEFORE_DECISION = auto()
     DECIDED_ROUND_IS_NOT_RERUN = auto()
     INTENTS_UNTIL_LINKED = auto()
+    CLAIM_BEFORE_FAN_OUT = auto()
+    SUCCESSOR_CLEARS_CLAIM = auto()
+    NO_FAN_OUT_BESIDE_OLDER_WORKERS = auto()
 
 
 class Violation(Exception):
@@ -43,6 +46,7 @@ class Command(NamedTuple):
 
     A round has `units`: the tokens of the commands that it stands for, which run singly if it aborts. The shard `refusing`
     prepares its part of the round, but with an error, or a result that was not predicted, in place of the write.
+    The `undeclared` shards of a script have no say in who coordinates it.
     """
 
     shards: tuple[int, ...]
@@ -50,6 +54,7 @@ class Command(NamedTuple):
     at_once: bool = False
     units: tuple[int, ...] = ()
     refusing: int = -1
+    undeclared: tuple[int, ...] = ()
 
     def writes(self, shard: int) -> bool:
         return shard in self.shards and shard not in self.only_reads
@@ -57,12 +62,16 @@ class Command(NamedTuple):
 
 @dataclass(frozen=True)
 class Scenario:
-    """The token of a command is its place, from 1. `faults`: the most kills and timeouts of a coordinator in one run."""
+    """The token of a command is its place, from 1. `faults`: the most kills, timeouts and lost claims in one run.
+
+    The workers in `older` take no claims. A command that waits for its claim has not begun, so its worker serves others.
+    """
 
     commands: tuple[Command, ...]
     faults: int = 0
     reader: tuple[Step, ...] = ()
     without: Rule | None = None
+    older: tuple[int, ...] = ()
 
 
 class Shard(NamedTuple):
@@ -73,6 +82,7 @@ class Shard(NamedTuple):
     intent: bool = False
     prepared: int = 0
     staged: Value = ()  # The log up to PREPARED_TO; empty if the part has no records.
+    claim: tuple[int, ...] = ()
     # The worker.
     token: int = 0
     todo: tuple[Step, ...] = ()
@@ -96,6 +106,7 @@ class State(NamedTuple):
     reader: tuple[Step, ...]
     seen: tuple[tuple[int, Value], ...] = ()
     acknowledged: frozenset[int] = frozenset()
+    has_lost_claim: bool = False
 
 
 def steps(actions: str, *shards: int) -> tuple[Step, ...]:
@@ -140,8 +151,19 @@ class Model:
 
     def order(self, token: int) -> list[int]:
         """The shards in the order in which they are held; the first coordinates and decides."""
+        shards, undeclared = self.commands[token].shards, self.commands[token].undeclared
+        return sorted(shards, key=lambda shard: (shard in undeclared, shard)) if self.keeps(Rule.ASCENDING_ORDER) else list(shards)
+
+    def fans_out(self, own: int) -> bool:
+        older = self.scenario.older
+        return not older or (own not in older and not self.keeps(Rule.NO_FAN_OUT_BESIDE_OLDER_WORKERS))
+
+    def claimed(self, state: State, own: int, token: int) -> State | None:
+        """None while the command has to wait (shm/src/claims)."""
         shards = self.commands[token].shards
-        return sorted(shards) if self.keeps(Rule.ASCENDING_ORDER) else list(shards)
+        if len(shards) == 1 or own in self.scenario.older or not self.keeps(Rule.CLAIM_BEFORE_FAN_OUT):
+            return state
+        return None if any(set(other.claim) & set(shards) for other in state.shards) else changed(state, own, claim=shards)
 
     def line_at(self, token: int, shard: int) -> int:
         return (token - 1) * self.count + shard
@@ -160,15 +182,15 @@ class Model:
 
     def program(self, token: int) -> tuple[Step, ...]:
         """The coordinator's steps: `try_round` in cross/round.rs, `commit_with_others` in cross/mod.rs."""
-        command, (_, *others) = self.commands[token], self.order(token)
+        command, (own, *others) = self.commands[token], self.order(token)
         written = [shard for shard in others if command.writes(shard)]
         read = [shard for shard in others if shard not in written]
         announce = local("announce") if self.keeps(Rule.ANNOUNCE_BEFORE_PREPARE) else ()
-        todo = steps("open hear_results", *others)
+        todo = steps("open", *others) + steps("hear_results", *others) if self.fans_out(own) else steps("open hear_results", *others)
         if self.keeps(Rule.READ_SHARDS_ARE_CONFIRMED):
             todo += steps("ASK hear", *read)
         if not written:
-            return todo + steps("DROP", *read) + local("append link acknowledge")
+            return todo + steps("DROP", *read) + local("append link release acknowledge" if others else "append link acknowledge")
         todo = announce + todo if command.at_once else todo + announce + steps("PREPARE", *written) + steps("hear", *written)
         if command.refusing in others and self.keeps(Rule.RESULTS_BEFORE_DECISION):
             return todo + self.abort(token)
@@ -176,10 +198,10 @@ class Model:
         todo += steps("note_decision", *written) + local("move_head clear_token")
         todo += () if self.keeps(Rule.INTENTS_UNTIL_LINKED) else local("clear_intent")
         todo += tuple(("COMMIT" if shard in written else "DROP", shard) for shard in others)
-        return todo + local("link clear_intent") + steps("hear_commit", *written) + local("acknowledge")
+        return todo + local("release link clear_intent") + steps("hear_commit", *written) + local("acknowledge")
 
     def abort(self, token: int) -> tuple[Step, ...]:
-        return steps("DROP", *self.order(token)[1:]) + local("clear_token hang_up")
+        return steps("DROP", *self.order(token)[1:]) + local("release clear_token hang_up")
 
     def aborted(self, state: State, own: int) -> State:
         """`drop_others`. A shard whose first answer is missing is not told: its line closes."""
@@ -221,6 +243,8 @@ class Model:
                 return {"log": (*me.log, me.token) if writes else me.log}
             case "clear_token":
                 return {"prepared": 0, "staged": ()}
+            case "release":
+                return {"claim": ()}
             case "link":
                 return {"linked": me.log}
             case "clear_intent":
@@ -247,7 +271,7 @@ class Model:
             self.check_read(me.seen, together=True)
             yield self.hang_up(changed(after, own, seen=()), me.token)._replace(acknowledged=state.acknowledged | {me.token})
         elif action == "restart":
-            yield changed(state, own, todo=self.recovery(me, own))
+            yield changed(state, own, todo=self.recovery(me, own), claim=() if self.keeps(Rule.SUCCESSOR_CLEARS_CLAIM) else me.claim)
         else:
             assert action == "await_decision", action
             for commits in self.outcomes(state, own):
@@ -327,13 +351,18 @@ class Model:
                 yield from (((own, *me.todo[0]), after) for after in self.work(state, own))
             if not me.todo or (me.todo[0][0] == "await_decision" and not self.keeps(Rule.ORPHAN_SERVES_NOBODY)):
                 for token in self.commands:
-                    if token in state.unsent and self.order(token)[0] == own:
-                        begun = changed(state, own, token=token, todo=self.program(token) + me.todo)
+                    if token in state.unsent and self.order(token)[0] == own and (claimed := self.claimed(state, own, token)):
+                        begun = changed(claimed, own, token=token, todo=self.program(token) + me.todo)
                         yield (own, "begin", token), begun._replace(unsent=state.unsent - {token})
                     if state.lines[self.line_at(token, own)].requests:
                         yield from (((own, "held by", token), after) for after in self.listen(state, own, token))
         if state.reader:
             yield from ((("reader", *state.reader[0]), after) for after in self.read(state))
+
+    def timeouts(self, state: State) -> list[tuple[object, State]]:
+        """After a lost claim, coordinators may wait for each other until HOLD_TIME has passed."""
+        waiting = [own for own, me in enumerate(state.shards) if me.todo and me.todo[0][0] == "hear_results"]
+        return [((own, "timeout"), self.aborted(state, own)) for own in waiting if state.has_lost_claim]
 
     def faults(self, state: State) -> Iterator[tuple[object, State]]:
         if not state.faults:
@@ -342,6 +371,8 @@ class Model:
         for own, me in enumerate(state.shards):
             if me.todo != DEAD:
                 yield (own, "killed"), self.killed(state, own)
+            if me.claim and sum(len(command.shards) > 1 for command in self.commands.values()) > 1:
+                yield (own, "claim lost"), changed(state, own, claim=())._replace(has_lost_claim=True)
             action = me.todo[0][0] if me.todo else ""
             if action in ("hear", "hear_results"):
                 yield (own, "timeout"), self.aborted(state, own)
@@ -356,7 +387,7 @@ class Model:
                     raise Violation("a reader sees half")
 
     def check_end(self, state: State) -> None:
-        if state.reader or any(shard.todo or shard.intent or shard.prepared for shard in state.shards):
+        if state.reader or state.unsent or any(shard.todo or shard.intent or shard.prepared for shard in state.shards):
             raise Violation("deadlock")
         for token, command in self.commands.items():
             times = {state.shards[shard].linked.count(token) for shard in command.shards if command.writes(shard)}
@@ -382,7 +413,7 @@ def explore(scenario: Scenario) -> int:
     while queue:
         state = queue.popleft()
         try:
-            moves = list(model.moves(state))
+            moves = list(model.moves(state)) or model.timeouts(state)
             if not moves:
                 model.check_end(state)
         except Violation as violation:

@@ -12,6 +12,7 @@ WIDE, UPPER = Command((0, 1, 2)), Command((1, 2), at_once=True)
 READ = Command((0, 1, 2), only_reads=(0, 1, 2))
 ROUND = MSET._replace(units=(2, 3))
 REFUSED = ROUND._replace(refusing=1)
+DOWNWARD = MULTI._replace(undeclared=(0,))
 
 QUICK = {
     "a round": Scenario((ROUND, MULTI, SET), 1),
@@ -20,9 +21,13 @@ QUICK = {
     "three shards": Scenario((WIDE,), 1),
     "two coordinators": Scenario((WIDE, UPPER, SET)),
     "a decider without writes": Scenario((Command((0, 1), only_reads=(0,)), SET), 2),
+    "a lost claim, or a kill while waiting for one": Scenario((MSET, DOWNWARD), 1),
+    "an older worker": Scenario((WIDE, UPPER), older=(1,)),
     "a reader of both keys": Scenario((MSET,), 2, mget(0, 1)),
 }
 LONG = {
+    "a script with a lower key, and MGET": Scenario((MSET, DOWNWARD), 2, mget(0, 1)),
+    "an older worker": Scenario((WIDE, UPPER), 2, older=(1,)),
     "a round and MGET": Scenario((ROUND, MULTI, SET), 2, mget(0, 1)),
     "a refused round and another coordinator": Scenario((WIDE._replace(at_once=True, units=(2, 3), refusing=2), MULTI, WIDE, UPPER), 1),
     "two shards and MGET": Scenario((MULTI, MSET, SET), 2, mget(0, 1)),
@@ -37,12 +42,15 @@ NEEDED = {
     Rule.ANNOUNCE_BEFORE_PREPARE: (Scenario((MULTI,), 1), "is lost"),
     Rule.INTENTS_AT_PREPARE: (Scenario((MULTI,), 1, gets(0, 1)), "sees half"),
     Rule.INTENTS_BEFORE_DECISION: (Scenario((MULTI,), 1, gets(1, 0)), "sees half"),
-    Rule.ASCENDING_ORDER: (Scenario((MULTI, MSET)), "deadlock"),
+    Rule.ASCENDING_ORDER: (Scenario((MULTI, MSET), older=(0, 1)), "deadlock"),
+    Rule.CLAIM_BEFORE_FAN_OUT: (Scenario((MSET, DOWNWARD)), "deadlock"),
+    Rule.SUCCESSOR_CLEARS_CLAIM: (Scenario((MSET, DOWNWARD), 1), "deadlock"),
+    Rule.NO_FAN_OUT_BESIDE_OLDER_WORKERS: (Scenario((WIDE, UPPER), older=(1,)), "deadlock"),
     Rule.SUCCESSOR_TAKES_DECISIONS_BACK: (Scenario((MULTI,), 1), "neither whole nor absent"),
     Rule.ORPHAN_SERVES_NOBODY: (Scenario((MULTI, SET), 1), "is lost"),
     Rule.LIVING_DECIDER_IS_AWAITED: (Scenario((MULTI,), 1), "is lost|neither whole nor absent"),
     Rule.HEAD_OF_DEAD_DECIDER_COUNTS: (Scenario((MULTI,), 1), "neither whole nor absent"),
-    Rule.READ_SHARDS_ARE_CONFIRMED: (Scenario((READ, UPPER), 1), "sees half"),
+    Rule.READ_SHARDS_ARE_CONFIRMED: (Scenario((READ, UPPER), 1, older=(1,)), "sees half"),
     Rule.RESULTS_BEFORE_DECISION: (Scenario((REFUSED, MSET, SET)), "is lost"),
     Rule.DECIDED_ROUND_IS_NOT_RERUN: (Scenario((ROUND, MSET, SET), 1), "twice"),
     Rule.INTENTS_UNTIL_LINKED: (Scenario((MSET,), 0, gets(1, 0)), "sees half"),
