@@ -7,6 +7,7 @@ all sizes bytes, unless a name says otherwise. Keys are `bytes` of 0..=MAX_KEY_B
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Any, Final, NamedTuple, final
 
 LAYOUT_VERSION: Final[int]
@@ -360,6 +361,19 @@ def unblock_writers(owner: Owner) -> None:
 
 def drain_parked(owner: Owner) -> None:
     """End all blocked commands with UNAVAILABLE, and park no more."""
+
+CLAIM_ROW_BYTES: int
+CLAIMED: str
+"""The name in `Suspended.laggard` while the job waits for shards that another worker has claimed."""
+
+def join_board(owner: Owner, fd: int, bells: Sequence[Path]) -> None:
+    """Take claims from now on. `bells`: each worker's wake-up socket. The `open` of `set_peers` needs a method `is_running(shard)`."""
+
+def leave_board(owner: Owner) -> bool:
+    """Returns whether no worker is left on the board."""
+
+def cross_counts(owner: Owner) -> list[tuple[str, int]]:
+    """The worker's statistics as a coordinator."""
 
 def parked_counts(owner: Owner) -> tuple[int, int]:
     """The numbers of blocked commands, and of this shard's keys that are waited for."""
@@ -813,6 +827,8 @@ class Lines:
         `serve` reports a ring only while replies may wait for the disk or the libraries.
         """
 
+    def set_claim_bell(self, fd: int) -> None:
+        """`serve` handles the rings of this socket of `join_board` itself. It must be in the epoll."""
     def set_tailer_path(self, before: str, after: str) -> None:
         """What precedes and follows a tailer's name in the path of its doorbell."""
 

@@ -255,6 +255,11 @@ FAMILIES: Final = tuple(
             ("resp_clients_fast", "fast_clients", "Redis clients that the I/O threads serve, which are all of them"),
             ("resp_clients_blocked", "blocked", "Redis clients in a blocking command"),
         ),
+        Family("shard", "cross_transactions", "counter", "cross_transactions", "Cross-shard commands, or rounds of them, that this worker has coordinated, since the worker started"),
+        Family("shard", "cross_round_trips", "counter", "cross_round_trips", "Their sequential round trips to other workers, since the worker started"),
+        Family("shard", "cross_locks", "counter", "cross_locks", "Other shards that they have locked, since the worker started"),
+        Family("shard", "cross_second_prepares", "counter", "cross_second_prepares", "Those that had to prepare twice, since the worker started"),
+        Family("shard", "cross_claim_waits", "counter", "cross_claim_waits", "Those that had to wait for their shards, since the worker started"),
         Family("shard", "paced_seconds", "counter", "paced_ms", "Time in which writes waited for the disk or the relay (back-pressure), since the worker started", _MS),
         Family("keeper", "aof_state", "gauge", "", "1 for the `state` of the append-only file: " + ", ".join(_AOF_STATES) + ". Also reported while the keeper is down"),
         *_of(

@@ -16,6 +16,7 @@ from ...limits import (
     WORKER_DRAIN_QUIET_MS,
     WORKER_DRAIN_S_MAX,
 )
+from ...protocol.connections.doorbell import Doorbell
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.replication import RELAY_CALLS
 from ...protocol.waits import SUPERSEDED
@@ -71,6 +72,10 @@ class Service:
         self._doors.bind()
         if self._replicating.disk.holds:
             self._replicating.hear()
+
+    def hear_claims(self, bell: Doorbell) -> None:
+        self._doors.watch(bell.fileno(), bell.silence)
+        self._doors.lines.set_claim_bell(bell.fileno())
 
     def run(self, stop: StopFlag) -> None:
         """Serve until `stop` is set."""
@@ -294,6 +299,7 @@ class Service:
             more: dict[str, Any] = {"scripts": self._scripts.figures(), "latency_histograms": histograms}
             more["blocked_commands"], more["blocked_keys"] = _engine.parked_counts(self._owner)
             more["waiting_writes"] = len(self._room.waits)
+            more.update(_engine.cross_counts(self._owner))
             more["paced_ms"] = int(self._room.paced_s * 1000)
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._doors.lines.fenced_writes

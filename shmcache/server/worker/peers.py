@@ -59,6 +59,12 @@ class PeerLines:
         thread = read_main_thread(self._directory.snapshot().shards[shard].owner_pid)
         return thread is not None and thread.state in ("T", "t")
 
+    def is_running(self, shard: int) -> bool:
+        """Whether the shard has a worker that could still release a claim."""
+        record = self._directory.snapshot().shards[shard]
+        thread = read_main_thread(record.owner_pid) if record.state in ("serving", "draining") else None
+        return thread is not None and thread.state not in ("T", "t", "Z")
+
 
 def _is_readable(opening: Opening) -> bool:
     poller = select.poll()

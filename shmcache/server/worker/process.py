@@ -14,6 +14,7 @@ from ..common import exit_codes
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import open_regions, own
+from .board import board_row
 from .limit import Limit
 from .loop import Service
 from .peers import PeerLines
@@ -61,9 +62,12 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     if settings.core is not None:
         # After the sockets: the I/O thread of ZeroMQ shall be free to run beside this one.
         os.sched_setaffinity(0, {settings.core})
-    report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, moves_memory=settings.moves_memory)
-    log.debug("worker ready", **recovery)
-    service.run(stop)
+    with board_row(owner, settings, log) as bell:
+        if bell is not None:
+            service.hear_claims(bell)
+        report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, moves_memory=settings.moves_memory)
+        log.debug("worker ready", **recovery)
+        service.run(stop)
     service.close()
     owner.close()
     return exit_codes.STOPPED

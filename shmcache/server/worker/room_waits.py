@@ -88,6 +88,13 @@ def _sender(message: Message) -> Any:
     return tuple(message[:-2])
 
 
+def _cause(shard: int, laggard: str) -> str:
+    if laggard == _engine.CLAIMED:
+        return "another command keeps the shards of this one"
+    cause = "the relay to the replicas" if laggard == "relay" else "the disk"
+    return f"{cause} does not keep up with the writes to shard {shard}"
+
+
 class RoomWaits:
     def __init__(
         self,
@@ -112,7 +119,7 @@ class RoomWaits:
         self._messages = self._bytes = 0
         self._asks_for_free_at = 0.0
         self.is_paced = False
-        """Whether a write waits for a tailer."""
+        """Whether a write waits for a tailer, or for shards that another worker has claimed."""
         self.paced_s = self._polled_at = 0.0
         _engine.allow_suspension(owner, borrower.can_borrow)
 
@@ -274,7 +281,9 @@ class RoomWaits:
 
     def _poll_tailers(self, now: float) -> None:
         """Resume the paced writes in order. Once one waits again, the others for that tailer wait too."""
-        self.paced_s, self._polled_at, lagging = self.paced_s + now - self._polled_at, now, set()
+        if any((one := wait.attempt.laggard) and one[1] != _engine.CLAIMED for wait in self.waits.values()):
+            self.paced_s += now - self._polled_at
+        self._polled_at, lagging = now, set()
         for sender, wait in list(self.waits.items()):
             laggard = wait.attempt.laggard
             if laggard is None or self.waits.get(sender) is not wait:
@@ -286,8 +295,7 @@ class RoomWaits:
                 self._begin_attempt(wait)
                 lagging.add(laggard := wait.attempt.laggard)
             if laggard and now >= wait.until - PACING_REPLY_S:
-                cause = "the relay to the replicas" if laggard[1] == "relay" else "the disk"
-                self._refuse(sender, f"{cause} does not keep up with the writes to shard {laggard[0]}")
+                self._refuse(sender, _cause(*laggard))
         self.is_paced = any(wait.attempt.laggard for wait in self.waits.values())
 
     def end_all(self, reason: str) -> None:

@@ -178,6 +178,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     port::register(module)?;
     pages::register(module)?;
     permits::register(module)?;
+    owning::claims::register(module)?;
     owning::parked::register(module)?;
     owning::suspended::register(module)?;
     reading::reader::register(module)?;

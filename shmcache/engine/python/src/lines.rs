@@ -10,7 +10,7 @@ use crate::owning::suspended::PySuspended;
 use protocol::bundle;
 use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, Wire};
 #[cfg(target_os = "linux")]
-use protocol::sockets::{watch, Events, ENDED};
+use protocol::sockets::{has_events, watch, Events, ENDED};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 use pyo3::IntoPyObjectExt;
@@ -239,6 +239,8 @@ struct PyLines {
     stays_until: Option<String>,
     /// The worker's doorbell: its number in the epoll, and a copy.
     doorbell: Option<(i32, OwnedFd)>,
+    /// The same for the socket that announces a released claim.
+    claim_bell: Option<(i32, OwnedFd)>,
 }
 
 /// How long those who ring may wait while others keep the worker busy without ringing.
@@ -290,7 +292,7 @@ impl PyLines {
     fn hear(&mut self, fd: i32, events: u32, others: &mut Vec<i32>) {
         // Only the caller knows how far the disk and the standby's libraries are.
         let is_of_acks = self.lines.rule.durable.is_none() && !self.lines.held.need_libraries();
-        if let Some((_, doorbell)) = self.doorbell.as_ref().filter(|(own, _)| *own == fd && is_of_acks) {
+        if let Some((_, doorbell)) = self.doorbell.iter().filter(|_| is_of_acks).chain(&self.claim_bell).find(|(own, _)| *own == fd) {
             return drop(protocol::sockets::receive(doorbell, &mut [0]));
         }
         match self.by_fd.get(&fd) {
@@ -316,6 +318,7 @@ impl PyLines {
             ticks: Ticks::new(Duration::from_millis(dormant_pause_ms)),
             stays_until: None,
             doorbell: None,
+            claim_bell: None,
         }
     }
 
@@ -432,6 +435,11 @@ impl PyLines {
         Ok(())
     }
 
+    fn set_claim_bell(&mut self, fd: i32) -> PyResult<()> {
+        self.claim_bell = Some((fd, borrow_fd(fd)?.try_clone_to_owned().map_err(io)?));
+        Ok(())
+    }
+
     fn set_tailer_path(&mut self, before: OsString, after: OsString) {
         self.lines.tailers.path = Some((before, after));
     }
@@ -474,7 +482,7 @@ impl PyLines {
         loop {
             let mut owner = owner.borrow_mut();
             let (owner, latencies) = owner.parts()?;
-            let turn = self.lines.turn(owner, latencies);
+            let turn = self.lines.turn(owner, latencies, || has_events(bells));
             served += turn.served;
             owner.counters.messages += u64::from(turn.served);
             let mut began = Instant::now();
@@ -506,12 +514,15 @@ impl PyLines {
             let needs_doorbell = !was_holding && self.lines.held.count() > 0 && self.doorbell.is_none();
             let has_tasks = self.lines.has_questions() || !self.lines.outbox.is_empty() || !turn.passed.is_empty();
             let is_needed = needs_doorbell || has_tasks || began >= *until;
-            let mut is_over = is_needed || !(turn.is_idle || has_woken || self.stays_until.is_some());
+            let mut is_over = is_needed || !(turn.is_idle || turn.is_rung || has_woken || self.stays_until.is_some());
             let mut wait = Duration::ZERO;
             if turn.is_idle && !is_over {
                 wait = (*until - began).min(if may_tick { self.ticks.due_in(owner, began) } else { Duration::MAX });
+                if self.lines.awaits_claim(owner) {
+                    wait = wait.min(Duration::from_micros(shm::claims::RETRY_US));
+                }
             }
-            if turn.is_idle && !is_over || began - self.listened >= LOOK {
+            if turn.is_idle && !is_over || turn.is_rung || began - self.listened >= LOOK {
                 let mut events = Events::default();
                 py.detach(|| events.wait(bells, Some(wait)));
                 self.listened = Instant::now();

@@ -137,6 +137,12 @@ impl Spin {
         self.began
     }
 
+    /// The last reading of the clock, once the answer has not come at once.
+    #[inline]
+    pub fn late_now(&self) -> Option<Instant> {
+        self.began.filter(|_| self.lasted >= YIELD_AFTER).map(|began| began + Duration::from_nanos(self.lasted.into()))
+    }
+
     #[inline]
     pub fn looks(&self) -> u32 {
         self.looks

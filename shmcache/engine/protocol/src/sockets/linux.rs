@@ -58,6 +58,13 @@ pub fn watch(epoll: BorrowedFd, fd: RawFd, token: u64) -> io::Result<()> {
     }
 }
 
+/// Whether a wait on this epoll would return something. It takes no event.
+pub fn has_events(epoll: BorrowedFd) -> bool {
+    let mut watched = libc::pollfd { fd: epoll.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    // SAFETY: the call uses the one structure that it is given.
+    unsafe { libc::poll(&mut watched, 1, 0) > 0 }
+}
+
 /// Tells of each change once (edge-triggered).
 pub struct Epoll(OwnedFd);
 

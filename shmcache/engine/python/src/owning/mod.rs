@@ -1,5 +1,6 @@
 //! The classes of a worker process.
 
+pub mod claims;
 pub mod decisions;
 pub mod owner;
 pub mod parked;

@@ -31,6 +31,11 @@ impl Workers for PyWorkers {
         Python::attach(|py| ask.call1(py, (shard,)).and_then(|answer| answer.extract(py)).unwrap_or(false))
     }
 
+    fn is_running(&mut self, shard: u16) -> bool {
+        let ask = |py: Python| self.open.call_method1(py, "is_running", (shard,))?.is_truthy(py);
+        Python::attach(ask).unwrap_or(true)
+    }
+
     fn watch_log(&mut self, shard: u16) -> Option<WatchedLog> {
         let open = self.open_log.as_ref()?;
         let fd: i32 = Python::attach(|py| open.call1(py, (shard,)).ok()?.extract(py).ok())?;

@@ -50,6 +50,10 @@ pub struct Job<'a> {
     pub(super) defers_from: usize,
     pub(super) borrows_from: usize,
     pub(super) may_be_paced: bool,
+    /// These three are for `cross/claiming.rs`, and the last two concern the next unit.
+    pub(crate) may_await_claim: bool,
+    pub(crate) claims_all: bool,
+    pub(crate) claim_since: u64,
     /// Set while it is suspended.
     pub(crate) lack: Option<Box<Lack>>,
     /// The reply so far.
@@ -84,6 +88,9 @@ impl<'a> Job<'a> {
             defers_from: usize::MAX,
             borrows_from: usize::MAX,
             may_be_paced: false,
+            may_await_claim: false,
+            claims_all: false,
+            claim_since: 0,
             lack: None,
             out,
         })
@@ -263,7 +270,7 @@ impl Owner {
     fn advance(&mut self, job: &mut Job, watch: &mut Watch) {
         let count = job.batch.count();
         (self.leases.caller, watch.latencies.slow.request) = (job.caller, job.request);
-        while !job.is_done() {
+        while !job.is_done() && !job.claims_all {
             let before = job.out.len();
             if before > FULL_REPLY_BYTES {
                 self.time_up_to(job, watch);
@@ -304,6 +311,9 @@ impl Owner {
             }
             if self.has_refusal() && self.suspends(job, start, before) {
                 break;
+            }
+            if self.take_contention() {
+                job.runs_again(start, before);
             }
             self.serve_ready();
         }

@@ -15,6 +15,9 @@ use shm::databases;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// In place of a tailer's name: another coordinator has claimed the unit's shards.
+pub const CLAIMED: &str = "claimed";
+
 /// What a job's next unit waits for.
 #[derive(Default)]
 pub struct Lack {
@@ -48,7 +51,7 @@ impl Job<'_> {
     pub fn allow_waits(&mut self, owner: &Owner) {
         if let Some(can_borrow) = owner.can_borrow() {
             (self.defers_from, self.borrows_from) = (0, if can_borrow { 0 } else { usize::MAX });
-            self.may_be_paced = true;
+            (self.may_be_paced, self.may_await_claim) = (true, true);
         }
     }
 
@@ -58,12 +61,17 @@ impl Job<'_> {
         // A resumed LEASE could no longer wait for its lease.
         let waits = self.may_be_paced && self.flags & FLAG_READ_ONLY == 0 && !self.may_wait();
         if waits {
+            self.claim_since = 0;
             self.lack = Some(Box::new(Lack {
                 laggard: Some((shard, name)),
                 ..Lack::default()
             }));
         }
         waits
+    }
+
+    pub(crate) fn wait_for_claim(&mut self) {
+        self.lack.get_or_insert_default().laggard = Some((0, CLAIMED.into()));
     }
 
     #[cold]
@@ -176,7 +184,7 @@ impl Owner {
         latencies: &mut Latencies,
     ) -> Result<Outcome, Unfit> {
         let mut job = Job::new(payload, flags)?;
-        job.caller = caller;
+        (job.caller, job.may_await_claim) = (caller, self.can_borrow().is_some());
         if !job.has_function_command() {
             job.allow_waits(self);
         }

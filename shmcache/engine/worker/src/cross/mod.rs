@@ -9,6 +9,7 @@
 
 mod answer;
 mod asked;
+mod claiming;
 pub(crate) mod forecast;
 mod gather;
 mod history;
@@ -162,10 +163,18 @@ impl Owner {
         self.peers().hold(shards)
     }
 
-    /// Have the open group lock these shards with its first request to any. If it makes none, they stay free.
-    pub fn hold_later(&mut self, shard: u16) {
+    /// The open group may need this shard. Unless a claim lets it lock the shard when it uses it, and always if `is_certain`, its first request to any
+    /// shard locks this one too.
+    pub fn hold_later(&mut self, shard: u16, is_certain: bool) {
         let peers = self.peers();
-        (peers.outboxes[shard as usize].is_due, peers.has_deferred) = (true, true);
+        // A sender that declares a lower shard has an outdated plan, and gets WIDER.
+        peers.claims.fans_out &= shard >= peers.own();
+        peers.outboxes[shard as usize].is_due |= is_certain || !peers.claims.fans_out;
+        peers.has_deferred = true;
+    }
+
+    pub fn cross_counts(&self) -> peers::Counts {
+        self.peers.as_ref().map_or_else(Default::default, |peers| peers.counts)
     }
 
     pub fn hold_all(&mut self) -> Result<(), Refused> {
@@ -295,11 +304,13 @@ impl Owner {
         }
         pass(FailPoint::OthersAsked);
         let (guess, are_prepared) = (peers.guess.take(), peers.are_prepared());
+        let has_guessed = guess.is_some();
         let mark = match guess.filter(|mark| are_prepared && (self.is_written() || mark.as_ref().is_none_or(|mark| self.fits(mark)))) {
             Some(mark) => mark,
             None => {
                 let mark = self.mark_for(&written);
                 self.announce_once();
+                self.peers().counts.second_prepares += u64::from(has_guessed);
                 self.peers().prepare(mark.as_ref()).inspect_err(|_| self.abandon_group())?;
                 mark
             }
@@ -309,6 +320,8 @@ impl Owner {
             self.abandon_group();
             return Err(Refused::Unavailable);
         }
+        let peers = self.peers();
+        peers.last_stamp = peers.last_stamp.max(mark.as_ref().map_or(0, |mark| mark.stamp));
         self.prepare_group(token, own as u64, mark)?;
         self.decide(&written, |owner| {
             pass(FailPoint::DecidedForOthers);
@@ -327,7 +340,8 @@ impl Owner {
     /// The mark of the open group's parts, if there are several: in these shards, and perhaps here.
     fn mark_for(&mut self, written: &[u64]) -> Option<Mark> {
         let own = self.has_writes().then(|| self.own_shard());
-        let shards: Vec<u16> = own.into_iter().chain(written.iter().map(|&shard| shard as u16)).collect();
+        let mut shards: Vec<u16> = own.into_iter().chain(written.iter().map(|&shard| shard as u16)).collect();
+        shards.sort_unstable();
         let before = self.last_stamp().max(self.peers().last_stamp);
         (shards.len() > 1).then(|| Mark::new(before + mark::STAMPS_BEFORE, self.node(), &shards))
     }

@@ -9,11 +9,13 @@
 //! decides: its own log's head moves
 //! COMMIT, or DROP at any time  ───────────────────► done; it serves others again
 //! ```
-//! Shards are held in ascending order, and the coordinator owns the lowest of them: who waits for a shard holds lower ones only, so nobody waits in a circle.
+//! A claim (`claiming.rs`) keeps other coordinators away, so all shards are asked at once. Beside a coordinator of an earlier release, shards are
+//! locked in ascending order instead, and the coordinator owns the lowest.
 //!
 //! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
 //! they lock any other, so that healthy shards do not wait for it again and again.
 
+use super::claiming::Claims;
 use super::forecast::Forecast;
 pub use super::message::VERSION;
 use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RUN};
@@ -23,6 +25,7 @@ use crate::owner::budget::admission::Reserve;
 use protocol::lines::{Gone, Line};
 use protocol::reply::Sink;
 use protocol::Refused;
+use shm::claims::ShardSet;
 use shm::failpoint::{pass, FailPoint};
 use shm::log::mark::Mark;
 use shm::slots::slot_of;
@@ -57,7 +60,19 @@ struct Posted {
     at: Instant,
 }
 
+/// Of this worker as a coordinator. docs/reference/metrics.md describes them.
+#[derive(Clone, Copy, Default)]
+pub struct Counts {
+    pub transactions: u64,
+    pub round_trips: u64,
+    pub locks: u64,
+    pub second_prepares: u64,
+    pub claim_waits: u64,
+}
+
 pub struct Peers {
+    pub(super) claims: Claims,
+    pub(super) counts: Counts,
     own: u16,
     /// Slot -> shard.
     slots: Vec<u16>,
@@ -102,6 +117,8 @@ impl Peers {
     pub fn new(own: u16, slots: Vec<u16>, workers: Box<dyn Workers>) -> Peers {
         let shards = slots.iter().max().map_or(1, |&last| last as usize + 1).max(own as usize + 1);
         Peers {
+            claims: Claims::default(),
+            counts: Counts::default(),
             own,
             slots,
             lines: (0..shards).map(|_| None).collect(),
@@ -244,21 +261,26 @@ impl Peers {
     }
 
     fn is_held(&self, shard: u16) -> bool {
-        self.held.iter().any(|held| held.shard == shard)
+        self.held.binary_search_by_key(&shard, |held| held.shard).is_ok()
     }
 
     fn next_due(&self, from: u16) -> Option<u16> {
         (from..self.shards()).find(|&shard| shard != self.own && self.outboxes[shard as usize].is_due)
     }
 
-    /// Send the due outboxes of the locked shards, and that of the first other one. `collect` must follow.
+    /// Send the due outboxes. In ascending order, only one of them may lock a further shard. `collect` must follow.
     pub fn post_due(&mut self) {
-        let highest = self.held.last().map_or(self.own, |held| held.shard);
-        let mut next = self.next_due(0);
+        let Some(first) = self.next_due(0).filter(|_| self.failed.is_none()) else { return };
+        let due = ShardSet::of(std::iter::successors(Some(first), |&shard| self.next_due(shard + 1)));
+        self.claims.is_contended = !self.claim(due, None);
+        self.failed = self.claims.is_contended.then_some(Refused::Unavailable);
+        let (highest, fans_out) = (self.held.last().map_or(self.own, |held| held.shard), self.claims.fans_out);
+        let mut next = Some(first);
         while let Some(shard) = next.filter(|_| self.failed.is_none()) {
-            if shard < highest && !self.is_held(shard) {
+            let is_new = !self.is_held(shard);
+            if is_new && shard < highest && !fans_out {
                 self.failed = Some(Refused::Wider);
-            } else if self.is_unresponsive[shard as usize] && !self.connect(shard) {
+            } else if is_new && !self.connect(shard) && self.is_unresponsive[shard as usize] {
                 self.failed = Some(Refused::Unavailable);
             }
             next = self.next_due(shard + 1);
@@ -266,13 +288,14 @@ impl Peers {
         let mut next = self.next_due(0);
         while let Some(shard) = next.filter(|_| self.failed.is_none()) {
             self.post(shard);
-            next = self.next_due(shard + 1).filter(|_| shard <= highest);
+            next = self.next_due(shard + 1).filter(|_| fans_out || shard <= highest);
         }
     }
 
     /// Take the answers to `post_due`, and ask the other due shards in ascending order. The results are in the outboxes.
     pub fn collect(&mut self) -> Result<(), Refused> {
         loop {
+            self.counts.round_trips += u64::from(!self.posted.is_empty());
             // Also after a failure: a shard that answers is locked, and has to be released.
             while !self.posted.is_empty() {
                 let posted = self.posted.remove(0);
@@ -282,6 +305,7 @@ impl Peers {
             }
             match (self.failed, self.next_due(0)) {
                 (Some(refused), _) => return Err(refused),
+                (None, Some(_)) if self.claims.fans_out => self.post_due(),
                 (None, Some(shard)) => self.post(shard),
                 (None, None) => return Ok(()),
             }
@@ -294,7 +318,7 @@ impl Peers {
     }
 
     fn post(&mut self, shard: u16) {
-        if self.held.is_empty() && !self.is_announced {
+        if self.held.is_empty() && self.posted.is_empty() && !self.is_announced {
             self.renew_token();
         }
         let prepares = self.guess.is_some() && !self.locks_first(shard) && self.writes_in(shard);
@@ -329,6 +353,10 @@ impl Peers {
             }
             match answer {
                 Ok(Some((done @ (DONE | RUN), _, results))) => break (done, results),
+                Ok(Some((BUSY, ..))) if is_first && self.claims.fans_out => {
+                    self.claims.give_way();
+                    return Err(Refused::Unavailable);
+                }
                 Ok(Some((BUSY, ..))) if is_first => std::thread::sleep(BUSY_PAUSE),
                 Ok(Some((refused, ..))) => {
                     if is_first {
@@ -352,7 +380,10 @@ impl Peers {
             self.send_outbox(&posted);
         };
         if is_first {
-            self.held.push(Held { shard, writes: false, is_prepared: false, asked_at: posted.at });
+            self.counts.transactions += u64::from(self.held.is_empty());
+            self.counts.locks += 1;
+            let at = self.held.partition_point(|held| held.shard < shard);
+            self.held.insert(at, Held { shard, writes: false, is_prepared: false, asked_at: posted.at });
         }
         if only_locks {
             return Ok(());
@@ -438,6 +469,7 @@ impl Peers {
         let mark = told(mark);
         let written: Vec<u16> = self.written().into_iter().map(|shard| shard as u16).collect();
         written.iter().for_each(|&shard| self.send_marked(shard, PREPARE, mark.len(), &mark));
+        self.counts.round_trips += 1;
         // Every answer is taken, also after a refusal.
         written.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
     }
@@ -449,6 +481,8 @@ impl Peers {
             self.send(self.held[at].shard, if self.held[at].writes { COMMIT } else { DROP }, &[]);
             pass(FailPoint::SomeOthersTold);
         }
+        self.counts.round_trips += 1;
+        self.release(1);
     }
 
     /// Await the commits; the largest stamp of theirs. A worker that is gone meanwhile has a successor, which finds the decision.
@@ -479,10 +513,9 @@ impl Peers {
 
     /// Have each held shard take a step.
     pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
-        (0..self.held.len()).try_for_each(|at| {
-            self.send(self.held[at].shard, kind, &[]);
-            self.confirmed(self.held[at].shard)
-        })
+        self.counts.round_trips += 1;
+        (0..self.held.len()).for_each(|at| self.send(self.held[at].shard, kind, &[]));
+        (0..self.held.len()).map(|at| self.confirmed(self.held[at].shard)).fold(Ok(()), Result::and)
     }
 
     /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
@@ -511,12 +544,17 @@ impl Peers {
             }
             answers.push(answer.map(|(_, _, results)| results));
         }
+        self.counts.round_trips += 1;
+        self.release(0);
         answers
     }
 
     /// A worker is gone that had its part prepared. Its successor serves nobody before it has done what was decided.
     fn wait_for_successor(&mut self, shard: u16) {
         self.lines[shard as usize] = None;
+        // It locks that one shard without a claim, and waits if the shard is busy.
+        self.release(u32::MAX);
+        self.claims.fans_out = false;
         let until = Instant::now() + SUCCESSOR_TIME;
         loop {
             self.outboxes[shard as usize].is_due = true;
@@ -538,6 +576,7 @@ impl Peers {
         for held in std::mem::take(&mut self.held) {
             self.send(held.shard, DROP, &[]);
         }
+        self.release(0);
     }
 }
 

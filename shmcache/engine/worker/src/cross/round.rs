@@ -15,6 +15,7 @@ use protocol::reply::Sink;
 use protocol::results::error_code;
 use protocol::table::{Command, Spec, ALL_SHARDS, WRITE};
 use protocol::{resolve, table, Args, Fail, Refused, WIDER, WRONG_SET};
+use shm::claims::ShardSet;
 use shm::databases;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -255,13 +256,36 @@ impl Owner {
 
     /// Run one round, which begins with the next unit of the first job.
     pub(crate) fn run_round(&mut self, jobs: &mut [Job], watch: &mut Watch) {
-        let mut round = Round::plan(self, jobs);
+        let round = Round::plan(self, jobs);
         // Before any shard is locked: a prepared part must never wait, because tailers need it to go on.
         if let Some((shard, name)) = self.peers.as_mut().and_then(|peers| peers.laggard(round.written_shards())) {
             if jobs[0].wait_for_tailer(shard, name) {
                 return;
             }
         }
+        let claims_all = round.locks_all || round.units.iter().any(|&(at, ..)| jobs[at].claims_all);
+        let job = &mut jobs[0];
+        let shards = if claims_all {
+            ShardSet::ALL
+        } else {
+            ShardSet::of(round.key_shards.iter().copied())
+        };
+        let claims = job.may_await_claim && self.reaches() && round.refusal.is_none();
+        if claims && !self.claim(shards, &mut job.claim_since) {
+            return job.wait_for_claim();
+        }
+        (job.claim_since, job.claims_all) = (0, false);
+        let (start, before, is_alone) = (job.next, job.out.len(), round.units.len() == 1);
+        self.run_planned(jobs, round, watch);
+        if self.take_contention() && is_alone {
+            jobs[0].runs_again(start, before);
+        }
+        if claims {
+            self.end_claim();
+        }
+    }
+
+    fn run_planned(&mut self, jobs: &mut [Job], mut round: Round, watch: &mut Watch) {
         let (_, unit, _) = &round.units[0];
         if round.units.len() == 1 {
             let is_lower = round.key_shards.iter().any(|&shard| shard < self.own_shard());
@@ -283,6 +307,10 @@ impl Owner {
             for (job, (next, bytes)) in involved.iter_mut().zip(before) {
                 job.next = next;
                 job.out.truncate(bytes);
+            }
+            if self.take_contention() && involved[0].may_await_claim {
+                involved[0].claims_all = true;
+                return;
             }
             round
                 .units
@@ -345,11 +373,11 @@ impl Owner {
         }
         if round.is_remote || round.locks_all {
             round.is_remote = true;
-            let peers = self.peers();
             round
                 .key_shards
                 .iter()
-                .for_each(|&shard| peers.outboxes[shard as usize].is_due = true);
+                .for_each(|&shard| self.hold_later(shard, round.has_function));
+            let peers = self.peers();
             peers.outboxes.iter_mut().for_each(|outbox| outbox.is_due |= round.locks_all);
             peers.forecast.is_repeatable = round.units.len() > 1 && !round.has_function;
         }

@@ -11,6 +11,9 @@ pub trait Workers: Send + Sync {
     /// Whether the shard's worker is stopped, by a signal or a debugger.
     fn is_stopped(&mut self, shard: u16) -> bool;
 
+    /// Whether the shard has a worker that serves, and that is not stopped.
+    fn is_running(&mut self, shard: u16) -> bool;
+
     /// None if the shard has no log yet.
     fn watch_log(&mut self, shard: u16) -> Option<WatchedLog>;
 }

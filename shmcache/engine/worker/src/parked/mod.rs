@@ -24,6 +24,7 @@ use protocol::results::error_code;
 use protocol::table::Command;
 use protocol::{resolve, Args, Fail, DEMOTED};
 use request::{Request, Want};
+use shm::claims::ShardSet;
 use shm::slots::SlotSet;
 use table::{Topic, Waiter};
 
@@ -62,10 +63,72 @@ impl Owner {
             Ok(request) => request,
             Err(fail) => return Ok(Some(reply_with(&encoded(&fail)))),
         };
+        let keys = request.iter().flat_map(|request| request.keys());
+        let shards = ShardSet::of(keys.map(|key| self.shard_of(key)));
+        let attempted = self.with_claim(shards, |owner| owner.attempt_first(origin, &alone, request, latencies));
+        attempted.unwrap_or_else(|| {
+            if self.parked.is_draining || self.parked.unclaimed.len() >= PARKED_MAX {
+                return Ok(Some(reply_with(&encoded(&unavailable("the command's shards are busy")))));
+            }
+            self.parked.unclaimed.push_back((origin, command.to_vec()));
+            Ok(None)
+        })
+    }
+
+    /// None if another coordinator has claimed one of the shards.
+    fn with_claim<T>(&mut self, shards: ShardSet, work: impl FnOnce(&mut Owner) -> T) -> Option<T> {
+        let (own, mut since) = (ShardSet::of([self.own_shard()]), self.parked.claim_since);
+        if own.with(shards) == own {
+            return Some(work(self));
+        }
+        let result = self.claim(shards, &mut since).then(|| work(self));
+        self.parked.claim_since = since;
+        result.inspect(|_| self.end_claim())
+    }
+
+    /// Make the first attempts that have waited for a claim, in order. False if one has to wait again.
+    fn park_unclaimed(&mut self, latencies: &mut Latencies) -> bool {
+        while let Some((origin, command)) = self.parked.unclaimed.pop_front() {
+            let (others, may_write) = (self.parked.unclaimed.len(), origin.header[1] & header::READ_ONLY == 0);
+            let lease = (may_write && !self.is_replica()).then(|| self.recent_lease_epoch());
+            if lease == Some(0) {
+                self.answer_unclaimed(origin, &encoded(&unavailable("this node takes no writes at present")));
+            } else if let Some(payload) = self.park(origin, &command, latencies).expect("it was parsed before") {
+                let rests = self.take_rests();
+                self.parked.replies.push(Reply {
+                    origin,
+                    payload,
+                    lease,
+                    rests,
+                });
+            } else if self.parked.unclaimed.len() > others {
+                self.parked.unclaimed.rotate_right(1);
+                return false;
+            }
+        }
+        true
+    }
+
+    fn answer_unclaimed(&mut self, origin: Origin, result: &[u8]) {
+        self.parked.replies.push(Reply {
+            origin,
+            payload: reply_with(result),
+            lease: None,
+            rests: Vec::new(),
+        });
+    }
+
+    fn attempt_first(
+        &mut self,
+        origin: Origin,
+        alone: &[u8],
+        request: Option<Request>,
+        latencies: &mut Latencies,
+    ) -> Result<Option<Vec<u8>>, Unfit> {
         if !request.as_ref().is_some_and(|request| request.is_watch) {
             let is_read_only = origin.header[1] & header::READ_ONLY != 0;
             let retract = (!is_read_only).then(|| self.parked.announce_write(&origin));
-            let reply = self.execute(&alone, if is_read_only { FLAG_READ_ONLY } else { 0 }, latencies)?;
+            let reply = self.execute(alone, if is_read_only { FLAG_READ_ONLY } else { 0 }, latencies)?;
             if request.is_none() || reply[1..] != *NIL {
                 return Ok(Some(reply_with(&reply[1..])));
             }
@@ -131,6 +194,17 @@ impl Owner {
     /// `UNPARK request_id`: whether that request of the caller's line was waiting.
     pub fn unpark(&mut self, line: u64, request: &[u8], out: &mut impl Sink) {
         let request = std::str::from_utf8(request).ok().and_then(|text| text.parse().ok());
+        let is_it = |(origin, _): &(Origin, _)| origin.line == line && Some(header::request_id(&origin.header)) == request;
+        if let Some((origin, _)) = self
+            .parked
+            .unclaimed
+            .iter()
+            .position(is_it)
+            .and_then(|at| self.parked.unclaimed.remove(at))
+        {
+            self.answer_unclaimed(origin, NIL);
+            return out.flag(true);
+        }
         let id = request.and_then(|request| self.parked.find(line, request));
         out.flag(id.inspect(|&id| self.parked.answer(id, NIL)).is_some());
     }
@@ -150,6 +224,9 @@ impl Owner {
     /// The worker stops: end all waits, and begin no new one.
     pub fn drain_parked(&mut self) {
         self.parked.is_draining = true;
+        while let Some((origin, _)) = self.parked.unclaimed.pop_front() {
+            self.answer_unclaimed(origin, &encoded(&unavailable("the worker is stopping")));
+        }
         self.parked.fail_where(|_| Some(unavailable("the worker is stopping")));
     }
 
@@ -162,62 +239,82 @@ impl Owner {
     }
 
     /// Also serve the waiters that need other shards, and end those whose time is over. To be called between frames.
-    pub fn serve_parked(&mut self) {
+    pub fn serve_parked(&mut self, latencies: &mut Latencies) {
         self.set_time();
         self.refresh_served();
-        self.serve_keys(true);
+        if self.serve_keys(true) && self.park_unclaimed(latencies) {
+            self.parked.claim_since = 0;
+        }
         self.parked.expire();
         self.publish_gauges();
     }
 
+    /// False if a waiter has to wait for a claim.
     #[cold]
-    fn serve_keys(&mut self, may_cross: bool) {
+    fn serve_keys(&mut self, mut may_cross: bool) -> bool {
         if self.parked.is_serving || self.in_group() || self.prepared() != 0 {
-            return;
+            return false;
         }
         self.parked.is_serving = true;
         self.forbid_waits();
         loop {
             if let Some(topics) = self.parked.next_ready() {
-                topics.iter().for_each(|topic| self.serve_queue(topic, u64::MAX, may_cross));
+                topics
+                    .iter()
+                    .for_each(|topic| may_cross &= self.serve_queue(topic, u64::MAX, may_cross));
             } else if let Some((topic, most)) = may_cross.then(|| self.parked.next_deferred()).flatten() {
-                self.serve_queue(&topic, most, true);
-                self.watch(&topic);
+                may_cross = self.serve_queue(&topic, most, true);
+                if may_cross {
+                    self.watch(&topic);
+                }
             } else {
                 break;
             }
         }
         self.parked.is_serving = false;
+        may_cross
     }
 
-    /// Serve at most `most` waiters of one queue, until one finds nothing.
-    fn serve_queue(&mut self, topic: &Topic, most: u64, may_cross: bool) {
+    /// Serve at most `most` waiters of one queue, until one finds nothing. False if the queue is deferred.
+    fn serve_queue(&mut self, topic: &Topic, most: u64, may_cross: bool) -> bool {
         for _ in 0..most {
-            let Some((id, waiter)) = self.parked.first(topic) else {
-                return;
-            };
+            let Some((id, waiter)) = self.parked.first(topic) else { break };
             if topic.shard.is_none() && !topic.want.is_met(self, &topic.key) {
-                return;
+                break;
             }
-            let target = waiter.request.target();
-            let is_local = topic.shard.is_none() && target.is_none_or(|key| self.shard_of(key) == self.own_shard());
-            if !is_local && !may_cross {
-                return self.parked.defer(topic, most);
+            let target = waiter.request.target().map(|key| self.shard_of(key));
+            let is_local = topic.shard.is_none() && target.is_none_or(|shard| shard == self.own_shard());
+            let shards = ShardSet::of(topic.shard.into_iter().chain(target));
+            let serve = |owner: &mut Owner| owner.serve_waiter(id, &waiter, topic, is_local);
+            match (is_local || may_cross).then(|| self.with_claim(shards, serve)).flatten() {
+                Some(true) => {}
+                Some(false) => break,
+                None => {
+                    self.parked.defer(topic, most);
+                    return false;
+                }
             }
-            let lease = waiter.request.writes.then(|| self.recent_lease_epoch());
-            if lease == Some(0) || lease.is_some() && self.is_replica() {
-                self.parked
-                    .answer(id, &encoded(&unavailable("this node takes no writes at present")));
-                continue;
-            }
-            let retract = lease.map(|_| self.parked.announce_write(&waiter.origin));
-            let Some(result) = self.result_for(&waiter, topic, is_local) else {
-                return retract.into_iter().for_each(|retract| retract());
-            };
-            let rests = if is_local { Vec::new() } else { self.take_rests() };
-            let lease = lease.filter(|_| error_code(&result).is_none());
-            self.parked.finish(id, &result, lease, rests);
         }
+        true
+    }
+
+    /// False if it keeps waiting.
+    fn serve_waiter(&mut self, id: u64, waiter: &Waiter, topic: &Topic, is_local: bool) -> bool {
+        let lease = waiter.request.writes.then(|| self.recent_lease_epoch());
+        if lease == Some(0) || lease.is_some() && self.is_replica() {
+            self.parked
+                .answer(id, &encoded(&unavailable("this node takes no writes at present")));
+            return true;
+        }
+        let retract = lease.map(|_| self.parked.announce_write(&waiter.origin));
+        let Some(result) = self.result_for(waiter, topic, is_local) else {
+            retract.into_iter().for_each(|retract| retract());
+            return false;
+        };
+        let rests = if is_local { Vec::new() } else { self.take_rests() };
+        let lease = lease.filter(|_| error_code(&result).is_none());
+        self.parked.finish(id, &result, lease, rests);
+        true
     }
 
     /// Run a waiter's command for one of its keys. None: it keeps waiting.

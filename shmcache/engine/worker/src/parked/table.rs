@@ -27,7 +27,7 @@ const PLACE_BYTES: usize = 512;
 const WATCH: u64 = 1 << 63;
 
 /// The frame that a waiter came in.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub struct Origin {
     pub line: u64,
     pub header: Header,
@@ -101,7 +101,11 @@ pub struct Parked {
     pub(super) watches: Watches,
     pub(super) uncounted: Option<Box<Latencies>>,
     pub(super) is_serving: bool,
-    pub(super) is_draining: bool,
+    pub(crate) is_draining: bool,
+    /// PARK frames, with their commands, whose first attempt waits for a claim.
+    pub(super) unclaimed: VecDeque<(Origin, Vec<u8>)>,
+    /// Since when these, or the deferred queues, wait for one; else 0.
+    pub(crate) claim_since: u64,
     pub replies: Vec<Reply>,
     /// The memory of each open line.
     lines: HashMap<u64, Arc<SharedMap>>,
@@ -166,7 +170,7 @@ impl Parked {
     /// How long the worker may sleep before `Owner::serve_parked`, or `replies`, needs it; None: indefinitely.
     #[inline]
     pub fn due_in(&self) -> Option<Duration> {
-        if self.has_ready() || !self.deferred.is_empty() || !self.replies.is_empty() {
+        if self.has_ready() || !self.deferred.is_empty() && self.claim_since == 0 || !self.replies.is_empty() {
             return Some(Duration::ZERO);
         }
         Some(Duration::from_micros(self.timeouts.first()?.0.saturating_sub(monotonic_us())))
@@ -281,7 +285,7 @@ impl Parked {
     pub(super) fn finish(&mut self, id: u64, result: &[u8], lease: Option<u64>, rests: Vec<u16>) {
         if let Some(waiter) = self.remove(id) {
             self.replies.push(Reply {
-                origin: waiter.origin.clone(),
+                origin: waiter.origin,
                 payload: reply_with(result),
                 lease,
                 rests,

@@ -448,7 +448,7 @@ impl Owner {
         for at in script_keys(args) {
             let shard = self.shard_of(args[at]);
             if shard != self.own_shard() {
-                self.hold_later(shard);
+                self.hold_later(shard, entry.is_function());
             }
         }
         if entry.is_function() {

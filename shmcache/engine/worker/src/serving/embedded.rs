@@ -105,7 +105,7 @@ impl Embedded {
                 owner.leases.end_wait(ticket);
             }
         }
-        self.lines.serve_parked(owner, &mut Turn::default());
+        self.lines.serve_parked(owner, latencies, &mut Turn::default());
         Ok(())
     }
 

@@ -8,6 +8,7 @@ mod admission;
 pub mod embedded;
 pub mod held;
 mod parked_replies;
+mod queue;
 mod relayed;
 pub mod senders;
 pub mod submitted;
@@ -29,6 +30,7 @@ use held::{Body, HeldReplies};
 use protocol::decode::Unfit;
 use protocol::lines::patience::Patience;
 use protocol::lines::{header, Gone, Header, Line};
+use queue::{Queue, QUEUED_MAX};
 use senders::{sender_of, Sender, WaitingSenders};
 use shm::acks::Acks;
 use shm::clock::monotonic_us;
@@ -41,10 +43,9 @@ use submitted::Waiting;
 /// How long frames are answered before the caller gets its turn.
 const TURN_TIME: Duration = Duration::from_micros(500);
 
-/// So many frames wait for common rounds at most.
-const QUEUED_MAX: usize = 256;
-/// The same for their arguments, which then take about half a millisecond. Single-shard frames wait meanwhile.
-const QUEUED_ARGUMENTS_MAX: usize = 1024;
+/// How often a turn checks the bells of the sleeping lines: while it spins, and while it serves.
+const BELLS_SPINNING: Duration = Duration::from_micros(10);
+const BELLS_SERVING: Duration = Duration::from_micros(100);
 
 /// What the engine does with plain batches.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -113,6 +114,8 @@ pub struct Turn {
     pub passed: Vec<Passed>,
     /// No line is awake: the caller may wait for the bells.
     pub is_idle: bool,
+    /// It has ended because a bell rang.
+    pub is_rung: bool,
 }
 
 #[derive(Default)]
@@ -140,34 +143,12 @@ pub struct Lines {
     pub fenced_writes: u64,
     pub waiting: WaitingSenders,
     patience: Patience,
-    /// Empty between two looks.
     queue: Queue,
 }
 
 impl Admitted {
     fn sender(&self) -> Sender {
         sender_of(self.line, request_id(&self.header))
-    }
-}
-
-/// Frames that have come to a unit that needs other shards, and later frames of their lines.
-#[derive(Default)]
-struct Queue {
-    frames: Vec<Admitted>,
-    jobs: Vec<Job<'static>>,
-    /// Other shards that the frames have written in so far.
-    rests: Vec<u16>,
-}
-
-impl Queue {
-    fn is_full(&self) -> bool {
-        self.jobs.len() >= QUEUED_MAX || self.jobs.iter().map(|job| job.batch.words()).sum::<usize>() >= QUEUED_ARGUMENTS_MAX
-    }
-
-    fn rest_on(&mut self, owner: &mut Owner) {
-        self.rests.append(&mut owner.take_rests());
-        self.rests.sort_unstable();
-        self.rests.dedup();
     }
 }
 
@@ -253,13 +234,14 @@ impl Lines {
     /// Answer one frame of each line that is awake and has any. Frames that need other shards run last, together.
     pub fn look(&mut self, owner: &mut Owner, latencies: &mut Latencies, turn: &mut Turn) {
         for at in 0..self.awake.len() {
-            let number = self.awake[at];
+            let (number, mut skipped) = (self.awake[at], 0);
             while let Some(line) = self.lines.get_mut(&number) {
                 match answer(number, line, owner, latencies, &self.rule, (&mut self.held, &self.known_options, &self.waiting), &mut self.queue) {
                     Ok(Answered::Queued) if !self.queue.is_full() => continue,
                     Ok(Answered::Queued) => self.run_queue(owner, latencies, turn),
-                    Ok(Answered::Blocked) => {
+                    Ok(Answered::Blocked(blocked)) => {
                         self.run_queue(owner, latencies, turn);
+                        self.pass_on(|sender| sender == blocked, turn);
                         continue;
                     }
                     Ok(Answered::Orphaned(header, payload)) => {
@@ -268,7 +250,14 @@ impl Lines {
                     }
                     Ok(Answered::Suspended(suspended)) => self.suspend(&suspended.0, suspended.1, owner.take_rests(), turn),
                     Ok(Answered::Nothing) => {}
-                    Ok(Answered::Done) => turn.served += 1,
+                    Ok(Answered::Done) => {
+                        turn.served += 1;
+                        skipped += 1;
+                        // A shared line may have more frames for the same round.
+                        if self.queue.frames.last().is_some_and(|last| last.line == number) && skipped < QUEUED_MAX {
+                            continue;
+                        }
+                    }
                     answered => self.note(number, answered, turn),
                 }
                 break;
@@ -276,38 +265,6 @@ impl Lines {
         }
         if !self.queue.jobs.is_empty() {
             self.run_queue(owner, latencies, turn);
-        }
-    }
-
-    /// Run the queued frames, and answer each as soon as it is done.
-    fn run_queue(&mut self, owner: &mut Owner, latencies: &mut Latencies, turn: &mut Turn) {
-        let mut queue = std::mem::take(&mut self.queue);
-        let mut first = 0;
-        while first < queue.jobs.len() {
-            let done = first..first + owner.resume(&mut queue.jobs[first..], latencies);
-            queue.rest_on(owner);
-            first = done.end;
-            for (frame, job) in queue.frames[done.clone()].iter().zip(&mut queue.jobs[done]) {
-                let Some(line) = self.lines.get_mut(&frame.line) else {
-                    // The frame may have got a lease after the end of its line.
-                    self.ended.push(frame.line);
-                    continue;
-                };
-                let answered = respond(frame, std::mem::take(&mut job.out), &queue.rests, line, &mut self.held, owner, &self.rule);
-                self.note(frame.line, answered, turn);
-            }
-            if queue.jobs.get(first).is_some_and(|job| job.lack.is_some()) {
-                // Later frames of its sender have not begun, and wait behind it.
-                let sender = queue.frames[first].sender();
-                for (frame, job) in queue.frames.split_off(first).into_iter().zip(queue.jobs.split_off(first)) {
-                    if frame.sender() == sender {
-                        self.suspend(&frame, job, queue.rests.clone(), turn);
-                    } else {
-                        queue.frames.push(frame);
-                        queue.jobs.push(job);
-                    }
-                }
-            }
         }
     }
 
@@ -333,17 +290,29 @@ impl Lines {
     }
 
     /// Answer what has come, until there is nothing or the caller is needed.
-    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies) -> Turn {
+    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies, has_rung: impl Fn() -> bool) -> Turn {
+        let mut polled = None;
+        let mut is_rung = |now: Instant, interval: Duration| {
+            let is_due = now >= *polled.get_or_insert(now) + interval;
+            if is_due {
+                polled = Some(now);
+            }
+            is_due && has_rung()
+        };
         let mut turn = Turn::default();
         let mut until = None;
         let mut spin = self.patience.begin();
         latencies.begun = None;
         owner.lease_epoch();
-        self.serve_parked(owner, &mut turn);
+        self.serve_parked(owner, latencies, &mut turn);
+        if self.awake.is_empty() && !self.queue.jobs.is_empty() {
+            self.run_queue(owner, latencies, &mut turn);
+            self.serve_parked(owner, latencies, &mut turn);
+        }
         while !self.awake.is_empty() {
             let before = turn.served;
             self.look(owner, latencies, &mut turn);
-            self.serve_parked(owner, &mut turn);
+            self.serve_parked(owner, latencies, &mut turn);
             if let (Some(began), Some(came)) = (spin.waited_from(), latencies.begun.take()) {
                 owner.work.wait(came - began);
             }
@@ -353,13 +322,21 @@ impl Lines {
             if turn.served > before {
                 // Log tailers sleep until the caller wakes them.
                 let now = latencies.ended;
-                if now >= *until.get_or_insert(now + TURN_TIME) || owner.wakes_tailers() {
+                turn.is_rung = is_rung(now, BELLS_SERVING);
+                if turn.is_rung || now >= *until.get_or_insert(now + TURN_TIME) || owner.wakes_tailers() {
                     self.patience.end(&spin, true);
                     return turn;
                 }
                 self.patience.end(&spin, true);
                 spin = self.patience.begin();
-            } else if !spin.lasts() {
+            } else if spin.lasts() {
+                turn.is_rung = spin.late_now().is_some_and(|now| is_rung(now, BELLS_SPINNING));
+                if turn.is_rung {
+                    spin.waited_from().into_iter().for_each(|began| owner.work.wait(began.elapsed()));
+                    self.patience.end(&spin, false);
+                    return turn;
+                }
+            } else {
                 let lines = &mut self.lines;
                 self.awake
                     .retain(|number| lines.get_mut(number).is_some_and(|line| !line.may_sleep_answering()));
@@ -386,8 +363,8 @@ enum Answered {
     Orphaned(Header, Vec<u8>),
     Queued,
     Suspended(Box<(Admitted, Job<'static>)>),
-    /// The frame is still unread: the queue has to run first.
-    Blocked,
+    /// The frame is still unread: the queued frames of this sender come first.
+    Blocked(Sender),
 }
 
 fn answer(
@@ -414,13 +391,14 @@ fn answer(
     // A frame that is denied is passed on, and refused when it is submitted.
     let admitted = plain(header, payload, known_options, rule).filter(|_| may_run);
     let admitted = admitted.and_then(|(ack, batch)| Some((admit(number, header, ack, owner).ok()?, batch)));
-    if queued.frames.last().is_some_and(|last| last.line == number || is_peer) {
-        // No frame overtakes an earlier one of its line, and no queued frame may be left when another worker locks this shard.
+    let sender = sender_of(number, request_id(header));
+    if queued.has(sender) {
+        // No frame overtakes an earlier one of its sender.
         let batch = admitted.filter(|(_, batch)| parked::command_of(batch).is_none());
         let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch, owner).ok()?, frame)));
         let Some((job, frame)) = job.filter(|(job, _)| !job.may_wait()) else {
             line.unread(place);
-            return Ok(Answered::Blocked);
+            return Ok(Answered::Blocked(sender));
         };
         queued.jobs.push(job.into_owned());
         queued.frames.push(frame);

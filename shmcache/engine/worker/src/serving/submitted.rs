@@ -40,6 +40,16 @@ pub enum Submitted {
     Suspended(Waiting),
 }
 
+fn library_changes(owner: &Owner) -> Option<u64> {
+    owner.scripts.as_deref().map(Scripts::library_changes)
+}
+
+impl Admitted {
+    fn note_library_changes(&mut self, before: Option<u64>, owner: &Owner) {
+        self.changes_libraries |= self.lease.is_some() && self.line != OWN_LINE && library_changes(owner) != before;
+    }
+}
+
 impl Lines {
     pub fn submit(&mut self, request: Request, owner: &mut Owner, latencies: &mut Latencies) -> Submitted {
         let (route, header, batch, ack) = (request.route, request.header, request.batch, request.ack);
@@ -61,7 +71,6 @@ impl Lines {
                 return Submitted::Taken;
             }
         };
-        let library_changes = |owner: &Owner| owner.scripts.as_deref().map(Scripts::library_changes);
         let changes_before = library_changes(owner);
         let outcome = if let Some(command) = parked::command_of(batch).filter(|_| line != 0) {
             let reply = owner.park(parked::Origin { line, header, ack }, command, latencies);
@@ -69,7 +78,7 @@ impl Lines {
         } else {
             owner.execute_for(Caller { line, ticket }, batch, flags, latencies).map(Some)
         };
-        frame.changes_libraries = frame.lease.is_some() && line != OWN_LINE && library_changes(owner) != changes_before;
+        frame.note_library_changes(changes_before, owner);
         match outcome {
             Ok(None) => {}
             Ok(Some(Outcome::Reply(reply))) => self.finish(&frame, route, reply, &owner.take_rests(), owner),
@@ -113,7 +122,10 @@ impl Lines {
         } else {
             owner.log_position()
         };
-        let Some(reply) = job.resume(owner, latencies, may_wait.0, may_wait.1) else {
+        let changes_before = library_changes(owner);
+        let reply = job.resume(owner, latencies, may_wait.0, may_wait.1);
+        frame.note_library_changes(changes_before, owner);
+        let Some(reply) = reply else {
             return false;
         };
         self.finish(frame, route, reply, &job.rests, owner);

@@ -1,0 +1,139 @@
+//! A coordinator's claims (`shm::claims`). With one it may lock its shards in any order, and all at once.
+//!
+//! A round claims its declared shards before it opens a group, and waits if it cannot. A shard that turns out to be
+//! needed later extends the claim. If that fails, the unit is aborted and runs again with all shards claimed.
+
+use super::Peers;
+use crate::commands::batch::Job;
+use crate::owner::Owner;
+use protocol::results::error_code;
+use protocol::sockets::Ringer;
+use shm::claims::{Board, ShardSet};
+use shm::clock::monotonic_us;
+use std::path::PathBuf;
+
+/// Shards are locked in ascending order for this long after an earlier release's client has held one.
+const ORDERED_US: u64 = 10_000_000;
+
+#[derive(Default)]
+pub struct Claims {
+    /// None without shared memory for it.
+    board: Option<Board>,
+    /// Each worker's wake-up socket.
+    bells: Vec<PathBuf>,
+    ringer: Ringer,
+    /// Calls of `Owner::claim` that `end_claim` has not followed yet.
+    scopes: u32,
+    /// False while some coordinators take no claims. All then lock in ascending order.
+    pub(super) fans_out: bool,
+    ordered_until: u64,
+    /// The last attempt to lock a shard has met another coordinator.
+    pub(super) is_contended: bool,
+}
+
+impl Claims {
+    fn wake(&mut self) {
+        for worker in self.board.iter_mut().flat_map(|board| board.to_wake.drain(..)) {
+            self.ringer.ring(&self.bells[worker as usize]);
+        }
+    }
+
+    /// A client of an earlier release coordinates, and may wait for a shard that this worker has locked.
+    pub(super) fn give_way(&mut self) {
+        (self.ordered_until, self.is_contended) = (monotonic_us() + ORDERED_US, true);
+    }
+}
+
+impl Peers {
+    /// `since`: as in `Owner::claim`; None if the caller does not wait.
+    pub(super) fn claim(&mut self, shards: ShardSet, since: Option<&mut u64>) -> bool {
+        let claims = &mut self.claims;
+        let Some(board) = &mut claims.board else { return true };
+        if board.is_holding() {
+            return board.extend(shards);
+        }
+        let now = monotonic_us();
+        let began = since.as_ref().map(|since| if **since == 0 { now } else { **since });
+        if board.claim(shards, began, now) {
+            let (is_complete, stamp) = board.survey();
+            (claims.fans_out, self.last_stamp) = (is_complete && now >= claims.ordered_until, self.last_stamp.max(stamp));
+            return true;
+        }
+        if let Some(since) = since.filter(|since| **since == 0) {
+            *since = now;
+            self.counts.claim_waits += 1;
+        }
+        board.check_holders(now, |worker| self.workers.is_running(worker));
+        claims.wake();
+        false
+    }
+
+    /// Release the claim, unless more than `scopes` callers of `Owner::claim` rely on it.
+    pub(super) fn release(&mut self, scopes: u32) {
+        let claims = &mut self.claims;
+        if let Some(board) = claims
+            .board
+            .as_mut()
+            .filter(|board| board.is_holding() && claims.scopes <= scopes)
+        {
+            board.release(self.last_stamp);
+            claims.wake();
+        }
+    }
+}
+
+impl Owner {
+    /// After `set_peers`. `bells`: each worker's wake-up socket.
+    pub fn join_board(&mut self, board: Board, bells: Vec<PathBuf>) {
+        self.peers().claims = Claims {
+            board: Some(board),
+            bells,
+            ..Claims::default()
+        };
+    }
+
+    /// Returns whether no worker is left on it.
+    pub fn leave_board(&mut self) -> bool {
+        std::mem::take(&mut self.peers().claims).board.is_some_and(Board::leave)
+    }
+
+    /// Claim shards until `end_claim`. A failure sets `since`, which keeps the caller's place until it resets it to 0.
+    pub(crate) fn claim(&mut self, shards: ShardSet, since: &mut u64) -> bool {
+        let peers = self.peers();
+        let is_claimed = peers.claim(shards, Some(since));
+        peers.claims.scopes += u32::from(is_claimed);
+        is_claimed
+    }
+
+    pub(crate) fn end_claim(&mut self) {
+        let peers = self.peers();
+        peers.claims.scopes -= 1;
+        peers.release(0);
+    }
+
+    /// Whether a caller whose `claim` has failed should try again now.
+    pub(crate) fn may_claim(&self, since: u64) -> bool {
+        let board = self.peers.as_ref().and_then(|peers| peers.claims.board.as_ref());
+        board.is_none_or(|board| board.may_claim(since, monotonic_us()))
+    }
+
+    #[inline]
+    pub(crate) fn take_contention(&mut self) -> bool {
+        self.peers
+            .as_mut()
+            .is_some_and(|peers| std::mem::take(&mut peers.claims.is_contended))
+    }
+}
+
+impl Job<'_> {
+    /// After contention: if that has aborted the unit at `start`, take back its results, which begin at `out_bytes`.
+    #[cold]
+    pub(crate) fn runs_again(&mut self, start: usize, out_bytes: usize) -> bool {
+        let runs_again = self.may_await_claim && error_code(&self.out[out_bytes..]) == Some("UNAVAILABLE");
+        if runs_again {
+            self.out.truncate(out_bytes);
+            (self.next, self.claims_all) = (start, true);
+        }
+        runs_again
+    }
+}
