@@ -55,7 +55,7 @@ SECTIONS: Final = {
     "commands": Section(
         "Single commands",
         "One Python client waits for each reply; redis-py uses a Unix socket.",
-        "--rows set,idle,crowded,port,connections,sparse,contended,queues,client,router,remote",
+        "--rows set,idle,crowded,port,connections,sparse,contended,queues,client,router,remote,workers",
         "--seconds 0.005 --rounds 1",
     ),
     "languages": Section(
@@ -162,6 +162,10 @@ GROUPS: Final = {
     "router": (
         "The router",
         "50 ZeroMQ connections over loopback, and as many to Redis. Encrypted means CURVE or TLS.",
+    ),
+    "workers": (
+        "Many workers",
+        "Rows of the Redis port with 2, 16 and 64 workers, which share the machine's cores.",
     ),
     "remote": (
         "The Python client over TCP",

@@ -19,7 +19,7 @@ from tests.support import preloaded
     "rows",
     [
         "port:multi,port:brpop,sparse,contended:set,client:delete,router:set,remote:mget",
-        pytest.param(",".join(groups.GROUPS), marks=pytest.mark.slow),
+        pytest.param(",".join(groups.GROUPS).replace("workers", "workers:2"), marks=pytest.mark.slow),
     ],
 )
 def test_rows_have_a_ratio_and_cpu_times(
@@ -32,7 +32,7 @@ def test_rows_have_a_ratio_and_cpu_times(
     assert {"MULTI of 5 SETs", "BRPOP with data", "delete of 3"} <= {row["work"] for row in measured}, found
     for row in measured:
         assert row["ratio"] is not None, row
-        assert (row["group"] in ("port", "router")) == (row["half_p99_us"] is not None), row
+        assert (row["group"] in ("port", "router", "workers")) == (row["half_p99_us"] is not None), row
     # The CPU clock of a running process advances by scheduler ticks, so one such short row can show 0.
     for side in ("cpu_us", "peer_cpu_us"):
         times = [row[side] for row in measured if row["group"] != "contended"]

@@ -15,7 +15,7 @@ from shmcache.errors import ShmcacheError
 from ..common.contest import RunFailed, Server, servers
 from ..common.launcher import PeerMissing
 from ..common.results import Row, missing
-from . import client_rows, connection_rows, port_rows, queue_rows, router_rows
+from . import client_rows, connection_rows, port_rows, queue_rows, router_rows, worker_rows
 
 GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "port": tuple(port_rows.WORKS),
@@ -25,6 +25,7 @@ GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "queues": tuple(queue_rows.QUEUES),
     "client": tuple(client_rows.CALLS),
     "router": tuple(router_rows.ROUTER),
+    "workers": worker_rows.COUNTS,
     "remote": tuple(router_rows.REMOTE),
 }
 _OF_ROUTER: Final = ("router", "remote")
@@ -90,6 +91,8 @@ def _measure(
         return client_rows.client(among, name, seconds, rounds)
     if group in _OF_ROUTER:
         return router_rows.rows(among, group, name, seconds, rounds, tls)
+    if group == "workers":
+        return worker_rows.rows(among, int(name), seconds, rounds)
     if group == "contended":
         return port_rows.contended(among, name, seconds, rounds)
     return port_rows.sparse(among, seconds, rounds)
