@@ -308,6 +308,8 @@ class Port:
     def finish(self, id: int, outcomes: list[tuple[bool, bytes]]) -> None:
         """For each unit that was handed over: True and its msgpack results, or False and its RESP reply."""
     def push(self, id: int, data: bytes) -> None: ...
+    def drain(self) -> bool:
+        """Before `stop`: withdraw the blocking commands, and send no new ones. True while one may still be served."""
     def unpark(self, id: int, with_error: bool | None) -> bool:
         """End a parked command's wait; with None, Python is handed it. Returns whether there is one."""
     def close(self, id: int, urgency: int) -> None:

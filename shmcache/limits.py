@@ -769,6 +769,8 @@ RESP_CLIENTS_MAX: Final = 100_000
 RESP_DESCRIPTORS_KEPT: Final = 128
 """Of a gateway, for everything but its clients."""
 RESP_WORKERS_PER_THREAD: Final = 2
+RESP_DRAIN_S_MAX: Final = 0.5
+"""How long a stopping gateway waits for the replies to blocking commands."""
 RESP_THREADS_MAX: Final = 24
 """I/O threads of the gateways: one for so many workers, and at most so many, because a write log has 32 places for tailers."""
 RESP_INLINE_BYTES_MAX: Final = 64 * 1024

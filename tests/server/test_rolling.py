@@ -1,5 +1,7 @@
 """Rolling restarts: every process of a real instance is replaced while clients on the host and through the router work; and when it is refused."""
 
+import contextlib
+import itertools
 import json
 import os
 import re
@@ -14,6 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import redis
 
 import shmcache
 from shmcache.errors import ConfigError
@@ -229,3 +232,28 @@ def test_a_worker_does_without_what_takes_long_to_import() -> None:
     """In a rolling restart its successor begins in an interpreter of its own, and clients wait for it."""
     program = "import sys, shmcache.server.worker.process; sys.exit('pydantic' in sys.modules)"
     assert subprocess.run([sys.executable, "-P", "-c", program], check=False).returncode == 0
+
+
+@pytest.mark.slow
+def test_blocked_redis_clients_lose_no_element() -> None:
+    with running_instance(workers=2, resp="127.0.0.1:0") as instance, shmcache.connect(instance.url, timeout=30) as client:
+        port, taken, done = instance.resp_port, [], threading.Event()
+
+        def consume() -> None:
+            with redis.Redis(port=port) as own:
+                while not done.is_set():
+                    with contextlib.suppress(redis.ConnectionError):
+                        taken.extend((own.blpop(["a", "b"], 0.5) or [])[1:])
+
+        with ThreadPoolExecutor(5) as pool:
+            consumers = [pool.submit(consume) for _ in range(4)]
+            rolled = pool.submit(lambda: (wait_until(lambda: taken), roll(instance), roll(instance)))
+            try:
+                for last in itertools.takewhile(lambda _: not rolled.done(), itertools.count()):
+                    client.rpush("ab"[last % 2], last)
+                    time.sleep(0.001)
+            finally:
+                done.set()
+        for future in (rolled, *consumers):
+            future.result()
+        assert sorted(map(int, taken + client.lrange("a", 0, -1) + client.lrange("b", 0, -1))) == list(range(last + 1))

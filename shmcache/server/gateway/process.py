@@ -8,7 +8,7 @@ from typing import Any
 import uvloop
 
 from ...errors import ShmcacheError
-from ...limits import RESP_BIND_S_MAX
+from ...limits import RESP_BIND_S_MAX, RESP_DRAIN_S_MAX
 from ..common import exit_codes
 from ..common.network.tcp import bound_socket
 from ..common.role import StopFlag, process_main, report, start_failed
@@ -89,6 +89,10 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
     gateway.start(gateway.housekeeping())
     report(settings, ready=True, port=settings.port)
     await stop.wait()
+    # A worker would give elements to blocked clients whose connections are about to end.
+    until = loop.time() + RESP_DRAIN_S_MAX
+    while gateway.port.drain() and loop.time() < until:
+        await asyncio.sleep(RESP_DRAIN_S_MAX / 100)
     gateway.close()
     return exit_codes.STOPPED
 

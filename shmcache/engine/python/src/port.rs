@@ -509,6 +509,16 @@ impl PyPort {
             .collect()
     }
 
+    fn drain(&self, py: Python) -> bool {
+        let are_busy = self.each(py, true, |io| {
+            io.cx.is_draining = true;
+            io.connections
+                .values_mut()
+                .fold(false, |is_busy, connection| connection.drain(&mut io.cx) | is_busy)
+        });
+        are_busy.contains(&true)
+    }
+
     fn stop(&self, py: Python) {
         self.shared.permits.iter().for_each(|permits| permits.set_memory(None));
         self.each(py, true, |io| {

@@ -199,6 +199,8 @@ impl Shared {
 
 /// Everything of one thread but its connections.
 pub struct Context {
+    /// The gateway is about to stop, so no blocking command is sent.
+    pub is_draining: bool,
     shared: Arc<Shared>,
     topology: Option<Arc<Topology>>,
     pub options: Options,

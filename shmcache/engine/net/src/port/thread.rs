@@ -69,6 +69,7 @@ impl Thread {
         epoll.add(&shared.mailboxes[number].alarm, ALARM)?;
         epoll.add(&doorbell, DOORBELL)?;
         let mut cx = Context {
+            is_draining: false,
             shared,
             topology: None,
             options: Default::default(),

@@ -138,6 +138,11 @@ impl Connection {
             _ => {}
         }
         let units = &queue.units;
+        if cx.is_draining && wave.iter().any(|&at| units[at].kind == Kind::Blocking) {
+            // It stays unsent until the connection ends with the process.
+            self.wait = Wait::Units(wave.len());
+            return;
+        }
         if wave.iter().any(|&at| units[at].writes) {
             self.syncs_at_write = Some(cx.waits.syncs_begun());
         }
@@ -269,6 +274,17 @@ impl Connection {
         true
     }
 
+    /// The gateway is about to stop. Returns whether a blocking command may still take an element for this connection.
+    pub fn drain(&mut self, cx: &mut Context) -> bool {
+        if matches!(self.wait, Wait::Parked(..)) && self.verdict.is_none() {
+            self.unpark(cx, Verdict::Recalled);
+        }
+        self.queue
+            .units
+            .iter()
+            .any(|unit| unit.kind == Kind::Blocking && matches!(unit.state, State::Sent))
+    }
+
     fn hand_over(&mut self, cx: &mut Context, wave: &[usize]) {
         let blocking = wave.iter().position(|&at| self.queue.units[at].kind == Kind::Blocking);
         let handed = wave[..blocking.map_or(wave.len(), |at| at + 1)].iter().map(|&at| {
@@ -394,6 +410,7 @@ impl Connection {
                 unit.state = State::Failed(Failure::refused(WRONG_SET, message))
             }
             Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
+            _ if is_empty && cx.is_draining => unit.state = State::Unsent,
             // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
             _ if is_empty
                 && is_parked
