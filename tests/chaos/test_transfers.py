@@ -30,9 +30,9 @@ from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
-SHARDS = 3
+SHARDS = scaled(3, 16)
 SECONDS = float(os.environ.get("CHAOS_S", scaled(4, 600)))
-OPTIONS: dict[str, Any] = {"workers": SHARDS, "memory": "96MB", "policy": "noeviction", "resp": "127.0.0.1:0"}
+OPTIONS: dict[str, Any] = {"workers": SHARDS, "memory": f"{32 * SHARDS}MB", "policy": "noeviction", "resp": "127.0.0.1:0"}
 POINTS = (*OF_TRANSACTIONS, "GroupHalfApplied", "Applied")
 
 

@@ -19,6 +19,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.seeds import run_seed
 from tests.support.signals import stopped
 from tests.support.tiers import scaled
+from tests.support.wire import wire
 
 WORKERS = scaled(8, 64)
 ENDLESS = "for _, key in ipairs(ARGV) do redis.call('GET', key) end while true do end"
@@ -54,10 +55,14 @@ def pool():
         yield found
 
 
+def stats_of(instance, shard):
+    return control.call(instance.snapshot().shards[shard].endpoints[0], "stats", {}, 30)
+
+
 def counts(instance, shards=range(WORKERS)):
     found = Counter()
     for shard in shards:
-        stats = control.call(instance.snapshot().shards[shard].endpoints[0], "stats", {}, 30)
+        stats = stats_of(instance, shard)
         found.update({name[6:]: value for name, value in stats.items() if name.startswith("cross_")})
     return found
 
@@ -103,7 +108,7 @@ def test_a_waiting_command_blocks_no_shard(instance, client, keys, pool):
         with long_script(instance, client, pool, [keys[7]], [keys[6]]):
             wide = waiting(instance, pool, 1, port.mset, dict.fromkeys([*keys[1:4], keys[6]], "late"))
             assert all(port.set(key, "early") and client.set(key, "early") for key in keys[:6])
-            assert port.mset(dict.fromkeys(keys[4:6], "beside"))
+            assert port.mset(dict.fromkeys(keys[3:6], "beside"))
             assert not wide.done()
         assert wide.result()
     assert client.mget(keys[:7]) == [b"early", *[b"late"] * 3, b"beside", b"beside", b"late"]
@@ -123,6 +128,26 @@ def test_every_kind_of_command_waits_for_its_claim(instance, client, keys, pool)
         ]
     assert [result.result() for result in results] == [(keys[6].encode(), b"first"), 1, 0, [b"claims"]]
     assert (client.get(keys[2]), client.llen(keys[6])) == (b"-1", 1)
+
+
+def test_a_consumer_has_to_repeat_a_try_that_waits_long(instance, client, keys, pool):
+    """The router cannot tell that the consumer has died meanwhile."""
+    with long_script(instance, client, pool, [keys[6], keys[7]], []), wire(instance.tcp) as consumer:
+        assert (
+            consumer.ask(["BLPOP", keys[1], keys[7], 0], slot=slot_of_key(keys[1]))[0].code == "UNAVAILABLE"
+        )
+
+
+def test_a_waiter_whose_element_has_come_does_not_time_out_for_lack_of_its_claim(
+    instance, client, keys, pool
+):
+    with redis.Redis(port=instance.resp_port, socket_timeout=30) as port:
+        moved = pool.submit(port.blmove, keys[1], keys[7], 2)
+        wait_until(lambda: stats_of(instance, 1)["blocked_commands"])
+        with long_script(instance, client, pool, [keys[6], keys[7]], []):
+            client.rpush(keys[1], "element")
+            wait_until(lambda: not stats_of(instance, 1)["blocked_commands"])
+        assert moved.result() == b"element"
 
 
 def test_a_command_is_not_executed_after_its_timeout(instance, client, keys, pool):

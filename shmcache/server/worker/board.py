@@ -9,7 +9,7 @@ from ... import _engine
 from ...errors import ShmcacheError
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.shm.names import claims_name
-from ...protocol.shm.regions import create_region, unlink_own
+from ...protocol.shm.regions import create_region, unlink_own, unlink_region
 from ..common.paths import bell_path
 from ..common.settings import WorkerSettings
 
@@ -24,7 +24,10 @@ def board_row(owner: _engine.Owner, settings: WorkerSettings, log: Any) -> Itera
     paths = [bell_path(settings.folder, settings.instance, f"c{shard}") for shard in range(settings.shards)]
     with contextlib.ExitStack() as joined:
         try:
-            if settings.shards > 1:
+            if settings.shards == 1:
+                # Killed workers may have left one.
+                unlink_region(name)
+            else:
                 joined.callback(os.close, fd := create_region(name))
                 os.posix_fallocate(fd, 0, settings.shards * _engine.CLAIM_ROW_BYTES)
                 bell = joined.enter_context(contextlib.closing(Doorbell(paths[settings.shard])))

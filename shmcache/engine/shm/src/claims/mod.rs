@@ -41,6 +41,8 @@ const PRIORITY_US: u64 = 1_000;
 pub const RETRY_US: u64 = 10_000;
 /// One that has not done so for this long is busy or dead, or has given up.
 const STALE_US: u64 = 5 * RETRY_US;
+/// A hold of this length, such as a slow script's, suspends the priority of its waiters. They would spread the stall.
+const LONG_HOLD_US: u64 = 50_000;
 /// Waiters ask this often whether a holder still runs.
 const OVERDUE_US: u64 = 200_000;
 
@@ -117,6 +119,8 @@ pub struct Board<W = SharedMap> {
     /// By worker: `seen` of a hold that counts for nothing, because its worker was dead or stopped.
     void: Vec<u64>,
     checked_at: u64,
+    /// Such a worker overtakes no waiter, or two of them could take turns for ever.
+    has_held_long: bool,
     /// The caller has to wake these workers.
     pub to_wake: Vec<u16>,
 }
@@ -133,6 +137,7 @@ impl<W: Words> Board<W> {
             own,
             void: vec![0; workers as usize],
             checked_at: 0,
+            has_held_long: false,
             to_wake: Vec::new(),
         };
         board.word(worker, STAMP).store(0, Relaxed);
@@ -193,7 +198,10 @@ impl<W: Words> Board<W> {
     }
 
     fn is_free(&self, wanted: &Row, now: u64) -> bool {
-        !self.others().any(|row| row.blocks(wanted, now))
+        let is_long = |row: &Row| row.kind == HOLDING && now >= row.seen + LONG_HOLD_US;
+        let is_stalled = |waiter: &Row| self.others().filter(is_long).any(|row| row.shards.meets(waiter.shards));
+        let mut blockers = self.others().filter(|row| row.blocks(wanted, now));
+        blockers.all(|row| row.kind == WAITING && !self.has_held_long && is_stalled(&row))
     }
 
     /// Show the claim. It stands unless another worker has done the same meanwhile.
@@ -247,10 +255,11 @@ impl<W: Words> Board<W> {
     }
 
     /// `stamp`: the largest of its transactions, from which the next coordinator guesses a mark.
-    pub fn release(&mut self, stamp: u64) {
+    pub fn release(&mut self, stamp: u64, now: u64) {
+        self.has_held_long = now >= self.own.seen + LONG_HOLD_US;
         self.word(self.own.worker, STAMP).store(stamp, Relaxed);
         self.show(IDLE);
-        self.choose_waiters(self.own.seen);
+        self.choose_waiters(now);
     }
 
     /// Oldest first, and only one of those that want the same shard.

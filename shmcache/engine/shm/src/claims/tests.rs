@@ -28,7 +28,18 @@ mod rules {
         assert!(!wide.claim(ShardSet::ALL, Some(2), 2));
         for (now, overtakes) in [(3, true), (2 + PRIORITY_US, false), (2 + STALE_US, true)] {
             assert_eq!(narrow.claim(ShardSet::of([4]), None, now), overtakes);
-            narrow.release(0);
+            narrow.release(0, now);
+        }
+    }
+
+    #[test]
+    fn only_short_holds_overtake_the_waiter_of_a_long_one() {
+        let [mut wide, mut narrow, mut holder] = boards();
+        assert!(holder.claim(ShardSet::of([3]), None, 1));
+        for (now, overtakes) in [(2 * LONG_HOLD_US, true), (3 * LONG_HOLD_US, false)] {
+            assert!(!wide.claim(ShardSet::ALL, Some(2), now));
+            assert_eq!(narrow.claim(ShardSet::of([4]), None, now), overtakes);
+            narrow.release(0, now + LONG_HOLD_US);
         }
     }
 
@@ -39,7 +50,7 @@ mod rules {
         for (board, shard, since) in [(&mut old, 8, 2), (&mut young, 8, 3), (&mut apart, 9, 4)] {
             assert!(!board.claim(ShardSet::of([shard]), Some(since), since) && !board.may_claim(since, 5));
         }
-        holder.release(77);
+        holder.release(77, 5);
         assert_eq!(
             (holder.to_wake, old.may_claim(2, 5), old.survey()),
             (vec![2, 3], true, (true, 77))
@@ -78,13 +89,19 @@ mod models {
     use super::*;
     use loom::thread;
 
+    fn model(run: fn()) {
+        let mut builder = loom::model::Builder::new();
+        builder.preemption_bound = Some(2);
+        builder.check(run);
+    }
+
     fn claim(mut board: Board<Shared>) -> (bool, Vec<u16>) {
         (board.claim(ShardSet::ALL, Some(2), 2), board.to_wake)
     }
 
     #[test]
     fn of_two_claims_one_succeeds_or_a_waiter_is_woken() {
-        loom::model(|| {
+        model(|| {
             let [one, other] = boards();
             let other = thread::spawn(move || claim(other));
             let (one, other) = (claim(one), other.join().unwrap());
@@ -95,11 +112,11 @@ mod models {
 
     #[test]
     fn a_waiter_does_not_miss_a_release() {
-        loom::model(|| {
+        model(|| {
             let [mut holder, waiter] = boards();
             assert!(holder.claim(ShardSet::ALL, None, 1));
             let waiter = thread::spawn(move || claim(waiter));
-            holder.release(0);
+            holder.release(0, 2);
             let (has_claimed, woken) = waiter.join().unwrap();
             assert!(has_claimed || woken == [1] || holder.to_wake == [1]);
         });

@@ -76,7 +76,7 @@ impl Peers {
             .as_mut()
             .filter(|board| board.is_holding() && claims.scopes <= scopes)
         {
-            board.release(self.last_stamp);
+            board.release(self.last_stamp, monotonic_us());
             claims.wake();
         }
     }

@@ -49,6 +49,9 @@ fn decoded(result: &[u8]) -> Answer {
     Answer::of(result).unwrap_or(Answer::Nil)
 }
 
+/// Commands whose first attempt waits for a claim. The senders of further ones have to repeat them.
+const UNCLAIMED_MAX: usize = 4096;
+
 impl Owner {
     /// Run the command of a PARK frame (`command_of`). Returns the reply, or None if the command now waits.
     pub fn park(&mut self, origin: Origin, command: &[u8], latencies: &mut Latencies) -> Result<Option<Vec<u8>>, Unfit> {
@@ -67,7 +70,8 @@ impl Owner {
         let shards = ShardSet::of(keys.map(|key| self.shard_of(key)));
         let attempted = self.with_claim(shards, |owner| owner.attempt_first(origin, &alone, request, latencies));
         attempted.unwrap_or_else(|| {
-            if self.parked.is_draining || self.parked.unclaimed.len() >= PARKED_MAX {
+            let bytes: usize = self.parked.unclaimed.iter().map(|(_, command)| command.len()).sum();
+            if self.parked.is_draining || self.parked.unclaimed.len() >= UNCLAIMED_MAX || bytes >= PARKED_BYTES_MAX {
                 return Ok(Some(reply_with(&encoded(&unavailable("the command's shards are busy")))));
             }
             self.parked.unclaimed.push_back((origin, command.to_vec()));

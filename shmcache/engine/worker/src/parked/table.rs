@@ -310,7 +310,16 @@ impl Parked {
 
     pub(super) fn expire(&mut self) {
         while let Some(&(_, id)) = self.timeouts.first().filter(|(until_us, _)| *until_us <= monotonic_us()) {
-            self.answer(id, NIL);
+            let waiter = self.waiters[&id].clone();
+            match waiter
+                .topics
+                .iter()
+                .any(|topic| self.queue(topic).is_some_and(|queue| queue.is_deferred))
+            {
+                // Its key is ready, so nil would be wrong.
+                true => self.answer(id, &super::encoded(&super::unavailable("the command's shards are busy"))),
+                false => self.answer(id, NIL),
+            }
         }
     }
 
@@ -338,6 +347,7 @@ impl Parked {
     /// Cancel the waiters of a line that has ended.
     pub fn end_line(&mut self, line: u64) {
         self.lines.remove(&line);
+        self.unclaimed.retain(|(origin, _)| origin.line != line);
         while let Some(&(.., id)) = self.requests.range((line, 0, 0)..=(line, u64::MAX, u64::MAX)).next() {
             self.remove(id);
         }

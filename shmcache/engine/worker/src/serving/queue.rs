@@ -9,6 +9,8 @@ use super::{respond, Lines, Mode, Turn};
 use crate::commands::batch::Job;
 use crate::commands::latencies::Latencies;
 use crate::owner::Owner;
+use protocol::{table, Refused};
+use shm::clock::monotonic_us;
 
 /// So many frames wait for common rounds at most.
 pub(super) const QUEUED_MAX: usize = 256;
@@ -17,6 +19,8 @@ const QUEUED_ARGUMENTS_MAX: usize = 1024;
 /// The limits while they wait for a claim.
 const WAITING_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// After this wait, the first try of a blocking command is refused. Only a consumer that is still there repeats it.
+const TRY_WAIT_US: u64 = 200_000;
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -46,6 +50,15 @@ impl Queue {
         self.frames.iter().any(|frame| frame.sender() == sender)
     }
 
+    fn refuse_tries(&mut self) {
+        for job in &mut self.jobs {
+            let mut specs = (job.next..job.batch.count()).filter_map(|number| table::find(job.batch.arg(number, 0)));
+            if specs.any(|spec| spec.flags & table::BLOCKING != 0) {
+                job.fail_up_to(job.batch.count(), &Refused::Unavailable.into());
+            }
+        }
+    }
+
     pub fn rest_on(&mut self, owner: &mut Owner) {
         self.rests.append(&mut owner.take_rests());
         self.rests.sort_unstable();
@@ -68,6 +81,9 @@ impl Lines {
         }
         if waits_since.is_some_and(|since| !owner.may_claim(since)) {
             return;
+        }
+        if waits_since.is_some_and(|since| monotonic_us() > since + TRY_WAIT_US) {
+            self.queue.refuse_tries();
         }
         let is_denied = |frame: &&Admitted| is_late(&frame.header) || frame.has_lost_lease(owner);
         let denied: Vec<Sender> = self.queue.frames.iter().filter(is_denied).map(Admitted::sender).collect();
