@@ -26,7 +26,8 @@ def board_row(owner: _engine.Owner, settings: WorkerSettings, log: Any) -> Itera
         try:
             if settings.shards == 1:
                 # Killed workers may have left one.
-                unlink_region(name)
+                with contextlib.suppress(FileNotFoundError):
+                    unlink_region(name)
             else:
                 joined.callback(os.close, fd := create_region(name))
                 os.posix_fallocate(fd, 0, settings.shards * _engine.CLAIM_ROW_BYTES)
