@@ -12,11 +12,10 @@ import zmq
 
 from ..._engine import Line, LinePool
 from ...protocol.connections import libzmq
-from ...protocol.wire.frames import request_id_of
 from ..routing.access import Access
 from ..routing.endpoints import PROBE, REFUSED, unmarked
-from ..routing.exchange import Reply, refusal_of
-from .loop_inbox import Inbox
+from ..routing.exchange import refusal_of
+from .loop_inbox import Inbox, deliver
 from .sockets import MORE_NOW, close_dealer, open_dealer
 
 _READABLE, _NOW = int(zmq.POLLIN), int(zmq.DONTWAIT)
@@ -75,17 +74,15 @@ class LoopDealer:
     def drain(self) -> None:
         if (line := self._line) is not None:
             for found in line.take_replies(True)[0]:
-                if (inbox := self.waiting.pop(request_id_of(found[0]), None)) is not None:
-                    inbox.put(Reply(*found))
+                deliver(self.waiting, *found)
             return
         while not self.socket.closed and self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
             try:
                 frames = self.socket.recv_multipart(_NOW)
             except zmq.Again:
                 return
-            inbox = self.waiting.pop(request_id_of(frames[0]), None)
-            if inbox is not None and len(frames) == 2:
-                inbox.put(Reply(frames[0], frames[1]))
+            if len(frames) == 2:
+                deliver(self.waiting, *frames)
 
     def _look(self) -> None:
         assert self.watch is not None

@@ -4,7 +4,8 @@ import asyncio
 import time
 
 from ...errors import NotAuthorized
-from ..routing.exchange import Reply
+from ...protocol.wire.frames import request_id_of
+from ..routing.exchange import INQUIRY, Reply
 
 
 class Inbox:
@@ -28,6 +29,13 @@ class Inbox:
     def wake(self) -> None:
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
+
+
+def deliver(waiting: dict[int, Inbox], header: bytes, payload: bytes) -> None:
+    """Give a router's reply to its call. After that to an inquiry, the request's own may still follow."""
+    number = request_id_of(header)
+    if (inbox := waiting.get(number) if payload == INQUIRY else waiting.pop(number, None)) is not None:
+        inbox.put(Reply(header, payload))
 
 
 async def wait_for_reply(inbox: Inbox, until: float) -> None:

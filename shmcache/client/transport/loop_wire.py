@@ -9,11 +9,11 @@ from ..._engine import EngineError, Line, LineGone, LinePool, is_interrupt
 from ...errors import NotAuthorized
 from ...limits import CLIENT_HEARTBEAT_S, CLIENT_HEARTBEATS_MAX, REQUEST_BYTES_SOFT_MAX
 from ...protocol.wire.codec import encode_control
-from ...protocol.wire.frames import CONTROL, pack_header, request_id_of
+from ...protocol.wire.frames import CONTROL, pack_header
 from ...protocol.wire.zmtp import Dialing
 from ..routing.endpoints import unmarked
-from ..routing.exchange import POLL_S, Reply
-from .loop_inbox import Inbox, wait_for_reply
+from ..routing.exchange import POLL_S
+from .loop_inbox import Inbox, deliver, wait_for_reply
 
 
 class LoopWire:
@@ -114,8 +114,7 @@ class LoopWire:
         if is_ready or replies:
             self._is_owed, self._silent_intervals = False, 0
         for header, payload in replies:
-            if (inbox := self.waiting.pop(request_id_of(header), None)) is not None:
-                inbox.put(Reply(header, payload))
+            deliver(self.waiting, header, payload)
         if has_ended:
             self.close()
         elif line.waits_to_write:
