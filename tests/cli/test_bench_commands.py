@@ -12,6 +12,11 @@ from shmcache.cli.bench.commands import groups
 from shmcache.cli.bench.common import load
 from shmcache.cli.bench.common.contest import RunFailed
 from tests.support import preloaded
+from tests.support.tiers import scaled
+
+WITH_MANY_WORKERS = scaled({"remote:wide", "workers:16", "workers:64"}, set())
+"""They run the same code as the rows with few workers, and start slowly."""
+ROWS = [name for name in groups.NAMES if ":" in name and name not in WITH_MANY_WORKERS]
 
 
 @pytest.mark.slow
@@ -19,7 +24,7 @@ from tests.support import preloaded
     "rows",
     [
         "port:multi,port:brpop,sparse,contended:set,client:delete,router:set,remote:mget",
-        pytest.param(",".join(groups.GROUPS).replace("workers", "workers:2"), marks=pytest.mark.slow),
+        pytest.param(",".join(ROWS), id="all", marks=pytest.mark.slow),
     ],
 )
 def test_rows_have_a_ratio_and_cpu_times(
