@@ -16,7 +16,7 @@ from shmcache.server import stop
 from shmcache.server.common import exit_codes
 from shmcache.server.supervisor import regions
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
-from tests.support.signals import suspend
+from tests.support.signals import stopped, suspend
 from tests.support.wire import wire
 
 
@@ -196,17 +196,14 @@ def test_second_signal_forces_the_stop() -> None:
 def test_worker_that_always_dies_is_reported_and_tried_again() -> None:
     """After five deaths in ten seconds the directory says `failed`, and a worker comes back all the same."""
     with running_instance() as instance:
-
-        def kill_until_failed() -> bool:
-            record = instance.snapshot().shards[0]
-            if record.owner_pid:
-                try:
-                    os.kill(record.owner_pid, signal.SIGKILL)
-                except ProcessLookupError:
-                    pass
-            return record.state == "failed"
-
-        wait_until(kill_until_failed, 20, "failed")
+        # No successor can listen while a directory has the name of its socket.
+        path = Path(instance.snapshot().shards[0].endpoints[0].removeprefix("ipc://"))
+        with stopped(instance.pid):
+            path.unlink()
+            path.mkdir()
+            os.kill(instance.worker_pid(0), signal.SIGKILL)
+        wait_until(lambda: instance.snapshot().shards[0].state == "failed", 60, "failed")
+        path.rmdir()
         wait_until(lambda: "crashes at every start" in instance.log())
         wait_until(lambda: instance.snapshot().shards[0].state == "serving", 20, "serving again")
 

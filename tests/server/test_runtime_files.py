@@ -51,7 +51,8 @@ def test_the_folder_is_gone(tmp_path: Path) -> None:
     with running_instance(workers=2, runtime_dir=str(tmp_path / "run"), channels=True, resp="127.0.0.1:0") as instance:
         with shmcache.connect(instance.url) as client:
             client.set("k", "v")
-        shutil.rmtree(tmp_path / "run")
+        # The supervisor would put files back into a directory that is being emptied.
+        shutil.rmtree((tmp_path / "run").rename(tmp_path / "gone"), ignore_errors=True)
 
         def serves() -> bool:
             try:
