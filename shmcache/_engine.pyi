@@ -44,8 +44,6 @@ DEBUG_BUILD: Final[bool]
 BOOT_CLOCK: Final[int]
 """For `time.clock_gettime`: the monotonic clock that goes on while the host is suspended."""
 
-EVENTS: Final[dict[str, str]]
-"""Names of changes of keys -> the letter of their class in `notify-keyspace-events`."""
 DATABASE_PREFIXES: Final[tuple[bytes, ...]]
 """What stands before the keys of each database of the Redis port, as they are stored; nothing for database 0."""
 PART_PREFIX: Final[bytes]
@@ -54,9 +52,8 @@ EVENTS_TAILER_NAME: Final[str]
 """While a tailer has this name, the log has an event for each command of a transaction."""
 MARK_KEY: Final[bytes]
 """The key of a log record that only ties the parts of a transaction together."""
-CHANGE_OTHER: Final[int]
-CHANGE_FLUSHED: Final[int]
-"""Results of `decode_changes`."""
+DATABASES_SECTION: Final[bytes]
+"""The argument with which the workers' INFO skips the count of clients."""
 
 FLAG_TRANSACTION: Final[int]
 """Batch flag: all commands of the batch take effect as one atomic log group."""
@@ -365,10 +362,7 @@ def drain_parked(owner: Owner) -> None:
     """End all blocked commands with UNAVAILABLE, and park no more."""
 
 CLAIM_ROW_BYTES: int
-CLAIMED: str
-"""The name in `Suspended.laggard` while the job waits for shards that another worker has claimed."""
-
-def join_board(owner: Owner, fd: int, bells: Sequence[Path]) -> None:
+def join_board(owner: Owner, fd: int, bells: Sequence[Path], stays_awake: bool) -> None:
     """Take claims from now on. `bells`: each worker's wake-up socket. The `open` of `set_peers` needs a method `is_running(shard)`."""
 
 def leave_board(owner: Owner) -> bool:
@@ -813,10 +807,8 @@ class Lines:
         "verdict" for the arguments of `settle`.
         """
 
-    def take_questions(self) -> list[tuple[tuple[int, int], tuple[int, int | None], list[int]]]:
-        """Id, ack and shards. `settle` must follow once for each shard."""
-
-    def settle(self, question: tuple[int, int], acknowledged: int, needed: int, is_durable: bool) -> None: ...
+    def set_disk_path(self, path: str) -> None:
+        """Of the persistence region, which need not exist yet."""
     def limit_held(self, timeouts_ms: tuple[int, int, int], limits: tuple[int, int]) -> None:
         """See `Progress` in engine/worker/src/serving/held.rs."""
 
@@ -898,8 +890,8 @@ class Suspended:
     def is_large(self) -> bool:
         """Whether it ignores the pause of `note_failed_borrow`."""
     @property
-    def laggard(self) -> tuple[int, str] | None:
-        """The shard and the tailer that it waits for, instead of memory."""
+    def obstacle(self) -> tuple[int | None, str | None] | None:
+        """What it waits for instead of memory: a shard and its lagging tailer. Without a tailer it is a claim, and the shard has held one for long."""
     def evict(self, owner: Owner, budget_us: int) -> bool | None:
         """One slice. None if there is more to do; else whether the unit has room now."""
 
@@ -1088,7 +1080,9 @@ class Owner:
         """The keys of these large collections, as many as fit. None during the walk after a start."""
     def collection_size(self, id: int, slot: int | None, samples: int) -> tuple[int, int] | None:
         """Bytes and elements of a large collection."""
-    def stats(self) -> dict[str, Any]:
+    def enable_huge_pages(self) -> None:
+        """Start the thread that makes huge pages of a large shard. The process must not fork afterwards."""
+    def stats(self, counts_clients: bool = True) -> dict[str, Any]:
         """Counters and gauges of the shard, see docs/reference/metrics.md."""
     def waited(self, ns: int) -> None:
         """The caller has waited for work: this time does not count as `busy_ns`."""
@@ -1137,6 +1131,12 @@ def give_back(fd: int, hints_fd: int | None = None) -> None:
 
 def local_lookups(hints_fd: int) -> tuple[int, int]:
     """Hits and misses of all processes that have mapped the shard. The caller does not become a client."""
+
+def local_clients(hints_fd: int) -> int:
+    """`clients` of `Owner.stats`, from a writable descriptor."""
+
+def can_collapse() -> bool:
+    """Whether the kernel lets workers make huge pages on any mount."""
 
 def release_blocker(hints_fd: int) -> tuple[str, int, int] | None:
     """What keeps the shard's free memory from going back to the system, a pid (0: unknown), and for how many ms.
@@ -1441,21 +1441,29 @@ class LogRecord(NamedTuple):
     """Kind of a `set`'s value: `string`, `hash`, `list`, `set`, `zset`; `part` for a part of a large collection. `string` where there is no value;
     of a `changed` the collection's kind."""
     event: str
-    """What the change is called in messages about keys: a name of `EVENTS`, or empty."""
+    """What the change is called in messages about keys: a name of `shm/src/events.rs`, or empty."""
     created: bool
     """Whether a `set` or `set_ref` made the key. Of a record that was shipped it says so of the host that wrote it."""
     at: int | None = None
     """Of a string's `changed`: where `value` begins in it, behind zeros if it was shorter."""
 
-def decode_records(records: bytes, notices: bool = False) -> list[LogRecord]:
-    """Decode and checksum what `LogTailer.poll` returned. Raises `EngineError` with the offset of a corrupt record.
+def decode_records(records: bytes) -> list[LogRecord]:
+    """Decode and checksum what `LogTailer.poll` returned. Raises `EngineError` with the offset of a corrupt record."""
 
-    `notices`: include the writes that their group has replaced, without their values.
-    """
+@final
+class WatchedKeys:
+    def add(self, key: bytes) -> None: ...
+    def discard(self, key: bytes) -> None: ...
+    def changes(self, tailer: LogTailer) -> list[tuple[bytes, int]] | None:
+        """Read the log to its end: each change of a watched key, with the unix ms until which the value stays. None after a flush."""
 
-def decode_changes(records: bytes) -> list[tuple[int, bytes, int]]:
-    """(what, key, stamp) of each record that `LogTailer.poll` returned, without its value: what is 1 for a written key, 2 for a flush (its key is
-    empty), 0 for any other change (deleted, expired, evicted, a new deadline). Parts of large collections are left out. Raises as `decode_records`."""
+@final
+class Summaries:
+    """The statistics that workers store in the headers of their logs."""
+
+    def add_shard(self, log_fd: int) -> None: ...
+    def total(self, reader: Reader) -> dict[str, Any] | None:
+        """A part of the control call `stats`, for all shards together. None unless every current worker has stored its own."""
 
 def needs_of(records: bytes) -> list[tuple[int, int]]:
     """`LogFrame.needs` of records from another host. Raises as `decode_records`."""
@@ -1615,6 +1623,8 @@ class HubCore:
         """The results of a request of only PUBLISH, SPUBLISH and PING. None, and nothing done, for others."""
     def publish(self, is_shard: bool, channel: bytes, payload: bytes) -> int | tuple[str, str]:
         """The number of receivers, or an error's code and text."""
+    def read_key_events(self, tailer: LogTailer, letters: str, stamp: int, out: list[Any]) -> int:
+        """Append a `keyevents.Change` for each new record that is a rename or has watched messages. Returns the largest stamp, for the next call."""
     def announce(self, channel: bytes, payload: bytes) -> bool:
         """Publish a message of the hub itself. False if subscribers get a gap instead: the name is too long."""
     def take(self, kind: bytes, channel: bytes, payload: bytes, origin: tuple[int, int, int, int]) -> bool:

@@ -65,6 +65,11 @@ class InstanceConfig(Group):
     pin: bool = Field(
         default=False, description="Bind each worker to its own core, if enough cores are not bound by other instances."
     )
+    stay_awake: Literal["auto", "on", "off"] = Field(
+        default="auto",
+        description="Let workers spin for up to 2 ms during and between cross-shard commands, unless another process wants the core. "
+        "auto: with more than two workers, a core for each, and no CPU quota.",
+    )
     cold: bool = Field(default=False, description="Remove what an earlier run left in /dev/shm. The node starts empty, or from --data-dir.")
     ephemeral: bool = Field(
         default=False, description="Remove all data from /dev/shm at a stop, instead of keeping it for a warm restart."

@@ -1,15 +1,21 @@
-"""Huge pages for the data region, by the option `huge=` of its file system."""
+"""Huge pages for the data region: by the option `huge=` of its file system, or by MADV_COLLAPSE."""
 
+import mmap
 import os
 import re
 import subprocess
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from tests.engine.regions import Regions
+from tests.engine.test_release import MB, blocks, settle
+from tests.engine.test_release import regions as regions
+from tests.support.instance import wait_until
 from tests.support.small_disk import small_disk
+
+MADV_COLLAPSE = 25
 
 
 def huge_bytes_of_a_reader(huge: str) -> int:
@@ -32,3 +38,45 @@ def test_a_mount_that_waits_for_advice_gives_huge_pages():
     if huge_bytes_of_a_reader("within_size") < 8 << 20:
         pytest.skip("the host gives no huge pages")
     assert huge_bytes_of_a_reader("advise") >= 8 << 20
+
+
+def huge_bytes(regions):
+    pattern = rf" r--s .* {os.fstat(regions.data).st_ino} +/.*\n(?:.*\n)*?ShmemPmdMapped: +(\d+) kB"
+    return sum(map(int, re.findall(pattern, Path("/proc/self/smaps").read_text()))) << 10
+
+
+def gives_huge_pages():
+    """Asks the kernel itself, so that a fault of the engine is no reason to skip."""
+    with mmap.mmap(-1, 128 * MB, mmap.MAP_PRIVATE) as probe, suppress(OSError):
+        probe[::MB] = bytes(128)
+        probe.madvise(MADV_COLLAPSE)
+        return (
+            mmap.PAGESIZE == 4096
+            and "[deny]" not in Path("/sys/kernel/mm/transparent_hugepage/shmem_enabled").read_text()
+        )
+    return False
+
+
+def test_a_large_shard_gets_huge_pages_and_still_returns_its_memory(regions):
+    owner, reader = regions.create(160 * MB), regions.reader()
+    values = {str(number): bytes([number % 251]) * 100_000 for number in range(1200)}
+    for restarts in (False, True):
+        owner.enable_huge_pages()
+        for key, value in values.items():
+            owner.command("SET", key, value)
+        if gives_huge_pages():
+            wait_until(lambda: all(map(reader.get, values)) and huge_bytes(regions) > 100 * MB, 60)
+        assert blocks(regions) <= owner.stats()["taken_bytes"] + MB
+        if restarts:
+            owner.close()
+            owner = regions.attach()
+            owner.enable_huge_pages()
+        kept = dict(list(values.items())[::20])
+        owner.command("DEL", *(values.keys() - kept.keys()))
+        owner.configure(memory_bytes=10 * MB)
+        settle(owner)
+        assert blocks(regions) < 11 * MB
+        assert {key: reader.get(key) for key in kept} == kept
+        owner.configure(memory_bytes=160 * MB)
+        settle(owner)
+    owner.close()

@@ -225,7 +225,6 @@ def test_an_import_repeats_the_source_in_the_moving_slots_only(nodes: Nodes):
     target.owner.import_records(source.writer.news(), SLOTS)
     logged = target.writer.news()
     assert {record.event for record in _engine.decode_records(logged)} == {"imported"}
-    assert _engine.decode_changes(logged) == []
     standby.owner.apply(logged)
     assert {record.event for record in standby.writer.records()[1:]} == {"imported"}
     reads = [

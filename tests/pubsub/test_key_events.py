@@ -1,47 +1,10 @@
 """Key events and invalidations: made of the write log, off unless asked for."""
 
 import shmcache
-from shmcache._engine import LogRecord
-from shmcache.server.hub.keyevents import events_of
 from tests.support.instance import running_instance, wait_until
 
 from .conftest import messages, nothing
 from .test_failures import hub_stats
-
-
-def record(kind: str, key: bytes = b"k", event: str = "", expiry_ms: int = 0) -> LogRecord:
-    return LogRecord(1, 1, 0, 0, kind, key, None, expiry_ms, False, "string", event, False)
-
-
-def test_letters() -> None:
-    """The letters choose form (K, E, I) and class ($ g x e, A is all of these)."""
-    assert events_of(record("set"), "KE$") == [(b"__keyspace@0__:k", b"set"), (b"__keyevent@0__:set", b"k")]
-    assert events_of(record("set"), "KEgxe") == []
-    assert events_of(record("set"), "A") == []
-    assert events_of(record("delete"), "EA") == [(b"__keyevent@0__:del", b"k")]
-    assert events_of(record("expired"), "Kx") == [(b"__keyspace@0__:k", b"expired")]
-    assert events_of(record("evicted"), "Ee") == [(b"__keyevent@0__:evicted", b"k")]
-    assert events_of(record("expire_at"), "Ig") == []
-    assert events_of(record("set_ref"), "I") == [(b"__invalidate__", b"k")]
-    assert events_of(record("flush", b""), "KEIA") == [
-        (b"__keyevent@0__:flush", b""),
-        (b"__invalidate__", b""),
-    ]
-    assert events_of(record("set", b"a\0b"), "KA") == [(b"__keyspace@0__:a\0b", b"set")]
-    assert events_of(record("a kind of later"), "KEIA") == []
-
-
-def test_names_of_commands() -> None:
-    """A change is called what its command is; taking the last element deletes the key too."""
-    names = lambda *args: [payload for _, payload in events_of(record(*args), "KA")]  # noqa: E731
-    assert names("set", b"k", "hset") == [b"hset"]
-    assert names("set", b"k", "rename") == [b"rename_to"]
-    assert names("delete", b"k", "rename") == [b"rename_from"]
-    assert names("delete", b"k", "lpop") == [b"lpop", b"del"]
-    assert names("delete", b"k", "sinterstore") == [b"del"]
-    assert names("set", b"k", "set", 99) == [b"set", b"expire"]
-    assert names("set", b"\xffP\0\xff" + bytes(20)) == []
-    assert events_of(record("set", b"k", "zadd"), "Kh") == []
 
 
 def test_events_of_a_running_instance() -> None:

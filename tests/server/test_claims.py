@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import random
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,7 +12,8 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.errors import CacheTimeout, ShmcacheError
+from shmcache.errors import CacheTimeout, ShmcacheError, Unavailable
+from shmcache.protocol.attach import open_reader
 from shmcache.protocol.commands import slot_of_key
 from shmcache.protocol.wire import control
 from shmcache.server.common import running_script
@@ -28,7 +30,9 @@ TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
 @pytest.fixture(scope="module")
 def instance():
-    with running_instance(workers=WORKERS, memory="1GB", resp="127.0.0.1:0", script_time="60s") as found:
+    with running_instance(
+        workers=WORKERS, memory="1GB", resp="127.0.0.1:0", script_time="60s", stay_awake="on"
+    ) as found:
         yield found
 
 
@@ -103,12 +107,34 @@ def test_a_script_locks_only_the_shards_that_it_touches(instance, client, keys):
     assert client.mget(keys[1], keys[4]) == [b"1", b"-1"]
 
 
+def test_a_stopped_worker_keeps_no_other_from_preparing(instance, client, keys, pool):
+    reader, prepared = open_reader(instance.snapshot()), set()
+    client.mset(dict.fromkeys(keys, 0))
+    # The coordinator gives up after 100 ms, which a busy machine can miss.
+    for _ in range(20):
+        with stopped(instance.worker_pid(1)):
+            wide, until = pool.submit(client.mset, dict.fromkeys(keys, 1)), time.monotonic() + 0.5
+            while len(prepared) < WORKERS - 2 and time.monotonic() < until:
+                prepared |= {shard for shard in range(2, WORKERS) if reader.prepared(shard)}
+        assert wide.result()
+    assert prepared == set(range(2, WORKERS))
+
+
+def test_a_long_wait_ends_with_its_cause(instance, client, keys, pool):
+    with (
+        long_script(instance, client, pool, [keys[6], keys[7]], []),
+        pytest.raises(Unavailable, match="another command"),
+    ):
+        client.mset({keys[1]: 1, keys[7]: 1}, timeout=2)
+
+
 def test_a_waiting_command_blocks_no_shard(instance, client, keys, pool):
     with redis.Redis(port=instance.resp_port, socket_timeout=30) as port:
         with long_script(instance, client, pool, [keys[7]], [keys[6]]):
             wide = waiting(instance, pool, 1, port.mset, dict.fromkeys([*keys[1:4], keys[6]], "late"))
             assert all(port.set(key, "early") and client.set(key, "early") for key in keys[:6])
             assert port.mset(dict.fromkeys(keys[3:6], "beside"))
+            assert client.delete(f"{{{keys[1]}}}", f"{{{keys[2]}}}") == 0, "the same coordinator"
             assert not wide.done()
         assert wide.result()
     assert client.mget(keys[:7]) == [b"early", *[b"late"] * 3, b"beside", b"beside", b"late"]
@@ -151,7 +177,10 @@ def test_a_waiter_whose_element_has_come_does_not_time_out_for_lack_of_its_claim
 
 
 def test_a_command_is_not_executed_after_its_timeout(instance, client, keys, pool):
-    with long_script(instance, client, pool, [keys[6], keys[7]], []), pytest.raises(CacheTimeout):
+    with (
+        long_script(instance, client, pool, [keys[6], keys[7]], []),
+        pytest.raises((Unavailable, CacheTimeout)),
+    ):
         client.mset({keys[1]: 1, keys[7]: 1}, timeout=0.2)
     assert client.msetnx({keys[1]: 2, keys[7]: 2})
 

@@ -1,4 +1,4 @@
-"""A worker's calls to other workers, on which the reply to a cross-shard write waits."""
+"""A worker's calls to other workers."""
 
 import socket
 from types import SimpleNamespace
@@ -8,7 +8,7 @@ from shmcache.protocol.wire.lines import SCHEME, accept_line
 from shmcache.server.worker.peers import PeerCalls
 
 
-def test_a_worker_that_accepts_late_has_not_lost_the_write(tmp_path):
+def test_a_worker_that_accepts_late_has_not_refused(tmp_path):
     snapshot = SimpleNamespace(shards=[SimpleNamespace(endpoints=[f"{SCHEME}{tmp_path}/w"])])
     watched, results = {}, []
     calls = PeerCalls(SimpleNamespace(snapshot=lambda: snapshot), watched.__setitem__, watched.pop)
@@ -16,7 +16,7 @@ def test_a_worker_that_accepts_late_has_not_lost_the_write(tmp_path):
         listener.bind(f"{tmp_path}/w")
         listener.listen()
         for _ in range(2):
-            calls.settle(0, {"ack": 1}, lambda *result: results.append(result))
+            calls.ask(0, "borrow", {}, results.append)
         assert (results, calls.is_waiting) == ([], True)
         lines = _engine.Lines(1 << 20)
         assert accept_line(listener, lines, 1) is not None
@@ -27,4 +27,4 @@ def test_a_worker_that_accepts_late_has_not_lost_the_write(tmp_path):
         del lines
         (heard,) = watched.values()
         heard()
-    assert (results, calls.is_waiting, watched) == ([(0, 1, False)] * 2, False, {})
+    assert (results, calls.is_waiting, watched) == ([None] * 2, False, {})

@@ -11,7 +11,7 @@ The supervisor makes it before any worker starts, or when somebody asks for the 
     256     2 x 160   texts, UTF-8 padded with zeros: see `Text`
     576     1024 x 64 a row of eight uint64 for each shard: see `Row`
 
-Every word is written whole, by one aligned store, and by one process: `Row.BASE`, `Row.RESTORING` and the bytes of a restore by the shard's worker,
+Every word is written whole, by one aligned store, and by one process: `Row.BASE`, `Row.RESTORING`, `Row.WAITING` and the bytes of a restore by the shard's worker,
 all else by the keeper, before that by the supervisor.
 """
 
@@ -124,6 +124,8 @@ class Row(IntEnum):
     """How much of its files the shard has loaded."""
     TOTAL_BYTES = 5
     """The size of these files; 0: not known yet."""
+    WAITING = DISK_LAYOUT["WAITING"]
+    """1 while the shard's worker holds replies that wait for other shards' logs."""
 
 
 class PersistenceRegion:

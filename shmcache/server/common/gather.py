@@ -16,12 +16,15 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
+from ..._engine import EngineError, local_clients
 from ...errors import InstanceNotFound, ShmcacheError
 from ...limits import METRICS_ANSWERS_S_MAX, METRICS_CACHE_S
 from ...observation.cluster_status import read_status
 from ...protocol.attach import header_of
 from ...protocol.shm.directory import Directory, DirectorySnapshot
+from ...protocol.shm.names import region_name
 from ...protocol.shm.persistence import PersistenceRegion
+from ...protocol.shm.regions import opened
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.control import Call, Caller
 from .paths import figures_path, ipc_endpoint, socket_folder
@@ -86,7 +89,7 @@ class Gatherer:
         with self._lock:
             calls = self._calls(self._directory.snapshot())
             workers = [("worker", str(shard)) for shard in shards]
-            asked = {who: (call[0], "slow_log", call[2]) for who in workers if (call := calls[who])}
+            asked: dict[Process, tuple[str, str, dict[str, Any]]] = {who: (call[0], "slow_log", {}) for who in workers if (call := calls[who])}
             return {int(who[1]): log for who, log in self._ask(asked, time.monotonic() + METRICS_ANSWERS_S_MAX).items()}
 
     def _gather(self) -> Figures:
@@ -96,7 +99,8 @@ class Gatherer:
         asked = self._ask_gateways()
         answers = self._ask({who: call for who, call in calls.items() if call is not None}, began + METRICS_ANSWERS_S_MAX)
         gateways = _heard(asked, began + METRICS_ANSWERS_S_MAX)
-        shards = {int(shard): answer for (part, shard), answer in answers.items() if part == "worker"}
+        clients = _local_clients(self._instance)
+        shards = {int(shard): clients | answer for (part, shard), answer in answers.items() if part == "worker"}
         router, hub = answers.get(("router", ""), {}).get("router"), answers.get(("hub", ""), {}).get("hub")
         relay, keeper = answers.get(("relay", "")), answers.get(("keeper", ""))
         process = {("worker", str(shard)): found["worker"] for shard, found in shards.items()}
@@ -116,7 +120,7 @@ class Gatherer:
         calls: dict[Process, tuple[str, str, dict[str, Any]] | None] = {}
         for record in snapshot.shards:
             serves = record.state == "serving" and record.endpoints
-            calls["worker", str(record.shard)] = (record.endpoints[0], "stats", {}) if serves else None
+            calls["worker", str(record.shard)] = (record.endpoints[0], "stats", {"counts_clients": False}) if serves else None
         local = [endpoint for endpoint in snapshot.router_endpoints if endpoint.startswith("ipc:")]
         calls["router", ""] = (local[0], "stats", {"router": True}) if local else None
         if snapshot.hub_endpoints:
@@ -185,6 +189,13 @@ class Gatherer:
             self._caller.close()
             if self._region is not None:
                 self._region.close()
+
+
+def _local_clients(instance: str) -> dict[str, int]:
+    """The count takes two system calls for each client, so the workers are spared it. A client maps every shard."""
+    with suppress(OSError, ShmcacheError, EngineError), opened(region_name(instance, 0, "hints"), writable=True) as fd:
+        return {"clients": local_clients(fd)}
+    return {}
 
 
 def silent_shards(snapshot: DirectorySnapshot, figures: Figures) -> dict[int, dict[str, Any]]:

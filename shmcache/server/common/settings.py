@@ -104,6 +104,7 @@ class WorkerSettings(Settings):
     message_bytes: int
     core: int | None
     """To which it is bound."""
+    stays_awake: bool = False
     data_dir: str
     data_key_file: str
     restore: RestoreSettings | None = None

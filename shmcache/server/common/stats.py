@@ -38,9 +38,9 @@ def process_stats() -> dict[str, Any]:
     }
 
 
-def worker_stats(owner: _engine.Owner, shard: int, clients: int) -> dict[str, Any]:
+def worker_stats(owner: _engine.Owner, shard: int, clients: int, *, counts_clients: bool = True) -> dict[str, Any]:
     """The shard's own figures at the top level, beside `latencies` by command family and `worker`."""
-    figures = owner.stats()
+    figures = owner.stats(counts_clients)
     counters = {"messages": figures.pop("messages"), "refused": figures.pop("refused"), "clients": clients}
     figures["share_bytes"], figures["memory_bytes"] = figures["memory_bytes"], figures.pop("limit_bytes")
     return {

@@ -36,7 +36,7 @@ class Busy:
         self._looked_at = 0.0
 
     def note_late_frames(self) -> None:
-        """Under load, every I/O thread reports some 20 times a second, and a look lists a directory."""
+        """Under load, the port reports some 20 times a second, and a look lists a directory."""
         if (now := time.monotonic()) >= self._looked_at + self.threshold_ms / 1000 / _LOOKS_PER_THRESHOLD:
             self._looked_at = now
             self.look()

@@ -34,11 +34,12 @@ from ..common.role import raise_descriptor_limit
 from ..common.settings import GatewaySettings
 from . import calls, leasing, monitoring, units, unsent
 from .acl.guard import Guard
-from .asking import GatewayAdministration, call_workers
+from .asking import GatewayAdministration
 from .busy import Busy
 from .clients import Clients, Welcome, hello_parts
 from .connection import Connection, State
 from .diagnostics.call_stats import CallStats
+from .diagnostics.shard_stats import ShardStats
 from .diagnostics.slowlog import SlowLog
 from .figures import Figures
 from .pausing import Pause
@@ -78,6 +79,7 @@ class Gateway:
         self.blocked: dict[int, Callable[[bool], object]] = {}
         """How to wake the clients that wait in Python, by their ids; the argument asks for an error."""
         self.pause, self.busy = Pause(self), Busy(self)
+        self.shard_stats = ShardStats(self)
         self.clients_possible = max(1, raise_descriptor_limit() - RESP_DESCRIPTORS_KEPT)
         """With the descriptors that this process may have."""
         self.clients_max: int = settings.clients_max
@@ -212,7 +214,7 @@ class Gateway:
 
     async def totals(self) -> dict[str, int]:
         """Counters of all workers, added up."""
-        shards = await call_workers(self, "stats")
+        shards = await self.shard_stats.read()
         return {name: sum(shard.get(name, 0) for shard in shards) for name in ("hits", "misses", "expired", "evicted")}
 
     # --- clients ------------------------------------------------------------------------------------

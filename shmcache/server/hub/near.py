@@ -146,13 +146,16 @@ class NearSessions:
         self._size += size
         for key in copy.keys:
             self._dependents.setdefault(key, set()).add(copy)
+            logs.watched.add(key)
         return life_ms
 
     def _unlink(self, copy: _Copy) -> None:
+        assert self._logs is not None
         for key in copy.keys:
             self._dependents[key].remove(copy)
             if not self._dependents[key]:
                 del self._dependents[key]
+                self._logs.watched.discard(key)
 
     def _drop(self, session: _Session, name: bytes) -> None:
         if (copy := session.copies.pop(name, None)) is not None:
@@ -179,7 +182,7 @@ class NearSessions:
                 raise LostTrack("the primary lease has ended")
             if self._served_serial() != self._serial:
                 raise LostTrack("the served slots have changed")
-            for key, stays_until_ms in self._logs.changes(self._dependents):
+            for key, stays_until_ms in self._logs.changes():
                 for copy in [copy for copy in self._dependents.get(key, ()) if copy.ends_ms > stays_until_ms]:
                     self._unlink(copy)
                     copy.session.gone.add(copy.name)

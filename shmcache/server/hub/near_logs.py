@@ -1,22 +1,12 @@
 """The instance's logs and data, as the hub reads them for near caches."""
 
 import time
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 
-from ..._engine import (
-    CHANGE_FLUSHED,
-    CHANGE_OTHER,
-    MAX_ENVELOPE_BYTES,
-    Busy,
-    CommandError,
-    decode_changes,
-    decode_records,
-    read_envelope,
-)
+from ..._engine import MAX_ENVELOPE_BYTES, Busy, CommandError, WatchedKeys, read_envelope
 from ...limits import NEAR_AGE_MS_MAX
 from ...protocol.attach import open_reader, open_tailer
 from ...protocol.shm.directory import Directory
-from .keyevents import POLL_BYTES_MAX
 
 
 class LostTrack(Exception):
@@ -29,30 +19,19 @@ class NearLogs:
     def __init__(self, directory: Directory) -> None:
         self._directory, self._version = directory, directory.version
         snapshot = directory.snapshot()
+        self.watched = WatchedKeys()
         self._reader = open_reader(snapshot)
         self._tailers = [open_tailer(record.log_name, "near", None) for record in snapshot.shards]
 
-    def changes(self, names: Container[bytes]) -> Iterator[tuple[bytes, int]]:
-        """All changes of these keys up to now, each with the unix ms until which the value stays. Raises LostTrack."""
+    def changes(self) -> Iterator[tuple[bytes, int]]:
+        """All changes of the watched keys up to now, each with the unix ms until which the value stays. Raises LostTrack."""
         if self._directory.version != self._version:
             # A new worker may have new regions, or have dropped damaged entries without a record.
             raise LostTrack("the instance's processes have changed")
         for tailer in self._tailers:
-            head = tailer.position + tailer.lag_bytes
-            while tailer.position < head and (data := tailer.poll(POLL_BYTES_MAX)):
-                found = [(what, key) for what, key, _ in decode_changes(data) if key in names or what == CHANGE_FLUSHED]
-                kinds = {what for what, _ in found}
-                if CHANGE_FLUSHED in kinds:
-                    raise LostTrack("a flush")
-                if CHANGE_OTHER not in kinds:
-                    yield from ((key, 0) for _, key in found)
-                    continue
-                # Each write with a tag moves the tag's deadline, which must not end the copies of other values.
-                for record in decode_records(data):
-                    if record.kind != "expire_at":
-                        yield record.key, 0
-                    elif record.expiry_ms:
-                        yield record.key, record.expiry_ms
+            if (changes := self.watched.changes(tailer)) is None:
+                raise LostTrack("a flush")
+            yield from changes
 
     def is_applied(self) -> bool:
         """Whether the data show all records that were read. A worker logs a write before it applies it."""

@@ -115,7 +115,7 @@ class Hub:
         self.set_upstreams(settings.upstream)
         self._events: LogEvents | None = None
         if settings.notify:
-            self._events = LogEvents(settings.notify, log)
+            self._events = LogEvents(self.core, settings.notify, log)
 
     def set_upstreams(self, endpoints: Sequence[str]) -> None:
         """Join the channels to the instance behind these routers; an empty list ends that. One is used at
@@ -150,7 +150,7 @@ class Hub:
             elif events is not None:
                 events.letters = letters
             elif letters:
-                self._events = events = LogEvents(letters, self._log)
+                self._events = events = LogEvents(self.core, letters, self._log)
                 # The next write is told of, whoever makes it.
                 events.follow(self._directory.snapshot())
         return self._events.letters if self._events is not None else ""

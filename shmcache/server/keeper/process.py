@@ -120,6 +120,7 @@ class Keeper:
         self._libraries = KeptLibraries(self._settings, self._cipher, self._log, self._log_libraries)
         folder, name = self._settings.folder, self._settings.instance
         self._worker_bells = [str(bell_path(folder, name, f"w{shard}")) for shard in range(self._shards)]
+        self._rung_at = [-1] * self._shards
         self._aof: Appender | None = None
         self._gathering: Gathering | None = None
         starts: dict[int, int] | None = {}
@@ -391,8 +392,12 @@ class Keeper:
             self._rebase(f"the log of shard {shard} has a gap")
 
     def _ring_workers(self) -> None:
-        for path in self._worker_bells:
-            self._ringer.ring(path)
+        """Only those whose own log has advanced on disk, or that wait for other logs."""
+        for shard, path in enumerate(self._worker_bells):
+            durable = self._region.row(shard, Row.DURABLE)
+            if durable != self._rung_at[shard] or self._region.row(shard, Row.WAITING):
+                self._rung_at[shard] = durable
+                self._ringer.ring(path)
 
     def _switch_aof(self, policy: str) -> None:
         """Go on with another policy, as CONFIG SET asks for."""

@@ -255,6 +255,7 @@ FAMILIES: Final = tuple(
             ("resp_clients_fast", "fast_clients", "Redis clients that the I/O threads serve, which are all of them"),
             ("resp_clients_blocked", "blocked", "Redis clients in a blocking command"),
         ),
+        Family("shard", "cross_commands", "counter", "cross_commands", "Commands that this shard has executed while it locked other shards"),
         Family("shard", "cross_transactions", "counter", "cross_transactions", "Cross-shard commands, or rounds of them, that this worker has coordinated, since the worker started"),
         Family("shard", "cross_round_trips", "counter", "cross_round_trips", "Their sequential round trips to other workers, since the worker started"),
         Family("shard", "cross_locks", "counter", "cross_locks", "Other shards that they have locked, since the worker started"),

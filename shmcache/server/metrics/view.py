@@ -44,7 +44,7 @@ def view(before: Reading, after: Reading) -> Row:
     shards = [_shard(int(number), before, after) for part, number in figures.up if part == "worker"]
     first = next(iter(figures.shards.values()), {})
     words: Row = figures.words or {"is_replica": first.get("replica"), "epoch": first.get("epoch", 0)}
-    sums = ("ops_per_s", "hits_per_s", "misses_per_s", "evicted_per_s", "keys", "used_bytes", "memory_bytes")
+    sums = ("ops_per_s", "hits_per_s", "misses_per_s", "evicted_per_s", "commands_per_s", "cross_per_s", "keys", "used_bytes", "memory_bytes")
     total: Row = {name: _sum([shard[name] for shard in shards]) for name in sums}
     if total["memory_bytes"] is not None:
         total["memory_bytes"] = total_memory_bytes((after.headers | figures.shards).values())
@@ -114,6 +114,8 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
         "shard": number,
         "up": bool(new),
         "ops_per_s": rate("commands", "local_hits", "local_misses"),
+        "commands_per_s": rate("commands"),
+        "cross_per_s": rate("cross_commands"),
         "hits_per_s": rate("hits"),
         "misses_per_s": rate("misses"),
         "evicted_per_s": rate("evicted"),

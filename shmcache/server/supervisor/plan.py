@@ -52,6 +52,7 @@ class Plan:
     is_spread: bool = False
     """See `SlotTable`."""
     usable_cores: int = 1
+    stays_awake: bool = False
 
     @property
     def table(self) -> SlotTable:
@@ -82,6 +83,8 @@ def make_plan(
             f"{format_size(shard_memory)} each; a shard needs at least "
             f"{format_size(_engine.MIN_MEMORY_BYTES)}: raise --memory or lower --workers"
         )
+    # Two workers have no request that wakes several others.
+    pays_to_spin = 2 < workers <= len(cores) and quota_cores is None
     free = sorted(cores - taken)
     pinned = config.instance.pin and len(free) >= workers
     return Plan(
@@ -94,6 +97,7 @@ def make_plan(
         tuple(free[:workers] if pinned else ()),
         log_bytes,
         usable_cores=usable,
+        stays_awake=config.instance.stay_awake == "on" or (config.instance.stay_awake == "auto" and pays_to_spin),
     )
 
 
@@ -134,6 +138,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         endpoint=ipc_endpoint(plan.folder, plan.instance, f"w{shard}"),
         epoch=plan.epoch,
         core=plan.cores[shard] if plan.cores else None,
+        stays_awake=plan.stays_awake,
         data_dir=_absolute(config.persistence.data_dir),
         data_key_file=_absolute(config.persistence.data_key_file),
         node=config.replication.node,

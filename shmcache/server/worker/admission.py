@@ -1,7 +1,7 @@
 """Hands requests to the engine, which admits them and sends or holds their replies (its module `serving`).
 
 This module decides nothing. It supplies what the engine cannot see: a request's options, the current refusal,
-and how far the disk and the other shards are.
+and how far the disk is.
 """
 
 import contextlib
@@ -16,12 +16,12 @@ from ...limits import (
     LIBRARY_ACK_S_MAX,
     LIBRARY_WAITS_MAX,
 )
+from ...protocol.shm.names import persistence_name
 from ...protocol.wire import frames
 from ...protocol.wire.needs import ack_level
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.settings import WorkerSettings
 from .listener import Doors, Message
-from .peers import PeerCalls
 from .replication import Replicating, split_options
 from .waiters import Waiters
 
@@ -37,18 +37,15 @@ class Admission:
         doors: Doors,
         replicating: Replicating,
         waiters: Waiters,
-        peers: PeerCalls,
     ) -> None:
         self._owner, self._doors, self._lines = owner, doors, doors.lines
-        self._replicating, self._waiters, self._peers = replicating, waiters, peers
+        self._replicating, self._waiters = replicating, waiters
         self._libraries = Watched(LibrariesFile(settings.folder, settings.instance, settings.gid))
-        self._in_cluster, self._timeout_ms = (
-            settings.in_cluster,
-            min(settings.ack_timeout_ms, _TIMEOUT_MS_MAX),
-        )
+        self._in_cluster, ack_ms = settings.in_cluster, min(settings.ack_timeout_ms, _TIMEOUT_MS_MAX)
         self._learned: set[bytes] = set()
-        timeouts_ms = self._timeout_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
+        timeouts_ms = ack_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
         self._lines.limit_held(timeouts_ms, (HELD_REPLIES_MAX, LIBRARY_WAITS_MAX))
+        self._lines.set_disk_path(f"/dev/shm{persistence_name(settings.instance)}")
 
     def submit(self, message: Message, header: frames.Header, ticket: int) -> _engine.Suspended | None:
         """Returns the batch if it waits for room. Raises ProtocolError for malformed options."""
@@ -97,20 +94,6 @@ class Admission:
             timeout_ms = int(min(max(float(timeout_ms), 0), _TIMEOUT_MS_MAX))
         return ack_level(self._replicating.ack_of(options)), timeout_ms
 
-    def ask(self) -> None:
-        """Ask other shards how far their logs are, for the held replies that depend on them."""
-        for question, (level, timeout_ms), shards in self._lines.take_questions():
-            wishes = {
-                "ack": level if level >= 0 else _engine.NAMED_ACKS[~level],
-                "ack_timeout_ms": self._timeout_ms if timeout_ms is None else timeout_ms,
-            }
-            for shard in shards:
-                self._peers.settle(shard, wishes, partial(self._settled, question))
-
-    def _settled(self, question: tuple[int, int], acknowledged: int, wanted: int, is_durable: bool) -> None:
-        self._lines.settle(question, acknowledged, wanted, is_durable)
-        self._replicating.is_rung = True
-
     def review(self) -> None:
         """Have the engine answer the held replies that are due."""
         replicating, lines = self._replicating, self._lines
@@ -121,7 +104,6 @@ class Admission:
         has_libraries = lines.need_libraries and self._has_libraries()
         lines.release(self._owner, replicating.disk.trouble(), has_libraries)
         self._doors.flush()
-        self.ask()
         if lines.held and replicating.hear():
             # An acknowledgement may have arrived before there was a socket to announce it.
             self.review()

@@ -32,7 +32,7 @@ def board_row(owner: _engine.Owner, settings: WorkerSettings, log: Any) -> Itera
                 joined.callback(os.close, fd := create_region(name))
                 os.posix_fallocate(fd, 0, settings.shards * _engine.CLAIM_ROW_BYTES)
                 bell = joined.enter_context(contextlib.closing(Doorbell(paths[settings.shard])))
-                _engine.join_board(owner, fd, paths)
+                _engine.join_board(owner, fd, paths, settings.stays_awake)
         except (OSError, ShmcacheError) as error:
             log.warning("cross-shard commands will lock their shards one by one", reason=str(error))
         yield bell

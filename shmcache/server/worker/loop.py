@@ -63,7 +63,7 @@ class Service:
         self._waiters = Waiters(owner, self._supersede)
         self._peers = PeerCalls(directory, self._doors.watch, self._doors.unwatch)
         self._borrower = Borrower(owner, limit)
-        self._admission = Admission(owner, settings, self._doors, self._replicating, self._waiters, self._peers)
+        self._admission = Admission(owner, settings, self._doors, self._replicating, self._waiters)
         handlers = Handlers(self._answer, self._admission.resume, self._admission.abandon, self._unavailable)
         self._room = RoomWaits(owner, settings.shard, settings.shards, self._doors, self._borrower, self._peers, handlers)
 
@@ -100,8 +100,6 @@ class Service:
             if room.waits or borrower.requests:
                 borrower.review()
                 room.step()
-            if was_holding:
-                self._admission.ask()
             if replicating.is_rung or (not was_holding and self._holds):
                 self._admission.review()
             if now() < due:
@@ -203,6 +201,7 @@ class Service:
                 wishes = {"ack": arguments["replicas"], "ack_timeout_ms": arguments["timeout_ms"]}
                 return self._admission.hold(message, "count", wishes, needs_disk=False)
             if call == "settle":
+                # From a coordinator of an earlier release.
                 return self._admission.hold(message, "verdict", arguments, needs_disk=True)
             if call == "borrow":
                 return self._borrower.borrow(*_engine.take_asked_shortage(self._owner), partial(self._reply, message, header))
@@ -303,7 +302,8 @@ class Service:
             more["paced_ms"] = int(self._room.paced_s * 1000)
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._doors.lines.fenced_writes
-            return worker_stats(self._owner, self._settings.shard, self._doors.connections) | more
+            counts_clients = bool(arguments.get("counts_clients", True))
+            return worker_stats(self._owner, self._settings.shard, self._doors.connections, counts_clients=counts_clients) | more
         if call == "fsyncs":
             return self._replicating.fsyncs(arguments.get("mark"))
         if call == "import_lock":

@@ -1,5 +1,5 @@
 """A worker's lines to the other workers of its instance: those by which the engine carries out commands over several shards (`engine/worker/src/cross/`), and one for
-what their replies have to wait for.
+control calls.
 """
 
 import os
@@ -16,9 +16,6 @@ from ...protocol.wire import codec, frames
 from ...protocol.wire.lines import SCHEME, Opening
 from ..common.thread_state import read_main_thread
 from ..common.worker_line import WorkerLine
-
-Settled = Callable[[int, int, bool], None]
-"""Is told how many replicas have it, how many were asked for, and whether it is on the disk."""
 
 
 class PeerLines:
@@ -92,10 +89,6 @@ class PeerCalls:
         """By number of the call: its shard, and who hears of it."""
         self._last = 0
 
-    def settle(self, shard: int, wishes: dict[str, Any], settled: Settled) -> None:
-        """Be told when replicas and the disk have all that the shard has written so far."""
-        self.ask(shard, "settle", wishes, lambda result: settled(*(result or (0, 1, False))))
-
     def ask(self, shard: int, call: str, arguments: dict[str, Any], answered: Callable[[Any], None]) -> None:
         """`answered` gets the result; None if the call is refused or the worker is gone."""
         self._last += 1
@@ -107,7 +100,7 @@ class PeerCalls:
             if line is not None and not line.is_gone:
                 return line.send(message)
             if shard not in self._unsent:
-                # A busy worker accepts late, which says nothing about its replicas or its disk.
+                # A busy worker accepts late, which is no refusal.
                 opening = Opening(endpoint_of(self._directory, shard), waits=False, is_large=True)
                 self._watch(opening.fileno(), lambda: self._open(shard, opening))
             self._unsent.setdefault(shard, []).append(message)

@@ -34,6 +34,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         begin_restoring(settings)
         fds = open_regions(settings)
         owner = own(settings, fds, log)
+        owner.enable_huge_pages()
         if settings.create and settings.replica_of:
             # Before the relay says so: what is read from disk is a state of the primary, and must stay one.
             owner.configure(replica=True)

@@ -55,8 +55,8 @@ class _Attempt:
     answers_missing: int = 0
     may_evict: bool = True
     may_borrow: bool = True
-    laggard: tuple[int, str] | None = None
-    """The shard and the tailer that it waits for, instead of memory."""
+    obstacle: tuple[int | None, str | None] | None = None
+    """As in `Suspended`."""
 
 
 @dataclass(slots=True)
@@ -88,10 +88,10 @@ def _sender(message: Message) -> Any:
     return tuple(message[:-2])
 
 
-def _cause(shard: int, laggard: str) -> str:
-    if laggard == _engine.CLAIMED:
+def _cause(shard: int | None, tailer: str | None) -> str:
+    if tailer is None:
         return "another command keeps the shards of this one"
-    cause = "the relay to the replicas" if laggard == "relay" else "the disk"
+    cause = "the relay to the replicas" if tailer == "relay" else "the disk"
     return f"{cause} does not keep up with the writes to shard {shard}"
 
 
@@ -176,8 +176,8 @@ class RoomWaits:
                 now + wait_s / 2,
                 now + wait_s,
             )
-        attempt = wait.attempt = _Attempt(laggard=job.laggard)
-        if attempt.laggard:
+        attempt = wait.attempt = _Attempt(obstacle=job.obstacle)
+        if attempt.obstacle:
             attempt.blocked_until = inf
             if not self.is_paced:
                 self.is_paced, self._polled_at = True, now
@@ -260,7 +260,7 @@ class RoomWaits:
             )
         now, has_evicted = time.monotonic(), False
         if self.is_paced and now >= self._polled_at + PACING_POLL_MS / 1000:
-            self._poll_tailers(now)
+            self._poll_obstacles(now)
         for sender, wait in list(self.waits.items()):
             attempt = wait.attempt
             if now < attempt.blocked_until or self.waits.get(sender) is not wait:
@@ -279,24 +279,24 @@ class RoomWaits:
             else:
                 self._begin_attempt(wait)
 
-    def _poll_tailers(self, now: float) -> None:
-        """Resume the paced writes in order. Once one waits again, the others for that tailer wait too."""
-        if any((one := wait.attempt.laggard) and one[1] != _engine.CLAIMED for wait in self.waits.values()):
+    def _poll_obstacles(self, now: float) -> None:
+        """Resume the paced writes in order. Once one waits again, the others with its obstacle wait too."""
+        if any((one := wait.attempt.obstacle) and one[1] for wait in self.waits.values()):
             self.paced_s += now - self._polled_at
-        self._polled_at, lagging = now, set()
+        self._polled_at, met = now, set()
         for sender, wait in list(self.waits.items()):
-            laggard = wait.attempt.laggard
-            if laggard is None or self.waits.get(sender) is not wait:
+            obstacle = wait.attempt.obstacle
+            if obstacle is None or self.waits.get(sender) is not wait:
                 continue
-            if laggard not in lagging:
+            if obstacle not in met:
                 if self._handlers.resume(wait.message, wait.job, True, True):
                     self._release(sender)
                     continue
                 self._begin_attempt(wait)
-                lagging.add(laggard := wait.attempt.laggard)
-            if laggard and now >= wait.until - PACING_REPLY_S:
-                self._refuse(sender, _cause(*laggard))
-        self.is_paced = any(wait.attempt.laggard for wait in self.waits.values())
+                met.add(obstacle := wait.attempt.obstacle)
+            if obstacle and now >= wait.until - PACING_REPLY_S:
+                self._refuse(sender, _cause(*obstacle))
+        self.is_paced = any(wait.attempt.obstacle for wait in self.waits.values())
 
     def end_all(self, reason: str) -> None:
         """Let each write evict for itself. One that has to wait is refused, with all that follows it."""

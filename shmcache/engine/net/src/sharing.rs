@@ -10,9 +10,10 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the threads have for Python. The descriptor is readable while there are events.
+/// What the threads have for Python. The descriptor is readable while events are due.
 pub struct EventQueue<Event> {
-    events: Mutex<Vec<Event>>,
+    /// With whether the alarm has rung for them.
+    events: Mutex<(Vec<Event>, bool)>,
     alarm: Alarm,
 }
 
@@ -25,17 +26,22 @@ impl<Event> EventQueue<Event> {
     }
 
     pub fn push(&self, event: Event) {
-        let mut events = lock(&self.events);
-        if events.is_empty() {
+        self.push_batched(event, 1);
+    }
+
+    /// The event may wait until there are `batch` of them, or until the next `push`.
+    pub fn push_batched(&self, event: Event, batch: usize) {
+        let (events, has_rung) = &mut *lock(&self.events);
+        events.push(event);
+        if events.len() >= batch && !std::mem::replace(has_rung, true) {
             self.alarm.ring();
         }
-        events.push(event);
     }
 
     pub fn take(&self) -> Vec<Event> {
         let mut events = lock(&self.events);
         self.alarm.silence();
-        std::mem::take(&mut events)
+        std::mem::take(&mut *events).0
     }
 }
 

@@ -83,6 +83,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("ACKS_LAYOUT", layout)?;
     let layout = [
         ("STATE", disk::STATE),
+        ("WAITING", disk::WAITING),
         ("ROWS_AT", disk::ROWS_AT),
         ("ROW_BYTES", disk::ROW_BYTES),
     ];

@@ -1,16 +1,22 @@
 //! `HubCore`: the native part of the hub process.
 
 use crate::convert::{borrow_fd, zmq_socket};
+use crate::log::PyLogTailer;
+use net::hub::key_events::{is_rename, KeyEvents};
 use net::hub::{Hub, Limits, Work};
 use protocol::hub_wire::{Origin, CHANNEL, SHARD};
 use pyo3::prelude::*;
-use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyTuple};
+use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList, PyTuple};
 use pyo3::IntoPyObjectExt;
 use shm::clock::now_ms;
 use shm::glob;
+use shm::log::record::Effect;
 use shm::slots::SlotSet;
 use std::os::fd::RawFd;
 use std::time::Duration;
+
+/// Of one log in one call of `read_key_events`, roughly, so that other messages do not wait for a flood of writes.
+const KEY_EVENTS_MAX: usize = 2048;
 
 #[pyclass(name = "HubCore", module = "shmcache._engine")]
 pub struct PyHubCore(Hub);
@@ -163,6 +169,26 @@ impl PyHubCore {
             Ok(receivers) => receivers.into_bound_py_any(py),
             Err(fail) => (fail.code, fail.message).into_bound_py_any(py),
         }
+    }
+
+    fn read_key_events(&mut self, tailer: &mut PyLogTailer, letters: &str, mut stamp: u64, out: &Bound<PyList>) -> PyResult<u64> {
+        let (mut events, mut found) = (KeyEvents::new(letters), Vec::new());
+        let read = tailer.read_to_head(|record| {
+            let (record, mut messages) = (record.replaced_write().unwrap_or(record), Vec::new());
+            stamp = stamp.max(record.stamp);
+            events.each_message(&record, |channel, payload| {
+                if self.0.channels.is_watched(channel) {
+                    messages.push((channel.to_vec(), payload.to_vec()));
+                }
+            });
+            let rename = is_rename(&record).then(|| (record.key.to_vec(), record.effect == Effect::Delete));
+            if rename.is_some() || !messages.is_empty() {
+                found.push((stamp, rename, messages));
+            }
+            found.len() < KEY_EVENTS_MAX
+        });
+        found.into_iter().try_for_each(|row| out.append(row))?;
+        read.map(|()| stamp)
     }
 
     fn announce(&mut self, channel: &[u8], payload: &[u8]) -> bool {

@@ -114,6 +114,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("KEY_READ", acl::READ)?;
     module.add("KEY_WRITE", acl::WRITE)?;
     module.add("ANY_OTHER_DATABASE", databases::ANY_OTHER)?;
+    module.add("DATABASES_SECTION", worker::commands::server::DATABASES_SECTION)?;
     module.add("EXACT_KEYSPACE", worker::commands::server::EXACT_KEYSPACE)?;
     module.add_function(wrap_pyfunction!(key_positions, module)?)?;
     module.add_function(wrap_pyfunction!(pattern_positions, module)?)?;

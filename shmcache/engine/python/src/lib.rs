@@ -35,8 +35,7 @@ use convert::bytes_of;
 use errors::EngineError;
 use protocol::decode::{MAX_BATCH_COMMANDS, MAX_TRANSACTION_COMMANDS};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyTuple};
-use shm::events::EVENTS;
+use pyo3::types::{PyBytes, PyTuple};
 use shm::failpoint::{arm, FAIL_POINTS};
 use shm::layout::policy::Policy;
 use shm::log::frame::MAX_FRAME_BYTES;
@@ -134,11 +133,6 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("FLAG_READ_ONLY", FLAG_READ_ONLY)?;
     module.add("POLICIES", PyTuple::new(py, Policy::ALL.map(|(name, _)| name))?)?;
     module.add("FAIL_POINTS", PyTuple::new(py, FAIL_POINTS.iter().map(|(name, _)| *name))?)?;
-    let events = PyDict::new(py);
-    for (letter, name) in EVENTS.iter().filter(|(letter, _)| *letter != ' ') {
-        events.set_item(name, letter)?;
-    }
-    module.add("EVENTS", events)?;
     let prefixes = (0..databases::COUNT).map(|database| PyBytes::new(py, &databases::prefix(database)));
     module.add("DATABASE_PREFIXES", PyTuple::new(py, prefixes)?)?;
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
@@ -172,6 +166,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     lines::register(module)?;
     #[cfg(target_os = "linux")]
     module.add_class::<hub::PyHubCore>()?;
+    module.add_class::<reading::changes::PyWatchedKeys>()?;
+    module.add_class::<reading::summary::PySummaries>()?;
     reading::near::register(module)?;
     owning::owner::register(module)?;
     #[cfg(target_os = "linux")]

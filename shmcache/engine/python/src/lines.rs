@@ -28,7 +28,7 @@ use worker::commands::latencies::Latencies;
 use worker::owner::lease_table::SHARED_LINE;
 use worker::owner::ticks::Ticks;
 use worker::owner::Owner;
-use worker::serving::held::{Body, Id, Verdict};
+use worker::serving::held::Body;
 use worker::serving::submitted::{Request, Submitted};
 use worker::serving::{Lines, Mode, Refusal, Route};
 
@@ -412,13 +412,8 @@ impl PyLines {
         owner.parts().map(|(owner, _)| self.lines.hold(route, &header, body, self::ack(ack), needs_disk, owner))
     }
 
-    fn take_questions(&mut self) -> Vec<(Id, PyAck, Vec<u16>)> {
-        let questions = self.lines.held.questions.drain(..);
-        questions.map(|(id, ack, shards)| (id, (ack.level, ack.timeout_ms), shards)).collect()
-    }
-
-    fn settle(&mut self, question: Id, acknowledged: u32, needed: u32, is_durable: bool) {
-        self.lines.held.settle(question, Verdict { acknowledged, needed, is_durable });
+    fn set_disk_path(&mut self, path: OsString) {
+        self.lines.other_logs.disk_path = path.into();
     }
 
     fn limit_held(&mut self, timeouts_ms: [u32; 3], limits: [usize; 2]) {
@@ -512,7 +507,7 @@ impl PyLines {
                 *until = (*until).min(began + due_in);
             }
             let needs_doorbell = !was_holding && self.lines.held.count() > 0 && self.doorbell.is_none();
-            let has_tasks = self.lines.has_questions() || !self.lines.outbox.is_empty() || !turn.passed.is_empty();
+            let has_tasks = !self.lines.outbox.is_empty() || !turn.passed.is_empty();
             let is_needed = needs_doorbell || has_tasks || began >= *until;
             let mut is_over = is_needed || !(turn.is_idle || turn.is_rung || has_woken || self.stays_until.is_some());
             let mut wait = Duration::ZERO;

@@ -10,9 +10,8 @@ use shm::events::EVENTS;
 use shm::layout::SLOT_COUNT;
 use shm::log::mark::Needs;
 use shm::log::pacing::WatchedLog;
-use shm::log::record::{records, Effect};
+use shm::log::record::{records, Effect, Record};
 use shm::log::{mark, moved, shipped, split, steps, LogTailer};
-use shm::parts::PREFIX;
 use std::io::Write;
 
 #[pyclass(name = "LogFrame", module = "shmcache._engine", frozen, get_all)]
@@ -33,7 +32,33 @@ pub struct PyLogTailer {
     buffer: Vec<u8>,
 }
 
+/// A slice of this size stays in the processor's cache.
+const SLICE_BYTES: usize = 32 << 10;
+
 impl PyLogTailer {
+    /// Visit the records that the log has now. If `visit` returns false, the reading ends with its slice.
+    pub fn read_to_head(&mut self, mut visit: impl FnMut(Record) -> bool) -> PyResult<()> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let tailer = self.get()?;
+        let (head, mut goes_on) = (tailer.position + tailer.lag_bytes(), true);
+        while goes_on {
+            buffer.clear();
+            tailer.poll(SLICE_BYTES, &mut buffer).map_err(errors::tail)?;
+            goes_on = tailer.position < head && !buffer.is_empty();
+            let mut at = 0;
+            while at < buffer.len() {
+                // The tailer has verified the checksum.
+                let (record, bytes) = Record::parse(&buffer[at..], false).map_err(|what| damaged((at, what)))?;
+                goes_on &= visit(record);
+                at += bytes;
+            }
+        }
+        buffer.clear();
+        buffer.shrink_to(2 * SLICE_BYTES);
+        self.buffer = buffer;
+        Ok(())
+    }
+
     pub fn get(&mut self) -> PyResult<&mut LogTailer> {
         self.tailer
             .as_mut()
@@ -139,16 +164,14 @@ impl PyLogTailer {
 }
 
 #[pyfunction]
-#[pyo3(signature = (records, notices = false))]
-fn decode_records<'py>(py: Python<'py>, records: &[u8], notices: bool) -> PyResult<Bound<'py, PyList>> {
+fn decode_records<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, PyList>> {
     let row = py.import("shmcache._engine")?.getattr("LogRecord")?;
     let list = PyList::empty(py);
     for item in self::records(records) {
         let (record, _) = item.map_err(damaged)?;
-        let record = match record.replaced_write() {
-            Some(_) if !notices => continue,
-            write => write.unwrap_or(record),
-        };
+        if record.replaced_write().is_some() {
+            continue;
+        }
         let (at, value) = match record.effect {
             Effect::Set | Effect::Flush => (None, Some(record.value)),
             Effect::Patch => record.patch().unzip(),
@@ -175,29 +198,6 @@ fn decode_records<'py>(py: Python<'py>, records: &[u8], notices: bool) -> PyResu
             Some(at) => row.call(fields, Some(&[("at", at)].into_py_dict(py)?))?,
         };
         list.append(row)?;
-    }
-    Ok(list)
-}
-
-/// What `decode_changes` says of a record.
-const OTHER: u8 = 0;
-const WRITTEN: u8 = 1;
-const FLUSHED: u8 = 2;
-
-#[pyfunction]
-fn decode_changes<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, PyList>> {
-    let list = PyList::empty(py);
-    for item in self::records(records) {
-        let (record, _) = item.map_err(damaged)?;
-        if record.key.starts_with(&PREFIX) || record.is_move() {
-            continue;
-        }
-        let what = match record.effect {
-            Effect::Set | Effect::SetRef | Effect::Changed | Effect::Patch => WRITTEN,
-            Effect::Flush => FLUSHED,
-            _ => OTHER,
-        };
-        list.append((what, PyBytes::new(py, record.key), record.stamp))?;
     }
     Ok(list)
 }
@@ -403,14 +403,11 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     defaults.set_item("defaults", (module.py().None(),))?;
     let row = namedtuple.call(("LogRecord", record.to_vec()), Some(&defaults))?;
     row.setattr("__module__", "shmcache._engine")?;
-    module.add("CHANGE_OTHER", OTHER)?;
-    module.add("CHANGE_FLUSHED", FLUSHED)?;
     module.add("LogRecord", row)?;
     module.add_class::<PyLogFrame>()?;
     module.add_class::<PyLogTailer>()?;
     module.add_class::<PyWatchedLog>()?;
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
-    module.add_function(wrap_pyfunction!(decode_changes, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;
     module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;
     module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;

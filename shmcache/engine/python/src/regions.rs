@@ -9,7 +9,7 @@ use shm::layout::check::check_header;
 use shm::layout::hints::{all_places, CLIENT_HITS, CLIENT_MISSES, MARKS_AT};
 use shm::layout::policy::Policy;
 use shm::layout::{header, hints, IndexState, STATE_RETIRED, STATE_SERVING, STATE_SHARDED};
-use shm::memory::{object_bytes, OwnerMap, ReaderMap};
+use shm::memory::{object_bytes, OwnerMap, ReaderMap, SharedMap};
 use shm::pins::table::Pinned;
 use std::os::unix::fs::FileExt;
 use worker::owner::budget::limit;
@@ -85,6 +85,17 @@ fn local_lookups(hints_fd: i32) -> PyResult<(u64, u64)> {
     let map = map_places(hints_fd)?;
     let sum = |field| all_places().map(|place| map.load(place + field)).fold(0, u64::wrapping_add);
     Ok((sum(CLIENT_HITS), sum(CLIENT_MISSES)))
+}
+
+#[pyfunction]
+fn local_clients(hints_fd: i32) -> PyResult<u64> {
+    let (fd, bytes) = (borrow_fd(hints_fd)?, map_places(hints_fd)?.bytes());
+    Ok(shm::hints::living_clients(Some(fd), &SharedMap::fixed(fd, bytes)?))
+}
+
+#[pyfunction]
+fn can_collapse() -> bool {
+    shm::system::can_collapse()
 }
 
 #[pyfunction]
@@ -170,6 +181,8 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(retire_region, module)?)?;
     module.add_function(wrap_pyfunction!(release_entries, module)?)?;
     module.add_function(wrap_pyfunction!(local_lookups, module)?)?;
+    module.add_function(wrap_pyfunction!(local_clients, module)?)?;
+    module.add_function(wrap_pyfunction!(can_collapse, module)?)?;
     module.add_function(wrap_pyfunction!(release_blocker, module)?)?;
     module.add_function(wrap_pyfunction!(default_capacity_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(taken_bytes_max, module)?)?;

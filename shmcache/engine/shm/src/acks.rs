@@ -36,6 +36,8 @@ const SHARDS: u64 = 1024;
 pub const FSYNCS_AT: u64 = SHARDS / 2;
 /// A worker's number as a waiter is its shard. The threads of the Redis port follow.
 pub const FIRST_PORT_WAITER: u64 = SHARDS;
+/// With this waiter, an acknowledgement of any shard rings all waiting workers. Relays of earlier releases ignore that.
+pub const ALL_WORKERS: u64 = SHARDS - 1;
 pub const WAITERS: u64 = 2 * SHARDS;
 
 const _: () = assert!(WAITING + WAITERS / 64 <= 64, "the region has 64 words");
@@ -165,9 +167,17 @@ impl Acks {
             let (at, bit) = bit_of(shard);
             self.region.take_bits(at, bit) != 0
         };
-        let threads = (FIRST_PORT_WAITER..WAITERS)
-            .step_by(64)
+        let (at, bit) = bit_of(ALL_WORKERS);
+        let first = if self.region.word(at) & bit == 0 {
+            FIRST_PORT_WAITER
+        } else {
+            0
+        };
+        // Descending: a worker sets its own bit before that of ALL_WORKERS.
+        let others = (first / 64..WAITERS / 64)
+            .rev()
+            .map(|word| word * 64)
             .flat_map(|first| ones(self.region.take_bits(bit_of(first).0, u64::MAX)).map(move |bit| first + bit));
-        shards.iter().copied().filter(is_waiting).chain(threads).collect()
+        shards.iter().copied().filter(is_waiting).chain(others).collect()
     }
 }

@@ -61,7 +61,7 @@ pub const EVENTS: &[(char, &str)] = &[
     ('t', "xgroup-destroy"),
     ('t', "xgroup-createconsumer"),
     ('t', "xgroup-delconsumer"),
-    // Each of these stands for two notifications (`hub/keyevents.py`).
+    // Each of these stands for two notifications (`net/src/hub/key_events.rs`).
     ('g', "move"),
     ('h', "hsetex"),
     ('h', "hexpired"),

@@ -7,6 +7,7 @@ import resource
 import time
 from typing import Any, Final
 
+from ...._engine import DATABASES_SECTION
 from ....errors import ShmcacheError
 from ....option_values import format_size
 from ....protocol import databases
@@ -45,7 +46,7 @@ async def info(client: Connection, args: list[bytes]) -> Any:
     chosen = [name for name in known if asked & _ALL or name in asked or (by_default and name not in _NOT_BY_DEFAULT)]
     gateway = client.gateway
     gateway.count()
-    shards = await asking.call_workers(gateway, "stats") if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
+    shards = await gateway.shard_stats.read() if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
     text = []
     for name in chosen:
         build = globals()[f"_{name}"]
@@ -353,7 +354,7 @@ async def _keyspace(client: Connection, shards: list[Any]) -> dict[str, Any]:
     rows = {"db0": (keys, expires)}
     if client.gateway.has_databases():
         # Older workers report only their totals, which count as database 0.
-        found = parse_info(await client.gateway.ask("INFO", "keyspace"))
+        found = parse_info(await client.gateway.ask("INFO", DATABASES_SECTION))
         names = [name for number in range(1, databases.COUNT) if (name := f"db{number}") in found]
         others = {name: (found[name]["keys"], found[name]["expires"]) for name in names}
         keys = found["keys"] - sum(row[0] for row in others.values())

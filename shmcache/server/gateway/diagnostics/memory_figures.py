@@ -23,7 +23,7 @@ class MemoryFigures:
     """Of all shards together."""
 
     def __init__(self, shards: list[dict[str, Any]], clients: Iterable[State]) -> None:
-        """`shards`: what each worker answers to `stats`."""
+        """`shards`: from `ShardStats.read`."""
 
         def total(name: str) -> int:
             return sum(shard.get(name, 0) for shard in shards)

@@ -2,6 +2,7 @@
 //!
 //! Channels are numbered also while they have no subscriber, so that a later one can tell what it has missed.
 
+use super::key_events::KEYSPACE_PREFIX;
 use super::peers::Peers;
 use super::replay::Replay;
 use super::table::{Table, Topic, TOPIC_BYTES_MAX};
@@ -83,6 +84,12 @@ fn frame_record(topic: &[u8], message: &Message) -> Vec<u8> {
     message.write(&mut record);
     hub_wire::end_record(&mut record, 0);
     record
+}
+
+fn is_keyspace(topic: &[u8]) -> bool {
+    topic
+        .strip_prefix(&[CHANNEL])
+        .is_some_and(|name| name.starts_with(KEYSPACE_PREFIX))
 }
 
 impl Channels {
@@ -181,6 +188,28 @@ impl Channels {
             });
         }
         true
+    }
+
+    /// Whether a message of the hub needs `announce`. If not, this call has numbered it.
+    ///
+    /// There is a keyspace channel for every key, so only those are numbered that have had a subscriber.
+    #[inline]
+    pub fn is_watched(&mut self, channel: &[u8]) -> bool {
+        let replays = self.limits.replay_messages > 0 || self.limits.replay_seconds > 0;
+        self.topic.clear();
+        self.topic.push(CHANNEL);
+        self.topic.extend_from_slice(channel);
+        self.topic.push(0);
+        let table = &self.table;
+        let has_subscriber = !table.topics.is_empty() && table.topics.contains_key(&self.topic);
+        if replays || has_subscriber || !table.prefixes.is_empty() || table.patterns.has_match(channel) {
+            return true;
+        }
+        let Some(tracked) = self.tracked.get_mut(&self.topic) else {
+            return !channel.starts_with(KEYSPACE_PREFIX);
+        };
+        (tracked.seq, tracked.messages) = (tracked.seq.wrapping_add(1), tracked.messages + 1);
+        false
     }
 
     /// Delivers a message from another hub. False if it has been here before or has come too far.
@@ -321,7 +350,8 @@ impl Channels {
                     break;
                 };
                 if !self.table.topics.contains_key(&oldest) {
-                    self.floor = self.floor.max(channel.seq);
+                    // The next messages of a keyspace channel get no number, so a returning subscriber has to see a gap.
+                    self.floor = self.floor.max(channel.seq.saturating_add(is_keyspace(&oldest).into()));
                     self.counts.forgotten_channels += 1;
                     break;
                 }
@@ -409,6 +439,9 @@ impl Channels {
         self.end_frame();
         let (topic, is_link) = from.map_or_else(|| hub_wire::split_link(topic), |_| (topic, false));
         let is_probe = topic.first() == Some(&PROBE);
+        if is_keyspace(topic) && topic.len() <= TOPIC_BYTES_MAX {
+            self.track(topic);
+        }
         let holders = if is_probe {
             from.map(|_| self.probes.entry(topic.to_vec()).or_insert_with(Vec::new))
         } else if let Some(entry) = self.table.add(topic, &self.limits) {

@@ -5,6 +5,7 @@
 
 pub mod channels;
 pub mod feed;
+pub mod key_events;
 mod patterns;
 mod peers;
 mod poll;

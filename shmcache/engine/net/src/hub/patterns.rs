@@ -63,6 +63,25 @@ impl Patterns {
         self.by_prefix.values().flat_map(HashMap::keys)
     }
 
+    #[inline]
+    fn search<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = (&'a Topic, &'a u64)> {
+        let lengths = self.lengths.range(..=channel.len());
+        let candidates = lengths
+            .filter_map(|(&bytes, _)| self.by_prefix.get(&channel[..bytes]))
+            .flatten();
+        candidates.filter(|(topic, _)| glob::matches(name_of(topic), channel))
+    }
+
+    /// It does not fill the cache, because most keyspace channels occur only once.
+    #[inline]
+    pub fn has_match(&self, channel: &[u8]) -> bool {
+        self.count > 0
+            && self
+                .cache
+                .get(channel)
+                .map_or_else(|| self.search(channel).next().is_some(), |found| !found.is_empty())
+    }
+
     /// The topics of the patterns that match a channel's name.
     pub fn matching(&mut self, channel: &[u8], cached_channels_max: usize) -> Arc<[Topic]> {
         if let Some(found) = self.cache.get(channel) {
@@ -71,13 +90,7 @@ impl Patterns {
         if self.cache.len().max(self.cached / CACHED_PER_CHANNEL_MAX) >= cached_channels_max {
             self.clear_cache();
         }
-        let lengths = self.lengths.range(..=channel.len());
-        let candidates = lengths
-            .filter_map(|(&bytes, _)| self.by_prefix.get(&channel[..bytes]))
-            .flatten();
-        let mut found: Vec<_> = candidates
-            .filter(|(topic, _)| glob::matches(name_of(topic), channel))
-            .collect();
+        let mut found: Vec<_> = self.search(channel).collect();
         found.sort_unstable_by_key(|&(_, &serial)| serial);
         let found: Arc<[_]> = found.into_iter().map(|(topic, _)| topic.clone()).collect();
         if channel.len() <= NAME_BYTES_MAX {

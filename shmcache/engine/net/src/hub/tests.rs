@@ -190,3 +190,17 @@ fn late_replies_to_expired_tickets_are_ignored() {
     feed.publish(false, b"a", b"x", 3);
     assert_eq!(rig.events(&mut feed), ["3: 0"]);
 }
+
+#[test]
+fn unwatched_key_events_are_numbered_for_a_subscriber_that_returns() {
+    let (mut channels, name) = (Hub::new(1, LIMITS).unwrap().channels, b"__keyspace@0__:key");
+    let topic = protocol::hub_wire::topic_of(CHANNEL, name);
+    assert!(!channels.is_watched(name) && channels.tracked.is_empty());
+    channels.subscribe(None, &topic);
+    assert!(channels.is_watched(name));
+    channels.unsubscribe(None, &topic);
+    assert!(!channels.is_watched(name));
+    assert_eq!(channels.tracked[&topic].seq, 1);
+    channels.subscribe(None, &protocol::hub_wire::topic_of(PATTERN, b"__keyspace@*:k*"));
+    assert!(channels.is_watched(name) && !channels.is_watched(b"__keyspace@0__:other"));
+}

@@ -165,6 +165,8 @@ pub struct Shared {
     id_base: u64,
     next_id: AtomicU64,
     clients: AtomicUsize,
+    /// The last interval in which some thread has reported `Event::Late`.
+    late_in: AtomicU64,
     /// None if their region could not be made.
     pub permits: Option<Permits>,
 }
@@ -182,6 +184,7 @@ impl Shared {
             id_base: gateway << ID_BITS,
             next_id: AtomicU64::new((gateway << ID_BITS) + 1),
             clients: AtomicUsize::new(0),
+            late_in: AtomicU64::new(0),
             permits,
             events: EventQueue::new()?,
             mailboxes: mailboxes.collect::<std::io::Result<_>>()?,

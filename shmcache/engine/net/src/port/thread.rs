@@ -22,6 +22,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Under overload every frame is slow, and must not wake Python.
+const SLOW_EVENTS_BATCH: usize = 256;
+
 /// Read from a socket at a time.
 const READ_BYTES: usize = 64 << 10;
 /// A frame waits up to this many turns while each brings more commands for it.
@@ -403,7 +406,10 @@ impl Io {
             .active()
             .any(|shard| shard.sent.first().is_some_and(|frame| cx.now - frame.since >= TICK))
         {
-            cx.shared.tell(Event::Late);
+            let interval = shm::clock::monotonic_us() / TICK.as_micros() as u64;
+            if cx.shared.late_in.swap(interval, std::sync::atomic::Ordering::Relaxed) != interval {
+                cx.shared.tell(Event::Late);
+            }
         }
         let has_parked = cx.shards.active().any(|shard| !shard.parked.is_empty());
         if (has_parked || !cx.waits.is_empty() || cx.changes.is_open()) && !cx.is_current() {
@@ -484,7 +490,10 @@ impl Io {
                 let senders = senders.map(|items| (items.iter().map(|item| item.commands).sum(), items[0].connection));
                 let peer = |id| self.arrivals.get(&id).and_then(|arrival| arrival.peer);
                 let senders = senders.map(|(commands, id)| (commands, id, peer(id)));
-                cx.shared.tell(Event::Slow(took, cx.now, frame.number, senders.collect()));
+                // Only SLOWLOG needs it, whose request is a later event.
+                cx.shared
+                    .events
+                    .push_batched(Event::Slow(took, cx.now, frame.number, senders.collect()), SLOW_EVENTS_BATCH);
             }
         }
         for items in frame.items.chunk_by(|one, other| one.connection == other.connection) {

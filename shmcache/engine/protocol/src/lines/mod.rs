@@ -344,7 +344,12 @@ impl Line {
 
     /// As `wait`, for at most so many ms, whatever the bell's descriptor does.
     pub fn listen_for(&mut self, ms: i32) -> Result<Option<Range<usize>>, Gone> {
-        let spin = self.begin();
+        self.listen_awake(std::time::Duration::ZERO, ms)
+    }
+
+    /// The same, after a spin as in `Patience::begin_for`.
+    pub fn listen_awake(&mut self, awake: std::time::Duration, ms: i32) -> Result<Option<Range<usize>>, Gone> {
+        let spin = self.patience.begin_for(awake);
         self.wait_by(spin, |bell| if bell.rest(ms) { bell.hear() } else { Heard::Nothing })
     }
 

@@ -100,6 +100,16 @@ impl Patience {
         }
     }
 
+    /// As `begin`, but the spin lasts for `awake`, unless a yield shows that another process wants the core.
+    #[inline]
+    pub fn begin_for(&mut self, awake: Duration) -> Spin {
+        let mut spin = self.begin();
+        if !awake.is_zero() && self.full > 0 && spin.yields_after == YIELD_AFTER {
+            spin.time = spin.time.max(nanoseconds(awake));
+        }
+        spin
+    }
+
     /// `came`: the answer is there.
     #[inline]
     pub fn end(&mut self, spin: &Spin, came: bool) {
@@ -173,6 +183,9 @@ impl Spin {
         self.lasted = nanoseconds(after - began);
         self.longest_yield = self.longest_yield.max(nanoseconds(after - before));
         self.looks += LOOKS;
+        if self.longest_yield >= YIELD_SWITCHED {
+            self.time = self.time.min(SPIN);
+        }
     }
 }
 
@@ -203,6 +216,19 @@ mod tests {
             patience.time >= SPIN_MIN && patience.time < SPIN,
             "as long as it pays, no longer"
         );
+    }
+
+    #[test]
+    fn only_a_process_with_a_core_of_its_own_stays_awake() {
+        let (mut patience, awake) = (Patience::of(SPIN), Duration::from_millis(2));
+        let mut spin = patience.begin_for(awake);
+        assert_eq!(spin.time, 2_000_000);
+        spin.longest_yield = YIELD_SWITCHED;
+        while spin.lasts() && spin.time > SPIN {}
+        spin.give_way(Instant::now());
+        patience.end(&spin, true);
+        assert!(spin.time == SPIN && patience.begin_for(awake).time <= SPIN);
+        assert_eq!(Patience::of(0).begin_for(awake).time, 0);
     }
 
     #[test]

@@ -8,10 +8,10 @@ use shm::memory::SharedMap;
 use std::path::PathBuf;
 
 #[pyfunction]
-fn join_board(owner: &mut PyOwner, fd: i32, bells: Vec<PathBuf>) -> PyResult<()> {
+fn join_board(owner: &mut PyOwner, fd: i32, bells: Vec<PathBuf>, stays_awake: bool) -> PyResult<()> {
     let (owner, workers) = (owner.parts()?.0, bells.len() as u16);
     let words = SharedMap::new(borrow_fd(fd)?, ROW_BYTES * u64::from(workers))?;
-    owner.join_board(Board::join(words, owner.own_shard(), workers), bells);
+    owner.join_board(Board::join(words, owner.own_shard(), workers), bells, stays_awake);
     Ok(())
 }
 
@@ -34,7 +34,6 @@ fn cross_counts(owner: &mut PyOwner) -> PyResult<[(&'static str, u64); 5]> {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("CLAIM_ROW_BYTES", ROW_BYTES)?;
-    module.add("CLAIMED", worker::commands::suspended::CLAIMED)?;
     module.add_function(wrap_pyfunction!(join_board, module)?)?;
     module.add_function(wrap_pyfunction!(leave_board, module)?)?;
     module.add_function(wrap_pyfunction!(cross_counts, module)?)

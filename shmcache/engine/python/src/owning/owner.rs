@@ -550,7 +550,8 @@ impl PyOwner {
         Ok(if owner.is_rebuilding() { None } else { owner.collection_size(id, samples) })
     }
 
-    fn stats<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+    #[pyo3(signature = (counts_clients = true))]
+    fn stats<'py>(&mut self, py: Python<'py>, counts_clients: bool) -> PyResult<Bound<'py, PyDict>> {
         let owner = self.counted()?;
         owner.publish_figures();
         let stats = owner.stats();
@@ -586,7 +587,7 @@ impl PyOwner {
             ("local_hits", stats.clients.hits),
             ("local_misses", stats.clients.misses),
             ("local_retries", stats.clients.retries),
-            ("clients", stats.clients.living),
+            ("cross_commands", counters.cross_commands),
             ("expired", counters.expired),
             ("evicted", counters.evicted),
             ("refaults", counters.refaults),
@@ -618,6 +619,9 @@ impl PyOwner {
             dict.set_item(name, value)?;
         }
         let (slow_us, slow_entries) = owner.slow();
+        if counts_clients {
+            dict.set_item("clients", owner.living_clients())?;
+        }
         dict.set_item("slow_us", slow_us)?;
         dict.set_item("spike_ms", owner.spike_ms())?;
         dict.set_item("slow_entries", slow_entries)?;
@@ -645,6 +649,10 @@ impl PyOwner {
         dict.set_item("viewers", owner.viewers())?;
         dict.set_item("tailers", tailers)?;
         Ok(dict)
+    }
+
+    fn enable_huge_pages(&mut self) -> PyResult<()> {
+        self.get().map(Owner::enable_huge_pages)
     }
 
     fn waited(&mut self, ns: u64) -> PyResult<()> {

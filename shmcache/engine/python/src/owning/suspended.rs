@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use worker::commands::suspended::Obstacle;
 use worker::owner::budget::clearance::Progress;
 use worker::serving::senders::{self, Sender};
 use worker::serving::submitted::Waiting;
@@ -45,8 +46,11 @@ impl PySuspended {
     }
 
     #[getter]
-    fn laggard(&self) -> Option<(u16, String)> {
-        self.0.job.lack().laggard.clone()
+    fn obstacle(&self) -> Option<(Option<u16>, Option<&str>)> {
+        Some(match self.0.job.lack().obstacle.as_ref()? {
+            Obstacle::Tailer { shard, name } => (Some(*shard), Some(name)),
+            Obstacle::Claim { stalled_by } => (*stalled_by, None),
+        })
     }
 
     fn evict(&mut self, owner: &mut PyOwner, budget_us: u64) -> PyResult<Option<bool>> {

@@ -1,5 +1,6 @@
 //! Classes that read shared memory without a lock.
 
+pub mod changes;
 pub mod collections;
 pub mod curve;
 pub mod fetcher;
@@ -7,5 +8,6 @@ pub mod near;
 pub mod reader;
 pub mod samples;
 pub mod stream;
+pub mod summary;
 pub mod survey;
 pub mod views;

@@ -19,6 +19,7 @@
 use crate::memory::SharedMap;
 use crate::sync::Ordering::{Relaxed, SeqCst};
 use crate::sync::{fence, Word};
+use std::cmp::Ordering::{Equal, Greater};
 
 const STATE: usize = 0;
 const SEEN: usize = 1;
@@ -116,6 +117,8 @@ impl Row {
 pub struct Board<W = SharedMap> {
     words: W,
     own: Row,
+    /// The row of this worker's stalled waiter, while a younger command of it overtakes.
+    displaced: Option<Row>,
     /// By worker: `seen` of a hold that counts for nothing, because its worker was dead or stopped.
     void: Vec<u64>,
     checked_at: u64,
@@ -135,6 +138,7 @@ impl<W: Words> Board<W> {
         let mut board = Board {
             words,
             own,
+            displaced: None,
             void: vec![0; workers as usize],
             checked_at: 0,
             has_held_long: false,
@@ -197,11 +201,30 @@ impl<W: Words> Board<W> {
         rows.filter(|row| row.seen != self.void[row.worker as usize])
     }
 
+    /// A worker that has held one of these shards for long.
+    pub fn stalled_by(&self, shards: ShardSet, now: u64) -> Option<u16> {
+        let stalls = |row: &Row| row.kind == HOLDING && now >= row.seen + LONG_HOLD_US && row.shards.meets(shards);
+        self.others().find(stalls).map(|row| row.worker)
+    }
+
+    fn may_overtake(&self, waiter: &Row, now: u64) -> bool {
+        !self.has_held_long && self.stalled_by(waiter.shards, now).is_some()
+    }
+
     fn is_free(&self, wanted: &Row, now: u64) -> bool {
-        let is_long = |row: &Row| row.kind == HOLDING && now >= row.seen + LONG_HOLD_US;
-        let is_stalled = |waiter: &Row| self.others().filter(is_long).any(|row| row.shards.meets(waiter.shards));
         let mut blockers = self.others().filter(|row| row.blocks(wanted, now));
-        blockers.all(|row| row.kind == WAITING && !self.has_held_long && is_stalled(&row))
+        blockers.all(|row| row.kind == WAITING && self.may_overtake(&row, now))
+    }
+
+    pub fn has_waiter(&self, now: u64) -> bool {
+        self.others().any(|row| row.is_waiting(now))
+    }
+
+    /// End a claim, or an attempt, with a row of this kind.
+    fn fall_back(&mut self, kind: u64) {
+        let displaced = self.displaced.take();
+        self.own = displaced.unwrap_or(self.own);
+        self.show(displaced.map_or(kind, |row| row.kind));
     }
 
     /// Show the claim. It stands unless another worker has done the same meanwhile.
@@ -227,14 +250,17 @@ impl<W: Words> Board<W> {
         };
         // The row belongs to the oldest of this worker's waiting commands.
         if self.own.is_waiting(now) && self.own.since < wanted.since {
-            return false;
+            if !self.may_overtake(&self.own, now) {
+                return false;
+            }
+            self.displaced = Some(self.own);
         }
         self.own = wanted;
         let was_free = self.is_free(&wanted, now);
         if was_free && self.take() {
             return true;
         }
-        self.show(if since.is_some() { WAITING } else { IDLE });
+        self.fall_back(if since.is_some() { WAITING } else { IDLE });
         // Others may have seen the attempt, and a release may have missed this waiter.
         if was_free || since.is_some() && self.is_free(&wanted, now) {
             self.choose_waiters(now);
@@ -258,7 +284,7 @@ impl<W: Words> Board<W> {
     pub fn release(&mut self, stamp: u64, now: u64) {
         self.has_held_long = now >= self.own.seen + LONG_HOLD_US;
         self.word(self.own.worker, STAMP).store(stamp, Relaxed);
-        self.show(IDLE);
+        self.fall_back(IDLE);
         self.choose_waiters(now);
     }
 
@@ -282,7 +308,11 @@ impl<W: Words> Board<W> {
     /// Whether the waiter `since` should try again: it may succeed, or has to show that it still waits.
     pub fn may_claim(&self, since: u64, now: u64) -> bool {
         let own = &self.own;
-        !own.is_waiting(now) || since < own.since || since == own.since && (now >= own.seen + RETRY_US || self.is_free(own, now))
+        match since.cmp(&own.since) {
+            Equal if own.is_waiting(now) => now >= own.seen + RETRY_US || self.is_free(own, now),
+            Greater if own.is_waiting(now) => self.stalled_by(own.shards, now).is_some(),
+            _ => true,
+        }
     }
 
     /// Ignore the overdue claims of workers that do not run.

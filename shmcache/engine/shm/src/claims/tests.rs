@@ -33,6 +33,20 @@ mod rules {
     }
 
     #[test]
+    fn a_stalled_waiter_keeps_its_place_when_its_own_worker_overtakes() {
+        let ([mut waiter, mut holder], late) = (boards(), 2 * LONG_HOLD_US);
+        assert!(holder.claim(ShardSet::of([3]), None, 1));
+        for (now, overtakes) in [(3, false), (late, true)] {
+            assert!(!waiter.claim(ShardSet::ALL, Some(2), now));
+            assert_eq!(waiter.claim(ShardSet::of([4]), Some(now), now), overtakes);
+        }
+        waiter.release(0, late);
+        holder.release(0, late);
+        assert_eq!(holder.to_wake, [0]);
+        assert!(!holder.claim(ShardSet::of([3]), None, late));
+    }
+
+    #[test]
     fn only_short_holds_overtake_the_waiter_of_a_long_one() {
         let [mut wide, mut narrow, mut holder] = boards();
         assert!(holder.claim(ShardSet::of([3]), None, 1));

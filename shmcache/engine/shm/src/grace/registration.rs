@@ -20,6 +20,9 @@ use std::sync::Mutex;
 /// No process has this `forks::depth`.
 const NEVER: u64 = u64::MAX;
 
+/// These attempts reuse the places of killed clients.
+const ATTEMPTS_BEFORE_VACANT: usize = 2;
+
 pub struct Registration {
     place: AtomicU64,
     /// The `forks::depth` of the process that may use the serial counter.
@@ -76,8 +79,21 @@ fn take_place(own: BorrowedFd, map: &SharedMap) -> Option<u64> {
     let is_unused = |&place: &u64| {
         presence::has_locked(map, place) || map.load(place + hints::CLIENT_PID) == 0 && recent_reads(map, place) == 0
     };
-    let place = (places().filter(is_unused).chain(places().filter(|place| !is_unused(place))))
-        .find(|&place| lock(place, Lock::Write) && presence::take(Some(own), map, place))?;
+    // An attempt on a taken place is a system call that passes all locks. So only a few are tried before the vacant ones.
+    let is_vacant = |&place: &u64| map.load(place + hints::CLIENT_PID) == 0;
+    let taken = places().take_while(|place| !is_vacant(place)).count();
+    let scattered = (std::process::id().wrapping_mul(0x9e37_79b9) >> 16) as usize % taken.max(1);
+    let first = if taken > ATTEMPTS_BEFORE_VACANT { scattered } else { 0 };
+    let quick = places()
+        .skip(first)
+        .take(ATTEMPTS_BEFORE_VACANT)
+        .chain(places().filter(is_vacant));
+    let in_turn = places().skip(first).chain(places().take(first));
+    let place = (quick
+        .chain(in_turn)
+        .filter(is_unused)
+        .chain(places().filter(|place| !is_unused(place))))
+    .find(|&place| lock(place, Lock::Write) && presence::take(Some(own), map, place))?;
     map.half(place + hints::CLIENT_SERIAL_LOOKUPS).set(0);
     map.half(place + hints::CLIENT_SHARED_LOOKUPS).set(0);
     begin(map, place);

@@ -66,6 +66,11 @@ pub fn heap_mark_pages(heap_pages: Range<u64>) -> Range<u64> {
     at(heap_pages.start) / page_bytes..at(heap_pages.end).div_ceil(page_bytes)
 }
 
+/// `fd`: as in `presence::lives`.
+pub fn living_clients(fd: Option<BorrowedFd>, map: &SharedMap) -> u64 {
+    hints::all_places().filter(|&place| presence::lives(fd, map, place)).count() as u64
+}
+
 impl Hints {
     /// `covered_bytes`: of the data region, from the first bucket to the end.
     pub fn create(fd: BorrowedFd, covered_bytes: u64) -> io::Result<Hints> {
@@ -280,11 +285,14 @@ impl Hints {
         gives
     }
 
-    /// Sums over all clients' places: (living clients, hits, misses, retries).
+    pub fn living_clients(&self) -> u64 {
+        living_clients(self.object.as_ref().map(AsFd::as_fd), &self.map)
+    }
+
+    /// Sums over all clients' places.
     pub fn clients(&self) -> ClientTotals {
         let mut totals = ClientTotals::default();
         for place in hints::all_places() {
-            totals.living += presence::lives(self.object.as_ref().map(AsFd::as_fd), &self.map, place) as u64;
             // Wrapping: the numbers may be anything.
             let add = |sum: &mut u64, field| *sum = sum.wrapping_add(self.map.load(place + field));
             add(&mut totals.hits, hints::CLIENT_HITS);
@@ -314,7 +322,6 @@ impl Hints {
 
 #[derive(Default, Clone, Copy)]
 pub struct ClientTotals {
-    pub living: u64,
     pub hits: u64,
     pub misses: u64,
     pub retries: u64,

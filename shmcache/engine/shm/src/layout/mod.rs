@@ -504,6 +504,8 @@ pub mod log {
     pub const TAILER_NAME_BYTES: u64 = 24;
     /// The newest version of the log that it reads; 0: the first. (The word before is `presence::LOCKED`.)
     pub const TAILER_READS: u64 = 56;
+    /// See `log/summary.rs`.
+    pub const SUMMARY_AT: u64 = 3072;
     pub const RING_AT: u64 = 4096;
 }
 
@@ -512,7 +514,7 @@ const _: () = {
     assert!(header::END <= header::BYTES);
     assert!(BUCKET_BYTES == WORD * (PLACES as u64 + 1));
     assert!(MAX_VALUE_BYTES < 1 << 30 && crate::parts::LONG_KEY_BYTES < 1 << 17);
-    assert!(log::TAILERS_AT + log::TAILERS * log::TAILER_BYTES <= log::RING_AT);
+    assert!(log::TAILERS_AT + log::TAILERS * log::TAILER_BYTES <= log::SUMMARY_AT);
     assert!(log::PACING_AT + log::TAILERS * WORD <= log::TAILERS_AT);
     assert!(log::TAILERS <= 64, "a bit each in the word WAITING");
     assert!(log::TAILER_NAME + log::TAILER_NAME_BYTES <= crate::presence::LOCKED && crate::presence::LOCKED < log::TAILER_READS);

@@ -14,6 +14,7 @@ pub mod shipped;
 mod skim;
 pub mod split;
 pub mod steps;
+pub mod summary;
 pub mod tailer;
 pub mod waiting;
 pub mod writer;

@@ -110,6 +110,10 @@ impl WatchedLog {
         })
     }
 
+    pub fn head(&self) -> u64 {
+        self.header.load(log::HEAD)
+    }
+
     #[inline]
     pub fn laggard(&mut self) -> Option<String> {
         self.pacer.laggard(&self.header)

@@ -199,6 +199,12 @@ impl<'a> Record<'a> {
 
     /// Decode the record at the start of `data`; also returns its length. An error says what is wrong with it.
     pub fn decode(data: &'a [u8]) -> Result<(Record<'a>, usize), &'static str> {
+        Record::parse(data, true)
+    }
+
+    /// As `decode`. `verifies`: the checksum, too.
+    #[inline(always)]
+    pub fn parse(data: &'a [u8], verifies: bool) -> Result<(Record<'a>, usize), &'static str> {
         let word = |index: usize| u64::from_le_bytes(data[index * 8..index * 8 + 8].try_into().expect("eight bytes"));
         if data.len() < HEADER_BYTES as usize {
             return Err("shorter than a record's header");
@@ -207,7 +213,7 @@ impl<'a> Record<'a> {
         if length < HEADER_BYTES as usize || !length.is_multiple_of(8) || length > data.len() {
             return Err("its length is impossible");
         }
-        if crc32c::crc32c(&data[8..length]) != (word(0) >> 32) as u32 {
+        if verifies && crc32c::crc32c(&data[8..length]) != (word(0) >> 32) as u32 {
             return Err("its checksum is wrong");
         }
         let (key_bytes, value_bytes) = ((word(4) & 0xffff_ffff) as usize, (word(4) >> 32) as usize);

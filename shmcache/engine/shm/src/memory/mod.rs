@@ -12,6 +12,7 @@
 //! and a reader defined behaviour: the reader gets stale or mixed *words*, and the bucket protocol throws those away.
 #![allow(unsafe_code)]
 
+mod collapser;
 mod object;
 mod owner;
 mod pages;
@@ -20,6 +21,7 @@ mod private_copy;
 mod reader;
 mod shared;
 
+pub use collapser::Collapser;
 pub use object::{commit, format_object, object_bytes, object_inode, release};
 pub use owner::OwnerMap;
 pub use pages::Pages;
@@ -28,12 +30,15 @@ pub use private_copy::PrivateCopy;
 pub use reader::ReaderMap;
 pub use shared::SharedMap;
 
-use crate::layout::{padded, WORD};
+use crate::layout::{padded, EXTENT_BYTES, WORD};
 use crate::sync::Ordering;
 use crate::system::{self, Advice};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicU8};
+
+/// No smaller region gets huge pages from a `Collapser`.
+const ALIGNED_BYTES_MIN: u64 = 32 * EXTENT_BYTES;
 
 /// One mapping of one shared memory object, unmapped on drop.
 struct Mapping {
@@ -54,13 +59,20 @@ impl Mapping {
 
     fn part(fd: BorrowedFd, at: u64, bytes: u64, writable: bool) -> io::Result<Mapping> {
         let protection = libc::PROT_READ | if writable { libc::PROT_WRITE } else { 0 };
-        // SAFETY: a fresh shared mapping at an address of the kernel's choice aliases nothing of ours.
+        let reserved = (at == 0 && bytes >= ALIGNED_BYTES_MIN)
+            .then(|| Mapping::reserve(bytes))
+            .transpose()?;
+        let (address, fixed) = reserved
+            .as_ref()
+            .map_or((std::ptr::null_mut(), 0), |reserved| (reserved.base, libc::MAP_FIXED));
+        let flags = libc::MAP_SHARED | libc::MAP_NORESERVE | fixed;
+        // SAFETY: the mapping replaces the reservation, or lies at an address of the kernel's choice.
         let base = unsafe {
             libc::mmap(
-                std::ptr::null_mut(),
+                address.cast(),
                 bytes as usize,
                 protection,
-                libc::MAP_SHARED | libc::MAP_NORESERVE,
+                flags,
                 fd.as_raw_fd(),
                 at as libc::off_t,
             )
@@ -68,14 +80,34 @@ impl Mapping {
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        let mapping = Mapping {
+        let mapping = reserved.unwrap_or_else(|| Mapping {
             base: base.cast(),
             bytes,
-        };
+        });
         // Huge pages, where /dev/shm offers them, save most TLB misses.
         mapping.advise(0, bytes, Advice::HugePages);
         mapping.advise(0, bytes, Advice::NoCoreDump);
         Ok(mapping)
+    }
+
+    /// Address space that begins at a multiple of an extent. The kernel maps huge pages only there.
+    fn reserve(bytes: u64) -> io::Result<Mapping> {
+        let (kept, extent) = (bytes.next_multiple_of(system::page_bytes()) as usize, EXTENT_BYTES as usize);
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        // SAFETY: the mapping is new, and only its own two ends are unmapped.
+        unsafe {
+            let start = libc::mmap(std::ptr::null_mut(), kept + extent, libc::PROT_NONE, flags, -1, 0);
+            if start == libc::MAP_FAILED {
+                return Err(io::Error::last_os_error());
+            }
+            let skipped = (start as usize).wrapping_neg() % extent;
+            libc::munmap(start, skipped);
+            libc::munmap(start.byte_add(skipped + kept), extent - skipped);
+            Ok(Mapping {
+                base: start.byte_add(skipped).cast(),
+                bytes,
+            })
+        }
     }
 
     /// Fault in pages for writing, so that the mapping's advice decides their size. Failure is no error.
@@ -84,9 +116,13 @@ impl Mapping {
     }
 
     fn advise(&self, at: u64, bytes: u64, advice: Advice) {
+        let _ = self.try_advise(at, bytes, advice);
+    }
+
+    fn try_advise(&self, at: u64, bytes: u64, advice: Advice) -> io::Result<()> {
         self.check(at, bytes);
         // SAFETY: the range is within the mapping.
-        unsafe { system::advise(self.base.add(at as usize), bytes as usize, advice) };
+        unsafe { system::advise(self.base.add(at as usize), bytes as usize, advice) }
     }
 
     #[inline(always)]

@@ -1,7 +1,7 @@
 //! The data region as its only writer maps it.
 
 use super::object::{release, Growing};
-use super::{Mapping, PrivateCopy};
+use super::{Collapser, Mapping, PrivateCopy};
 use crate::layout::{EXTENT_BYTES, WORD};
 use crate::sync::Ordering;
 use crate::system;
@@ -11,6 +11,8 @@ use std::sync::atomic::AtomicU64;
 
 /// The data region in the hands of its only writer.
 pub struct OwnerMap {
+    /// It is dropped before the mapping.
+    collapser: Option<Collapser>,
     mapping: Mapping,
     growing: Growing,
 }
@@ -19,9 +21,19 @@ impl OwnerMap {
     /// The caller vouches that no other process owns this region (the worker holds a lock on the descriptor).
     pub fn new(fd: BorrowedFd, bytes: u64) -> io::Result<OwnerMap> {
         Ok(OwnerMap {
+            collapser: None,
             mapping: Mapping::new(fd, bytes, true)?,
             growing: Growing::new(fd)?,
         })
+    }
+
+    /// Not for a process that forks.
+    pub fn start_collapser(&mut self) {
+        self.collapser = Collapser::start(&self.mapping);
+    }
+
+    pub fn collapser(&self) -> Option<&Collapser> {
+        self.collapser.as_ref()
     }
 
     /// None if the system cannot map shared memory privately.
@@ -59,6 +71,7 @@ impl OwnerMap {
 
     /// Punch a hole. No reader may be on its way into it.
     pub fn release(&mut self, at: u64, bytes: u64) -> io::Result<()> {
+        self.collapser().inspect(|collapser| collapser.cancel(at..at + bytes));
         release(self.growing.fd.as_fd(), at, bytes)
     }
 

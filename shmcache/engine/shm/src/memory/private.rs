@@ -85,7 +85,7 @@ impl<T> PrivateVec<T> {
         };
         // A huge page would take up to 2 MB beyond the length. Kernels without huge pages refuse the advice.
         // SAFETY: advice on the mapping that was just made; it changes no content.
-        unsafe { system::advise(base.cast(), bytes, Advice::SmallPages) };
+        let _ = unsafe { system::advise(base.cast(), bytes, Advice::SmallPages) };
         (self.base, self.mapped_bytes) = (mapped, bytes);
     }
 

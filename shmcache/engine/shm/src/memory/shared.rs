@@ -92,6 +92,18 @@ impl SharedMap {
         self.mapping.word(at).store(value, Ordering::Relaxed);
     }
 
+    /// With one bounds check.
+    #[inline(always)]
+    pub fn store_words<const COUNT: usize>(&self, at: u64, values: [u64; COUNT]) {
+        self.mapping.check(at, COUNT as u64 * WORD);
+        assert!(at.is_multiple_of(WORD));
+        for (number, value) in (0..).zip(values) {
+            self.mapping
+                .word_unchecked(at + number * WORD)
+                .store(value, Ordering::Relaxed);
+        }
+    }
+
     #[inline(always)]
     pub fn byte(&self, at: u64) -> &AtomicU8 {
         self.mapping.byte(at)

@@ -7,6 +7,9 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
+/// The crate `libc` lacks it for musl.
+const MADV_COLLAPSE: libc::c_int = 25;
+
 pub fn allocate(fd: BorrowedFd, bytes: Range<u64>) -> io::Result<()> {
     let page = page_bytes();
     if page == PAGE_BYTES {
@@ -105,16 +108,20 @@ fn membarrier(command: libc::c_int) -> bool {
 
 /// # Safety
 /// The bytes lie in one mapping.
-pub unsafe fn advise(address: *mut u8, bytes: usize, advice: Advice) {
+pub unsafe fn advise(address: *mut u8, bytes: usize, advice: Advice) -> io::Result<()> {
     let advice = match advice {
         Advice::HugePages => libc::MADV_HUGEPAGE,
         Advice::SmallPages => libc::MADV_NOHUGEPAGE,
         Advice::NoCoreDump => libc::MADV_DONTDUMP,
         Advice::Populate => libc::MADV_POPULATE_WRITE,
+        Advice::Collapse => MADV_COLLAPSE,
     };
     // SAFETY: a mapping begins at a page, so the start of the address's page is in it too. No advice changes a byte.
     unsafe {
         let skipped = address as usize % libc::sysconf(libc::_SC_PAGESIZE) as usize;
-        libc::madvise(address.sub(skipped).cast(), bytes + skipped, advice);
+        match libc::madvise(address.sub(skipped).cast(), bytes + skipped, advice) {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
     }
 }

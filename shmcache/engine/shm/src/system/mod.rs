@@ -71,6 +71,8 @@ pub enum Advice {
     NoCoreDump,
     /// Fault the pages in for writing. A missing page is an error, not a SIGBUS. Kernels before 5.14 lack it.
     Populate,
+    /// Make huge pages of them now, whatever the options of the mount. Kernels before 6.1 lack it.
+    Collapse,
 }
 
 /// Defines functions that call those of the same name in the platform's module.
@@ -109,17 +111,33 @@ calls! {
     fn barrier() -> bool;
 }
 
-/// Failure is no error.
-///
 /// # Safety
 /// The bytes lie in one mapping.
-pub unsafe fn advise(address: *mut u8, bytes: usize, advice: Advice) {
+pub unsafe fn advise(address: *mut u8, bytes: usize, advice: Advice) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !is_portable() {
         // SAFETY: as the caller promises.
-        unsafe { linux::advise(address, bytes, advice) };
+        return unsafe { linux::advise(address, bytes, advice) };
     }
     let _ = (address, bytes, advice);
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Whether the kernel knows `Advice::Collapse`, and its huge pages have the size of an extent.
+pub fn can_collapse() -> bool {
+    // SAFETY: the range is empty, so the kernel checks only the advice.
+    page_bytes() == crate::layout::PAGE_BYTES && unsafe { advise(std::ptr::null_mut(), 0, Advice::Collapse) }.is_ok()
+}
+
+/// This process' CPU time in user and in system mode.
+pub fn cpu_ms() -> [u64; 2] {
+    // SAFETY: zeros are a valid `rusage`, and the call writes only into it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_SELF, &mut usage);
+        usage
+    };
+    [usage.ru_utime, usage.ru_stime].map(|time| time.tv_sec as u64 * 1000 + time.tv_usec as u64 / 1000)
 }
 
 /// A larger private anonymous mapping with the content of the old one, which is gone then. MAP_FAILED: no memory.

@@ -23,7 +23,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         }
         Command::Info => {
             owner.publish_figures();
-            out.bytes(info(owner, args.get(1) == Some(&EXACT_KEYSPACE)).as_bytes());
+            out.bytes(info(owner, args.get(1).copied()).as_bytes());
         }
         other => unreachable!("{other:?} is no server command"),
     }
@@ -32,11 +32,13 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
 
 /// The section of INFO by which DBSIZE counts: it includes an open transaction's writes, and waits for the counts after a restart.
 pub const EXACT_KEYSPACE: &[u8] = b"dbsize";
+/// The section for the gateway's INFO. Both skip the count of clients.
+pub const DATABASES_SECTION: &[u8] = b"databases";
 
 /// This shard's part of INFO; clients add the shards up.
-fn info(owner: &mut Owner, is_exact: bool) -> String {
+fn info(owner: &mut Owner, asked: Option<&[u8]>) -> String {
     let mut stats = owner.stats();
-    if is_exact {
+    if asked == Some(EXACT_KEYSPACE) {
         (stats.databases.iter_mut().zip(0..)).for_each(|(counts, number)| counts[0] = owner.visible_keys_in(number));
         stats.keys = stats.databases.iter().map(|counts| counts[0]).sum();
     }
@@ -60,7 +62,8 @@ fn info(owner: &mut Owner, is_exact: bool) -> String {
             ("shards", shards.to_string()),
         ],
     );
-    section("Clients", &[("connected_clients", stats.clients.living.to_string())]);
+    let clients = (!matches!(asked, Some(EXACT_KEYSPACE | DATABASES_SECTION))).then(|| ("connected_clients", owner.living_clients().to_string()));
+    section("Clients", clients.as_slice());
     section(
         "Memory",
         &[

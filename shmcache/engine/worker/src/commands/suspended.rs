@@ -15,8 +15,13 @@ use shm::databases;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// In place of a tailer's name: another coordinator has claimed the unit's shards.
-pub const CLAIMED: &str = "claimed";
+/// What a unit waits for if that is not memory.
+pub enum Obstacle {
+    /// A tailer of a shard's log lags.
+    Tailer { shard: u16, name: String },
+    /// Another coordinator has claimed its shards (`cross/claiming.rs`).
+    Claim { stalled_by: Option<u16> },
+}
 
 /// What a job's next unit waits for.
 #[derive(Default)]
@@ -30,8 +35,8 @@ pub struct Lack {
     /// The keys that it declares, by shard.
     pub keys: BTreeMap<u16, Vec<Vec<u8>>>,
     clearance: Option<Clearance>,
-    /// Instead of all that: a shard, and the name of a tailer of its log that lags.
-    pub laggard: Option<(u16, String)>,
+    /// Instead of all that.
+    pub obstacle: Option<Obstacle>,
 }
 
 pub struct Suspended {
@@ -63,15 +68,11 @@ impl Job<'_> {
         if waits {
             self.claim_since = 0;
             self.lack = Some(Box::new(Lack {
-                laggard: Some((shard, name)),
+                obstacle: Some(Obstacle::Tailer { shard, name }),
                 ..Lack::default()
             }));
         }
         waits
-    }
-
-    pub(crate) fn wait_for_claim(&mut self) {
-        self.lack.get_or_insert_default().laggard = Some((0, CLAIMED.into()));
     }
 
     #[cold]

@@ -103,7 +103,7 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
             }
         }
         next = loop {
-            if let Some(place) = line.listen_for(LOOK_MS)? {
+            if let Some(place) = line.listen_awake(owner.round_spin(), LOOK_MS)? {
                 let (header, payload) = line.frame(place);
                 break (Message::read(header), payload.to_vec());
             }

@@ -5,15 +5,22 @@
 
 use super::Peers;
 use crate::commands::batch::Job;
+use crate::commands::suspended::Obstacle;
 use crate::owner::Owner;
 use protocol::results::error_code;
 use protocol::sockets::Ringer;
+use protocol::{table, Refused};
 use shm::claims::{Board, ShardSet};
 use shm::clock::monotonic_us;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Shards are locked in ascending order for this long after an earlier release's client has held one.
 const ORDERED_US: u64 = 10_000_000;
+
+/// With `stays_awake`: how long a worker spins for the next message of a round, and after a round while a coordinator waits.
+const ROUND_SPIN: Duration = Duration::from_millis(2);
+const AFTER_ROUND_US: u64 = 1_000;
 
 #[derive(Default)]
 pub struct Claims {
@@ -29,9 +36,23 @@ pub struct Claims {
     ordered_until: u64,
     /// The last attempt to lock a shard has met another coordinator.
     pub(super) is_contended: bool,
+    /// Waking a worker costs the sender some 10 us, so a request to many sleeping ones is slow.
+    stays_awake: bool,
+    awake_until: u64,
 }
 
 impl Claims {
+    pub(super) fn round_spin(&self) -> Duration {
+        ROUND_SPIN * self.stays_awake.into()
+    }
+
+    fn note_round(&mut self) {
+        if let Some(board) = self.board.as_ref().filter(|_| self.stays_awake) {
+            let now = monotonic_us();
+            self.awake_until = if board.has_waiter(now) { now + AFTER_ROUND_US } else { 0 };
+        }
+    }
+
     fn wake(&mut self) {
         for worker in self.board.iter_mut().flat_map(|board| board.to_wake.drain(..)) {
             self.ringer.ring(&self.bells[worker as usize]);
@@ -68,26 +89,36 @@ impl Peers {
         false
     }
 
-    /// Release the claim, unless more than `scopes` callers of `Owner::claim` rely on it.
-    pub(super) fn release(&mut self, scopes: u32) {
-        let claims = &mut self.claims;
-        if let Some(board) = claims
-            .board
-            .as_mut()
-            .filter(|board| board.is_holding() && claims.scopes <= scopes)
-        {
+    pub(super) fn release(&mut self) {
+        if let Some(board) = self.claims.board.as_mut().filter(|board| board.is_holding()) {
             board.release(self.last_stamp, monotonic_us());
-            claims.wake();
+            self.claims.wake();
+            self.claims.note_round();
+        }
+    }
+
+    /// A caller of `Owner::claim` may run its unit again.
+    pub(super) fn release_unless_scoped(&mut self) {
+        if self.claims.scopes == 0 {
+            self.release();
+        }
+    }
+
+    /// The innermost caller of `Owner::claim` is done, but an outer one may run further commands.
+    pub(super) fn release_at_decision(&mut self) {
+        if self.claims.scopes <= 1 {
+            self.release();
         }
     }
 }
 
 impl Owner {
     /// After `set_peers`. `bells`: each worker's wake-up socket.
-    pub fn join_board(&mut self, board: Board, bells: Vec<PathBuf>) {
+    pub fn join_board(&mut self, board: Board, bells: Vec<PathBuf>, stays_awake: bool) {
         self.peers().claims = Claims {
             board: Some(board),
             bells,
+            stays_awake,
             ..Claims::default()
         };
     }
@@ -108,13 +139,40 @@ impl Owner {
     pub(crate) fn end_claim(&mut self) {
         let peers = self.peers();
         peers.claims.scopes -= 1;
-        peers.release(0);
+        peers.release_unless_scoped();
     }
 
     /// Whether a caller whose `claim` has failed should try again now.
     pub(crate) fn may_claim(&self, since: u64) -> bool {
         let board = self.peers.as_ref().and_then(|peers| peers.claims.board.as_ref());
         board.is_none_or(|board| board.may_claim(since, monotonic_us()))
+    }
+
+    /// After a failed `claim`: the worker, if any, that has held one of the shards for long.
+    pub(crate) fn stalled_by(&self, shards: ShardSet) -> Option<u16> {
+        let board = self.peers.as_ref()?.claims.board.as_ref()?;
+        board.stalled_by(shards.with(ShardSet::of([self.own_shard()])), monotonic_us())
+    }
+
+    pub(super) fn round_spin(&self) -> Duration {
+        self.peers.as_ref().map_or(Duration::ZERO, |peers| peers.claims.round_spin())
+    }
+
+    pub(super) fn note_round(&mut self) {
+        self.peers.iter_mut().for_each(|peers| peers.claims.note_round());
+    }
+
+    /// How long the worker should spin because another round is likely.
+    #[inline]
+    pub(crate) fn awake_time(&mut self) -> Duration {
+        let Some(peers) = self.peers.as_mut().filter(|peers| peers.claims.awake_until != 0) else {
+            return Duration::ZERO;
+        };
+        let left_us = peers.claims.awake_until.saturating_sub(monotonic_us());
+        if left_us == 0 {
+            peers.claims.awake_until = 0;
+        }
+        Duration::from_micros(left_us)
     }
 
     #[inline]
@@ -126,6 +184,16 @@ impl Owner {
 }
 
 impl Job<'_> {
+    /// Suspend it after a failed claim. `stalled_by`: as from `Owner::stalled_by`.
+    pub(super) fn wait_for_claim(&mut self, stalled_by: Option<u16>) {
+        let mut specs = (self.next..self.batch.count()).filter_map(|number| table::find(self.batch.arg(number, 0)));
+        if stalled_by.is_some() && specs.any(|spec| spec.flags & table::BLOCKING != 0) {
+            // The consumer may die during a long wait, and would take an element with it. A living one repeats its try.
+            return self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
+        }
+        self.lack.get_or_insert_default().obstacle = Some(Obstacle::Claim { stalled_by });
+    }
+
     /// After contention: if that has aborted the unit at `start`, take back its results, which begin at `out_bytes`.
     #[cold]
     pub(crate) fn runs_again(&mut self, start: usize, out_bytes: usize) -> bool {

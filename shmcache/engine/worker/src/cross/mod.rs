@@ -163,14 +163,18 @@ impl Owner {
         self.peers().hold(shards)
     }
 
-    /// The open group may need this shard. Unless a claim lets it lock the shard when it uses it, and always if `is_certain`, its first request to any
-    /// shard locks this one too.
+    /// The open group may need this shard. If `is_certain`, or in ascending order, the next flush locks it; otherwise its first use does.
     pub fn hold_later(&mut self, shard: u16, is_certain: bool) {
         let peers = self.peers();
         // A sender that declares a lower shard has an outdated plan, and gets WIDER.
         peers.claims.fans_out &= shard >= peers.own();
         peers.outboxes[shard as usize].is_due |= is_certain || !peers.claims.fans_out;
         peers.has_deferred = true;
+    }
+
+    /// See `Peers::log_end`.
+    pub fn log_end_of(&mut self, shard: u16) -> u64 {
+        self.peers().log_end(shard)
     }
 
     pub fn cross_counts(&self) -> peers::Counts {
@@ -297,6 +301,8 @@ impl Owner {
             return Err(refused);
         }
         let peers = self.peers();
+        self.counters.cross_commands += if peers.holds_any() { peers.commands.max(1) } else { 0 };
+        let peers = self.peers();
         let (written, token, own) = (peers.written(), peers.token(), peers.own());
         if written.is_empty() {
             self.drop_others();
@@ -396,6 +402,7 @@ impl Owner {
 
     pub(crate) fn end_asked(&mut self) {
         self.set_asked(false);
+        self.note_round();
         self.publish_gauges();
     }
 }

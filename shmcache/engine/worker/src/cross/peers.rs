@@ -15,10 +15,12 @@
 //! A worker that misses a timeout, or is found stopped, is *unresponsive* until it accepts a new channel. Commands that need its shard are refused before
 //! they lock any other, so that healthy shards do not wait for it again and again.
 
+mod commit;
+
 use super::claiming::Claims;
 use super::forecast::Forecast;
 pub use super::message::VERSION;
-use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RUN};
+use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, DONE, DROP, RUN};
 use super::outbox::Outbox;
 use super::Workers;
 use crate::owner::budget::admission::Reserve;
@@ -26,7 +28,6 @@ use protocol::lines::{Gone, Line};
 use protocol::reply::Sink;
 use protocol::Refused;
 use shm::claims::ShardSet;
-use shm::failpoint::{pass, FailPoint};
 use shm::log::mark::Mark;
 use shm::slots::slot_of;
 use shm::log::pacing::WatchedLog;
@@ -34,9 +35,6 @@ use std::time::{Duration, Instant};
 
 /// So long a shard is waited for that serves others; then nothing is done, and whoever asked may ask again.
 const HOLD_TIME: Duration = Duration::from_millis(200);
-const SUCCESSOR_TIME: Duration = Duration::from_secs(5);
-/// No killed worker has a successor that serves within this time.
-const SUCCESSOR_TIME_MIN: Duration = Duration::from_millis(1);
 const BUSY_PAUSE: Duration = Duration::from_micros(200);
 const GONE_PAUSE: Duration = Duration::from_millis(5);
 /// So long a shard that is held may take for what it is asked.
@@ -78,6 +76,8 @@ pub struct Peers {
     slots: Vec<u16>,
     lines: Vec<Option<Line>>,
     logs: Vec<Option<Box<WatchedLog>>>,
+    /// By shard: its worker has not confirmed its last commit, so its log may lack that part so far.
+    is_unconfirmed: Vec<bool>,
     pub(super) workers: Box<dyn Workers>,
     /// By shard. An unresponsive one has no line.
     is_unresponsive: Vec<bool>,
@@ -86,6 +86,8 @@ pub struct Peers {
     pub(super) forecast: Forecast,
     /// The number of the running unit in its round, from 1; 0 outside of rounds.
     pub(super) unit: u32,
+    /// The commands of the round so far.
+    pub(super) commands: u64,
     /// The transaction has deferred a command or a lock.
     pub(super) has_deferred: bool,
     /// Ascending.
@@ -123,11 +125,13 @@ impl Peers {
             slots,
             lines: (0..shards).map(|_| None).collect(),
             logs: (0..shards).map(|_| None).collect(),
+            is_unconfirmed: vec![false; shards],
             workers,
             is_unresponsive: vec![false; shards],
             outboxes: (0..shards).map(|_| Outbox::new(size_of::<u64>() + shards * size_of::<u16>())).collect(),
             forecast: Forecast::default(),
             unit: 0,
+            commands: 0,
             has_deferred: false,
             posted: Vec::new(),
             reserve: Reserve::None,
@@ -208,13 +212,24 @@ impl Peers {
 
     /// Another one of these shards whose log has a lagging tailer, and the name of that.
     pub fn laggard(&mut self, shards: &[u16]) -> Option<(u16, String)> {
-        shards.iter().filter(|&&shard| shard != self.own).find_map(|&shard| {
-            let log = &mut self.logs[shard as usize];
-            if log.is_none() {
-                *log = self.workers.watch_log(shard).map(Box::new);
-            }
-            Some((shard, log.as_mut()?.laggard()?))
-        })
+        let own = self.own;
+        shards.iter().filter(|&&shard| shard != own).find_map(|&shard| Some((shard, self.log(shard)?.laggard()?)))
+    }
+
+    #[inline]
+    fn log(&mut self, shard: u16) -> Option<&mut WatchedLog> {
+        let log = &mut self.logs[shard as usize];
+        if log.is_none() {
+            *log = self.workers.watch_log(shard).map(Box::new);
+        }
+        log.as_deref_mut()
+    }
+
+    /// A position of another shard's log that no replica or disk reaches without all parts that this worker has decided.
+    pub fn log_end(&mut self, shard: u16) -> u64 {
+        // A prepared part is the next group of its log.
+        let beyond = u64::from(self.is_unconfirmed[shard as usize]);
+        self.log(shard).map_or(u64::MAX, |log| log.head() + beyond)
     }
 
     /// Whether a command that runs here at once is the first of its unit.
@@ -232,7 +247,8 @@ impl Peers {
     fn connect(&mut self, shard: u16) -> bool {
         let place = &mut self.lines[shard as usize];
         if place.is_none() {
-            *place = self.workers.open(shard);
+            // A new worker may have a new log.
+            (*place, self.logs[shard as usize]) = (self.workers.open(shard), None);
             self.is_unresponsive[shard as usize] &= place.is_none();
         }
         place.is_some()
@@ -382,6 +398,7 @@ impl Peers {
         if is_first {
             self.counts.transactions += u64::from(self.held.is_empty());
             self.counts.locks += 1;
+            self.is_unconfirmed[shard as usize] = false;
             let at = self.held.partition_point(|held| held.shard < shard);
             self.held.insert(at, Held { shard, writes: false, is_prepared: false, asked_at: posted.at });
         }
@@ -393,18 +410,6 @@ impl Peers {
         held.writes |= outbox.writes;
         held.is_prepared = posted.prepares && done == DONE;
         outbox.answered(results).then_some(()).ok_or(Refused::Unavailable)
-    }
-
-    /// Await the answer of a locked shard to a request without commands.
-    fn confirmed(&mut self, shard: u16) -> Result<(), Refused> {
-        match self.answer(shard, ANSWER_TIME) {
-            Ok(Some((DONE, ..))) => Ok(()),
-            Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
-            Ok(None) | Err(Gone) => {
-                self.mark_unresponsive(shard);
-                Err(Refused::Unavailable)
-            }
-        }
     }
 
     fn send(&mut self, shard: u16, kind: u8, payload: &[u8]) {
@@ -431,7 +436,7 @@ impl Peers {
         let line = self.lines[shard as usize].as_mut().ok_or(Gone)?;
         let until = Instant::now() + time;
         while Instant::now() < until {
-            let Some(place) = line.listen_for(LOOK_MS)? else {
+            let Some(place) = line.listen_awake(self.claims.round_spin(), LOOK_MS)? else {
                 if self.workers.is_stopped(shard) {
                     break;
                 }
@@ -454,129 +459,17 @@ impl Peers {
         Ok(None)
     }
 
-    /// Check that the shards that were only read are still held. The successor of a killed worker serves others, so what was read there may be stale.
-    pub fn confirm_reads(&mut self) -> Result<(), Refused> {
-        self.ask_again(|held| !held.writes && held.asked_at.elapsed() >= SUCCESSOR_TIME_MIN)
-    }
-
-    /// Whether all that were written in are prepared already.
-    pub fn are_prepared(&self) -> bool {
-        self.held.iter().all(|held| held.is_prepared || !held.writes)
-    }
-
-    /// See that all that were written in can commit, those that are prepared once more. `mark`: that of their parts, None if there is but one.
-    pub fn prepare(&mut self, mark: Option<&Mark>) -> Result<(), Refused> {
-        let mark = told(mark);
-        let written: Vec<u16> = self.written().into_iter().map(|shard| shard as u16).collect();
-        written.iter().for_each(|&shard| self.send_marked(shard, PREPARE, mark.len(), &mark));
-        self.counts.round_trips += 1;
-        // Every answer is taken, also after a refusal.
-        written.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
-    }
-
-    /// Tell all that it is decided.
-    pub fn tell_decision(&mut self) {
-        self.is_announced = false;
-        for at in 0..self.held.len() {
-            self.send(self.held[at].shard, if self.held[at].writes { COMMIT } else { DROP }, &[]);
-            pass(FailPoint::SomeOthersTold);
-        }
-        self.counts.round_trips += 1;
-        self.release(1);
-    }
-
-    /// Await the commits; the largest stamp of theirs. A worker that is gone meanwhile has a successor, which finds the decision.
-    pub fn await_commits(&mut self) -> u64 {
-        let held = std::mem::take(&mut self.held);
-        self.drop_all();
-        let (mut last, mut gone) = (0, Vec::new());
-        for held in held.iter().filter(|held| held.writes) {
-            match self.answer(held.shard, ANSWER_TIME) {
-                Ok(Some((_, stamp, _))) => last = last.max(stamp),
-                // Its part is prepared, and intents keep readers off its keys until it continues and commits.
-                Ok(None) if self.workers.is_stopped(held.shard) => {
-                    self.mark_unresponsive(held.shard);
-                    last = last.max(self.last_stamp);
-                }
-                _ => gone.push(held.shard),
-            }
-            if !self.rests.contains(&held.shard) {
-                self.rests.push(held.shard);
-            }
-        }
-        // After all others have answered: this is another transaction.
-        for shard in gone {
-            self.wait_for_successor(shard);
-        }
-        last
-    }
-
-    /// Have each held shard take a step.
-    pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
-        self.counts.round_trips += 1;
-        (0..self.held.len()).for_each(|at| self.send(self.held[at].shard, kind, &[]));
-        (0..self.held.len()).map(|at| self.confirmed(self.held[at].shard)).fold(Ok(()), Result::and)
-    }
-
-    /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
-    pub fn tell_all(&mut self, kind: u8, payload: &[u8]) -> Vec<u16> {
-        let told: Vec<u16> = self.held.drain(..).map(|held| held.shard).collect();
-        told.iter().for_each(|&shard| self.send(shard, kind, payload));
-        told
-    }
-
-    /// The answers to `tell_all`, None for a worker that is gone or late. The reply rests on the logs of the others.
-    pub fn last_answers(&mut self, told: Vec<u16>) -> Vec<Option<Vec<u8>>> {
-        let mut answers = Vec::new();
-        for shard in told {
-            // A sweep cannot be aborted, so a stopped worker gets the full time, too.
-            let until = Instant::now() + ANSWER_TIME;
-            let answer = loop {
-                match self.answer(shard, until.saturating_duration_since(Instant::now())) {
-                    Ok(None) if Instant::now() < until => {}
-                    answer => break answer.ok().flatten(),
-                }
-            };
-            if answer.is_none() {
-                self.mark_unresponsive(shard);
-            } else if !self.rests.contains(&shard) {
-                self.rests.push(shard);
-            }
-            answers.push(answer.map(|(_, _, results)| results));
-        }
-        self.counts.round_trips += 1;
-        self.release(0);
-        answers
-    }
-
-    /// A worker is gone that had its part prepared. Its successor serves nobody before it has done what was decided.
-    fn wait_for_successor(&mut self, shard: u16) {
-        self.lines[shard as usize] = None;
-        // It locks that one shard without a claim, and waits if the shard is busy.
-        self.release(u32::MAX);
-        self.claims.fans_out = false;
-        let until = Instant::now() + SUCCESSOR_TIME;
-        loop {
-            self.outboxes[shard as usize].is_due = true;
-            self.post(shard);
-            let is_back = self.collect().is_ok();
-            self.drop_all();
-            if is_back || Instant::now() >= until {
-                return;
-            }
-        }
-    }
-
     /// End the transaction: give all that is held back as it was.
     pub fn drop_all(&mut self) {
         (self.failed, self.guess, self.unit, self.has_deferred) = (None, None, 0, false);
         let kept_bytes = protocol::lines::buffers::kept_per_shard(self.outboxes.len());
         self.outboxes.iter_mut().for_each(|outbox| outbox.reset(kept_bytes));
+        self.commands = 0;
         self.forecast.clear();
         for held in std::mem::take(&mut self.held) {
             self.send(held.shard, DROP, &[]);
         }
-        self.release(0);
+        self.release_unless_scoped();
     }
 }
 

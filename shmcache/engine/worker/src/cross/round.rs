@@ -3,30 +3,24 @@
 //! Commands that `split.rs` can defer collect in the shards' outboxes, and travel together. Any other command first has the outboxes flushed, and
 //! then asks step by step. A round that cannot commit leaves nothing, and its units run again one by one.
 
+mod plan;
+
 use super::failure_in;
-use super::split::{is_one_shard, is_separable};
-use crate::commands::batch::{is_check, Job, Unit, FLAG_READ_ONLY, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
-use crate::commands::leases::changes_leases;
+use crate::commands::batch::{Job, Unit, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
 use crate::commands::timing::Watch;
 use crate::owner::Owner;
 use crate::scripting::Entry;
 use protocol::keys::script_keys;
 use protocol::reply::Sink;
 use protocol::results::error_code;
-use protocol::table::{Command, Spec, ALL_SHARDS, WRITE};
-use protocol::{resolve, table, Args, Fail, Refused, WIDER, WRONG_SET};
+use protocol::table::Spec;
+use protocol::{resolve, table, Fail, Refused, WIDER, WRONG_SET};
 use shm::claims::ShardSet;
 use shm::databases;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// A round takes no further unit once a shard has so many written keys: readers wait on the 512 intent bits.
-const ROUND_KEYS_MAX: usize = 256;
-/// The same for the number of commands, and for the estimated size of the records.
-const ROUND_COMMANDS_MAX: usize = 1024;
-const ROUND_BYTES_MAX: usize = 256 << 10;
-const RECORD_BYTES: usize = 64;
-/// The same for the time that commands take which are not deferred.
+/// A round ends once its commands that are not deferred have taken this long.
 const ROUND_TIME: Duration = Duration::from_micros(500);
 
 #[derive(Clone, Copy)]
@@ -74,165 +68,8 @@ pub(crate) struct Round {
     refusal: Option<Fail>,
 }
 
-/// What one unit adds to a round.
-#[derive(Default)]
-struct Needs {
-    bytes: usize,
-    /// It has effects that an abort would not undo, is much slower in a group, or is about to be refused.
-    runs_alone: bool,
-}
-
 fn is_script(name: &[u8]) -> bool {
     Entry::of(name).is_some_and(Entry::runs_script)
-}
-
-/// Check the keys that the commands of a unit declare.
-#[inline(never)]
-fn check_unit(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
-    unit.commands.clone().try_for_each(|number| {
-        let args = job.batch.args(number);
-        match table::find(args[0]) {
-            Some(spec) if spec.arity_fits(args.len()) => owner.check_command(spec, &args),
-            None if is_script(args[0]) => owner.check_served(args[script_keys(&args)].iter().copied()),
-            _ => Ok(()),
-        }
-    })
-}
-
-impl Round {
-    /// Add the steps of a unit. `written`: by shard, the keys that the round writes.
-    fn add(&mut self, owner: &Owner, at: usize, job: &Job, unit: Unit, written: &mut [usize]) -> Needs {
-        let (mut needs, own, reaches) = (Needs::default(), owner.own_shard(), owner.reaches());
-        if let Some(Err(fail)) = owner.is_sharded().then(|| check_unit(owner, job, &unit)) {
-            // Behind other units it ends the round, and begins the next one.
-            self.refusal = self.units.is_empty().then_some(fail);
-            self.units.push((at, unit, self.steps.len()));
-            needs.runs_alone = true;
-            return needs;
-        }
-        let has_check = unit.is_transaction && !unit.commands.is_empty() && is_check(&[job.batch.arg(unit.commands.start, 0)]);
-        for number in if has_check {
-            unit.commands.clone()
-        } else {
-            unit.results.clone()
-        } {
-            let first_key = self.key_shards.len();
-            let mut way = Way::Direct;
-            if number < unit.commands.start {
-                way = Way::Multi;
-            } else if reaches {
-                let args = job.batch.args(number);
-                let (spec, writes) = self.add_keys(owner, &args, unit.is_transaction, &mut needs);
-                let shards = &self.key_shards[first_key..];
-                self.is_remote |= shards.iter().any(|&shard| shard != own);
-                self.writes |= writes;
-                needs.runs_alone |= !owner.may_lock(shards);
-                if writes && !written.is_empty() {
-                    shards.iter().for_each(|&shard| written[shard as usize] += 1);
-                }
-                needs.bytes += RECORD_BYTES * shards.len() + args.iter().map(|arg| arg.len()).sum::<usize>();
-                // `run_command` words the refusals.
-                let is_refused =
-                    writes && (job.flags & FLAG_READ_ONLY != 0 || owner.is_replica()) || job.batch.requester(number).is_some();
-                let may_defer = |spec: &&Spec| {
-                    !shards.is_empty() && spec.named.is_none() && (is_one_shard(shards) || is_separable(spec, &args))
-                };
-                way = spec
-                    .filter(may_defer)
-                    .filter(|_| !is_refused)
-                    .map_or(Way::Direct, Way::Deferred);
-            }
-            if has_check && number == unit.commands.start {
-                way = Way::Check;
-            }
-            let keys = first_key..self.key_shards.len();
-            self.steps.push(Step {
-                job: at,
-                number,
-                way,
-                keys,
-                in_transaction: unit.is_transaction,
-                has_failed: false,
-            });
-        }
-        self.units.push((at, unit, self.steps.len()));
-        needs
-    }
-
-    /// Note the shards of a command's keys. Returns its row, if the engine's table has one, and whether it may write.
-    fn add_keys(&mut self, owner: &Owner, args: &Args, in_transaction: bool, needs: &mut Needs) -> (Option<&'static Spec>, bool) {
-        use Command::*;
-        if let Some(entry) = Entry::of(args[0]).filter(|entry| entry.runs_script()) {
-            self.has_function |= entry.is_function();
-            self.key_shards
-                .extend(args[script_keys(args)].iter().map(|key| owner.shard_of(key)));
-            return (None, true);
-        }
-        let Ok(spec) = resolve(args) else {
-            needs.runs_alone = true;
-            return (None, false);
-        };
-        self.key_shards
-            .extend(spec.key_positions(args).map(|at| owner.shard_of(args[at])));
-        if spec.flags & ALL_SHARDS != 0 || spec.named.is_some_and(|named| named.are_in(args)) {
-            // Outside of transactions, such a command locks what it needs by itself.
-            needs.runs_alone = true;
-            self.locks_all |= in_transaction;
-            self.is_remote |= in_transaction && owner.has_peers();
-        }
-        needs.runs_alone |= changes_leases(spec) || matches!(spec.command, Append | Setrange | Setbit | Bitfield);
-        (Some(spec), spec.flags & WRITE != 0)
-    }
-
-    /// A round of one unit.
-    pub fn of(owner: &Owner, job: &Job, unit: Unit) -> Round {
-        let mut round = Round::default();
-        round.add(owner, 0, job, unit, &mut []);
-        round
-    }
-
-    /// A round of the next units of these jobs.
-    fn plan(owner: &Owner, jobs: &[Job]) -> Round {
-        let (mut round, mut bytes) = (Round::default(), 0);
-        let mut written = vec![0; owner.shard().1 as usize];
-        let bytes_max = ROUND_BYTES_MAX.min(owner.group_bytes_max() as usize / 2);
-        for (at, job) in jobs.iter().enumerate() {
-            let mut next = job.next;
-            while next < job.batch.count() {
-                let unit = job.unit_at(next);
-                next = unit.results.end;
-                let before = (round.steps.len(), round.key_shards.len(), round.locks_all, round.is_remote);
-                let needs = round.add(owner, at, job, unit, &mut written);
-                bytes += needs.bytes;
-                let is_full = bytes > bytes_max
-                    || round.steps.len() > ROUND_COMMANDS_MAX
-                    || written.iter().any(|&keys| keys > ROUND_KEYS_MAX);
-                if needs.runs_alone || is_full || next <= job.alone_until {
-                    if round.units.len() > 1 {
-                        round.units.pop();
-                        round.steps.truncate(before.0);
-                        round.key_shards.truncate(before.1);
-                        (round.locks_all, round.is_remote) = (before.2, before.3);
-                    }
-                    return round;
-                }
-            }
-        }
-        round
-    }
-
-    /// The shards whose logs it may fill, as far as its units declare their keys.
-    fn written_shards(&self) -> &[u16] {
-        if self.writes {
-            &self.key_shards
-        } else {
-            &[]
-        }
-    }
-
-    pub fn is_remote(&self) -> bool {
-        self.is_remote
-    }
 }
 
 impl Owner {
@@ -272,7 +109,13 @@ impl Owner {
         };
         let claims = job.may_await_claim && self.reaches() && round.refusal.is_none();
         if claims && !self.claim(shards, &mut job.claim_since) {
-            return job.wait_for_claim();
+            let stalled_by = self.stalled_by(shards);
+            if stalled_by.is_some() && round.units.len() > 1 {
+                // Its first unit alone may not need the stalled shards.
+                job.alone_until = round.units[0].1.results.end;
+                return;
+            }
+            return job.wait_for_claim(stalled_by);
         }
         (job.claim_since, job.claims_all) = (0, false);
         let (start, before, is_alone) = (job.next, job.out.len(), round.units.len() == 1);
@@ -466,6 +309,7 @@ impl Owner {
             }
         }
         if round.is_remote {
+            self.peers().commands = at as u64;
             self.prepare_with_flush();
             round.must_flush = true;
         }

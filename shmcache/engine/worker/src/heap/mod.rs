@@ -4,6 +4,7 @@
 //! the owner's private knowledge, rebuilt from the index after a restart, in slices: see `rebuild.rs`.
 
 mod emptying;
+mod huge_pages;
 mod large;
 mod marks;
 mod pool;
@@ -64,6 +65,7 @@ pub fn entry_pages(map: &OwnerMap, from: u64, to: u64) -> Vec<(u64, u64)> {
 
 /// A split of the index adds no more overflow buckets than this: it frees about as many as it takes.
 const SPLIT_BUCKETS_MAX: u64 = 8;
+const BUCKET_CLUSTER_SLABS: u64 = (1 << 20) / SLAB_BYTES;
 
 pub struct Heap {
     base: u64,
@@ -248,6 +250,16 @@ impl Heap {
 
     #[inline(never)]
     fn new_slab(&mut self, map: &mut OwnerMap, class: usize, taken_max: u64) -> Result<(), Full> {
+        self.add_slab(map, class, taken_max)?;
+        // A reader needs a page table for the marks of each 16 MB that have an overflow bucket. So a growing heap clusters them.
+        if is_bucket_class(class) && self.pool.prepared.pages() > 0 {
+            let slabs = self.idle_marks().needed_bytes() * WORD / SLAB_BYTES;
+            let _ = (0..(slabs / 2).min(BUCKET_CLUSTER_SLABS)).try_for_each(|_| self.add_slab(map, class, taken_max.min(self.page_bound)));
+        }
+        Ok(())
+    }
+
+    fn add_slab(&mut self, map: &mut OwnerMap, class: usize, taken_max: u64) -> Result<(), Full> {
         let first = self.take_pages(map, SLAB_PAGES, taken_max)?;
         self.pool.mark(map, first..first + 1, class as u8 + 1);
         pass(FailPoint::SlabMarked);

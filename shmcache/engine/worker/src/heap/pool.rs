@@ -20,7 +20,7 @@ use std::io;
 use std::ops::Range;
 
 pub struct Pool {
-    base: u64,
+    pub(super) base: u64,
     table: u64,
     /// Pages in one page of the system.
     grain: u64,
@@ -32,6 +32,9 @@ pub struct Pool {
     retired: Runs,
     leaving: Runs,
     pub holes: Runs,
+    /// These two are for `huge_pages.rs`.
+    pub prepared: Runs,
+    pub has_huge_pages: bool,
 }
 
 /// The largest part that begins and ends at a multiple of `unit`. It may be empty.
@@ -59,6 +62,8 @@ impl Pool {
             retired: Runs::default(),
             leaving: Runs::default(),
             holes,
+            prepared: Runs::default(),
+            has_huge_pages: false,
         }
     }
 
@@ -100,6 +105,7 @@ impl Pool {
         if ahead <= needed || self.fill(map, hole.start..ahead).is_err() {
             self.fill(map, hole.start..needed)?;
         }
+        self.prepare_extents(map, ahead.max(needed)..hole.end, self.room(taken_max.min(bound)));
         self.free.take(pages).ok_or(Full::Limit)
     }
 
@@ -163,6 +169,7 @@ impl Pool {
             map.publish(header::HEAP_COMMITTED, self.base + self.end * PAGE_BYTES);
             pass(FailPoint::HeapGrown);
         }
+        self.convert_extents(map, pages);
         Ok(())
     }
 
@@ -226,7 +233,7 @@ impl Pool {
     pub fn punch_some(&mut self, map: &mut OwnerMap) -> io::Result<u64> {
         let run = loop {
             let Some(run) = self.leaving.longest().next() else {
-                return Ok(0);
+                return self.punch_prepared(map);
             };
             let whole = aligned(run.clone(), self.grain);
             if !whole.is_empty() {

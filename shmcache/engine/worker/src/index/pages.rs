@@ -14,6 +14,9 @@ const STEP_BUCKETS_MIN: u64 = PAGE_BYTES / WORD;
 const STEP_BUCKETS_MAX: u64 = 4096;
 const EXTENT_BUCKETS: u64 = EXTENT_BYTES / BUCKET_BYTES;
 
+/// A shard with a smaller index may be too small for an idle extent.
+const PREPARED_BUCKETS_MIN: u64 = 5 * EXTENT_BUCKETS;
+
 /// All counts are buckets from the first on.
 pub(super) struct Pages {
     max: u64,
@@ -25,6 +28,8 @@ pub(super) struct Pages {
     reached: u64,
     /// For a bucket in a new page. A reader may still have a ticket from before the page was punched, so no earlier version is as high.
     first_version: u64,
+    /// These were given to the collapser; None while the shard has no huge pages.
+    converted: Option<u64>,
 }
 
 fn unused_version() -> u64 {
@@ -38,6 +43,7 @@ impl Pages {
             committed: 0,
             taken: 0,
             reached: 0,
+            converted: None,
             first_version: unused_version(),
         }
     }
@@ -75,7 +81,24 @@ impl Index {
         map.commit(from, count * BUCKET_BYTES).map_err(|_| Full::System)?;
         (self.pages.committed, self.pages.taken) = (wanted, self.pages.taken.max(wanted));
         pass(FailPoint::IndexGrown);
+        if let Some(collapser) = map.collapser().filter(|_| self.pages.converted.is_some()) {
+            self.convert_extents(map);
+            // The last step of an extent prepares the next one.
+            let next_end = wanted + EXTENT_BUCKETS;
+            if wanted.is_multiple_of(EXTENT_BUCKETS) && (PREPARED_BUCKETS_MIN..=self.pages.max).contains(&next_end) {
+                collapser.prepare(self.bucket_at(wanted));
+                self.pages.taken = self.pages.taken.max(next_end);
+            }
+        }
         Ok(())
+    }
+
+    /// Make huge pages of the complete extents, and from now on of new ones.
+    pub fn convert_extents(&mut self, map: &OwnerMap) {
+        let end = self.pages.committed / EXTENT_BUCKETS * EXTENT_BUCKETS;
+        for first in (self.pages.converted.replace(end).unwrap_or(0)..end).step_by(EXTENT_BUCKETS as usize) {
+            map.collapser().inspect(|collapser| collapser.convert(self.bucket_at(first)));
+        }
     }
 
     /// Before a split uses this bucket.

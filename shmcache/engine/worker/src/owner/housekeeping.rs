@@ -42,6 +42,7 @@ impl Owner {
         repeat(self, Work::Eviction, |owner| owner.shrink_index(64) || (0..EXCESS_VICTIMS).all(|_| owner.evict_ahead()));
         self.review_release();
         repeat(self, Work::Compaction, Owner::tidy_heap);
+        self.review_huge_pages();
         self.find_rootless();
         self.review_ghosts();
         self.review_private_memory();
@@ -58,6 +59,7 @@ impl Owner {
         self.map.store(header::PARTS, self.tally.parts);
         let used = self.used_bytes();
         self.map.store(header::USED_BYTES, used);
+        self.summarize_gauges(used);
     }
 
     /// Order-free digest of all live entries: the sum of each one's hash.

@@ -6,7 +6,7 @@ use protocol::table::FAMILIES;
 use shm::hints::ClientTotals;
 use shm::layout::{header, Meta, Offset, WORD};
 use shm::log::tailer::tailers;
-use shm::log::waiting;
+use shm::log::{summary, waiting};
 use shm::memory::OwnerMap;
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,8 @@ pub struct Counters {
     /// Gauges: see `private_memory.rs`.
     pub private_bytes: u64,
     pub tolerated_bytes: u64,
+    /// Commands that ran in a transaction which locked other shards.
+    pub cross_commands: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -90,7 +92,7 @@ impl Counters {
     }
 
     /// In the order of the header's words, which is for ever: new ones come last.
-    fn words(&mut self) -> [(&'static str, &mut u64); 29] {
+    fn words(&mut self) -> [(&'static str, &mut u64); 30] {
         [
             ("hits", &mut self.hits),
             ("misses", &mut self.misses),
@@ -121,6 +123,7 @@ impl Counters {
             ("spared_bytes", &mut self.spared_bytes),
             ("private_bytes", &mut self.private_bytes),
             ("tolerated_bytes", &mut self.tolerated_bytes),
+            ("cross_commands", &mut self.cross_commands),
         ]
     }
 }
@@ -203,7 +206,6 @@ impl Owner {
         self.publish_gauges();
         self.map.store(header::EXPIRES, self.tally.expires);
         self.counters.busy_ns += self.work.take_ns();
-        self.counters.peak_bytes = self.counters.peak_bytes.max(self.used_bytes());
         (self.counters.taken_bytes, self.counters.releasable_bytes) = (self.taken_bytes(), self.releasable_bytes());
         (self.counters.held_bytes, self.counters.release_blocked) = (self.held_bytes(), self.is_release_blocked().into());
         self.counters.ceiling_bytes = self.ceiling_bytes();
@@ -211,6 +213,35 @@ impl Owner {
         (self.counters.private_bytes, self.counters.tolerated_bytes) = (self.private_bytes(), self.tolerated_bytes());
         self.counters.flush_marks_dropped = self.flush_marks.dropped;
         self.counters.publish(&mut self.map);
+    }
+
+    #[inline]
+    pub(super) fn summarize_gauges(&mut self, used_bytes: u64) {
+        self.counters.peak_bytes = self.counters.peak_bytes.max(used_bytes);
+        let [keys, expires] = if self.is_sharded() { self.served_keys() } else { [self.tally.keys, self.tally.expires] };
+        let (heap, Counters { peak_bytes, hits, misses, expired, evicted, .. }) = (&self.heap, &self.counters);
+        let (in_heap, committed, free, index) = (heap.used_bytes(), heap.committed_bytes(), heap.free_page_bytes(), self.index.used_bytes());
+        summary::GAUGES.store(self.log.map(), [keys, expires, used_bytes, *peak_bytes, in_heap, committed, free, index, *hits, *misses, *expired, *evicted]);
+    }
+
+    #[inline]
+    pub(crate) fn summarize_scripts(&mut self) {
+        let figures = self.scripts.as_mut().map(|scripts| scripts.figures().map(|(_, value)| value as u64));
+        summary::OF_SCRIPTS.store(self.log.map(), figures.unwrap_or_default());
+    }
+
+    /// Complete the summary, after a tick.
+    pub(super) fn summarize(&mut self) {
+        self.summarize_scripts();
+        let ([user_ms, system_ms], ttl_ms) = (shm::system::cpu_ms(), self.mean_ttl_ms());
+        let deadline_ms = if self.tally.expires == 0 { 0 } else { self.now_ms.saturating_add(ttl_ms) };
+        summary::OF_TICKS.store(self.log.map(), [self.hints.committed_bytes(), user_ms, system_ms, deadline_ms]);
+        summary::GENERATION.store(self.log.map(), [self.generation()]);
+    }
+
+    /// It takes two system calls for each of them.
+    pub fn living_clients(&self) -> u64 {
+        self.hints.living_clients()
     }
 
     /// Published at once, so that an observer who misses the keys also sees the cause.
@@ -222,7 +253,7 @@ impl Owner {
     /// From some buckets all over the index.
     fn mean_ttl_ms(&self) -> u64 {
         let buckets = self.index.state.buckets();
-        let (mut seen, mut left_ms) = (0, 0);
+        let (mut seen, mut left_ms) = (0, 0u64);
         for probe in 0..TTL_BUCKETS.min(buckets) {
             if self.tally.expires == 0 || seen >= TTL_KEYS {
                 break;
@@ -232,7 +263,7 @@ impl Owner {
             self.index.for_each(&self.map, bucket, |_, word| {
                 if word.has_deadline() && !word.is_tombstone() && !word.is_part() {
                     seen += 1;
-                    left_ms += self.map.stored_deadline(word.offset()).saturating_sub(self.now_ms);
+                    left_ms = left_ms.saturating_add(self.map.stored_deadline(word.offset()).saturating_sub(self.now_ms));
                 }
             });
         }

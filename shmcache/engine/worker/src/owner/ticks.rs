@@ -11,6 +11,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 const UNFINISHED_PAUSE: Duration = Duration::from_micros(500);
 /// After this long without requests the owner is dormant: it ticks when it wakes for any reason, and when a key expires.
 const DORMANT_AFTER: Duration = Duration::from_secs(5);
+/// Without requests, only the CPU time and the mean TTL of the summary get stale.
+const IDLE_SUMMARY_PAUSE: Duration = Duration::from_secs(10);
 /// The longest work of a tick, roughly; half of it with requests.
 const WORK: Duration = Duration::from_millis(1);
 /// With requests, a tick works for this part of the pause before it. Short ticks keep the tail latency low.
@@ -28,6 +30,9 @@ pub struct Ticks {
     /// The pause after the last tick, if the owner is dormant.
     dormant_pause: Option<Duration>,
     dormant_pause_max: Duration,
+    summarized_at: Option<Instant>,
+    /// No request has come since then.
+    is_summarized: bool,
 }
 
 impl Ticks {
@@ -75,6 +80,16 @@ impl Ticks {
         self.is_unfinished = owner.tick(self.budget(owner))?;
         let now = Instant::now();
         self.last = Some(now);
+        let pause = if self.was_busy || !self.is_summarized {
+            BUSY_PAUSE
+        } else {
+            IDLE_SUMMARY_PAUSE
+        };
+        self.is_summarized &= !self.was_busy;
+        if self.summarized_at.is_none_or(|at| now - at >= pause) {
+            (self.summarized_at, self.is_summarized) = (Some(now), true);
+            owner.summarize();
+        }
         let busy_at = self.busy_at.filter(|_| !self.was_busy).unwrap_or(now);
         self.busy_at = Some(busy_at);
         let is_dormant = now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory();

@@ -381,6 +381,7 @@ impl Owner {
                 let attempt = Attempt { now, may_guess };
                 let result = scripts.execute(self, latencies, request, attempt, told.as_mut(), out);
                 self.scripts = Some(scripts);
+                self.summarize_scripts();
                 result
             });
             let has_guessed = self.end_guessing();

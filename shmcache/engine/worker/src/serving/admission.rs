@@ -191,7 +191,13 @@ impl Lines {
             (progress.positions, progress.replicas) = (acks.positions(*shard), acks.replicas());
             (progress.has_standby, progress.has_relay) = (acks.standby_position(*shard).is_some(), true);
         }
+        let now_us = monotonic_us();
+        self.settle_parts(&progress, now_us, owner);
         self.release(&progress, owner);
+        // The standby's libraries may have raised questions, and fencing may have ended all replies.
+        if !self.held.questions.is_empty() || self.held.count() == 0 {
+            self.settle_parts(&progress, now_us, owner);
+        }
         if let Some((acks, shard)) = self.acks.as_ref().filter(|_| self.held.count() == 0) {
             acks.cancel_ring(*shard);
         }
@@ -219,6 +225,7 @@ impl Lines {
                     refused(held.header, ("NOTREPLICATED", &message), &out, owner)
                 }
                 Body::Payload(payload) => (held.header, payload),
+                Body::Part(_) => unreachable!("parts have their own stores"),
                 Body::Count => {
                     out.array(1);
                     out.int(if is_fenced { 0 } else { acknowledged.into() });

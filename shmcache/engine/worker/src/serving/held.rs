@@ -1,6 +1,6 @@
 //! The one store of replies that wait for replicas, the disk, other shards' logs or the standby's function libraries.
 //!
-//! The store does no I/O and reads no clock. `Lines` supplies the `Progress` of this shard's log, and the worker answers a
+//! The store does no I/O and reads no clock. `Lines` supplies the `Progress` of this shard's log, and `other_logs.rs` answers a
 //! `Question` about the logs of other shards. An acknowledgement costs time only for the replies that it concerns.
 
 use super::Route;
@@ -67,8 +67,10 @@ pub enum Body {
     Payload(Vec<u8>),
     /// The number of acknowledgements (the control call `wait`).
     Count,
-    /// The verdict itself (the control call `settle`).
+    /// The verdict itself (the control call `settle`, from a coordinator of an earlier release).
     Verdict,
+    /// No reply: the verdict settles this entry of another store.
+    Part(Id),
 }
 
 pub struct Held {
@@ -86,7 +88,7 @@ pub struct Held {
 /// The end of the log when a reply was made, and a serial number. Both only grow.
 pub type Id = (u64, u64);
 
-/// An id, and the shards to ask for these acknowledgements. The worker calls `HeldReplies::settle` once for each shard.
+/// An id, and the shards to ask for these acknowledgements. `HeldReplies::settle` must follow once for each shard.
 pub type Question = (Id, Ack, Vec<u16>);
 
 struct Entry {
@@ -152,7 +154,6 @@ pub struct HeldReplies {
     scan_at_us: u64,
     scanned_us: u64,
     library_waits: usize,
-    /// The worker takes them.
     pub questions: Vec<Question>,
 }
 

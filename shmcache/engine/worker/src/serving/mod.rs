@@ -7,6 +7,7 @@
 mod admission;
 pub mod embedded;
 pub mod held;
+mod other_logs;
 mod parked_replies;
 mod queue;
 mod relayed;
@@ -130,6 +131,7 @@ pub struct Lines {
     /// Lines that `owner.parked` does not know yet.
     pub(super) added: Vec<(u64, std::sync::Arc<shm::memory::SharedMap>)>,
     pub held: HeldReplies,
+    pub other_logs: other_logs::OtherLogs,
     /// With this shard's number. None while the instance has no relay.
     pub acks: Option<(Acks, u64)>,
     pub tailers: waking::Tailers,
@@ -225,12 +227,6 @@ impl Lines {
         }
     }
 
-    /// Whether the caller has a `held::Question` to answer now.
-    #[inline]
-    pub fn has_questions(&self) -> bool {
-        !self.held.questions.is_empty() && self.rule.mode != Mode::Held
-    }
-
     /// Answer one frame of each line that is awake and has any. Frames that need other shards run last, together.
     pub fn look(&mut self, owner: &mut Owner, latencies: &mut Latencies, turn: &mut Turn) {
         for at in 0..self.awake.len() {
@@ -301,7 +297,7 @@ impl Lines {
         };
         let mut turn = Turn::default();
         let mut until = None;
-        let mut spin = self.patience.begin();
+        let mut spin = self.patience.begin_for(owner.awake_time());
         latencies.begun = None;
         owner.lease_epoch();
         self.serve_parked(owner, latencies, &mut turn);
@@ -316,7 +312,7 @@ impl Lines {
             if let (Some(began), Some(came)) = (spin.waited_from(), latencies.begun.take()) {
                 owner.work.wait(came - began);
             }
-            if !turn.passed.is_empty() || self.has_questions() {
+            if !turn.passed.is_empty() {
                 return turn;
             }
             if turn.served > before {
@@ -328,7 +324,7 @@ impl Lines {
                     return turn;
                 }
                 self.patience.end(&spin, true);
-                spin = self.patience.begin();
+                spin = self.patience.begin_for(owner.awake_time());
             } else if spin.lasts() {
                 turn.is_rung = spin.late_now().is_some_and(|now| is_rung(now, BELLS_SPINNING));
                 if turn.is_rung {

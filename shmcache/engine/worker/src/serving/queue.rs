@@ -1,16 +1,15 @@
 //! Frames that have come to a unit that needs other shards, and later frames of their senders.
 //!
 //! They run together at the end of a pass over the lines. While their shards are claimed, they stay here, and the worker
-//! serves other senders and coordinators. Whatever is unusual about such a wait moves them to the worker's Python.
+//! serves other senders and coordinators. A long or unusual wait moves a sender's frames to the worker's Python.
 
 use super::admission::{is_late, Admitted};
 use super::senders::Sender;
 use super::{respond, Lines, Mode, Turn};
 use crate::commands::batch::Job;
 use crate::commands::latencies::Latencies;
+use crate::commands::suspended::Obstacle;
 use crate::owner::Owner;
-use protocol::{table, Refused};
-use shm::clock::monotonic_us;
 
 /// So many frames wait for common rounds at most.
 pub(super) const QUEUED_MAX: usize = 256;
@@ -19,8 +18,6 @@ const QUEUED_ARGUMENTS_MAX: usize = 1024;
 /// The limits while they wait for a claim.
 const WAITING_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// After this wait, the first try of a blocking command is refused. Only a consumer that is still there repeats it.
-const TRY_WAIT_US: u64 = 200_000;
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -50,15 +47,6 @@ impl Queue {
         self.frames.iter().any(|frame| frame.sender() == sender)
     }
 
-    fn refuse_tries(&mut self) {
-        for job in &mut self.jobs {
-            let mut specs = (job.next..job.batch.count()).filter_map(|number| table::find(job.batch.arg(number, 0)));
-            if specs.any(|spec| spec.flags & table::BLOCKING != 0) {
-                job.fail_up_to(job.batch.count(), &Refused::Unavailable.into());
-            }
-        }
-    }
-
     pub fn rest_on(&mut self, owner: &mut Owner) {
         self.rests.append(&mut owner.take_rests());
         self.rests.sort_unstable();
@@ -82,9 +70,6 @@ impl Lines {
         if waits_since.is_some_and(|since| !owner.may_claim(since)) {
             return;
         }
-        if waits_since.is_some_and(|since| monotonic_us() > since + TRY_WAIT_US) {
-            self.queue.refuse_tries();
-        }
         let is_denied = |frame: &&Admitted| is_late(&frame.header) || frame.has_lost_lease(owner);
         let denied: Vec<Sender> = self.queue.frames.iter().filter(is_denied).map(Admitted::sender).collect();
         self.pass_on(|sender| denied.contains(&sender), turn);
@@ -96,14 +81,15 @@ impl Lines {
                 self.answer_queued(&frame, job.out, &queue.rests, owner, turn);
             }
             self.queue = queue;
-            if self.queue.waits_since().is_some() {
+            let Some(lack) = self.queue.jobs.first().and_then(|job| job.lack.as_ref()) else {
+                continue;
+            };
+            if let Some(Obstacle::Claim { stalled_by: None }) = lack.obstacle {
                 self.queue.jobs[0].lack = None;
                 return;
             }
-            if self.queue.jobs.first().is_some_and(|job| job.lack.is_some()) {
-                let first = self.queue.frames[0].sender();
-                self.pass_on(|sender| sender == first, turn);
-            }
+            let first = self.queue.frames[0].sender();
+            self.pass_on(|sender| sender == first, turn);
         }
         self.queue.rests.clear();
     }

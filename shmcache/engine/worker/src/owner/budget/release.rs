@@ -78,7 +78,7 @@ impl Owner {
     }
 
     fn idle_beside_heap(&self) -> u64 {
-        self.index.idle_bytes() + self.heap.idle_marks().bytes()
+        self.index.idle_bytes() + self.heap.idle_marks().bytes() + self.heap.pool.prepared.pages() * PAGE_BYTES
     }
 
     /// The part of `taken_bytes` that can go back, if readers allow it.
@@ -117,6 +117,20 @@ impl Owner {
         self.map.load(header::STAMP_BASE) != 0
             && !system::is_portable()
             && !matches!(self.budget.release.stage, Stage::Unsupported)
+    }
+
+    /// Use huge pages once the shard is large (`heap/huge_pages.rs`). Only a worker does, because it takes a thread.
+    pub fn enable_huge_pages(&mut self) {
+        if self.has_holes() && self.heap.pool.punch_end(&mut self.map).is_ok() {
+            self.map.start_collapser();
+        }
+    }
+
+    pub(in crate::owner) fn review_huge_pages(&mut self) {
+        self.heap.pool.review_huge_pages(&self.map);
+        if self.heap.pool.has_huge_pages {
+            self.index.convert_extents(&self.map);
+        }
     }
 
     pub fn is_release_blocked(&self) -> bool {

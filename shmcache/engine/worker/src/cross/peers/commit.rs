@@ -1,0 +1,146 @@
+//! How a coordinator ends a transaction in the shards that it has locked: prepare, decision, and their confirmations.
+
+use super::{told, Peers, ANSWER_TIME};
+use crate::cross::message::{COMMIT, DONE, DROP, PREPARE};
+use protocol::lines::Gone;
+use protocol::Refused;
+use shm::failpoint::{pass, FailPoint};
+use shm::log::mark::Mark;
+use std::time::{Duration, Instant};
+
+const SUCCESSOR_TIME: Duration = Duration::from_secs(5);
+/// No killed worker has a successor that serves within this time.
+const SUCCESSOR_TIME_MIN: Duration = Duration::from_millis(1);
+
+impl Peers {
+    /// Await the answer of a locked shard to a request without commands.
+    fn confirmed(&mut self, shard: u16) -> Result<(), Refused> {
+        match self.answer(shard, ANSWER_TIME) {
+            Ok(Some((DONE, ..))) => Ok(()),
+            Ok(Some((refused, ..))) => Err(Refused::from_number(refused - 1)),
+            Ok(None) | Err(Gone) => {
+                self.mark_unresponsive(shard);
+                Err(Refused::Unavailable)
+            }
+        }
+    }
+
+    /// Check that the shards that were only read are still held. The successor of a killed worker serves others, so what was read there may be stale.
+    pub fn confirm_reads(&mut self) -> Result<(), Refused> {
+        self.ask_again(|held| !held.writes && held.asked_at.elapsed() >= SUCCESSOR_TIME_MIN)
+    }
+
+    /// Whether all that were written in are prepared already.
+    pub fn are_prepared(&self) -> bool {
+        self.held.iter().all(|held| held.is_prepared || !held.writes)
+    }
+
+    /// See that all that were written in can commit, those that are prepared once more. `mark`: that of their parts, None if there is but one.
+    pub fn prepare(&mut self, mark: Option<&Mark>) -> Result<(), Refused> {
+        let mark = told(mark);
+        let written: Vec<u16> = self.written().into_iter().map(|shard| shard as u16).collect();
+        written
+            .iter()
+            .for_each(|&shard| self.send_marked(shard, PREPARE, mark.len(), &mark));
+        self.counts.round_trips += 1;
+        // Every answer is taken, also after a refusal.
+        written.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
+    }
+
+    /// Tell all that it is decided.
+    pub fn tell_decision(&mut self) {
+        self.is_announced = false;
+        for at in 0..self.held.len() {
+            self.send(self.held[at].shard, if self.held[at].writes { COMMIT } else { DROP }, &[]);
+            pass(FailPoint::SomeOthersTold);
+        }
+        self.counts.round_trips += 1;
+        self.release_at_decision();
+    }
+
+    /// Await the commits; the largest stamp of theirs. A worker that is gone meanwhile has a successor, which finds the decision.
+    pub fn await_commits(&mut self) -> u64 {
+        let held = std::mem::take(&mut self.held);
+        self.drop_all();
+        let (mut last, mut gone) = (0, Vec::new());
+        for held in held.iter().filter(|held| held.writes) {
+            let answer = self.answer(held.shard, ANSWER_TIME);
+            self.is_unconfirmed[held.shard as usize] = !matches!(answer, Ok(Some(_)));
+            match answer {
+                Ok(Some((_, stamp, _))) => last = last.max(stamp),
+                // Its part is prepared, and intents keep readers off its keys until it continues and commits.
+                Ok(None) if self.workers.is_stopped(held.shard) => {
+                    self.mark_unresponsive(held.shard);
+                    last = last.max(self.last_stamp);
+                }
+                _ => gone.push(held.shard),
+            }
+            if !self.rests.contains(&held.shard) {
+                self.rests.push(held.shard);
+            }
+        }
+        // After all others have answered: this is another transaction.
+        for shard in gone {
+            self.wait_for_successor(shard);
+        }
+        last
+    }
+
+    /// Have each held shard take a step.
+    pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
+        self.counts.round_trips += 1;
+        (0..self.held.len()).for_each(|at| self.send(self.held[at].shard, kind, &[]));
+        (0..self.held.len())
+            .map(|at| self.confirmed(self.held[at].shard))
+            .fold(Ok(()), Result::and)
+    }
+
+    /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
+    pub fn tell_all(&mut self, kind: u8, payload: &[u8]) -> Vec<u16> {
+        let told: Vec<u16> = self.held.drain(..).map(|held| held.shard).collect();
+        told.iter().for_each(|&shard| self.send(shard, kind, payload));
+        told
+    }
+
+    /// The answers to `tell_all`, None for a worker that is gone or late. The reply rests on the logs of the others.
+    pub fn last_answers(&mut self, told: Vec<u16>) -> Vec<Option<Vec<u8>>> {
+        let mut answers = Vec::new();
+        for shard in told {
+            // A sweep cannot be aborted, so a stopped worker gets the full time, too.
+            let until = Instant::now() + ANSWER_TIME;
+            let answer = loop {
+                match self.answer(shard, until.saturating_duration_since(Instant::now())) {
+                    Ok(None) if Instant::now() < until => {}
+                    answer => break answer.ok().flatten(),
+                }
+            };
+            if answer.is_none() {
+                self.mark_unresponsive(shard);
+            } else if !self.rests.contains(&shard) {
+                self.rests.push(shard);
+            }
+            answers.push(answer.map(|(_, _, results)| results));
+        }
+        self.counts.round_trips += 1;
+        self.release_unless_scoped();
+        answers
+    }
+
+    /// A worker is gone that had its part prepared. Its successor serves nobody before it has done what was decided.
+    fn wait_for_successor(&mut self, shard: u16) {
+        self.lines[shard as usize] = None;
+        // It locks that one shard without a claim, and waits if the shard is busy.
+        self.release();
+        self.claims.fans_out = false;
+        let until = Instant::now() + SUCCESSOR_TIME;
+        loop {
+            self.outboxes[shard as usize].is_due = true;
+            self.post(shard);
+            let is_back = self.collect().is_ok();
+            self.drop_all();
+            if is_back || Instant::now() >= until {
+                return;
+            }
+        }
+    }
+}
