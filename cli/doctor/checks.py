@@ -143,7 +143,7 @@ def check_page_tables(readers: Sequence[tuple[int, int]], page_bytes: int, huge_
     """
     name, clients = "page tables", sum(count for count, _ in readers)
     if huge_pages.level == "ok":
-        return Check(name, "ok", "small, because /dev/shm has huge pages")
+        return Check(name, "ok", "small, because large shards get huge pages")
     cost = sum(count * memory_bytes for count, memory_bytes in readers) // page_bytes * PAGE_TABLE_ENTRY_BYTES
     finding = f"up to {math.ceil(cost / MIB)} MiB for {clients} client process(es), if each reads all of a full instance"
     if cost <= PAGE_TABLES_BYTES_MAX:
@@ -152,7 +152,7 @@ def check_page_tables(readers: Sequence[tuple[int, int]], page_bytes: int, huge_
     return Check(name, "warn", finding, advice, huge_pages.command)
 
 
-def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_needed: bool = True) -> Check:
+def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_needed: bool = True, can_collapse: bool = False) -> Check:
     """`shmem_enabled` is the kernel file's text (the choice in brackets); `mount_huge` the huge= option of /dev/shm."""
     name = "huge pages for shared memory"
     if shmem_enabled is None:
@@ -172,6 +172,9 @@ def check_huge_pages(shmem_enabled: str | None, mount_huge: str | None, is_neede
     # The kernel's other choices do not apply to mounts (Documentation/admin-guide/mm/transhuge.rst).
     if choice == "force" or mount in ("always", "within_size", "advise"):
         return Check(name, "ok", finding)
+    if can_collapse:
+        return Check(name, "ok", f"{finding}; the workers make them with MADV_COLLAPSE")
+    finding += "; no MADV_COLLAPSE (Linux 6.1, pages of 4 KB)"
     advice = "huge pages speed up lookups in large instances; in a container, mount a host tmpfs directory as /dev/shm"
     return Check(name, "warn", finding, advice, "mount -o remount,huge=within_size /dev/shm")
 

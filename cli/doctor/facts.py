@@ -12,7 +12,7 @@ from typing import Any
 
 import psutil
 
-from shmcache._engine import EngineError
+from shmcache._engine import EngineError, can_collapse
 from shmcache.errors import InstanceNotFound, ShmcacheError
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.shm.regions import opened, owner_of, shm_fault
@@ -100,8 +100,8 @@ def _host_checks(running: list[Running], owners: set[int]) -> list[Check]:
         checks.check_room(total, free, full, sum(each.allocated_bytes for each in running)),
         checks.check_allowance(allowed.cores, len(os.sched_getaffinity(0)), allowed.memory_bytes, total),
         *dict.fromkeys(map(_remove_ipc_check, sorted(owners or {os.getuid()}))),
-        checks.check_huge_pages(shmem_enabled, mount_huge, any(size > checks.HUGE_PAGES_FROM_BYTES for _, size in readers)),
-        checks.check_page_tables(readers, resource.getpagesize(), checks.check_huge_pages(shmem_enabled, mount_huge)),
+        checks.check_huge_pages(shmem_enabled, mount_huge, any(size > checks.HUGE_PAGES_FROM_BYTES for _, size in readers), can_collapse()),
+        checks.check_page_tables(readers, resource.getpagesize(), checks.check_huge_pages(shmem_enabled, mount_huge, True, can_collapse())),
         checks.check_defrag(read_text("/sys/kernel/mm/transparent_hugepage/defrag")),
         checks.check_open_files(soft, unlimited if hard == resource.RLIM_INFINITY else hard),
         checks.check_memlock(-1 if memlock == resource.RLIM_INFINITY else memlock),

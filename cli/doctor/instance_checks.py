@@ -14,6 +14,10 @@ from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
 
 SHARD_BYTES_MIN: Final = 8 * MIB
 DESCRIPTORS_SHARE_MAX: Final = 0.8
+CHANNEL_BYTES_NOTABLE: Final = 128 * MIB
+CROSS_SHARE_MAX: Final = 0.1
+CROSS_WORKERS_MIN: Final = 8
+CROSS_COMMANDS_MIN: Final = 10_000
 SYNC_MS_MAX: Final = {"always": 10, "everysec": 500}
 IMAGE_HOME: Final = "/var/lib/shmcache"
 """In the image it belongs to the server's user, and so does a new volume there."""
@@ -55,6 +59,24 @@ def check_memory(instance: str, demand: Demand, limit_bytes: int | None, others_
         option = f"--memory {fitting}MB"
         command = command or command_for(instance, "exec", "CONFIG", "SET", "maxmemory", f"{fitting}mb")
     return Check(name, "fail", finding, advice, command, option, f"--memory={limit}m")
+
+
+def check_channels(instance: str, sizes: Sequence[int], spare_bytes: int | None) -> Check:
+    """`sizes`: of its shared-memory channels. `spare_bytes`: what its container has left when the instance is full."""
+    name, finding = f"channels of {instance}", f"{len(sizes):,} to the workers, up to {math.ceil(sum(sizes) / MIB)} MiB in addition to --memory"
+    if spare_bytes is None or sum(sizes) <= max(spare_bytes, CHANNEL_BYTES_NOTABLE):
+        return Check(name, "ok", finding)
+    advice = "raise the container's memory limit by that much, or use fewer client processes"
+    return Check(name, "warn", finding, advice, command_for(instance, "stats clients"))
+
+
+def check_cross_shard(instance: str, workers: int, cross_commands: int, commands: int) -> Check:
+    name, share = f"cross-shard commands of {instance}", min(1, cross_commands / max(1, commands))
+    finding = f"{100 * share:.1f} % of the workers' commands"
+    if share <= CROSS_SHARE_MAX or workers < CROSS_WORKERS_MIN or cross_commands < CROSS_COMMANDS_MIN:
+        return Check(name, "ok", finding)
+    advice = "they do not get faster with more workers: give the keys of one job queue or transaction a common {hash tag}"
+    return Check(name, "warn", finding, advice, command_for(instance, "top"))
 
 
 def check_quota(instance: str, workers: int, cores: float | None, throttled: int, unit: str, cpus: int) -> Check:

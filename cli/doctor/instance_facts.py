@@ -138,6 +138,7 @@ class Running:
         vitals = self._vitals
         yield checks.check_heartbeats(self.name, [vitals.time - shard["heartbeat_ms"] / 1000 for shard in vitals.shards])
         yield checks.check_free_memory(self.name, self._blockers)
+        yield checks.check_cross_shard(self.name, len(vitals.shards), vitals.total("cross_commands"), vitals.total("commands"))
         yield from self._unanswered
         if self._import:
             advice = "end the import with --cutover or --abort"
@@ -177,10 +178,21 @@ class Running:
             throttled = max(0, cgroups.throttled_periods(proc) - before)
         others = sum(each.demand.total_bytes for each in all_running if each is not self and each._cgroup == self._cgroup)
         yield checks.check_memory(self.name, self.demand, allowed.memory_bytes, others, unit, allowed.memory_setting)
+        spare = None if allowed.memory_bytes is None else allowed.memory_bytes - others - self.demand.total_bytes
+        yield checks.check_channels(self.name, self._channel_sizes(), spare)
         yield checks.check_quota(self.name, self.demand.workers, allowed.cores, throttled, unit, os.cpu_count() or 1)
         yield checks.check_descriptors(self.name, self._processes)
         yield checks.check_swap(self.name, self._swapped_bytes(), unit, allowed.memory_bytes)
         yield checks.check_releases(self.name, self._processes)
+
+    def _channel_sizes(self) -> list[int]:
+        """Workers map no other memfd. Two workers may map the same one."""
+        sizes = {}
+        for process in (process for process in self._processes if process.role.startswith("worker")):
+            with contextlib.suppress(OSError):
+                for start, end, inode in re.findall(r"(?m)^(\w+)-(\w+) .* (\d+) +/memfd:", _read(process.pid, "maps")):
+                    sizes[inode] = int(end, 16) - int(start, 16)
+        return list(sizes.values())
 
     def _swapped_bytes(self) -> int:
         found: dict[str, int] = {}

@@ -206,6 +206,9 @@ def _summary(view: Row) -> list[Line]:
         idle = " by the primary"
     clients = [f"{count:,} {kind}" for kind in ("local", "tcp", "RESP") if (count := total[f"{kind.lower()}_clients"]) is not None]
     texts.append(f"evicted {_count(total['evicted_per_s'])}/s{idle}" + (f"   clients {', '.join(clients)}" if clients else ""))
+    if total.get("cross_per_s") and total["commands_per_s"]:
+        share = _percent(min(1, total["cross_per_s"] / total["commands_per_s"]))
+        texts.append(f"cross-shard {share} % of commands; a {{hash tag}} keeps keys in one shard")
     if disk:
         age, policy = disk["snapshot_age_s"], f" ({disk['aof_policy']})" if disk["aof_policy"] else ""
         sync = "" if disk["sync_p99_s"] is None else f", sync p99 {_duration(disk['sync_p99_s'])}"

@@ -40,6 +40,12 @@ def test_huge_pages_follow_the_mount_unless_the_kernel_overrules(kernel: str | N
     assert checks.check_huge_pages(kernel, mount).level == level
 
 
+def test_a_kernel_that_can_collapse_needs_no_mount_option():
+    assert checks.check_huge_pages("[never]", None, can_collapse=True).level == "ok"
+    assert checks.check_huge_pages("[deny]", None, can_collapse=True).level == "warn"
+    assert "no MADV_COLLAPSE" in checks.check_huge_pages("[never]", None).finding
+
+
 def test_page_tables_grow_with_clients_and_data():
     """2 MiB for each client and GiB, unless /dev/shm has huge pages."""
     without, with_huge = (checks.check_huge_pages("[never]", mount) for mount in (None, "within_size"))

@@ -41,6 +41,8 @@ FINDINGS = [
     *(own.check_quota("x", workers, 0.5, 0, unit, 4) for workers in (1, 2) for unit in ("", "shmcache@x.service")),
     own.check_descriptors("x", [PROCESS]),
     own.check_swap("x", 1, ""),
+    own.check_channels("x", [500 * MIB], 0),
+    own.check_cross_shard("x", 64, 10**6, 10**6),
     own.check_releases("x", [PROCESS, PROCESS]),
     own.check_heartbeats("x", [99]),
     *(own.check_free_memory("x", [(reason, 0, 0)]) for reason in ("older reader", "no barrier")),
