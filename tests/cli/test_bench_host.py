@@ -1,6 +1,8 @@
 """`shmcache bench host`, scaled down."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
@@ -26,3 +28,20 @@ def test_every_row_is_measured(monkeypatch):
     assert len(rows) == 4 + 5 * 3
     assert all(row["value"] > 0 for work, row in rows.items() if "0.001 GB" not in work)
     assert "keeper" in rows["idle, 2 workers, aof"]["note"]
+
+
+@pytest.mark.slow
+def test_the_rows_with_load_and_clients_are_measured(redis_server_program):
+    program = """
+from shmcache.cli.bench.host import clients, host_command, stages
+stages.SECONDS, clients.CLIENTS, clients.WRITERS = 0.01, 3, 2
+host_command.host("stages,clients,growth", workers=2, small_gb=0.001, as_json=True)
+"""
+    rows = {
+        row["work"]: row
+        for row in json.loads(subprocess.check_output([sys.executable, "-P", "-c", program]))["rows"]
+    }
+    assert len(rows) == 16 and all(
+        row["value"] is not None or "peer missing" in row["note"] for row in rows.values()
+    ), rows
+    assert "1.0 locks" in rows["CPU time of MSET of 10"]["note"]

@@ -57,7 +57,7 @@ cli.run
 """The counterpart of queue_jobs.py."""
 
 
-def _round(server: Server, name: str, jobs: int, libraries: Path | None) -> Sample:
+def run_jobs(server: Server, name: str, jobs: int, libraries: Path | None) -> Sample:
     environment = dict(os.environ)
     if libraries:
         for variable, folder in (("PYTHONPATH", libraries), ("PATH", libraries / "bin")):
@@ -98,5 +98,5 @@ def _round(server: Server, name: str, jobs: int, libraries: Path | None) -> Samp
 
 def queue(among: list[Server], name: str, seconds: float, rounds: int, libraries: Path | None) -> list[Row]:
     jobs = math.ceil(seconds * JOBS_PER_S)
-    samples = alternate(among, rounds, lambda server: _round(server, name, jobs, libraries))
+    samples = alternate(among, rounds, lambda server: run_jobs(server, name, jobs, libraries))
     return compare(f"CPU time per job, {QUEUES[name]}", "us", ">= 0.4x", samples)

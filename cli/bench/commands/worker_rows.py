@@ -18,7 +18,7 @@ COUNTS: Final = ("2", "16", "64")
 _PIPELINES: Final = {"set": 16, "mset": 1, "eval2": 1}
 
 
-def _cross_counts(instance: str) -> Counter[str]:
+def cross_counts(instance: str) -> Counter[str]:
     counts = Counter[str]()
     for shard in temporary.snapshot_of(instance).shards:
         stats = control.call(shard.endpoints[0], "stats", {}, 30)
@@ -26,7 +26,7 @@ def _cross_counts(instance: str) -> Counter[str]:
     return counts
 
 
-def _per_transaction(counts: Counter[str]) -> str:
+def per_transaction(counts: Counter[str]) -> str:
     if not (total := counts["cross_transactions"]):
         return ""
     trips, locks, twice = (
@@ -41,9 +41,9 @@ def rows(among: list[Server], workers: int, seconds: float, rounds: int) -> list
         ours = Server(OURS, port, f"shm://{name}", psutil.Process(temporary.snapshot_of(name).supervisor_pid))
         servers = [ours if server.name == OURS else server for server in among]
         for work, pipeline in _PIPELINES.items():
-            before = _cross_counts(name)
+            before = cross_counts(name)
             measured = port_rows.port(servers, port_rows.WORKS[work], [pipeline], seconds, rounds, {})
-            counted = "" if work == "set" else _per_transaction(_cross_counts(name) - before)
+            counted = "" if work == "set" else per_transaction(cross_counts(name) - before)
             for row in measured:
                 note = "; ".join(filter(None, (row.note, counted)))
                 found.append(

@@ -43,6 +43,10 @@ def run(workers: int, folder: Path | None) -> list[Row]:
         return [_row(label, workers, before[label], _usage(name)) for label, name in names.items()]
 
 
+def role_of(child: psutil.Process) -> str:
+    return " ".join(child.cmdline()).partition(": ")[2].partition(" ")[0]
+
+
 _Usage = tuple[float, Counter[str], Counter[str]]
 
 
@@ -52,8 +56,7 @@ def _usage(name: str) -> _Usage:
     ns: Counter[str] = Counter()
     wakeups: Counter[str] = Counter()
     for process in (supervisor, *supervisor.children()):
-        title = " ".join(process.cmdline())
-        role = "supervisor" if process is supervisor else title.partition(": ")[2].partition(" ")[0]
+        role = "supervisor" if process is supervisor else role_of(process)
         ns[role] += cpu_time_ns(process.pid)
         for thread in process.threads():
             wakeups[role] += psutil.Process(thread.id).num_ctx_switches().voluntary

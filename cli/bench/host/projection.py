@@ -71,14 +71,14 @@ def _restart_s(server: Ours) -> float:
     return server.start()
 
 
+def own_page_table_bytes() -> int:
+    return int(re.findall(r"VmPTE:\s*(\d+)", Path("/proc/self/status").read_text())[0]) << 10
+
+
 def _page_table_bytes(name: str, keys: int) -> int:
     """What this process needs more when a new client has read from every page."""
-
-    def own_bytes() -> int:
-        return int(re.findall(r"VmPTE:\s*(\d+)", Path("/proc/self/status").read_text())[0]) << 10
-
-    before = own_bytes()
+    before = own_page_table_bytes()
     with shmcache.Client(f"shm://{name}") as client:
         for number in range(0, keys, _READ_STEP):
             client.get(key_of(number))
-        return own_bytes() - before
+        return own_page_table_bytes() - before
