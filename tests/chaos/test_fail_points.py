@@ -13,7 +13,7 @@ from tests.chaos.fail_points import OF_TRANSACTIONS, FailPoints, churn
 from tests.support.instance import running_instance
 from tests.support.tiers import scaled
 
-SHARDS = 2
+SHARDS = scaled(2, 16)
 POINTS_MIN = scaled(3, 12)
 SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 1800)))
 

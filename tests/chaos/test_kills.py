@@ -14,7 +14,7 @@ from tests.support.instance import RunningInstance, running_instance
 from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
-SHARDS = 2
+SHARDS = scaled(2, 16)
 SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 3600)))
 
 

@@ -14,7 +14,7 @@ from tests.support.seeds import run_seed
 from tests.support.stories import Client, story
 from tests.support.tiers import scaled
 
-SHARDS: Final = 4
+SHARDS: Final = scaled(4, 16)
 CLIENTS: Final = 4
 SECONDS: Final = float(os.environ.get("CHAOS_S", scaled(5, 600)))
 LOST: Final = ("-UNAVAILABLE", "-TIMEOUT", "-WIDER", "-MOVED", "-ERR internal", "-ERR another shard")
