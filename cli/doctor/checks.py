@@ -143,7 +143,7 @@ def check_page_tables(readers: Sequence[tuple[int, int]], page_bytes: int, huge_
     """
     name, clients = "page tables", sum(count for count, _ in readers)
     if huge_pages.level == "ok":
-        return Check(name, "ok", "small, because large shards get huge pages")
+        return Check(name, "ok", "large shards can get huge pages, which need few")
     cost = sum(count * memory_bytes for count, memory_bytes in readers) // page_bytes * PAGE_TABLE_ENTRY_BYTES
     finding = f"up to {math.ceil(cost / MIB)} MiB for {clients} client process(es), if each reads all of a full instance"
     if cost <= PAGE_TABLES_BYTES_MAX:

@@ -2,6 +2,7 @@
 
 import mmap
 import os
+import random
 import re
 import subprocess
 from contextlib import closing, suppress
@@ -80,3 +81,23 @@ def test_a_large_shard_gets_huge_pages_and_still_returns_its_memory(regions):
         owner.configure(memory_bytes=160 * MB)
         settle(owner)
     owner.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("largest", [30_000, 1_000_000])
+def test_a_full_cache_with_mixed_sizes_keeps_its_huge_pages(regions, largest):
+    chance, sizes, written = random.Random(0), {}, 0
+    with closing(regions.create(400 * MB, policy="allkeys-lru")) as owner:
+        owner.enable_huge_pages()
+        while written < 1200 * MB:
+            size = sizes[key := str(len(sizes))] = int(1000 * (largest / 1000) ** chance.random())
+            owner.command("SET", key, key.encode().ljust(size))
+            if written // MB != (written := written + size) // MB:
+                assert blocks(regions) <= 420 * MB
+                settle(owner)
+        reader = regions.reader()
+        assert all(reader.get(key) in (None, key.encode().ljust(size)) for key, size in sizes.items())
+        if gives_huge_pages():
+            wait_until(
+                lambda: sum(bool(reader.get(key)) for key in sizes) and huge_bytes(regions) > 300 * MB, 60
+            )

@@ -14,6 +14,7 @@ const TAKEN_PAGES_MIN: u64 = 32 * EXTENT_PAGES;
 /// This fraction of the heap is prepared, but at least one extent.
 const LEAD_DIVISOR: u64 = 64;
 const LEAD_PAGES_MAX: u64 = 8 * EXTENT_PAGES;
+const FILLED_HOLES_MAX: usize = 16;
 
 impl Pool {
     /// Convert all extents once the heap is large enough.
@@ -35,6 +36,20 @@ impl Pool {
         for first in (pages.start / EXTENT_PAGES * EXTENT_PAGES..pages.end).step_by(EXTENT_PAGES as usize) {
             if first + EXTENT_PAGES <= self.end && self.holes.within(first..first + EXTENT_PAGES).is_empty() {
                 collapser.convert(self.base + first * PAGE_BYTES);
+            }
+        }
+    }
+
+    /// Before `pages` are taken from a hole: shorter holes would keep their extents split for ever.
+    pub(super) fn fill_small_holes(&mut self, map: &mut OwnerMap, pages: u64, taken_max: u64) {
+        for _ in 0..if self.has_huge_pages { FILLED_HOLES_MAX } else { 0 } {
+            let most = self.room(taken_max).saturating_sub(pages).min(pages.min(SLAB_PAGES) - 1);
+            let hole = self
+                .holes
+                .best_fit(1)
+                .filter(|hole| hole.end - hole.start <= most && hole.end <= self.end);
+            if hole.is_none_or(|hole| self.fill(map, hole).is_err()) {
+                break;
             }
         }
     }

@@ -99,6 +99,10 @@ impl Pool {
         if let Some(first) = self.retired.take(pages).or_else(|| self.leaving.take(pages)) {
             return Ok(first);
         }
+        self.fill_small_holes(map, pages, taken_max.min(bound));
+        if let Some(first) = self.free.take(pages) {
+            return Ok(first);
+        }
         let (hole, missing) = self.hole_for(pages, taken_max).ok_or(Full::Limit)?;
         let (needed, room) = (hole.start + missing, self.room(taken_max.min(bound)));
         let ahead = needed.next_multiple_of(EXTENT_PAGES).min(hole.end).min(hole.start + room);

@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod clearance;
+mod huge_pages;
 pub mod limit;
 mod moving;
 mod private_memory;

@@ -66,6 +66,7 @@ pub(super) struct Release {
     /// IDLE_WAIT is over, and that memory is going back.
     pub is_shedding: bool,
     failures: u32,
+    pub copying: super::huge_pages::Copying,
 }
 
 impl Owner {
@@ -113,24 +114,10 @@ impl Owner {
     }
 
     /// Only layout 2 has holes: a worker of an earlier release would write into them. The portable backing has none.
-    fn has_holes(&self) -> bool {
+    pub(super) fn has_holes(&self) -> bool {
         self.map.load(header::STAMP_BASE) != 0
             && !system::is_portable()
             && !matches!(self.budget.release.stage, Stage::Unsupported)
-    }
-
-    /// Use huge pages once the shard is large (`heap/huge_pages.rs`). Only a worker does, because it takes a thread.
-    pub fn enable_huge_pages(&mut self) {
-        if self.has_holes() && self.heap.pool.punch_end(&mut self.map).is_ok() {
-            self.map.start_collapser();
-        }
-    }
-
-    pub(in crate::owner) fn review_huge_pages(&mut self) {
-        self.heap.pool.review_huge_pages(&self.map);
-        if self.heap.pool.has_huge_pages {
-            self.index.convert_extents(&self.map);
-        }
     }
 
     pub fn is_release_blocked(&self) -> bool {
@@ -163,7 +150,7 @@ impl Owner {
         let wanted = (self.heap.pool.taken_pages() + pages)
             .saturating_sub(self.heap.page_bound)
             .min(pages + EXTENT_PAGES);
-        if self.is_release_blocked() || self.walk.is_some() || self.heap.spare_pages() < wanted {
+        if self.may_exceed_bound(pages) || self.is_release_blocked() || self.walk.is_some() || self.heap.spare_pages() < wanted {
             return;
         }
         while self.heap.pool.free.pages() < wanted && self.compact(true) {}
@@ -203,7 +190,7 @@ impl Owner {
         }
         let is_busy = self.punch_some() || self.retire_some() || self.compact_ahead();
         if !is_busy {
-            self.budget.release.failures = 0;
+            (self.budget.release.failures, self.budget.release.copying) = Default::default();
         }
         is_busy
     }
@@ -239,6 +226,9 @@ impl Owner {
                 }
                 self.heap.emptying = self.heap.hold_sparse_extent();
                 self.budget.release.failures += u32::from(self.heap.emptying.is_none());
+                return true;
+            }
+            if excess > 0 && self.begin_copying(excess) {
                 return true;
             }
             if self.heap.pool.free.pages() < wanted && self.begin_compaction() || self.heap.pool.retire_longest(wanted) {
