@@ -401,7 +401,11 @@ impl Connection {
                 unit.state = State::Failed(Failure::NotExecuted);
                 cx.learn(unit, Known::Wide);
             }
-            Some(("MOVED" | "UNAVAILABLE", _)) => unit.state = State::Failed(Failure::NotExecuted),
+            Some(("MOVED" | "UNAVAILABLE", _)) => {
+                // A parked command keeps its place while its shards are claimed, and a try does not.
+                self.parks_at_once |= unit.kind == Kind::Blocking && self.verdict.is_none();
+                unit.state = State::Failed(Failure::NotExecuted);
+            }
             // Python makes it MOVED. A script may have written before it returned this error.
             Some(("READONLY", _)) if cx.options.redirects.is_some() && (unit.scripts == 0 || unit.kind != Kind::Command) => {
                 unit.state = State::Failed(Failure::NotExecuted);

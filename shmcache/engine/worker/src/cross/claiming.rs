@@ -184,11 +184,15 @@ impl Owner {
 }
 
 impl Job<'_> {
+    pub(super) fn has_blocking_command(&self) -> bool {
+        let mut specs = (self.next..self.batch.count()).filter_map(|number| table::find(self.batch.arg(number, 0)));
+        specs.any(|spec| spec.flags & table::BLOCKING != 0)
+    }
+
     /// Suspend it after a failed claim. `stalled_by`: as from `Owner::stalled_by`.
     pub(super) fn wait_for_claim(&mut self, stalled_by: Option<u16>) {
-        let mut specs = (self.next..self.batch.count()).filter_map(|number| table::find(self.batch.arg(number, 0)));
-        if stalled_by.is_some() && specs.any(|spec| spec.flags & table::BLOCKING != 0) {
-            // The consumer may die during a long wait, and would take an element with it. A living one repeats its try.
+        if stalled_by.is_some() && self.lacks_deadline && self.has_blocking_command() {
+            // The Redis port then parks the command, which it can withdraw if the consumer leaves.
             return self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
         }
         self.lack.get_or_insert_default().obstacle = Some(Obstacle::Claim { stalled_by });

@@ -59,6 +59,7 @@ impl Owner {
             // It has ended while the frame waited for the worker's Python.
             return Ok(None);
         }
+        latencies.slow.request = header::request_id(&origin.header);
         // Before the announcement below, whose retraction would also cover the writes of other waiters.
         self.serve_ready();
         let alone = [b"\x91", command].concat();

@@ -410,7 +410,6 @@ fn answer(
         // What is malformed changes nothing, and is passed on to who can say what is wrong with it.
         // So is a command that has to wait.
         let reply = if let Some(command) = parked::command_of(batch) {
-            latencies.slow.request = request_id(header);
             let origin = parked::Origin { line: number, header: *header, ack: frame.ack };
             let Some(executed) = owner.park(origin, command, latencies).transpose() else {
                 return Ok(Answered::Done);
@@ -481,6 +480,7 @@ fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a
         return Err(Unfit::Malformed("FUNCTION is passed on"));
     }
     job.allow_waits(owner);
+    job.lacks_deadline = header::deadline_us(&frame.header) == 0;
     job.request = request_id(&frame.header);
     job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
     Ok(job)
