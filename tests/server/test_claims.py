@@ -3,8 +3,7 @@
 import contextlib
 import itertools
 import random
-import subprocess
-import sys
+import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -158,36 +157,47 @@ def test_every_kind_of_command_waits_for_its_claim(instance, client, keys, pool)
     assert (client.get(keys[2]), client.llen(keys[6])) == (b"-1", 1)
 
 
-def test_a_try_without_a_deadline_does_not_wait_long(instance, client, keys, pool):
+def test_a_consumer_has_to_repeat_a_try_that_waits_long(instance, client, keys, pool):
+    """The router cannot tell that the consumer has died meanwhile."""
     with long_script(instance, client, pool, [keys[6], keys[7]], []), wire(instance.tcp) as consumer:
         assert (
             consumer.ask(["BLPOP", keys[1], keys[7], 0], slot=slot_of_key(keys[1]))[0].code == "UNAVAILABLE"
         )
 
 
-def test_a_try_keeps_its_place_unless_its_consumer_leaves(instance, client, keys, pool):
-    """A try that was refused again and again would starve between slow scripts."""
-    program = (
-        f"import shmcache; shmcache.connect({instance.url!r}, timeout=60).blpop({[keys[3], keys[7]]}, 0)"
-    )
-    for key in keys[1:4]:
-        client.rpush(key, "element")
-    with redis.Redis(port=instance.resp_port, socket_timeout=60) as port:
+@pytest.mark.slow
+def test_consumers_do_not_starve_between_slow_scripts(instance, client, keys, pool):
+    """Each script's successor is waiting already, and every try meets one of them."""
+    is_over = threading.Event()
+
+    def hold(key):
+        while not is_over.is_set():
+            client.eval("for _ = 1, 5e7 do end", 2, key, keys[7])
+
+    def consume(own):
+        with own:
+            return [time.sleep(0.15) or own.blpop([keys[1], keys[7]], 0)[1] for _ in range(3)]
+
+    client.rpush(keys[1], *range(9))
+    consumers = [
+        redis.Redis(port=instance.resp_port),
+        *(shmcache.connect(url, timeout=30) for url in (instance.url, instance.tcp)),
+    ]
+    scripts = [pool.submit(hold, key) for key in keys[5:7]]
+    try:
+        assert sorted(map(int, itertools.chain(*pool.map(consume, consumers)))) == [*range(9)]
+    finally:
+        is_over.set()
+    assert [script.result() for script in scripts] == [None, None]
+
+
+def test_client_unblock_needs_no_claim(instance, client, keys, pool):
+    with redis.Redis(port=instance.resp_port) as port, redis.Redis(port=instance.resp_port) as admin:
+        number, popped = port.client_id(), pool.submit(port.blpop, [keys[1], keys[7]], 0)
+        wait_until(lambda: stats_of(instance, 1)["blocked_commands"])
         with long_script(instance, client, pool, [keys[6], keys[7]], []):
-            before = counts(instance, [1, 2])
-            pops = [
-                waiting(instance, pool, shard, own.blpop, [keys[shard], keys[7]], 0)
-                for shard, own in ((1, port), (2, client))
-            ]
-            with waiting(
-                instance, pool, 3, subprocess.Popen, [sys.executable, "-Pc", program]
-            ).result() as consumer:
-                wait_until(lambda: stats_of(instance, 3)["waiting_writes"])
-                consumer.kill()
-            wait_until(lambda: not stats_of(instance, 3)["waiting_writes"])
-            assert (counts(instance, [1, 2]) - before)["claim_waits"] <= 3
-        assert [pop.result()[1] for pop in pops] == [b"element"] * 2
-    assert client.llen(keys[3]) == 1
+            assert admin.client_unblock(number)
+            assert popped.result(30) is None
 
 
 def test_a_waiter_whose_element_has_come_does_not_time_out_for_lack_of_its_claim(

@@ -390,6 +390,11 @@ impl Connection {
             results.skip(1)?;
         }
         let unit = &mut self.queue.units[at];
+        let is_unblocked = unit.kind == Kind::Blocking && matches!(self.verdict, Some(Verdict::Nil | Verdict::Unblocked));
+        if is_unblocked && matches!(results.error(), Some(("UNAVAILABLE", _))) {
+            // The last try after CLIENT UNBLOCK is not worth a wait.
+            results = Results(b"\xc0");
+        }
         let is_empty = unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0);
         if is_parked {
             self.parks_at_once = took > PARKED_BRIEFLY;

@@ -44,6 +44,10 @@ pub const RETRY_US: u64 = 10_000;
 const STALE_US: u64 = 5 * RETRY_US;
 /// A hold of this length, such as a slow script's, suspends the priority of its waiters. They would spread the stall.
 const LONG_HOLD_US: u64 = 50_000;
+/// A reservation outlasts the longest pause between two tries of a client. It lends its priority for longer, because
+/// older ones may come first.
+const RESERVED_US: u64 = 150_000;
+const RESERVED_PRIORITY_US: u64 = 3 * RESERVED_US;
 /// Waiters ask this often whether a holder still runs.
 const OVERDUE_US: u64 = 200_000;
 
@@ -94,6 +98,8 @@ struct Row {
     kind: u64,
     /// When its command began to wait. All times are microseconds of the monotonic clock.
     since: u64,
+    /// Orders this worker's own commands; `since` may be a reservation's. Other workers do not see it.
+    ticket: u64,
     /// A waiter's last attempt, or the start of a hold.
     seen: u64,
     shards: ShardSet,
@@ -119,6 +125,8 @@ pub struct Board<W = SharedMap> {
     own: Row,
     /// The row of this worker's stalled waiter, while a younger command of it overtakes.
     displaced: Option<Row>,
+    /// Shown instead of an idle row: see `reserve`.
+    reservation: Option<Row>,
     /// By worker: `seen` of a hold that counts for nothing, because its worker was dead or stopped.
     void: Vec<u64>,
     checked_at: u64,
@@ -139,6 +147,7 @@ impl<W: Words> Board<W> {
             words,
             own,
             displaced: None,
+            reservation: None,
             void: vec![0; workers as usize],
             checked_at: 0,
             has_held_long: false,
@@ -194,6 +203,7 @@ impl<W: Words> Board<W> {
                     worker,
                     kind: state % (1 << KIND_BITS),
                     since: state >> KIND_BITS,
+                    ticket: 0,
                     seen: load(SEEN),
                     shards,
                 })
@@ -221,8 +231,9 @@ impl<W: Words> Board<W> {
     }
 
     /// End a claim, or an attempt, with a row of this kind.
-    fn fall_back(&mut self, kind: u64) {
-        let displaced = self.displaced.take();
+    fn fall_back(&mut self, kind: u64, now: u64) {
+        let reservation = self.reservation.filter(|row| kind == IDLE && row.is_waiting(now));
+        let displaced = self.displaced.take().or(reservation);
         self.own = displaced.unwrap_or(self.own);
         self.show(displaced.map_or(kind, |row| row.kind));
     }
@@ -242,14 +253,17 @@ impl<W: Words> Board<W> {
     /// Claim these shards and the worker's own, all or none. With `since`, a failure makes the worker a waiter.
     pub fn claim(&mut self, shards: ShardSet, since: Option<u64>, now: u64) -> bool {
         let shards = shards.with(ShardSet::of([self.own.worker]));
+        self.reservation.take_if(|row| now >= row.seen + RESERVED_PRIORITY_US);
+        let ticket = since.unwrap_or(now);
         let wanted = Row {
-            since: since.unwrap_or(now),
+            since: self.reservation.map_or(ticket, |row| row.since.min(ticket)),
+            ticket,
             seen: now,
             shards,
             ..self.own
         };
         // The row belongs to the oldest of this worker's waiting commands.
-        if self.own.is_waiting(now) && self.own.since < wanted.since {
+        if self.own.is_waiting(now) && self.own.ticket < ticket {
             if !self.may_overtake(&self.own, now) {
                 return false;
             }
@@ -260,12 +274,30 @@ impl<W: Words> Board<W> {
         if was_free && self.take() {
             return true;
         }
-        self.fall_back(if since.is_some() { WAITING } else { IDLE });
+        self.fall_back(if since.is_some() { WAITING } else { IDLE }, now);
         // Others may have seen the attempt, and a release may have missed this waiter.
         if was_free || since.is_some() && self.is_free(&wanted, now) {
             self.choose_waiters(now);
         }
         false
+    }
+
+    /// The waiter `since` was refused, and its sender will repeat it. Keep its place for this worker's next commands.
+    pub fn reserve(&mut self, shards: ShardSet, since: u64, now: u64) {
+        let (first, others) = self
+            .reservation
+            .map_or((since, ShardSet::of([self.own.worker])), |row| (row.since, row.shards));
+        self.reservation = Some(Row {
+            kind: WAITING,
+            since: first,
+            ticket: u64::MAX,
+            seen: now + RESERVED_US - STALE_US,
+            shards: shards.with(others),
+            ..self.own
+        });
+        if self.own.ticket == since && !self.is_holding() {
+            self.fall_back(IDLE, now);
+        }
     }
 
     /// Add shards to the claim that the worker holds. That overtakes waiters, so that its locks end sooner.
@@ -284,7 +316,7 @@ impl<W: Words> Board<W> {
     pub fn release(&mut self, stamp: u64, now: u64) {
         self.has_held_long = now >= self.own.seen + LONG_HOLD_US;
         self.word(self.own.worker, STAMP).store(stamp, Relaxed);
-        self.fall_back(IDLE);
+        self.fall_back(IDLE, now);
         self.choose_waiters(now);
     }
 
@@ -308,7 +340,7 @@ impl<W: Words> Board<W> {
     /// Whether the waiter `since` should try again: it may succeed, or has to show that it still waits.
     pub fn may_claim(&self, since: u64, now: u64) -> bool {
         let own = &self.own;
-        match since.cmp(&own.since) {
+        match since.cmp(&own.ticket) {
             Equal if own.is_waiting(now) => now >= own.seen + RETRY_US || self.is_free(own, now),
             Greater if own.is_waiting(now) => self.stalled_by(own.shards, now).is_some(),
             _ => true,

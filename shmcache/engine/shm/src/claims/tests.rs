@@ -47,6 +47,20 @@ mod rules {
     }
 
     #[test]
+    fn repeated_tries_come_before_the_next_slow_script() {
+        let ([mut consumer, mut holder], shard, late) = (boards(), ShardSet::of([3]), 2 * LONG_HOLD_US);
+        assert!(holder.claim(shard, None, 1) && !consumer.claim(shard, Some(late), late));
+        consumer.reserve(shard, late, late);
+        let ended = late + PRIORITY_US;
+        holder.release(0, ended);
+        for now in [ended + RETRY_US, ended + STALE_US] {
+            assert!(!holder.claim(shard, Some(ended), now) && consumer.claim(shard, Some(now), now));
+            consumer.release(0, now);
+        }
+        assert!(holder.claim(shard, Some(ended), late + RESERVED_US));
+    }
+
+    #[test]
     fn only_short_holds_overtake_the_waiter_of_a_long_one() {
         let [mut wide, mut narrow, mut holder] = boards();
         assert!(holder.claim(ShardSet::of([3]), None, 1));

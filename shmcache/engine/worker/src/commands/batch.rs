@@ -50,9 +50,8 @@ pub struct Job<'a> {
     pub(super) defers_from: usize,
     pub(super) borrows_from: usize,
     pub(super) may_be_paced: bool,
-    /// These four are for `cross/claiming.rs`, and the last two concern the next unit.
+    /// These three are for `cross/claiming.rs`, and the last two concern the next unit.
     pub(crate) may_await_claim: bool,
-    pub(crate) lacks_deadline: bool,
     pub(crate) claims_all: bool,
     pub(crate) claim_since: u64,
     /// Set while it is suspended.
@@ -90,7 +89,6 @@ impl<'a> Job<'a> {
             borrows_from: usize::MAX,
             may_be_paced: false,
             may_await_claim: false,
-            lacks_deadline: false,
             claims_all: false,
             claim_since: 0,
             lack: None,

@@ -154,6 +154,19 @@ impl Owner {
         board.stalled_by(shards.with(ShardSet::of([self.own_shard()])), monotonic_us())
     }
 
+    /// Suspend a job after its failed claim. `stalled_by`: as from `stalled_by`.
+    pub(super) fn wait_for_claim(&mut self, job: &mut Job, shards: ShardSet, stalled_by: Option<u16>) {
+        let mut specs = (job.next..job.batch.count()).filter_map(|number| table::find(job.batch.arg(number, 0)));
+        if stalled_by.is_some() && specs.any(|spec| spec.flags & table::BLOCKING != 0) {
+            // The consumer may leave during a long wait, and would take an element with it. One that stays repeats its try.
+            if let Some(board) = &mut self.peers().claims.board {
+                board.reserve(shards, job.claim_since, monotonic_us());
+            }
+            return job.fail_up_to(job.batch.count(), &Refused::Unavailable.into());
+        }
+        job.lack.get_or_insert_default().obstacle = Some(Obstacle::Claim { stalled_by });
+    }
+
     pub(super) fn round_spin(&self) -> Duration {
         self.peers.as_ref().map_or(Duration::ZERO, |peers| peers.claims.round_spin())
     }
@@ -184,20 +197,6 @@ impl Owner {
 }
 
 impl Job<'_> {
-    pub(super) fn has_blocking_command(&self) -> bool {
-        let mut specs = (self.next..self.batch.count()).filter_map(|number| table::find(self.batch.arg(number, 0)));
-        specs.any(|spec| spec.flags & table::BLOCKING != 0)
-    }
-
-    /// Suspend it after a failed claim. `stalled_by`: as from `Owner::stalled_by`.
-    pub(super) fn wait_for_claim(&mut self, stalled_by: Option<u16>) {
-        if stalled_by.is_some() && self.lacks_deadline && self.has_blocking_command() {
-            // The Redis port then parks the command, which it can withdraw if the consumer leaves.
-            return self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
-        }
-        self.lack.get_or_insert_default().obstacle = Some(Obstacle::Claim { stalled_by });
-    }
-
     /// After contention: if that has aborted the unit at `start`, take back its results, which begin at `out_bytes`.
     #[cold]
     pub(crate) fn runs_again(&mut self, start: usize, out_bytes: usize) -> bool {

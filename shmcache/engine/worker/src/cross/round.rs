@@ -93,12 +93,6 @@ impl Owner {
 
     /// Run one round, which begins with the next unit of the first job.
     pub(crate) fn run_round(&mut self, jobs: &mut [Job], watch: &mut Watch) {
-        let (job, line) = (&jobs[0], jobs[0].caller.line);
-        if job.claim_since != 0 && line != 0 && !self.parked.has_line(line) && job.has_blocking_command() {
-            // The consumer has died during the wait, and must not take an element.
-            let end = job.batch.count();
-            return jobs[0].fail_up_to(end, &Refused::Unavailable.into());
-        }
         let round = Round::plan(self, jobs);
         // Before any shard is locked: a prepared part must never wait, because tailers need it to go on.
         if let Some((shard, name)) = self.peers.as_mut().and_then(|peers| peers.laggard(round.written_shards())) {
@@ -121,7 +115,7 @@ impl Owner {
                 job.alone_until = round.units[0].1.results.end;
                 return;
             }
-            return job.wait_for_claim(stalled_by);
+            return self.wait_for_claim(job, shards, stalled_by);
         }
         (job.claim_since, job.claims_all) = (0, false);
         let (start, before, is_alone) = (job.next, job.out.len(), round.units.len() == 1);

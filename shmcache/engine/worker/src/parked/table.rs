@@ -327,7 +327,7 @@ impl Parked {
         self.lines.insert(line, memory);
     }
 
-    pub(crate) fn has_line(&self, line: u64) -> bool {
+    pub(super) fn has_line(&self, line: u64) -> bool {
         line == OWN_LINE || self.lines.contains_key(&line)
     }
 

@@ -480,7 +480,6 @@ fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a
         return Err(Unfit::Malformed("FUNCTION is passed on"));
     }
     job.allow_waits(owner);
-    job.lacks_deadline = header::deadline_us(&frame.header) == 0;
     job.request = request_id(&frame.header);
     job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
     Ok(job)
