@@ -23,7 +23,7 @@ OTHER_PROGRAMS = {
     "etcdctl": "--prefix",
     "manage.py": "--parallel",
     "prlimit": "--pid --nofile",
-    "redis-benchmark": "--csv --dbnum --tls --insecure --user",
+    "redis-benchmark": "--csv --dbnum --tls --insecure --user --threads",
     "redis-check-aof": "--fix",
     "redis-cli": "--rdb --functions-rdb",
     "redis-server": "--port --bind --dbfilename --repl-diskless-sync-delay "

@@ -16,6 +16,7 @@ import pytest
 
 import shmcache
 from shmcache.cli.common.connection import ControlChannel
+from shmcache.protocol.attach import header_of
 from shmcache.server.common.exit_codes import BAD_CONFIG, START_FAILED
 from shmcache.server.common.paths import ipc_endpoint, socket_folder
 from tests.persistence.warm_reader import value_of
@@ -281,7 +282,9 @@ def test_restore_that_is_killed(saved: RunningInstance) -> None:
     for path in Path("/dev/shm").glob(f"shmcache.{saved.name}.*"):
         path.unlink()
     process = saved.launch(**saved.options)
-    wait_until(lambda: region(saved, "1.data").exists(), 60, "it has begun")
+    # A region that is not formatted yet counts as absent, not as incomplete.
+    names = [f"/{region(saved, f'{shard}.data').name}" for shard in range(2)]
+    wait_until(lambda: all(header_of(name).get("state") == "serving" for name in names), 60, "it has begun")
     process.kill()
     process.communicate()
     # However far it came: as if a worker had been in the middle of it.
