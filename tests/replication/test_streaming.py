@@ -4,11 +4,13 @@ import os
 import signal
 import time
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 import shmcache
 from shmcache.errors import ReadOnly
+from shmcache.limits import PUBLISH_FRAME_BYTES, PUBLISH_QUEUE_FRAMES
 from tests.replication.pairs import pair, primary, relay_pid, replica, status, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import suspend
@@ -146,7 +148,9 @@ def test_a_replica_that_was_paused_too_long_copies_anew_and_loses_what_was_delet
         for n in range(900):
             client.delete(f"old{n}")
         # More than the ring, ZeroMQ's queues and the sockets' buffers hold together.
-        for n in range(4000):
+        buffers = sum(int(Path(f"/proc/sys/net/ipv4/tcp_{side}mem").read_text().split()[-1]) for side in "rw")
+        queued = PUBLISH_QUEUE_FRAMES * (PUBLISH_FRAME_BYTES + 10_000)
+        for n in range((buffers + queued + (8 << 20)) // 10_000):
             client.set(f"new{n % 1000}", "y" * 10_000)
         assert reader.get("old5") == b"x" * 100
         os.kill(paused, signal.SIGCONT)
