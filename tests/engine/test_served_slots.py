@@ -403,3 +403,15 @@ def test_permits_of_a_gained_slot_go_to_their_holders_first(nodes: Nodes):
         "VOID",
         "LOAD",
     ]
+
+
+def test_near_caches_are_not_notified_of_imported_records(nodes: Nodes):
+    source, target, watched = nodes(), nodes(), _engine.WatchedKeys()
+    target.serve(KEPT)
+    for key in (OWN, MOVER):
+        watched.add(key)
+    source.command("SET", MOVER, 1)
+    target.owner.import_records(source.writer.news(), SLOTS)
+    target.command("SET", OWN, 1)
+    assert target.stored == 2
+    assert [key for key, _ in watched.changes(target.writer.tailer)] == [OWN]
