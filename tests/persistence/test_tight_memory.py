@@ -1,5 +1,7 @@
 """A cold start whose data on disk exceed `--memory`."""
 
+import random
+
 import pytest
 
 import shmcache
@@ -39,3 +41,25 @@ def test_whole_hashes_load_and_evicted_ones_stay_gone(tmp_path, aof):
         if aof == "always":
             with cold_start(instance, memory="64MB") as client:
                 assert list(client.scan_iter()) == [b"after"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options", [{"workers": 1}, {"workers": 2}, {"workers": 4}, {"workers": 2, "fixed_shares": True}], ids=str
+)
+def test_data_that_fit_are_complete_although_the_cache_was_full_earlier(tmp_path, options):
+    """The AOF has no reads, so a replay that evicts takes the keys that were kept by reading them."""
+    options = options | {"memory": "16MB", "policy": "allkeys-lru", "aof": "everysec"}
+    keys, chance = [f"kept{number}" for number in range(500)], random.Random(0)
+    with running_instance(data_dir=str(tmp_path), **options) as instance:
+        with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
+            client.mset(dict.fromkeys(keys, bytes(500)))
+            for tag in "ab":
+                fillers = [f"{{{tag}}}{number}" for number in range(1000)]
+                for key in fillers:
+                    client.set(key, bytes(chance.randrange(40_000)))
+                    client.mget(keys)
+                assert client.delete(*fillers) < len(fillers)
+            kept = set(client.scan_iter())
+        with cold_start(instance) as client:
+            assert set(client.scan_iter()) == kept != set()

@@ -16,7 +16,6 @@ from ...limits import (
     LIBRARY_ACK_S_MAX,
     LIBRARY_WAITS_MAX,
 )
-from ...protocol.shm.names import persistence_name
 from ...protocol.wire import frames
 from ...protocol.wire.needs import ack_level
 from ..common.function_libraries import LibrariesFile, Watched
@@ -45,7 +44,7 @@ class Admission:
         self._learned: set[bytes] = set()
         timeouts_ms = ack_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
         self._lines.limit_held(timeouts_ms, (HELD_REPLIES_MAX, LIBRARY_WAITS_MAX))
-        self._lines.set_disk_path(f"/dev/shm{persistence_name(settings.instance)}")
+        self._lines.set_disk_path(replicating.disk.path)
 
     def submit(self, message: Message, header: frames.Header, ticket: int) -> _engine.Suspended | None:
         """Returns the batch if it waits for room. Raises ProtocolError for malformed options."""

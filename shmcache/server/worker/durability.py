@@ -13,7 +13,8 @@ class Disk:
         self._region: PersistenceRegion | None = None
         self.holds = self.refuses = False
         """Whether replies to writes wait until they are on the disk; whether writes are refused while the disk takes none."""
-        self.awaited_path: str | None = f"/dev/shm{persistence_name(instance)}"
+        self.path = f"/dev/shm{persistence_name(instance)}"
+        self.awaited_path: str | None = self.path
         """Of the persistence region, until it is open. Before it exists, `look` can find nothing."""
         self.look()
 

@@ -129,7 +129,7 @@ class Limit:
         used, limit, share = self._owner.memory
         if not self.can_borrow or used <= limit or self._owner.is_replica:
             return
-        used -= self._owner.stats(counts_clients=False)["tolerated_bytes"]
+        used -= self._owner.stats()["tolerated_bytes"]
         if used + used_by_others(self._settings) <= share * self._settings.shards:
             hold_data(self._owner)
 
@@ -148,11 +148,7 @@ class Limit:
     def _warn_of_excess(self) -> None:
         """Loaded data may exceed the limit by the size of their orders (engine: private_memory.rs)."""
         used, limit, share = self._owner.memory
-        if (
-            self._has_warned
-            or used <= limit
-            or not self._owner.stats(counts_clients=False)["tolerated_bytes"]
-        ):
+        if self._has_warned or used <= limit or not self._owner.stats()["tolerated_bytes"]:
             return
         others = used_by_others(self._settings, with_tolerated=True) if self.can_borrow else 0
         if self.can_borrow and used + others <= share * self._settings.shards:

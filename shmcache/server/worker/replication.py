@@ -211,7 +211,7 @@ class Replicating:
     def _pause(self, *, is_paused: bool, is_replica: bool) -> None:
         """Writes that were on their way here during a demotion get UNAVAILABLE, not READONLY, if a retry will be forwarded."""
         forwards = is_replica and self._region is not None and bool(self._region.word(Word.FORWARD_WRITES))
-        has_grace = forwards and not is_paused and (self.paused or not self._owner.stats(counts_clients=False)["replica"])
+        has_grace = forwards and not is_paused and (self.paused or not self._owner.is_replica)
         self._grace_until = (self._grace_until or time.monotonic() + FORWARD_GRACE_S) if has_grace else 0.0
         self.paused = is_paused or has_grace
 

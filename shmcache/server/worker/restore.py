@@ -60,12 +60,20 @@ def begin_restoring(settings: WorkerSettings) -> None:
         region.close()
 
 
-def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: bytes, has_log: bool) -> int:
+def _with_headroom(limit: int) -> int:
+    """The replay of a full shard needs the reserve too, because its heap is divided differently."""
+    return _engine.taken_bytes_max(limit, True)
+
+
+def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: bytes, has_log: bool, is_repeated: bool) -> int:
     """Take memory that the other shards do not use. The supervisor divides it by use when all have loaded."""
     used, limit, share = owner.memory
     total, more = share * settings.shards, len(records) * RECORDS_GROWTH_MAX
     evicts = settings.memory["policy"].startswith("allkeys-")
-    if used + more > limit:
+    if has_log and is_repeated:
+        largest = _with_headroom(total)
+        owner.set_limit(min(largest, max(share, more, largest * RESTORE_PEAKS_MAX - used_by_others(settings))))
+    elif used + more > limit:
         free = total * (1 if evicts else RESTORE_PEAKS_MAX) - used_by_others(settings)
         owner.set_limit(min(total, max(share, more, min(used + more + share // HOLD_HEADROOM_DIVISOR, free))))
     try:
@@ -74,7 +82,7 @@ def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: by
         if not (evicts or has_log):
             raise
     # The others may hold data that they delete later. Records that took effect are skipped.
-    owner.set_limit(total)
+    owner.set_limit(max(total, owner.memory[1]))
     return owner.apply(records, is_logged=False)
 
 
@@ -106,7 +114,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
     assert found is not None
     snapshot = read_manifest(folder, found.snapshot) if found.snapshot else None
     restore = Restore(folder, snapshot, found.segments, found.until_ms)
-    began = time.monotonic()
+    began, share, has_log, is_repeated = time.monotonic(), owner.memory[2], bool(restore.segments), False
 
     def say(loaded: Loaded) -> None:
         """The supervisor adds up the shards."""
@@ -117,7 +125,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
     def apply(records: bytes) -> int:
         try:
             if settings.moves_memory:
-                return _apply_borrowing(owner, settings, records, bool(restore.segments))
+                return _apply_borrowing(owner, settings, records, has_log, is_repeated)
             return owner.apply(records, is_logged=False)
         except _engine.NoRoom:
             advice = " or omit --fixed-shares" if settings.shards > 1 and not settings.moves_memory else ""
@@ -127,14 +135,19 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
             ) from None
 
     cipher = open_cipher(settings.data_key_file)
-    owner.begin_load(owner.memory[2] * settings.shards if settings.moves_memory else 0)
+    owner.begin_load(share * settings.shards if settings.moves_memory else 0, has_spare_memory=has_log)
     while True:
         sizer = IndexSizer(owner, expected_keys(restore, settings.shard, settings.shards, slots))
         loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
         say(loaded)
         if owner.end_load():
             break
-        log.info("reading from disk again, without the collections that do not fit")
+        log.info("reading from disk again, to evict fewer keys")
+        is_repeated = True
+        if has_log and not settings.moves_memory:
+            owner.set_limit(_with_headroom(share))
+    if is_repeated and not settings.moves_memory:
+        owner.set_limit(share)
     # A deletion leaves no entry with its stamp. The newest stamp dates the next snapshot, and elects a cluster's primary.
     owner.raise_stamp(max([found.rewound_ms << 16, *(shard.last_stamp for shard in (snapshot.shards if snapshot else ()))]))
     log.info("read from disk", seconds=round(time.monotonic() - began, 3), keys=owner.stats()["keys"], **asdict(loaded))

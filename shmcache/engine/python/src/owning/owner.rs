@@ -507,9 +507,9 @@ impl PyOwner {
         Ok(py.detach(|| owner.reserve_index(keys, Duration::from_micros(budget_us))))
     }
 
-    #[pyo3(signature = (limit_bytes_max=0))]
-    fn begin_load(&mut self, limit_bytes_max: u64) -> PyResult<()> {
-        self.get().map(|owner| owner.begin_load(limit_bytes_max.min(owner.capacity_bytes())))
+    #[pyo3(signature = (limit_bytes_max=0, has_spare_memory=false))]
+    fn begin_load(&mut self, limit_bytes_max: u64, has_spare_memory: bool) -> PyResult<()> {
+        self.get().map(|owner| owner.begin_load(limit_bytes_max.min(owner.capacity_bytes()), has_spare_memory))
     }
 
     fn end_load(&mut self) -> PyResult<bool> {
@@ -550,7 +550,7 @@ impl PyOwner {
         Ok(if owner.is_rebuilding() { None } else { owner.collection_size(id, samples) })
     }
 
-    #[pyo3(signature = (counts_clients = true))]
+    #[pyo3(signature = (counts_clients = false))]
     fn stats<'py>(&mut self, py: Python<'py>, counts_clients: bool) -> PyResult<Bound<'py, PyDict>> {
         let owner = self.counted()?;
         owner.publish_figures();
