@@ -327,6 +327,9 @@ BACKGROUND_WORK: Final[tuple[str, ...]]
 def slow_down(path: str | None) -> None:
     """For tests: this file has a uint64 for each of BACKGROUND_WORK, the least milliseconds between two of its slices."""
 
+def seed_entropy(seed: int | None) -> None:
+    """For tests: the hash seeds and ids that this thread draws follow from the seed, until it is None."""
+
 def use_portable_backing() -> None:
     """Treat regions as on macOS from now on. For tests, before the process makes its first region."""
 
@@ -1036,6 +1039,8 @@ class Owner:
         """The ticket's batch has been answered or refused."""
     def end_line(self, line: int) -> None:
         """For tests: what `Lines` does to leases and waiters when a line ends."""
+    def fix_time(self, unix_us: int) -> None:
+        """For tests: stop the clock of stamps and TTLs at this time, for readers too."""
     def advance_leases(self, ms: int) -> None:
         """For tests: move the clock of leases and waiters forward."""
     @property

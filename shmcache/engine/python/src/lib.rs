@@ -79,6 +79,11 @@ fn slow_down(path: Option<&str>) -> PyResult<()> {
 }
 
 #[pyfunction]
+fn seed_entropy(seed: Option<u64>) {
+    shm::entropy::seed(seed);
+}
+
+#[pyfunction]
 fn use_portable_backing() {
     shm::system::use_portable();
 }
@@ -141,6 +146,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
     module.add("BACKGROUND_WORK", PyTuple::new(py, shm::slowdown::WORK_NAMES)?)?;
     module.add_function(wrap_pyfunction!(slow_down, module)?)?;
+    module.add_function(wrap_pyfunction!(seed_entropy, module)?)?;
     module.add_function(wrap_pyfunction!(use_portable_backing, module)?)?;
     module.add_function(wrap_pyfunction!(glob_matches, module)?)?;
     module.add_function(wrap_pyfunction!(merge_info, module)?)?;

@@ -230,6 +230,10 @@ impl PyOwner {
         self.get().map(|owner| owner.leases.end_line(line))
     }
 
+    fn fix_time(&mut self, unix_us: u64) -> PyResult<()> {
+        self.get().map(|owner| _ = owner.fix_time(unix_us))
+    }
+
     fn advance_leases(&mut self, ms: u32) -> PyResult<()> {
         self.get().map(|owner| owner.leases.ahead_us += u64::from(ms) * 1000)
     }
