@@ -191,6 +191,23 @@ def test_consumers_do_not_starve_between_slow_scripts(instance, client, keys, po
     assert [script.result() for script in scripts] == [None, None]
 
 
+@pytest.mark.slow
+def test_consumers_that_left_while_their_worker_was_busy_take_no_element(instance, client, keys):
+    lists = [f"{{{keys[7]}}}{number}" for number in range(20)]
+    consumers = [redis.Connection(port=instance.resp_port) for _ in lists]
+    for consumer, name in zip(consumers, lists, strict=True):
+        consumer.send_command("BLPOP", keys[1], name, 0)
+    wait_until(lambda: stats_of(instance, 1)["blocked_commands"] == len(lists))
+    with redis.Redis(port=instance.resp_port) as port, stopped(instance.worker_pid(1)):
+        for consumer in consumers:
+            consumer.disconnect()
+        wait_until(lambda: not any("b" in one["flags"] for one in port.client_list()))
+        for name in reversed(lists):
+            client.rpush(name, "element")
+    wait_until(lambda: not stats_of(instance, 1)["blocked_commands"])
+    assert client.exists(*lists) == len(lists)
+
+
 def test_client_unblock_needs_no_claim(instance, client, keys, pool):
     with redis.Redis(port=instance.resp_port) as port, redis.Redis(port=instance.resp_port) as admin:
         number, popped = port.client_id(), pool.submit(port.blpop, [keys[1], keys[7]], 0)

@@ -281,6 +281,12 @@ impl Line {
         Ok(Some(start..start + bytes as usize))
     }
 
+    /// What has arrived and `next_frame` has yet to find, in bytes since the line began.
+    pub fn unparsed(&self) -> Range<u64> {
+        let tail = self.reader.tail();
+        tail - (self.inbox.len() - self.parsed) as u64..tail + self.reader.ready(&self.map).unwrap_or(0)
+    }
+
     /// Have `next_frame` find the frame that it has just found once more.
     pub fn unread(&mut self, payload: Range<usize>) {
         self.parsed = payload.start - PREFIX_BYTES;

@@ -116,6 +116,10 @@ impl Reader {
         Reader { place, tail: 0 }
     }
 
+    pub fn tail(&self) -> u64 {
+        self.tail
+    }
+
     /// Bytes that can be taken now.
     #[inline]
     pub fn ready(&self, map: &SharedMap) -> Result<u64, Broken> {

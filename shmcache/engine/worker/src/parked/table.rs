@@ -167,10 +167,21 @@ impl Parked {
         Some(awaited.queues.keys().map(topic).collect())
     }
 
+    /// Whether a waiter that needs another shard is due, and has not asked for its claim yet.
+    pub fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty() && self.claim_since == 0
+    }
+
+    /// The lines that have waiters.
+    pub fn waiting_lines(&self) -> impl Iterator<Item = u64> + '_ {
+        let first_from = |line| self.requests.range((line, 0, 0)..).next().map(|request| request.0);
+        std::iter::successors(first_from(0), move |line| first_from(line.checked_add(1)?))
+    }
+
     /// How long the worker may sleep before `Owner::serve_parked`, or `replies`, needs it; None: indefinitely.
     #[inline]
     pub fn due_in(&self) -> Option<Duration> {
-        if self.has_ready() || !self.deferred.is_empty() && self.claim_since == 0 || !self.replies.is_empty() {
+        if self.has_ready() || self.has_deferred() || !self.replies.is_empty() {
             return Some(Duration::ZERO);
         }
         Some(Duration::from_micros(self.timeouts.first()?.0.saturating_sub(monotonic_us())))

@@ -144,6 +144,7 @@ pub struct Lines {
     /// Requests that were refused for lack of the primary lease.
     pub fenced_writes: u64,
     pub waiting: WaitingSenders,
+    earlier_frames: Option<parked_replies::EarlierFrames>,
     patience: Patience,
     queue: Queue,
 }

@@ -5,7 +5,16 @@ use super::{Lines, Mode, Route, Turn};
 use crate::commands::latencies::Latencies;
 use crate::owner::Owner;
 use crate::parked::Origin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// A frame may be incomplete, or wait for a claim.
+const EARLIER_FRAMES_WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// What had arrived when a cross-shard waiter became due: lines, and their ends.
+pub(super) struct EarlierFrames {
+    ends: Vec<(u64, u64)>,
+    since: Instant,
+}
 
 impl Lines {
     /// Do what is due for blocked commands. To be called between frames.
@@ -23,9 +32,31 @@ impl Lines {
         }
     }
 
+    /// After a slow script, another shard's wake-up can be read before the UNPARK of a consumer that left earlier.
+    fn has_earlier_frames(&mut self, owner: &Owner) -> bool {
+        let unparsed = |line| self.lines.get(&line).map(|line| line.unparsed());
+        let earlier = self.earlier_frames.get_or_insert_with(|| EarlierFrames {
+            ends: Vec::from_iter(
+                owner
+                    .parked
+                    .waiting_lines()
+                    .filter_map(|line| Some((line, unparsed(line)?.end))),
+            ),
+            since: Instant::now(),
+        });
+        earlier
+            .ends
+            .retain(|&(line, end)| unparsed(line).is_some_and(|bytes| bytes.start < end));
+        !earlier.ends.is_empty() && earlier.since.elapsed() < EARLIER_FRAMES_WAIT_MAX
+    }
+
     #[inline(never)]
     fn serve_due(&mut self, owner: &mut Owner, latencies: &mut Latencies, turn: &mut Turn) {
         self.end_leases(owner);
+        if owner.parked.has_deferred() && self.has_earlier_frames(owner) {
+            return;
+        }
+        self.earlier_frames = None;
         owner.serve_parked(latencies);
         for reply in std::mem::take(&mut owner.parked.replies) {
             turn.served += 1;
