@@ -1060,13 +1060,12 @@ class Owner:
 
         The index takes at most an eighth of the memory limit that way. Unused buckets go again when memory is short, at `end_load`,
         and when hardly any entries have arrived for a minute."""
-    def begin_load(self, limit_bytes_max: int = 0, has_spare_memory: bool = False) -> None:
+    def begin_load(self, limit_bytes_max: int = 0) -> None:
         """Until `end_load`, `apply` gets the shard's data from disk. It evicts whole collections, and logs no eviction.
 
-        Below `limit_bytes_max`, it refuses a record rather than drop the only collection that has no root yet.
-        `has_spare_memory`: the caller raises the limit for a repeated pass."""
+        Below `limit_bytes_max`, it refuses a record rather than drop the only collection that has no root yet."""
     def end_load(self) -> bool:
-        """False if all records have to be applied once more, which happens at most twice. The shard is empty then."""
+        """Evicts down to the limit. False if all records have to be applied once more, which happens at most once. The shard is empty then."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:
         """Mark the entries of these slots (None: all) as not confirmed, for about `budget_us`. Begin with cursor 0 and go on with what is
         returned until that is 0. Entries written meanwhile are not marked. A marked entry is served as ever, loses against any set or delete that

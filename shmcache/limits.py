@@ -286,7 +286,11 @@ RECORDS_GROWTH_MAX: Final = 2
 HOLD_HEADROOM_DIVISOR: Final = 8
 """A worker that raises its own limit leaves this part of a share free for writes."""
 RESTORE_PEAKS_MAX: Final = 2
-"""Shards that may not evict, or repeat their load, can take so many times `--memory` for it: their peaks may coincide only now."""
+"""Shards that may not evict can take so many times `--memory` while they load: their peaks may coincide only now."""
+REPLAY_LEAD_DIVISOR: Final = 32
+"""A shard replays the AOF at most `--memory` divided by this ahead of the slowest one."""
+REPLAY_STALL_S: Final = 10.0
+"""It stops waiting for good if that one does not advance for so long."""
 RUNTIME_TOUCH_S: Final = 3_600.0
 """How often the files in the runtime folder are made young again; systemd's cleaner removes what is ten days old."""
 SAME_SIGNAL_S: Final = 1.0

@@ -228,6 +228,10 @@ def load(
     ahead_bytes = min(RESTORE_AHEAD_BYTES, RESTORE_AHEAD_ALL_BYTES // shards)
     with contextlib.closing(read_ahead(sources.pieces(), ahead_bytes)) as pieces:
         for records, name, offset, end in pieces:
+            if progress is not None and starts[name] + offset > loaded.read_bytes:
+                # The blocks of other shards were skipped.
+                loaded.read_bytes = starts[name] + offset
+                progress(loaded)
             try:
                 loaded.effective += apply(records) if records else 0
             except _engine.EngineError as error:

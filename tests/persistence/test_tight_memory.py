@@ -54,7 +54,7 @@ def test_data_that_fit_are_complete_although_the_cache_was_full_earlier(tmp_path
     with running_instance(data_dir=str(tmp_path), **options) as instance:
         with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
             client.mset(dict.fromkeys(keys, bytes(500)))
-            for tag in "ab":
+            for tag in "abcd":
                 fillers = [f"{{{tag}}}{number}" for number in range(1000)]
                 for key in fillers:
                     client.set(key, bytes(chance.randrange(40_000)))
@@ -63,3 +63,4 @@ def test_data_that_fit_are_complete_although_the_cache_was_full_earlier(tmp_path
             kept = set(client.scan_iter())
         with cold_start(instance) as client:
             assert set(client.scan_iter()) == kept != set()
+        assert "keys were evicted" not in instance.log()

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from ... import _engine
 from ...errors import ConfigError
-from ...limits import HOLD_HEADROOM_DIVISOR, RECORDS_GROWTH_MAX, RESTORE_PEAKS_MAX
 from ...persistence.blocks import open_cipher
 from ...persistence.recovery import NOWHERE, Loaded, Restore, expected_keys, load
 from ...persistence.snapshots import read_manifest
@@ -15,7 +14,7 @@ from ...protocol.shm.persistence import PersistenceRegion, Row
 from ...protocol.wire.slot_owners import bitmap_of, mask_of
 from ..common.foreign_keys import refuse_foreign_keys
 from ..common.settings import WorkerSettings
-from ..common.shard_regions import used_by_others
+from .load_memory import LoadMemory
 
 _SIZING_STEPS: Final = 128
 """How often a load compares the index with its entries."""
@@ -60,32 +59,6 @@ def begin_restoring(settings: WorkerSettings) -> None:
         region.close()
 
 
-def _with_headroom(limit: int) -> int:
-    """The replay of a full shard needs the reserve too, because its heap is divided differently."""
-    return _engine.taken_bytes_max(limit, True)
-
-
-def _apply_borrowing(owner: _engine.Owner, settings: WorkerSettings, records: bytes, has_log: bool, is_repeated: bool) -> int:
-    """Take memory that the other shards do not use. The supervisor divides it by use when all have loaded."""
-    used, limit, share = owner.memory
-    total, more = share * settings.shards, len(records) * RECORDS_GROWTH_MAX
-    evicts = settings.memory["policy"].startswith("allkeys-")
-    if has_log and is_repeated:
-        largest = _with_headroom(total)
-        owner.set_limit(min(largest, max(share, more, largest * RESTORE_PEAKS_MAX - used_by_others(settings))))
-    elif used + more > limit:
-        free = total * (1 if evicts else RESTORE_PEAKS_MAX) - used_by_others(settings)
-        owner.set_limit(min(total, max(share, more, min(used + more + share // HOLD_HEADROOM_DIVISOR, free))))
-    try:
-        return owner.apply(records, is_logged=False)
-    except _engine.NoRoom:
-        if not (evicts or has_log):
-            raise
-    # The others may hold data that they delete later. Records that took effect are skipped.
-    owner.set_limit(max(total, owner.memory[1]))
-    return owner.apply(records, is_logged=False)
-
-
 class IndexSizer:
     """Grows the index ahead of the entries that no manifest counts: those of the AOF, and the elements of large collections."""
 
@@ -114,19 +87,18 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
     assert found is not None
     snapshot = read_manifest(folder, found.snapshot) if found.snapshot else None
     restore = Restore(folder, snapshot, found.segments, found.until_ms)
-    began, share, has_log, is_repeated = time.monotonic(), owner.memory[2], bool(restore.segments), False
+    began, memory = time.monotonic(), LoadMemory(owner, settings, region, has_log=bool(restore.segments))
 
     def say(loaded: Loaded) -> None:
         """The supervisor adds up the shards."""
         sizer.note(loaded)
         region.store_row(settings.shard, Row.READ_BYTES, loaded.read_bytes)
         region.store_row(settings.shard, Row.TOTAL_BYTES, loaded.total_bytes)
+        memory.keep_pace(loaded.total_bytes - loaded.read_bytes)
 
     def apply(records: bytes) -> int:
         try:
-            if settings.moves_memory:
-                return _apply_borrowing(owner, settings, records, has_log, is_repeated)
-            return owner.apply(records, is_logged=False)
+            return memory.apply(records)
         except _engine.NoRoom:
             advice = " or omit --fixed-shares" if settings.shards > 1 and not settings.moves_memory else ""
             raise ConfigError(
@@ -135,19 +107,15 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
             ) from None
 
     cipher = open_cipher(settings.data_key_file)
-    owner.begin_load(share * settings.shards if settings.moves_memory else 0, has_spare_memory=has_log)
+    owner.begin_load(memory.total if settings.moves_memory else 0)
     while True:
         sizer = IndexSizer(owner, expected_keys(restore, settings.shard, settings.shards, slots))
         loaded = load(restore, settings.shard, settings.shards, slots, apply, cipher, say)
         say(loaded)
+        memory.end_reserve()
         if owner.end_load():
             break
-        log.info("reading from disk again, to evict fewer keys")
-        is_repeated = True
-        if has_log and not settings.moves_memory:
-            owner.set_limit(_with_headroom(share))
-    if is_repeated and not settings.moves_memory:
-        owner.set_limit(share)
+        log.info("reading from disk again, without the collections that do not fit")
     # A deletion leaves no entry with its stamp. The newest stamp dates the next snapshot, and elects a cluster's primary.
     owner.raise_stamp(max([found.rewound_ms << 16, *(shard.last_stamp for shard in (snapshot.shards if snapshot else ()))]))
     log.info("read from disk", seconds=round(time.monotonic() - began, 3), keys=owner.stats()["keys"], **asdict(loaded))

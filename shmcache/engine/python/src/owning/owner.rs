@@ -511,9 +511,9 @@ impl PyOwner {
         Ok(py.detach(|| owner.reserve_index(keys, Duration::from_micros(budget_us))))
     }
 
-    #[pyo3(signature = (limit_bytes_max=0, has_spare_memory=false))]
-    fn begin_load(&mut self, limit_bytes_max: u64, has_spare_memory: bool) -> PyResult<()> {
-        self.get().map(|owner| owner.begin_load(limit_bytes_max.min(owner.capacity_bytes()), has_spare_memory))
+    #[pyo3(signature = (limit_bytes_max=0))]
+    fn begin_load(&mut self, limit_bytes_max: u64) -> PyResult<()> {
+        self.get().map(|owner| owner.begin_load(limit_bytes_max.min(owner.capacity_bytes())))
     }
 
     fn end_load(&mut self) -> PyResult<bool> {

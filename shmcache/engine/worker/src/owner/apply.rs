@@ -51,6 +51,8 @@ impl Owner {
         let effective = self.replay_all(data);
         self.end_admission(outer);
         self.end_loading();
+        // No housekeeping runs during a load, and other shards may need the memory.
+        while self.is_loading() && self.free_dying() {}
         self.set_event(0);
         self.publish_gauges();
         effective

@@ -397,7 +397,8 @@ impl Owner {
         pass(FailPoint::LogPublished);
         match effect {
             Effect::Expired => self.counters.expired += 1,
-            Effect::Evicted => self.counters.evicted += 1,
+            // A load counts only its own evictions, not those in the files.
+            Effect::Evicted if !self.is_loading() => self.counters.evicted += 1,
             _ => {}
         }
         self.unlink(found);

@@ -41,8 +41,6 @@ struct Load {
     /// Under a volatile policy: the collections whose latest root has no TTL. The first pass finds them, the second spares them.
     persistent: Ids,
     is_second_pass: bool,
-    /// Whether the worker would raise its limit for another pass.
-    has_spare_memory: bool,
     /// The count of evictions before this pass.
     evicted_before: u64,
     /// The limit that the worker borrows if a record is refused.
@@ -61,47 +59,39 @@ fn root_in(record: &Record) -> Option<CollectionId> {
 
 impl Owner {
     /// Until `end_load`, the applied records are the shard's data from disk, and nobody reads the shard or its log.
-    pub fn begin_load(&mut self, limit_bytes_max: u64, has_spare_memory: bool) {
+    pub fn begin_load(&mut self, limit_bytes_max: u64) {
         self.dropped.load = Some(Load {
             evicted_before: self.counters.evicted,
             limit_bytes_max,
-            has_spare_memory,
             ..Load::default()
         });
     }
 
-    /// False if all records have to be applied once more, which happens at most twice. The shard is empty then.
+    /// False if all records have to be applied once more, which happens at most once. The shard is empty then.
     ///
-    /// With spare memory, a load that has evicted keys for data that the log deletes later restarts with a first pass.
     /// The second pass knows what the first one has dropped. It evicts no key for these collections, and spares those that turned
     /// out to have no TTL under a volatile policy.
     pub fn end_load(&mut self) -> bool {
-        let Some(mut load) = self.dropped.load.take() else {
+        if !self.is_loading() {
             return true;
-        };
+        }
         if !self.is_replica() && !self.is_active_active() {
             self.condemn_rootless();
         }
         while self.free_dying() {}
         self.index.reservation.release();
         self.shrink_index(u64::MAX);
-        let has_room = self.used_bytes() < self.memory_bytes() - self.memory_bytes() / WASTED_DIVISOR;
-        if load.has_spare_memory && has_room && self.counters.evicted > load.evicted_before {
-            self.drop_all();
-            (self.dropped, self.counters.evicted) = (Dropped::default(), load.evicted_before);
-            self.begin_load(load.limit_bytes_max, false);
-            return false;
-        }
+        while !self.is_replica() && (self.free_dying() || self.evict_excess()) {}
+        let mut load = self.dropped.load.take().expect("it is loading");
         let dropped = self.dropped.ids.len();
         self.dropped.ids.retain(|id| !load.persistent.contains(id));
-        let is_wasteful = dropped > 0 && has_room;
+        let is_wasteful = dropped > 0 && self.used_bytes() < self.memory_bytes() - self.memory_bytes() / WASTED_DIVISOR;
         if load.is_second_pass || self.dropped.ids.len() == dropped && !is_wasteful {
             self.dropped = Dropped::default();
             return true;
         }
         self.drop_all();
         (load.is_second_pass, self.counters.evicted) = (true, load.evicted_before);
-        load.has_spare_memory = false;
         self.dropped.load = Some(load);
         false
     }
