@@ -1,6 +1,5 @@
 """Who follows this instance, and how far each has come: kept by the relay, read by the workers and gateways through the replication region."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -8,6 +7,7 @@ from shmcache.limits import LINK_SILENCE_MS_MAX, REPLICAS_MAX
 from shmcache.protocol.shm.replication import FSYNCS_AT, IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
 
 from .frames import FSYNCED
+from .timeline import Timeline
 
 
 @dataclass(slots=True)
@@ -104,10 +104,6 @@ class Acknowledgements:
     def _counted(self) -> list[Follower]:
         return [follower for follower in self.followers.values() if not follower.is_read_replica]
 
-    def anyone(self, now: float) -> bool:
-        """Whether anyone follows at this moment."""
-        return any(follower.is_connected(now) for follower in self.followers.values())
-
     def ack(self, follower: Follower, positions: list[tuple[int, int]], now: float) -> list[int]:
         """A replica says how far it has come, by (shard, position); returns the shards in which that is news."""
         follower.heard_at, follower.may_be_replaced = now, False
@@ -144,11 +140,11 @@ class Acknowledgements:
         self._publish_offline(now)
         self._publish_known()
 
-    def table(self, heads: dict[int, int], now: float, behind: Callable[[int, int], tuple[int, int]]) -> list[dict[str, Any]]:
-        """For people and metrics: one row per follower. `behind(shard, position)`: records and ms."""
+    def table(self, heads: dict[int, int], now: float, timelines: list[Timeline]) -> list[dict[str, Any]]:
+        """For people and metrics: one row per follower."""
 
         def lags(follower: Follower) -> dict[str, int]:
-            found = [behind(shard, follower.positions.get(shard, 0)) for shard in heads]
+            found = [timelines[shard].behind(follower.positions.get(shard, 0), now) for shard in heads]
             return {"lag_records": sum(records for records, _ in found), "lag_ms": max((ms for _, ms in found), default=0)}
 
         return [

@@ -9,12 +9,12 @@ from collections import defaultdict, deque
 from collections.abc import Iterator
 from itertools import islice
 from operator import itemgetter
-from typing import Any
 
 from shmcache.errors import ResponseError
 from shmcache.limits import BACKLOG_BYTES_MAX, BACKLOG_FRAME_BYTES, FETCH_BYTES_MAX
 
 from .frames import Frame
+from .messages import Missed
 
 _Kept = tuple[int, int, bytes]
 """From position, to position, records."""
@@ -58,7 +58,7 @@ class Backlog:
         frames = self._frames(history, shard, start, end)
         return None if frames is None else b"".join(records for _, _, records in frames)
 
-    def answer(self, history: int, shard: int, start: int, end: int) -> dict[str, Any]:
+    def answer(self, history: int, shard: int, start: int, end: int) -> Missed:
         """To the call `backlog`: the first of those records, and where they end. Raises ResponseError."""
         frames = self._frames(history, shard, start, end)
         if frames is None:
@@ -69,4 +69,4 @@ class Backlog:
             size, position = size + len(records), to_position
             if size >= FETCH_BYTES_MAX:
                 break
-        return {"records": b"".join(found), "position": position}
+        return Missed(b"".join(found), position)

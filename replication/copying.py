@@ -6,10 +6,10 @@ replies. A copy belongs to one thread at a time: it has at most one job in progr
 
 import secrets
 import threading
-import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final
 
 import zstandard
 
@@ -28,42 +28,43 @@ from shmcache.limits import (
 )
 from shmcache.protocol.wire.slot_owners import bitmap_of
 
-from .pieces import piece, start_of
+from .context import Context
+from .effects import Answer, Caller, Future
+from .messages import GetSlice, GetSyncSlice, encode
+from .pieces import piece
 from .shipping import OwnLogs
-from .siblings import PartialSync
-from .wires import Offload, run_at_once
 
-Reply = Callable[[Any], None]
-"""Takes a result or an exception."""
+HISTORY_CHANGED: Final = "the replication history has changed: repeat the handshake"
 
 
-class Request(NamedTuple):
-    """For one slice. A slice may be requested again, because a reply may be lost."""
-
-    number: int
-    start: int | None = None
-    """The first byte of the piece (`pieces.piece`)."""
-    first: int = 0
-    """All slices before this one have arrived."""
-    most: int | None = None
-    """The wanted size. Earlier releases name none, and get the records uncompressed inside the reply."""
-
-    @classmethod
-    def read(cls, arguments: dict[str, Any]) -> "Request":
-        """Raises KeyError, TypeError, ValueError."""
-        most = int(arguments["most"]) if "most" in arguments else None
-        return cls(int(arguments["number"]), start_of(arguments), int(arguments.get("next", 0)), most)
+def _attempt(job: Callable[[], object]) -> object:
+    try:
+        return job()
+    except (ShmcacheError, EngineError) as error:
+        # Its traceback would keep records in a reference cycle.
+        return error.with_traceback(None)
 
 
 class CopyPool:
     """What the copies of one relay share: threads, and COPIES_BYTES_MAX of memory."""
 
-    def __init__(self, offload: Offload = run_at_once, *, compress: bool = False) -> None:
-        self.offload, self.compress = offload, compress
+    def __init__(self, context: Context, *, compress: bool = False) -> None:
+        self.context, self.compress = context, compress
+        self.jobs: dict[Copy, tuple[Future[object], Caller | None]] = {}
         self._held: dict[Copy, int] = {}
         self._lock = threading.Lock()
         self.is_short = False
         """A copy was refused memory."""
+
+    def advance(self, history: int) -> None:
+        """Reply with what the threads have read, unless this instance has begun its own sync meanwhile."""
+        for copy, (future, caller) in list(self.jobs.items()):
+            if future.is_done:
+                del self.jobs[copy]
+                is_current = copy.history in (None, history)
+                copy.finish(
+                    caller, future.result if is_current else ResponseError("STRANGER", HISTORY_CHANGED)
+                )
 
     @property
     def slice_bytes(self) -> int:
@@ -91,22 +92,11 @@ class CopyPool:
 class Copy:
     """A full sync of one shard for one replica."""
 
-    def __init__(
-        self,
-        logs: OwnLogs,
-        pool: CopyPool,
-        shard: int,
-        *,
-        flushes: bool = False,
-        partial: PartialSync | None = None,
-    ) -> None:
-        """`flushes`: also the flushes that the shard remembers, for active-active peers.
-
-        A `partial` sync has the entries of some slots, and the log of all slots from an earlier position.
-        """
+    def __init__(self, logs: OwnLogs, pool: CopyPool, shard: int, call: GetSyncSlice | None = None) -> None:
+        """A partial sync has the entries of some slots, and the log of all slots from an earlier position."""
         self._logs, self._pool, self.shard = logs, pool, shard
-        self._options: dict[str, Any] = {"flushes": flushes, "slots": partial.slots if partial else None}
-        self._start = partial.position if partial else None
+        self._options: dict[str, Any] = {"flushes": call.flushes, "slots": call.slots} if call else {}
+        self._start, self.history = (call.position, call.history) if call else (None, None)
         self._run = secrets.randbits(48)
         """In each slice, so that the receiver never mixes those of two copies."""
         self._tailer: LogTailer | None = None
@@ -114,20 +104,30 @@ class Copy:
         self._next = self._next_value_bytes = 0
         self._kept: dict[int, dict[str, Any]] = {}
         """The slices that may not have arrived, by number."""
-        self._requests: dict[int, tuple[Request, Reply]] = {}
-        self._is_working = self.is_closed = self.done = False
+        self._requests: dict[int, tuple[GetSlice, Caller]] = {}
+        self.is_closed = self.done = False
+        self.error: Exception | None = None
         self.ships_whole_values = False
         """Instead of patches, for a receiver of an earlier release that is not a replica."""
         self.permille = 0
-        self.used_at = time.monotonic()
+        self.used_at = pool.context.now
 
     # --- in the main thread -------------------------------------------------------------------------
-    def request(self, request: Request, reply: Reply) -> None:
+    def request(self, call: GetSlice, caller: Caller) -> None:
         """Replies in order, with the result or the error of `slice`. A repeated request replaces its twin."""
-        self.used_at = time.monotonic()
+        self.used_at = self._pool.context.now
         if len(self._requests) > 2 * SLICES_IN_FLIGHT:
-            return reply(ResponseError("BUSY", f"too many requests for slices of shard {self.shard}"))
-        self._requests[request.number] = request, reply
+            raise ResponseError("BUSY", f"too many requests for slices of shard {self.shard}")
+        self._requests[call.number] = call, caller
+        self._continue()
+
+    def finish(self, caller: Caller | None, result: object) -> None:
+        """A job has ended."""
+        self.used_at = self._pool.context.now
+        if caller is not None:
+            self._pool.context.emit(Answer(caller, result))
+        if isinstance(result, Exception) and getattr(result, "code", "") not in ("BUSY", "DONE"):
+            self.error, self.is_closed = self.error or result, True
         self._continue()
 
     def close(self) -> None:
@@ -136,42 +136,34 @@ class Copy:
         self._continue()
 
     def _continue(self) -> None:
-        while self._requests and not self._is_working:
-            request, reply = self._requests.pop(next(iter(self._requests)))
+        if self in self._pool.jobs:
+            return
+        if self._requests:
+            call, caller = self._requests.pop(next(iter(self._requests)))
+            job = partial(self.slice, call.number, call.from_, call.next, call.most)
             if self.is_closed:
-                reply(ResponseError("GONE", f"the copy of shard {self.shard} has ended"))
+                self.finish(caller, ResponseError("GONE", f"the copy of shard {self.shard} has ended"))
+            elif self._is_idle() and call.number >= self._next:
+                self.finish(caller, _attempt(job))
             else:
-                self._work(partial(self.slice, *request), reply, is_quick=self._is_quick(request))
-        if self.is_closed and not self._is_working:
+                self._work(job, caller)
+        elif self.is_closed:
             self._kept.clear()
             self._close_stream()
             self._note_memory()
 
-    def _is_quick(self, request: Request) -> bool:
-        """Whether the reply costs less than waking a thread."""
-        return self.done and request.number >= self._next
+    def _is_idle(self) -> bool:
+        """Whether the next slice costs less than waking a thread."""
+        return self.done
 
-    def _work(self, job: Callable[[], Any], reply: Reply, *, is_quick: bool = False) -> None:
-        def attempt() -> Any:
-            try:
-                return job()
-            except (ShmcacheError, EngineError) as error:
-                # Its traceback would keep records in a reference cycle.
-                return error.with_traceback(None)
-
-        def finished(result: Any) -> None:
-            self._is_working, self.used_at = False, time.monotonic()
-            reply(result)
-            self._continue()
-
-        self._is_working = True
-        (run_at_once if is_quick else self._pool.offload)(attempt, finished)
+    def _work(self, job: Callable[[], object], caller: Caller | None) -> None:
+        self._pool.jobs[self] = self._pool.context.run(partial(_attempt, job)), caller
 
     # --- in the thread that has the job -------------------------------------------------------------
     def slice(
         self, number: int, start: int | None = None, first: int = 0, most: int | None = None
     ) -> dict[str, Any]:
-        """Answers a `Request`.
+        """Answers a `GetSlice`.
 
         Raises ResponseError: GONE after a log overrun, BUSY to be asked again, and DONE for a slice that
         follows the last or has arrived.
@@ -189,10 +181,10 @@ class Copy:
             raise ResponseError("DONE", f"slice {number} of shard {self.shard} is no longer available")
         found = self._kept[number]
         if most is None:
-            return found | piece(found["records"], start)
+            return found | dict(encode(piece(found["records"], start)))
         # A slice may exceed its size by a bucket or a transaction.
         piece_bytes = 2 * max(SLICE_BYTES, min(most, SLICE_BYTES_MAX))
-        part = piece(memoryview(found["records"]), start or 0, piece_bytes)
+        part = dict(encode(piece(memoryview(found["records"]), start or 0, piece_bytes)))
         return found | part | {"bytes": len(part["records"]), "checksum": slice_checksum(part["records"])}
 
     def _add_slice(self, most: int | None, *, is_acknowledged: bool) -> None:
@@ -271,26 +263,18 @@ class Copies:
         self._copies: dict[tuple[str, int], tuple[int, Copy]] = {}
         """With the token by which the replica tells one from the next."""
 
-    def request(
-        self, replica: str, shard: int, token: int, request: Request, reply: Reply, **options: Any
-    ) -> bool:
-        """Returns whether a copy began: slice 0 with a new token begins one, with the `options` of `Copy`."""
-        known, copy = self._copies.get((replica, shard), (None, None))
-        is_new = known != token
+    def request(self, caller: Caller, call: GetSyncSlice, history: int) -> bool:
+        """Returns whether a copy began: slice 0 with a new token begins one. Raises ResponseError."""
+        known, copy = self._copies.get((call.replica, call.shard), (None, None))
+        is_new = known != call.copy
         if copy is None or is_new:
-            if request.number != 0:
+            if call.number != 0:
                 raise ResponseError("GONE", "no such full sync is in progress")
             if copy is not None:
                 copy.close()
-            copy = Copy(self._logs, self.pool, shard, **options)
-            self._copies[replica, shard] = token, copy
-
-        def answered(result: Any) -> None:
-            reply(result)
-            if isinstance(result, Exception) and getattr(result, "code", "") not in ("BUSY", "DONE"):
-                copy.close()
-
-        copy.request(request, answered)
+            copy = Copy(self._logs, self.pool, call.shard, replace(call, history=history))
+            self._copies[call.replica, call.shard] = call.copy, copy
+        copy.request(call, caller)
         return is_new
 
     def unfinished(self) -> list[str]:

@@ -62,7 +62,7 @@ def decode(message: bytes) -> Frame:
     except EngineError as error:
         raise ProtocolError(str(error)) from None
     if uncompressed_bytes is None:
-        return Frame(*fields, is_marked)
+        return tuple.__new__(Frame, (*fields, is_marked))
     return Frame(*fields[:9], decompressed(fields[9], uncompressed_bytes), is_marked)
 
 

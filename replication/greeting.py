@@ -1,77 +1,22 @@
 """What two relays tell each other at the start, and what follows from it: pure decisions."""
 
-from dataclasses import asdict, dataclass
-from typing import Any, Self
-
 from shmcache.errors import ShmcacheError
 from shmcache.protocol.shm.replication import INDIRECT, Followed, Fork, Identity
 from shmcache.protocol.shm.slot_table import SlotTable
 
+from .messages import Welcome
 
-class Refusal(ShmcacheError):
+
+class LinkError(ShmcacheError):
+    """The link gives its connection up, and tries again later."""
+
+
+class Refusal(LinkError):
     """This upstream must not be followed now."""
 
 
-@dataclass(frozen=True, slots=True)
-class Welcome:
-    """An upstream's answer to `hello`."""
-
-    instance: str
-    replica_id: str
-    history: int
-    epoch: int
-    role: str
-    syncing: bool
-    shards: int
-    slots: list[list[int]]
-    """[[first, last, shard], ...]"""
-    heads: dict[int, int]
-    oldest: dict[int, int]
-    """Oldest position in each ring."""
-    fork: Fork | None
-    """Where it left the history of the one who asks, or the history that both followed."""
-    router: str
-    node: int
-    has_backlog: bool = False
-    """It answers `backlog`, and copies single slots (siblings.py)."""
-    coordinates: bool = False
-    """See `Word.UPSTREAM_COORDINATES`."""
-    entries: tuple[int, ...] = ()
-    """In each shard. Earlier releases do not say."""
-
-    @property
-    def is_spread(self) -> bool:
-        """See `SlotTable`."""
-        return len(self.slots) > self.shards
-
-    @classmethod
-    def read(cls, data: dict[str, Any]) -> Self:
-        """Raises KeyError, TypeError or ValueError if it is not one."""
-        fork = data["fork"]
-        return cls(
-            instance=str(data["instance"]),
-            replica_id=str(data["replica_id"]),
-            history=int(data["history"]),
-            epoch=int(data["epoch"]),
-            role=str(data["role"]),
-            syncing=bool(data["syncing"]),
-            shards=int(data["shards"]),
-            slots=[[int(number) for number in item] for item in data["slots"]],
-            heads=_numbers(data["heads"]),
-            oldest=_numbers(data["oldest"]),
-            fork=None
-            if fork is None
-            else Fork(int(fork["history"]), int(fork["epoch"]), _numbers(fork["positions"]), _numbers(fork["heads"]), fork.get("exact") is True),
-            router=str(data["router"]),
-            node=int(data["node"]),
-            has_backlog=data.get("backlog") is True,
-            coordinates=data.get("coordinates") is True,
-            entries=tuple(map(int, data.get("entries", ()))),
-        )
-
-
-def _numbers(table: dict[Any, Any]) -> dict[int, int]:
-    return {int(key): int(value) for key, value in table.items()}
+class Cycle(Refusal):
+    """The upstream follows this instance."""
 
 
 def check(welcome: Welcome, own: Identity, *, merge: bool) -> None:
@@ -124,17 +69,6 @@ def _shared_with_sibling(welcome: Welcome, own: Followed) -> dict[int, int]:
     unequal = {shard for shard, position in own.positions.items() if fork.positions[shard] != position}
     differing = {shard for first, last, shard in welcome.slots if not unequal.isdisjoint(map(table.shard_of, range(first, last + 1)))}
     return {shard: head for shard, head in fork.heads.items() if shard not in differing}
-
-
-def on_wire(record: Fork | Followed) -> dict[str, Any]:
-    """As a control call carries it: the keys of maps are strings."""
-    return {name: {str(k): v for k, v in value.items()} if isinstance(value, dict) else value for name, value in asdict(record).items()}
-
-
-def fork_for(fork: Fork | None, hello: dict[str, Any]) -> dict[str, Any] | None:
-    """The fork, if it concerns the sender of this `hello`: the former primary, or another replica of it."""
-    histories = hello["history"], (hello.get("followed") or {}).get("history")
-    return on_wire(fork) if fork is not None and fork.history in histories else None
 
 
 def lost_writes(fork: Fork, own: Identity, own_heads: dict[int, int]) -> dict[int, int] | None:

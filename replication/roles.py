@@ -1,336 +1,357 @@
-"""Role changes. `Roles.change` is the one that is in progress:
+"""Role changes, by an operator or on an agent's orders. A new request replaces the change in progress.
 
-    None        the role is settled
-    Demotion    a former primary follows an upstream that has not accepted it yet
-    Promotion   the links are closed, and the paused workers apply what was received
-
-A new request replaces that state, so each continuation checks it first. A switchover is not such a state: its
-pause must outlast a demotion that is undone, because the replica that it asked may be a primary by then.
+A switchover is not a role: its pause must outlast a tentative demotion, because the replica that it asked may
+be a primary by then.
 """
 
-import time
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import partial
-from typing import Any, Protocol
+from math import inf
+from typing import NamedTuple
 
 from shmcache.errors import ConfigError, LimitExceeded, ResponseError
-from shmcache.limits import ROLE_CHANGES_MAX, SWITCHOVER_S_MAX
+from shmcache.limits import FENCE_RETRY_S, PEERS_MAX, ROLE_CHANGE_WAIT_S, ROLE_CHANGES_MAX, SWITCHOVER_S_MAX
+from shmcache.protocol.shm.full_syncs import INCOMPLETE
 from shmcache.protocol.shm.names import check_address
-from shmcache.protocol.shm.replication import Fork, Identity, ReplicationRegion, Word, new_identity
+from shmcache.protocol.shm.replication import Completeness
+from shmcache.protocol.wire.membership import Orders
 
-from .acks import Acknowledgements
-from .barriers import Barriers
-from .fencing import Ask, Fencer
-from .greeting import followed_directly
-from .libraries import Libraries
-from .lineage import Lineage
-from .receiving.applying import Applier, delete_all
-from .receiving.arrivals import Arrivals
+from . import lineage
+from .effects import Answer, Caller, Future, Notify, Ready
+from .messages import Ancestors, Fence, Fenced, LibraryData, Promote, Promoted
+from .node import Node
+from .receiving.applying import Batch
 from .receiving.link import Link
-from .settings import RelayOptions
+from .receiving.stream import Stream
+from .receiving.walks import Walk
+from .state import Primary, Promotion, Replica
 from .switchover import Switchover
-from .wires import Request
-
-Done = Callable[[], None]
-Reply = Callable[[Exception | None], None]
 
 
-def nothing() -> None:
-    pass
+class CycleCheck(NamedTuple):
+    """Whether the new upstream follows this instance."""
 
-
-class Demotion:
-    """It is undone if the upstream turns out to follow this instance."""
-
-
-@dataclass(frozen=True, slots=True)
-class Promotion:
-    epoch: int
-    """0 stands for the next one."""
-
-
-class Node(Protocol):
-    """What a role change needs of the `Relay`."""
-
-    identity: Identity
-    region: ReplicationRegion
-    applier: Applier
-    acks: Acknowledgements
-    arrivals: Arrivals
-    libraries: Libraries
-    lineage: Lineage
-    links: dict[str, Link]
-    source: Link | None
-
-    def update_identity(self, **changes: Any) -> None: ...
-    def heads(self) -> dict[int, int]: ...
-    def follow(self, address: str, done: Done) -> None: ...
-    def drop_links(self) -> None: ...
-    def save(self) -> None: ...
+    address: str
+    ancestors: Future[Ancestors]
+    origin: Caller | tuple[Primary | Replica, str]
+    """An operator, or at a start the role and the `--replica-of` to return to."""
 
 
 class Roles:
-    """A `done` callback runs when all workers have the new role."""
-
-    def __init__(self, node: Node, settings: RelayOptions, ask: Ask, request: Request, log: Any) -> None:
-        self._node, self._settings, self._ask, self._request, self._log = node, settings, ask, request, log
-        self.change: Demotion | Promotion | None = None
-        self.paused = False
-        """Writes are refused because of a switchover, or by the agent's orders."""
+    def __init__(self, node: Node) -> None:
+        self._node, self._state, self._context, self._log = node, node.state, node.context, node.context.log
+        self.links: dict[str, Link] = {}
+        self.check: CycleCheck | None = None
+        self._replies: list[tuple[Caller | str, Batch, float]] = []
+        """They wait for the workers, but only until then: one stuck worker must not prevent a change."""
         self._switchover: Switchover | None = None
-        self._fencer: Fencer | None = None
-        self._barriers = Barriers()
-        self._stamp_floor = 0
+        self._handover: tuple[Promote, Future[LibraryData]] | None = None
+        self._fenced, self._fence_at = Future(Fenced), 0.0
 
     @property
-    def _is_primary(self) -> bool:
-        return self._node.identity.role == "primary"
+    def stream(self) -> Stream | None:
+        """Of a replica, while it follows its upstream."""
+        link = self.links.get(self._state.upstream)
+        return link.stream if link is not None else None
 
     @property
-    def needs_ticks(self) -> bool:
-        return bool(self._barriers or self._switchover or self._fencer)
+    def is_settled(self) -> bool:
+        """Whether all workers have the role that was requested last."""
+        return not self.check and not isinstance(self._state.role, Promotion) and self._node.told.is_done
+
+    @property
+    def is_idle(self) -> bool:
+        return self.is_settled and not self._switchover
+
+    def start(self) -> None:
+        state, settings = self._state, self._node.settings
+        role, address = state.settled_role, settings.replica_of
+        if settings.in_cluster:
+            # Until the agent's orders arrive, the workers keep their role.
+            state.role, state.configured = Primary() if state.is_primary else role, ""
+            return
+        if address != state.configured:
+            if address:
+                self._check_cycle(address, (role, state.configured))
+            role, state.configured = Replica(address) if address else Primary(), address
+        elif address and state.is_primary:
+            text = "ignoring --replica-of: this instance was promoted and stays the primary"
+            self._log.warning(text, replica_of=address, epoch=state.epoch)
+        if isinstance(role, Replica):
+            return self._follow(role)
+        if settings.peers:
+            state.role = role
+            self.links = {peer: Link(self._node, peer, Batch()) for peer in settings.peers[:PEERS_MAX]}
+        else:
+            state.become_primary(role.fence)
+        self._node.tell_workers()
 
     def tick(self, now: float) -> None:
-        if self._fencer is not None:
-            self._fencer.tick(now)
-            if self._fencer.done:
-                self._fencer = None
-                self._node.update_identity(fence="")
-        self._barriers.tick(now)
+        if (check := self.check) and check.ancestors.is_done:
+            self.check = None
+            self._end_check(check)
+        if (handover := self._handover) and handover[1].is_done:
+            self.promote(self._state.upstream, handover[0])
+        while self._replies and (self._replies[0][1].is_done or now >= self._replies[0][2]):
+            self._reply(self._replies.pop(0)[0])
+        match role := self._state.role:
+            case Promotion() if self._node.told.is_done or now >= role.until:
+                self._continue_promotion(role)
+            case Replica() if role.upstream in self.links:
+                self._watch_link(role, self.links[role.upstream])
+            case Primary() if role.fence and not self._replies:
+                self._fence(role.fence, now)
         if self._switchover is not None:
-            self._drive_switchover(self._switchover, now)
+            self._continue_switchover(self._switchover, now)
 
-    def tell_workers(self, done: Done = nothing) -> None:
-        identity = self._node.identity
-        arguments = {
-            "replica": identity.role == "replica",
-            "primary": identity.upstream,
-            "epoch": identity.epoch,
-            "paused": self.paused or isinstance(self.change, Promotion),
-            "stamp": self._stamp_floor,
-        }
-        self._node.applier.everywhere("role", arguments, done)
+    def admit(self) -> None:
+        """Before a request that waits for the workers. Raises LimitExceeded."""
+        callers = role.callers if isinstance(role := self._state.role, Promotion) else ()
+        if len(self._replies) + len(callers) >= ROLE_CHANGES_MAX:
+            text = "role changes are already waiting for the workers (ROLE_CHANGES_MAX)"
+            raise LimitExceeded(f"{ROLE_CHANGES_MAX} {text}")
 
-    def _admit(self) -> None:
-        if self._barriers.is_full:
-            raise LimitExceeded(
-                f"{ROLE_CHANGES_MAX} role changes are already waiting for the workers (ROLE_CHANGES_MAX)"
-            )
+    def reply_when_told(self, caller: Caller | str) -> None:
+        self._replies.append((caller, self._node.told, self._context.now + ROLE_CHANGE_WAIT_S))
+
+    def _reply(self, caller: Caller | str) -> None:
+        if isinstance(caller, Caller):
+            return self._context.emit(Answer(caller))
+        self._context.ask(caller, Promoted(self._state.replica_id, self._state.epoch), object)
+        self._fence_at = self._context.now + FENCE_RETRY_S
+
+    def close_links(self) -> None:
+        for link in self.links.values():
+            link.close()
+
+    def _drop_links(self) -> None:
+        self.close_links()
+        self.links, self._handover = {}, None
+
+    def obey(self, orders: Orders, *, reconnects: bool) -> None:
+        """In a cluster."""
+        node, state = self._node, self._state
+        if orders.role == "primary":
+            node.is_paused, node.stamp_floor, node.needs_sync = orders.is_paused, orders.stamp, False
+            promotion = Promotion(state.settled_role, orders.epoch, inf)
+            if state.is_primary and not state.is_syncing:
+                return self._continue_promotion(promotion)
+            self._begin_promotion(promotion)
+        elif orders.role == "replica":
+            node.is_paused = False
+            if state.epoch > orders.epoch:
+                # etcd decides. An epoch from before it lost its data would fence the primary.
+                text = "following a primary with a lower epoch than this node's data"
+                self._log.warning(text, epoch=orders.epoch, own=state.epoch)
+                state.epoch = orders.epoch
+            self._replicate(Replica(orders.upstream), reconnects=reconnects or node.needs_sync)
+        else:
+            # There is no primary to follow. The workers keep their role, and have no lease.
+            state.role = state.settled_role
+            self._drop_links()
+            node.tell_workers()
 
     # --- becoming a replica -------------------------------------------------------------------------
-    def demote(self, address: str, reply: Reply) -> None:
-        """Become a replica of `address`, unless that follows this instance. Raises ShmcacheError."""
+    def demote(self, caller: Caller, address: str) -> None:
+        """Raises ShmcacheError."""
+        if not address:
+            raise ConfigError("a replica needs a primary to follow")
         check_address(address)
-        if self._settings.peers:
+        if self._node.settings.peers:
             raise ConfigError("this instance has active-active peers, so it cannot also be a replica")
-        self._admit()
-        self._node.lineage.look_into(address, partial(self._demote_checked, address, reply))
+        if self.check:
+            raise ConfigError(f"this instance is already becoming a replica of {self.check.address}")
+        self.admit()
+        self._check_cycle(address, caller)
 
-    def _demote_checked(self, address: str, reply: Reply, error: Exception | None) -> None:
-        if error is not None:
-            return reply(error)
-        was_primary = self._is_primary
-        self.replicate(address, self._barriers.add(partial(reply, None)))
-        self.change = Demotion() if was_primary else None
+    def _check_cycle(self, address: str, origin: Caller | tuple[Primary | Replica, str]) -> None:
+        ancestors = self._context.ask(address, lineage.question(self._state.replica_id), Ancestors)
+        self.check = CycleCheck(address, ancestors, origin)
 
-    def replicate(self, address: str, done: Done = nothing, *, reconnect: bool = False) -> None:
-        """Become a replica of `address` without a check. `reconnect` replaces a link to that address."""
-        node = self._node
-        is_following = not self._is_primary and node.identity.upstream == address and node.links
-        if is_following and not reconnect and not isinstance(self.change, Promotion):
-            return self.tell_workers(done)
-        self._log.info("becoming a replica", upstream=address)
-        self.change = self._fencer = None
-        # Before the router forwards anything: they are of another upstream, and of other shards.
-        node.arrivals.forget()
-        node.region.store(Word.UPSTREAM_SHARDS, 0)
-        node.update_identity(role="replica", upstream=address, fence="")
-        node.follow(address, done)
+    def _end_check(self, check: CycleCheck) -> None:
+        """An upstream that does not answer may be followed."""
+        state, result = self._state, check.ancestors.result
+        error = lineage.objection(state.replica_id, check.address, result)
+        error = str(result) if isinstance(result, ConfigError) else error
+        if isinstance(check.origin, Caller):
+            if error:
+                return self._context.emit(Answer(check.origin, ConfigError(error)))
+            self._replicate(Replica(check.address, is_tentative=state.is_primary))
+            self.reply_when_told(check.origin)
+        elif error and (link := self.links.get(check.address)) and link.latest is None:
+            self._drop_links()
+            state.role, state.configured = check.origin
+            self._context.emit(Ready(error=f"replica_of: {error}"))
 
-    def on_welcome(self) -> None:
-        """An upstream has accepted a link."""
-        if isinstance(self.change, Demotion):
-            self.change = None
-        if not self._is_primary and self._switchover is None:
+    def _replicate(self, role: Replica, *, reconnects: bool = False) -> None:
+        node, former = self._node, self._state.role
+        if isinstance(former, Replica) and role.upstream in self.links and not reconnects:
+            node.tell_workers()
+            return
+        error = ConfigError(f"the instance became a replica of {role.upstream} during its promotion")
+        for caller in former.callers if isinstance(former, Promotion) else ():
+            if isinstance(caller, Caller):
+                self._context.emit(Answer(caller, error))
+        self._log.info("becoming a replica", upstream=role.upstream)
+        node.arrivals.leave()
+        self._follow(role)
+
+    def _follow(self, role: Replica) -> None:
+        self._drop_links()
+        self._state.become_replica(role)
+        told = self._node.tell_workers()
+        # A successor that announces no address cannot be followed.
+        if role.upstream:
+            self.links = {role.upstream: Link(self._node, role.upstream, told)}
+
+    def _watch_link(self, role: Replica, link: Link) -> None:
+        if link.latest is not None:
+            self._state.role = Replica(role.upstream)
             self._resume()
-
-    def on_circle(self, address: str) -> None:
-        """The upstream follows this instance. It did not answer when `demote` checked that."""
-        if isinstance(self.change, Demotion):
+        elif role.is_tentative and link.has_met_cycle:
             text = "staying the primary: the requested upstream is a replica of this instance"
-            self._log.error(text, upstream=address)
-            self.change = None
-            self._node.drop_links()
-            self._node.update_identity(role="primary", upstream="", syncing=False)
-            self.tell_workers()
+            self._log.error(text, upstream=role.upstream)
+            self._drop_links()
+            self._state.become_primary()
+            self._node.tell_workers()
 
-    def fenced(self, epoch: int, router: str) -> bool:
-        """Another instance claims to have replaced this one. Returns whether this one is a replica now."""
-        if not self._is_primary:
-            return True
-        if epoch <= self._node.identity.epoch:
-            return False
-        self._log.warning("replaced by another primary", primary=router, epoch=epoch)
-        switchover, self._switchover, self.paused = self._switchover, None, False
-        if switchover is not None and switchover.target.router == router:
-            # Its call `promoted` was lost.
-            switchover.reply({"primary": router, "epoch": epoch})
-        if router:
-            self.replicate(router)
-        else:
-            self._node.update_identity(role="replica", upstream="")
-            self.tell_workers()
-        return True
+    def on_fence(self, call: Fence) -> Fenced:
+        """Another instance claims to have replaced this one. Raises ConfigError."""
+        if self._state.is_primary and call.epoch > self._state.epoch:
+            router = call.router and check_address(call.router)
+            self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
+            self._yield_to(router, call.epoch)
+        return Fenced(not self._state.is_primary)
 
-    def lower_epoch(self, epoch: int) -> None:
-        """In a cluster, etcd decides. A higher epoch, from before etcd lost data, would fence the primary."""
-        if (own := self._node.identity.epoch) > epoch:
-            self._log.warning(
-                "following a primary with a lower epoch than this node's data", epoch=epoch, own=own
-            )
-            self._node.update_identity(epoch=epoch)
+    def on_promoted(self, call: Promoted) -> None:
+        if self._switchover is not None and self._switchover.target.replica_id == call.replica:
+            self._yield_to(self._switchover.target.router, call.epoch)
 
-    def stand_aside(self, done: Done) -> None:
-        """In a cluster: follow no instance. The workers keep their role, and have no lease."""
-        self.change = None
-        self._node.drop_links()
-        self.tell_workers(done)
+    def _yield_to(self, router: str, epoch: int) -> None:
+        self._node.is_paused = False
+        self._replicate(Replica(router))
+        if self._switchover is not None and self._switchover.target.router == router:
+            self._end_switchover({"primary": router, "epoch": epoch})
+        self._end_switchover(ConfigError(f"{router} became the primary during the switchover"))
 
     # --- becoming the primary -----------------------------------------------------------------------
-    def promote(self, reply: Reply, epoch: int = 0) -> None:
-        """Outside a cluster: become the primary, with a new epoch. Raises LimitExceeded."""
-        self._admit()
-        if self._is_primary or self._switchover is None:
+    def promote(self, caller: Caller | str, call: Promote) -> None:
+        """Outside a cluster. Raises ConfigError."""
+        state = self._state
+        if call.needs_complete and state.is_syncing:
+            advice = "promote another replica, or add --accept-loss"
+            raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: {advice}")
+        if state.is_primary or self._switchover is None:
             self._resume()
-        promotion = Promotion(epoch)
-        if self._is_primary:
-            return self._finish_promote(promotion, reply)
-        self._drain(promotion, self._barriers.add(partial(self._finish_promote, promotion, reply)))
+        match role := state.role:
+            case Primary():
+                self._node.tell_workers()
+                self.reply_when_told(caller)
+            case Promotion():
+                role.callers.append(caller)
+            case Replica():
+                until = self._context.now + ROLE_CHANGE_WAIT_S
+                self._begin_promotion(Promotion(role, call.epoch or state.epoch + 1, until, [caller]))
 
-    def _finish_promote(self, promotion: Promotion, reply: Reply) -> None:
-        # Of concurrent requests the first one promotes, and all succeed.
-        if isinstance(self.change, Promotion):
-            self._become_primary(promotion.epoch or self._node.identity.epoch + 1)
-        if not self._is_primary:
-            upstream = self._node.identity.upstream
-            return reply(ConfigError(f"the instance became a replica of {upstream} during its promotion"))
-        self.tell_workers(self._barriers.add(partial(reply, None)))
+    def on_handover(self, call: Promote) -> None:
+        """The primary's request in a switchover, which it repeats. Its function libraries come first."""
+        libraries, call = self._node.libraries, Promote(epoch=call.epoch, libraries=call.libraries)
+        if self.stream is not None and call.libraries not in (None, libraries.digest()):
+            self._handover = call, libraries.request(self.stream.remote)
+        elif self.stream is not None:
+            self.promote(self._state.upstream, call)
 
-    def lead(self, epoch: int, stamp: int, done: Done, *, is_paused: bool) -> None:
-        """In a cluster: be the primary of this epoch, with stamps above `stamp`."""
-        self.paused, self._stamp_floor = is_paused, stamp
-        self.change = promotion = Promotion(epoch)
-        if self._is_primary and not self._node.identity.syncing:
-            return self._finish_lead(promotion, done)
-        self._drain(promotion, partial(self._finish_lead, promotion, done))
+    def _begin_promotion(self, promotion: Promotion) -> None:
+        self.close_links()
+        self._state.role, self._handover = promotion, None
+        self._node.tell_workers()
 
-    def _finish_lead(self, promotion: Promotion, done: Done) -> None:
-        if self.change is not promotion:
+    def _continue_promotion(self, promotion: Promotion) -> None:
+        node, state, in_cluster = self._node, self._state, self._node.settings.in_cluster
+        if state.is_syncing and in_cluster and not self._empty(promotion):
             return
-        if self._node.identity.syncing:
-            self._log.warning("promoted during a full sync: the incomplete data are deleted")
-            return delete_all(self._node.applier, partial(self._lead_empty, promotion, done))
-        if not self._is_primary:
-            self._become_primary(promotion.epoch)
-        self.change = None
-        self._node.update_identity(epoch=promotion.epoch, followed={})
-        self.tell_workers(done)
-
-    def _lead_empty(self, promotion: Promotion, done: Done) -> None:
-        if self.change is promotion:
-            self._node.source = None
-            self._node.region.store(Word.STALE_MARKS, 0)
-            self._node.update_identity(syncing=False, followed={}, history=new_identity().history, fork=None)
-            self._finish_lead(promotion, done)
-
-    def _drain(self, promotion: Promotion, drained: Done) -> None:
-        for link in self._node.links.values():
-            link.close()
-        # The workers pause, so a write that overtakes the role change is retried instead of refused.
-        self.change = promotion
-        self.tell_workers(drained)
-
-    def _become_primary(self, epoch: int) -> None:
-        node = self._node
-        node.save()
-        upstream, fork = node.identity.upstream, node.identity.fork
-        if (followed := followed_directly(node.identity)) is not None:
-            fork = Fork(followed.history, epoch, followed.positions, node.heads(), followed.exact)
-        if node.identity.syncing:
+        if state.is_syncing:
             self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")
-            node.region.store(Word.STALE_MARKS, 1)
-        node.drop_links()
-        node.source = self.change = None
+        self._drop_links()
+        if state.is_primary:
+            state.forget_positions()
+        else:
+            self._log.info("promoted", epoch=promotion.epoch)
         # In a cluster the lease has fenced the former primary.
-        fence = "" if self._settings.in_cluster else upstream
-        node.update_identity(
-            role="primary", upstream="", epoch=epoch, followed={}, fork=fork, syncing=False, fence=fence
-        )
-        self._log.info("promoted", epoch=epoch)
-        self.start_fencing()
+        state.take_over(promotion.epoch, node.heads(), fence="" if in_cluster else state.upstream)
+        self._fenced, self._fence_at = Future(Fenced), 0.0
+        node.tell_workers()
+        for caller in promotion.callers:
+            self.reply_when_told(caller)
 
-    def start_fencing(self) -> None:
-        """Notify the former primary, if there is one that does not know of its successor yet."""
-        if address := self._node.identity.fence:
-            self._fencer = Fencer(address, self._ask, self._fence_arguments)
+    def _empty(self, promotion: Promotion) -> bool:
+        """By a sync that confirms no entry. Returns whether that has ended."""
+        if promotion.emptying is None:
+            self._log.warning("promoted during a full sync: the incomplete data are deleted")
+            promotion.emptying = Walk(self._node.applier, ["mark", "sweep"], None)
+        if promotion.emptying.advance():
+            self._state.forget_positions()
+            self._state.begin_history(Completeness.COMPLETE)
+        return not self._state.is_syncing
 
-    def _fence_arguments(self) -> dict[str, Any]:
-        identity = self._node.identity
-        return {"epoch": identity.epoch, "router": self._settings.announce, "replica": identity.replica_id}
+    def _fence(self, address: str, now: float) -> None:
+        """A replaced primary may return at any time, and must not go on as one."""
+        if self._fenced.result == Fenced(understood=True):
+            self._state.role = Primary()
+        elif now >= self._fence_at:
+            call = Fence(self._state.epoch, self._node.settings.announce, self._state.replica_id)
+            self._fenced, self._fence_at = self._context.ask(address, call, Fenced), now + FENCE_RETRY_S
 
     # --- switchover ---------------------------------------------------------------------------------
-    def switchover(self, to: str, reply: Callable[[Any], None]) -> None:
+    def switch_to(self, caller: Caller, to: str) -> None:
         """Hand the role over to a replica, given by its name, id or address. Raises ConfigError."""
-        if not self._is_primary:
+        node, now = self._node, self._context.now
+        if not self._state.is_primary:
             raise ConfigError("only a primary can start a switchover")
-        now, acks = time.monotonic(), self._node.acks
-        connected = [one for one in acks.followers.values() if one.is_connected(now)]
+        connected = [one for one in node.acks.followers.values() if one.is_connected(now)]
         found = [one for one in connected if to in (one.replica_id, one.name, one.router)]
+        # After a cold start, a replica's former id counts as connected for a moment.
+        found = list({one.router: one for one in sorted(found, key=lambda one: one.heard_at)}.values())
         if len(found) != 1:
             raise ConfigError(
                 f"{len(found)} connected replicas are named {to!r}; a switchover needs exactly one"
             )
         if not found[0].router:
             raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
-        self.paused, heads = True, self._node.heads()
-        close = [one for one in connected if acks.is_close(one, heads)]
-        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, reply, close)
+        close = [one for one in connected if node.acks.is_close(one, node.heads())]
+        # The target of an earlier switchover may have taken the role, so a timeout must not resume writes.
+        asked_at = self._switchover.asked_at if self._switchover else 0.0 if node.is_paused else None
+        self._end_switchover(ConfigError("another switchover has replaced this one"))
+        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, caller, close, asked_at=asked_at)
+        node.is_paused = True
         self._log.info("switchover started", to=found[0].name)
-        self.tell_workers(self._switchover.writes_have_stopped)
+        node.tell_workers()
 
-    def promoted(self, replica_id: str, epoch: int) -> None:
-        """The replica that was asked has taken the role."""
-        switchover = self._switchover
-        if switchover is not None and switchover.target.replica_id == replica_id:
-            self._switchover, self.paused = None, False
-            self.replicate(switchover.target.router)
-            switchover.reply({"primary": switchover.target.router, "epoch": epoch})
-
-    def _drive_switchover(self, switchover: Switchover, now: float) -> None:
+    def _continue_switchover(self, switchover: Switchover, now: float) -> None:
         node, target = self._node, switchover.target
-        if switchover.ready_to_hand_over(node.heads(), now):
-            arguments = {"epoch": node.identity.epoch + 1, "libraries": node.libraries.digest()}
-            self._request(target.route, "promote", arguments)
+        switchover.stopped |= node.told.is_done
+        if self._state.is_primary and switchover.ready_to_hand_over(node.heads(), now):
+            call = Promote(epoch=self._state.epoch + 1, libraries=node.libraries.digest())
+            self._context.emit(Notify(target.route, call))
             switchover.asked_at = now
-        if now <= switchover.until:
-            return
-        if switchover.asked_at is None:
-            self._log.warning("switchover aborted: the replica did not catch up in time", to=target.name)
-            switchover.reply(
-                ResponseError("TIMEOUT", "the replica did not catch up in time; nothing has changed")
-            )
-            return self._resume()
-        # The replica may have taken the role, so writes stay paused until it says so.
-        self._log.error(
-            "the replica has not answered the switchover request; writes are refused until its role is known",
-            to=target.name,
-        )
-        advice = "`shmcache promote` makes this instance the primary again"
-        switchover.reply(ResponseError("UNAVAILABLE", f"the replica has not answered; {advice}"))
+        if now > switchover.until and switchover.asked_at is None:
+            text = "the replica did not catch up in time"
+            self._log.warning(f"switchover aborted: {text}", to=target.name)
+            self._end_switchover(ResponseError("TIMEOUT", f"{text}; nothing has changed"))
+            self._resume()
+        elif now > switchover.until:
+            # The replica may have taken the role, so writes stay paused until it says so.
+            text = "the replica has not answered"
+            refused = "writes are refused until its role is known"
+            self._log.error(f"{text} the switchover request; {refused}", to=target.name)
+            advice = "`shmcache promote` makes this instance the primary again"
+            self._end_switchover(ResponseError("UNAVAILABLE", f"{text}; {advice}"))
+
+    def _end_switchover(self, result: object) -> None:
+        if self._switchover is not None:
+            self._context.emit(Answer(self._switchover.caller, result))
         self._switchover = None
 
     def _resume(self) -> None:
-        if self.paused:
-            self.paused, self._switchover = False, None
-            self.tell_workers()
+        if self._node.is_paused:
+            self._node.is_paused = False
+            self._end_switchover(ConfigError("another role change has cancelled the switchover"))
+            self._node.tell_workers()

@@ -17,6 +17,7 @@ class RelayOptions:
     in_cluster: bool = False
     """Whether the agent decides the role."""
     forward_writes: bool
+    compress: bool
     replicas: int
     ack: str = "0"
     lag_bytes_max: int

@@ -1,11 +1,9 @@
 """The sending side: an instance's own logs as published frames, and as answers to those who missed some."""
 
-import time
-from collections.abc import Callable
 from math import inf
-from typing import Any, Literal
+from typing import Literal
 
-from shmcache._engine import Busy, LogFrame, LogTailer, Overtaken, Reader
+from shmcache._engine import Busy, LogFrame, LogTailer, Overtaken, Reader, WatchedLog
 from shmcache.errors import ResponseError
 from shmcache.limits import (
     FETCH_BYTES_MAX,
@@ -15,17 +13,26 @@ from shmcache.limits import (
     HEARTBEAT_MS,
     PIECE_BYTES_MAX,
     PUBLISH_FRAME_BYTES,
+    PUBLISH_FRAME_PAUSE_MS,
+    PUBLISH_FRAMES_PAUSE_MS_MAX,
+    PUBLISH_PAUSE_FRAMES_MIN,
     PUBLISH_PAUSE_MS,
     PUBLISH_PAUSE_RECORDS_PER_S,
+    PUBLISH_PROMPT_S,
     PUBLISH_RATE_S,
     PUBLISHED_BYTES_MAX,
     UNAWAITED_PAUSE_MS,
 )
-from shmcache.protocol.attach import open_reader, open_tailer
+from shmcache.protocol.attach import open_reader, open_tailer, watch_log
+from shmcache.protocol.shm.cluster import ClusterRegion
 from shmcache.protocol.shm.directory import DirectorySnapshot
 from shmcache.protocol.shm.rounds import EVERYTHING, Rounds
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS
 
+from .context import Context
+from .effects import Publish
 from .frames import Encoder, Fields
+from .messages import Fetched
 from .pieces import piece
 
 TAILER_NAME = "relay"
@@ -35,13 +42,18 @@ TAILER_NAME = "relay"
 class OwnLogs:
     """The write logs and the data of this instance, read only."""
 
-    def __init__(self, snapshot: DirectorySnapshot) -> None:
-        self.snapshot = snapshot
+    def __init__(self, snapshot: DirectorySnapshot, cluster: ClusterRegion | None = None) -> None:
+        self.snapshot, self.cluster = snapshot, cluster
         self.reader: Reader = open_reader(snapshot)
         self.whole = False
         """Whether somebody follows who does not know strings that change in part: then all get whole values."""
-        self.unserved: Callable[[], int] = int
+
+    def unserved(self) -> int:
         """In a cluster: the slots that this node does not serve, as the bits of a number."""
+        return ALL_SLOTS & ~self.cluster.served_bits() if self.cluster else 0
+
+    def watch(self) -> list[WatchedLog]:
+        return [watch_log(shard.log_name) for shard in self.snapshot.shards]
 
     @property
     def shards(self) -> int:
@@ -66,9 +78,8 @@ class OwnLogs:
             return None
 
 
-def _fields(found: LogFrame, shard: int, epoch: int, history: int) -> Fields:
+def _fields(found: LogFrame, shard: int, epoch: int, history: int, now_ms: int) -> Fields:
     """Those of the `Frame` that is sent now."""
-    now_ms = time.time_ns() // 1_000_000
     return (
         shard, epoch, history, found.from_position, found.to_position, found.first_seq, found.last_seq, found.last_stamp, now_ms, found.records,
     )  # fmt: skip
@@ -77,25 +88,25 @@ def _fields(found: LogFrame, shard: int, epoch: int, history: int) -> Fields:
 class Fetches:
     """Answers to replicas that have a gap. A large one goes in pieces, and is kept meanwhile: read again it would be another, and cost as much as all of it."""
 
-    def __init__(self, logs: OwnLogs) -> None:
-        self._logs = logs
+    def __init__(self, logs: OwnLogs, context: Context) -> None:
+        self._logs, self._context = logs, context
         self._kept: dict[tuple[int, int], tuple[LogFrame, float]] = {}
         """By shard and position: what was read, and when it was asked for last."""
 
-    def fetch(self, shard: int, position: int, most: int, start: int | None, history: int, epoch: int) -> dict[str, Any]:
+    def fetch(self, shard: int, position: int, most: int, start: int | None, history: int, epoch: int) -> Fetched:
         """What `_read` does, from the byte `start` of its records on; all of it if that is None."""
-        now, key = time.monotonic(), (shard, position)
+        now, key = self._context.now, (shard, position)
         self.review(now)
         frame = self._kept[key][0] if key in self._kept else _read(self._logs, shard, position, most)
         if frame is None:
-            return {"frame": None}
-        fields = _fields(frame, shard, epoch, history)
+            return Fetched(None)
+        fields = _fields(frame, shard, epoch, history, self._context.unix_ms)
         if start is None:
-            return {"frame": fields}
+            return Fetched(fields)
         if len(frame.records) > PIECE_BYTES_MAX:
             self.keep(shard, frame, now)
         found = piece(frame.records, start)
-        return found | {"frame": (*fields[:9], found.pop("records"))}
+        return Fetched((*fields[:9], bytes(found.records or b"")), from_=start, size=found.size)
 
     def keep(self, shard: int, frame: LogFrame, now: float) -> None:
         """It will be asked for, or asked for again."""
@@ -128,22 +139,22 @@ def _read(logs: OwnLogs, shard: int, position: int, most: int) -> LogFrame | Non
 class Publisher:
     """Publishes what is new in each log, and heartbeats."""
 
-    def __init__(self, logs: OwnLogs, publish: Callable[[bytes], None], *, compress: bool) -> None:
-        self._logs, self._publish, self._encoder = logs, publish, Encoder(compress)
+    def __init__(self, logs: OwnLogs, context: Context, *, compress: bool) -> None:
+        self._logs, self._context, self._encoder = logs, context, Encoder(compress)
         self._tailers = [logs.tailer(shard, TAILER_NAME, None) for shard in range(logs.shards)]
         self._rounds = Rounds(logs.reader, self._tailers, self._read, is_whole=True)
         self._is_behind = False
-        self.fetches = Fetches(logs)
+        self.fetches = Fetches(logs, context)
         self._last_seqs = [0] * logs.shards
         self._last_stamps = [0] * logs.shards
         self._told: dict[int, tuple[int, int]] = {}
         self._heartbeat_due = 0.0
-        self.age_us: Callable[[], int] = int
-        """For how long another primary may have taken writes. Heartbeats are dated back by it."""
         self._attended = self._awaited = False
         self._gathers_until = 0.0
         self.due_at = inf
         """When there may be something to publish, monotonic seconds."""
+        self.waited_at = -inf
+        """When a client last waited for an acknowledgement."""
         self._many = False
         self._counted = 0.0, 0
         self.records = self.bytes = self.frames = self.overtaken = 0
@@ -189,14 +200,17 @@ class Publisher:
         """An owner has written something."""
         self.due_at = self._gathers_until
 
-    def step(self, history: int, epoch: int, now: float) -> None:
-        """Publish what is there, a frame of each log at most and what belongs to it. To be called at `due_at`: until then there is nothing, or it is gathered."""
+    def step(self, history: int, epoch: int, now: float, lease_age_us: int | None = None) -> None:
+        """Publish what is there, a frame of each log at most and what belongs to it. To be called at `due_at`: until then there is nothing, or it is gathered.
+
+        Heartbeats need `lease_age_us`.
+        """
         if not self._attended:
             self.due_at = inf
             return
         if now < self._gathers_until:
             return
-        published = self._rounds.step()
+        published, now_ms = self._rounds.step(), self._context.unix_ms
         more, self._is_behind = self._is_behind, False
         for shard, frame in published:
             more |= self._tailers[shard].lag_bytes > 0
@@ -210,13 +224,15 @@ class Publisher:
                 self._heartbeat_due = 0.0
                 self.fetches.keep(shard, frame, now)
             else:
-                self._publish(self._encoder.encode(_fields(frame, shard, epoch, history), is_marked=bool(frame.needs)))
-        if now >= self._heartbeat_due:
+                self._context.emit(Publish(self._encoder.encode(_fields(frame, shard, epoch, history, now_ms), is_marked=bool(frame.needs))))
+        if now >= self._heartbeat_due and lease_age_us is not None:
             self._heartbeat_due = now + HEARTBEAT_MS / 1000
-            self._heartbeat(history, epoch)
+            self._heartbeat(history, epoch, max(0, now_ms - lease_age_us // 1000))
         has_backlog = more and any(len(frame.records) >= PUBLISH_FRAME_BYTES for _, frame in published)
         if published and not has_backlog and (not self._awaited or self._has_many(now)):
             self._gathers_until = self.due_at = now + (PUBLISH_PAUSE_MS if self._awaited else UNAWAITED_PAUSE_MS) / 1000
+        elif len(published) >= PUBLISH_PAUSE_FRAMES_MIN and not has_backlog and now - self.waited_at > PUBLISH_PROMPT_S:
+            self._gathers_until = self.due_at = now + min(PUBLISH_FRAMES_PAUSE_MS_MAX, len(published) * PUBLISH_FRAME_PAUSE_MS) / 1000
         elif more or not all([tailer.prepare_wait() for tailer in self._tailers]):
             self.due_at = now
         else:
@@ -242,18 +258,14 @@ class Publisher:
             self._counted = now, self.records
         return self._many
 
-    def _heartbeat(self, history: int, epoch: int) -> None:
-        now_ms = max(0, time.time_ns() // 1_000_000 - self.age_us() // 1000)
-        messages = []
+    def _heartbeat(self, history: int, epoch: int, now_ms: int) -> None:
         for shard, tailer in enumerate(self._tailers):
             at = tailer.position
             position, stamp = self._told.get(shard, (0, 0))
             if at >= position:
                 self._last_stamps[shard] = max(self._last_stamps[shard], stamp)
-            messages.append(self._encoder.encode((shard, epoch, history, at, at, 0, self._last_seqs[shard], self._last_stamps[shard], now_ms, b"")))
-        # In one burst, so that ZeroMQ's thread and the replicas wake less often.
-        for message in messages:
-            self._publish(message)
+            fields = shard, epoch, history, at, at, 0, self._last_seqs[shard], self._last_stamps[shard], now_ms, b""
+            self._context.emit(Publish(self._encoder.encode(fields)))
 
     def tell(self, shard: int, position: int, stamp: int) -> None:
         """A worker says that its log up to `position` has everything up to `stamp`. Followers are told so, too: what they copied had no stamps."""

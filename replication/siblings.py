@@ -5,7 +5,7 @@ Replicas that wrongly seem equal would differ for ever, so every doubt ends in a
 
 import struct
 from dataclasses import dataclass, replace
-from typing import Any, Self
+from typing import Self
 
 from shmcache._engine import RecordSplitter
 from shmcache.limits import BACKLOG_BYTES_MAX
@@ -14,13 +14,14 @@ from shmcache.protocol.shm.replication import Followed, Fork, Identity
 from shmcache.protocol.shm.slots import slot_bitmap
 
 from .backlog import Backlog
-from .greeting import Welcome, followed_directly
+from .greeting import LinkError, followed_directly
+from .messages import GetBacklog, Missed, Welcome
 
 
 def _comparable(welcome: Welcome, own: Identity) -> tuple[Fork, Followed] | None:
     """Both nodes' exact positions in the same logs, if the sibling's logs still reach back to the fork."""
     fork, followed = welcome.fork, followed_directly(own)
-    if not welcome.has_backlog or own.syncing or fork is None or followed is None:
+    if not welcome.backlog or own.syncing or fork is None or followed is None:
         return None
     if fork.history != followed.history or fork.positions.keys() != followed.positions.keys():
         return None
@@ -35,8 +36,8 @@ class CatchUp:
     """
 
     def __init__(self, before: Followed, ends: dict[int, int]) -> None:
-        self.after = replace(before, positions=before.positions | ends)
-        self.records: list[bytes] = []
+        self.before, self.after = before, replace(before, positions=before.positions | ends)
+        self.missed: list[tuple[int, Missed]] = []
         self.size = 0
         self._missing = {shard: before.positions[shard] for shard in ends}
 
@@ -49,21 +50,20 @@ class CatchUp:
         ends = {shard: end for shard, end in fork.positions.items() if followed.positions[shard] < end}
         return cls(followed, ends) if ends else None
 
-    def question(self) -> dict[str, int] | None:
-        """The arguments of the next `backlog` call; None when nothing is missing."""
+    def question(self) -> GetBacklog | None:
+        """None when nothing is missing."""
         for shard, start in self._missing.items():
-            end = self.after.positions[shard]
-            return {"history": self.after.history, "shard": shard, "start": start, "end": end}
+            return GetBacklog(self.after.history, shard, start, self.after.positions[shard])
         return None
 
-    def take(self, answer: dict[str, Any]) -> None:
-        """The answer to `question`. Raises KeyError, TypeError, ValueError."""
+    def take(self, missed: Missed) -> None:
+        """The reply to `question`. Raises LinkError."""
         shard, start = next(iter(self._missing.items()))
-        records, position, end = answer["records"], int(answer["position"]), self.after.positions[shard]
-        self.size += len(records)
-        if not isinstance(records, bytes) or not start < position <= end or self.size > BACKLOG_BYTES_MAX:
-            raise ValueError(f"a backlog from {start} to {position} of {end}, {self.size} bytes in all")
-        self.records.append(records)
+        position, end = missed.position, self.after.positions[shard]
+        self.size += len(missed.records)
+        if not start < position <= end or self.size > BACKLOG_BYTES_MAX:
+            raise LinkError(f"invalid backlog from {start} to {position} of {end}, {self.size} bytes in all")
+        self.missed.append((shard, missed))
         self._missing[shard] = position
         if position == end:
             del self._missing[shard]

@@ -1,13 +1,12 @@
 """A planned change of roles that loses no write: stop writes, wait for the replica, hand over."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any
 
 from shmcache.limits import FETCH_RETRY_MS, SWITCHOVER_SIBLINGS_S
 
 from .acks import Follower
+from .effects import Caller
 
 
 @dataclass(slots=True)
@@ -16,7 +15,7 @@ class Switchover:
 
     target: Follower
     until: float
-    reply: Callable[[Any], None]
+    caller: Caller
     siblings: list[Follower] = field(default_factory=list)
     """Other close replicas. With all writes they can follow the new primary without a full sync."""
     siblings_until: float = inf
@@ -24,9 +23,6 @@ class Switchover:
     """No worker takes writes any more."""
     asked_at: float | None = None
     """When the replica was last told to take the role: from the first time on only it knows who is the primary."""
-
-    def writes_have_stopped(self) -> None:
-        self.stopped = True
 
     def ready_to_hand_over(self, heads: dict[int, int], now: float) -> bool:
         """Whether the replica has everything and is to be asked now, again if it has not answered: the first may have been lost."""

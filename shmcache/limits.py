@@ -468,8 +468,14 @@ UNAWAITED_PAUSE_MS: Final = 20
 """The same while all who follow are copying: a copy brings its own log with it."""
 PUBLISH_PAUSE_RECORDS_PER_S: Final = 200_000
 """Many are more than this."""
+PUBLISH_FRAME_PAUSE_MS: Final = 0.5
+"""With many workers, few writes make many frames. A relay then pauses so long for each."""
+PUBLISH_FRAMES_PAUSE_MS_MAX: Final = 5
+PUBLISH_PAUSE_FRAMES_MIN: Final = 3
+PUBLISH_PROMPT_S: Final = 1.0
+"""It does not for so long after a client has waited for an acknowledgement."""
 PUBLISH_RATE_S: Final = 0.01
-"""Over so long they are counted."""
+"""Writes are counted over so long."""
 HEARTBEAT_MS: Final = 100
 """Pause between two heartbeats of each log: they tell a replica what it has not got, and how current it is."""
 HEARTBEAT_LATE_MS: Final = 150
@@ -532,6 +538,12 @@ SWITCHOVER_S_MAX: Final = 10.0
 """Time for the replica to catch up while the primary takes no writes; then the primary goes on."""
 SWITCHOVER_SIBLINGS_S: Final = 1.0
 """Extra time for the other close replicas to catch up, so that they can follow the new primary without a full sync."""
+RELAY_TEXT_CHARS_MAX: Final = 1_024
+"""Of a name, address or digest in a message between relays."""
+HEARTBEATS_KEPT_MAX: Final = 64
+"""Of one shard, at a replica that has not applied its log up to them yet."""
+FENCE_RETRY_S: Final = 1.0
+"""Between two attempts to tell a former primary of its successor."""
 ROLE_CHANGE_WAIT_S: Final = 2.0
 """Maximum time that each step of a role change waits for the workers."""
 ROLE_CHANGES_MAX: Final = 64

@@ -5,22 +5,18 @@ counts as its acknowledgement.
 """
 
 from collections.abc import Sequence
-from typing import Any
 
 from shmcache.limits import LINK_LOOK_MS
-from shmcache.protocol.shm.replication import ReplicationRegion, Word, digest_word
+from shmcache.protocol.shm.replication import Word, digest_word
 
-from ..acks import Acknowledgements
-from ..libraries import Libraries
-from ..wires import Request
+from ..effects import Notify
+from ..messages import LibrariesChanged, LibraryData
+from ..node import Node
 
 
 class LibraryAcks:
-    def __init__(
-        self, libraries: Libraries, acks: Acknowledgements, region: ReplicationRegion, request: Request
-    ) -> None:
-        """`request(route, call, arguments)` sends a call to a replica."""
-        self._libraries, self._acks, self._region, self._request = libraries, acks, region, request
+    def __init__(self, node: Node) -> None:
+        self._libraries, self._acks, self._node = node.libraries, node.acks, node
         self._digests: dict[str, str] = {}
         """By replica id. A replica that is being sent other libraries has no entry."""
         self._standbys: Sequence[str] = ()
@@ -34,13 +30,13 @@ class LibraryAcks:
         self._digests = {replica_id: self._digests[replica_id] for replica_id in kept}
         self._publish()
 
-    def answer(self, replica_id: str, known: str) -> dict[str, Any]:
+    def answer(self, replica_id: str, known: str) -> LibraryData:
         """Answer a replica that has the libraries with the digest `known`. Raises ResponseError."""
         # The libraries may change back to `known` while the replica receives others.
         self._digests.pop(replica_id, None)
         self._publish()
         found = self._libraries.answer(known)
-        if found["data"] is None and replica_id in self._acks.followers:
+        if found.data is None and replica_id in self._acks.followers:
             self._digests[replica_id] = known
             self._publish()
         return found
@@ -56,8 +52,10 @@ class LibraryAcks:
         if (digest := self._libraries.digest()) != self._announced:
             self._announced = digest
             for follower in self._acks.followers.values():
-                self._request(follower.route, "libraries_changed", {})
+                self._node.context.emit(Notify(follower.route, LibrariesChanged()))
 
     def _publish(self) -> None:
         digests = {self._digests.get(replica_id, "") for replica_id in self._standbys}
-        self._region.store(Word.STANDBY_LIBRARIES, digest_word(digests.pop() if len(digests) == 1 else ""))
+        self._node.region.store(
+            Word.STANDBY_LIBRARIES, digest_word(digests.pop() if len(digests) == 1 else "")
+        )

@@ -7,9 +7,9 @@ While a worker has two parts to do, what comes after them is gathered into one: 
 
 import struct
 from collections import deque
-from collections.abc import Callable, Sequence
-from itertools import count
-from typing import Any, Final, NamedTuple
+from collections.abc import Sequence
+from itertools import compress, count
+from typing import Final, Literal, NamedTuple
 
 from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots
 from shmcache.limits import (
@@ -21,6 +21,10 @@ from shmcache.limits import (
 )
 from shmcache.protocol.shm.directory import DirectorySnapshot
 from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire.control import read_reply
+
+from ..context import Context
+from ..effects import ToWorker
 
 _APPLY: Final = codec.encode_control("apply", {"records": b""})[:-2]
 _BYTES: Final = struct.Struct(">BI")
@@ -30,8 +34,20 @@ _APPLIED: Final = codec.encode_results([{"effective": 0}])[:-1]
 _CALL_BYTES: Final = 64
 """What a call counts for."""
 
-Send = Callable[[int, list[bytes]], None]
-"""(Own shard, message): hands a message to the shard's worker, if there is one; what is lost is sent again."""
+WorkerCall = Literal["role", "nothing", "mark", "sweep", "reserve", "barrier", "import", "drop"]
+_MAY_FAIL: Final = ("reserve", "barrier", "import", "drop")
+"""A refusal of these becomes `Batch.error`. Any other one fails the links."""
+
+
+class WorkerReply(NamedTuple):
+    position: int = 0
+    stamp: int = 0
+    """The worker's log has all records up to this stamp before `position`."""
+    holds: bool = False
+    """Some of its replies wait for replicas."""
+    cursor: int = 0
+    deleted: int = 0
+    done: bool = True
 
 
 class Steps(NamedTuple):
@@ -44,25 +60,35 @@ class Steps(NamedTuple):
 
 
 class Batch:
-    """Something that was applied when all its parts were: `done` is called with it then."""
+    """Records or a call that the workers were given. After an `error` it is never done."""
 
-    __slots__ = ("done", "parts_left")
+    def __init__(self, parts: int = 0, *, may_fail: bool = False) -> None:
+        self.parts_left, self.may_fail = parts, may_fail
+        self.replies: dict[int, WorkerReply] = {}
+        self.error: ApplyFailed | None = None
 
-    def __init__(self, done: Callable[[Any], None]) -> None:
-        self.done, self.parts_left = done, 0
+    @property
+    def is_done(self) -> bool:
+        return not self.parts_left
+
+    @property
+    def positions(self) -> dict[int, int]:
+        return {shard: reply.position for shard, reply in self.replies.items()}
+
+    @property
+    def stamp(self) -> int:
+        return max(reply.stamp for reply in self.replies.values())
 
 
 class _Part:
     """What one worker is to do: a call, or records to apply, which are gathered until they are sent."""
 
-    __slots__ = ("batches", "is_step", "number", "on_error", "on_result", "payload", "records", "size")
+    __slots__ = ("batches", "is_step", "number", "payload", "records", "size")
 
-    def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", on_result: Any = None) -> None:
+    def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", *, is_step: bool = False) -> None:
+        """`is_step`: of a full sync."""
         self.number, self.size, self.batches = number, size, [batch]
-        self.records, self.payload, self.on_result = records, payload, on_result
-        self.on_error: OnError | None = None
-        self.is_step = False
-        """Of a full sync."""
+        self.records, self.payload, self.is_step = records, payload, is_step
 
     def message(self) -> list[bytes]:
         payload = self.payload or b"".join((_APPLY, _BYTES.pack(0xC6, self.size), *self.records))
@@ -90,39 +116,26 @@ class ApplyFailed(Exception):
         self.shard, self.reason, self.code = shard, str(error), getattr(error, "code", "")
 
 
-OnError = Callable[[ApplyFailed], None]
-"""Hears of a worker's refusal, instead of the caller of `Applier.answer`. The call is then never done."""
-
-
-def _read(shard: int, message: list[bytes]) -> Any:
-    """The result that a worker has told. Raises ApplyFailed."""
-    if frames.unpack_header(message[-2]).flags & frames.ERROR:
-        raise ApplyFailed(shard, codec.decode_error(message[-1]))
-    result = codec.decode_results(message[-1])[0]
-    if isinstance(result, Exception):
-        raise ApplyFailed(shard, result)
-    return result
-
-
 class Applier:
     """The way from records to the own shards."""
 
-    def __init__(self, snapshot: DirectorySnapshot, send: Send, *, own_node: int = 0, logs: Sequence[WatchedLog] = ()) -> None:
+    def __init__(self, snapshot: DirectorySnapshot, context: Context, own_node: int = 0, logs: Sequence[WatchedLog] = (), *, holds_drops: bool = False) -> None:
         """`logs`: the own shards'. A worker gets no records while a pacing tailer of its log lags."""
         self._logs = logs
         self.paced: set[int] = set()
         """The shards whose records wait for that. The caller repeats `resume_paced`."""
         self._lanes = [_Lane() for _ in snapshot.shards]
+        self._shards = range(len(self._lanes))
         self._splitter = RecordSplitter(snapshot.slots, len(self._lanes))
-        self._send, self._own_node = send, own_node
+        self._emit, self._own_node, self._holds_drops = context.emit, own_node, holds_drops
         self._numbers = count(1)
         self.bytes_in_flight = 0
         self.slice_bytes = 0
         """The part of those that belongs to full syncs."""
         self.message_bytes = min(shard.message_bytes or MESSAGE_BYTES_MAX for shard in snapshot.shards)
         """A worker closes the channel of a larger call."""
-        self.on_drop: Callable[[bytes], None] | None = None
-        """In a cluster: hears of slots that are about to lose their keys, and may set `is_held`."""
+        self.dropping = 0
+        """In a cluster: the mask of the slots that held records are about to empty."""
         self.is_held = False
         """The workers get nothing until `release`."""
 
@@ -144,20 +157,20 @@ class Applier:
     def idle(self) -> bool:
         return self.bytes_in_flight == 0
 
-    def records(self, records: bytes, batch: Batch) -> None:
-        """Apply records, which are `batch` together. Raises EngineError if they are damaged.
+    def records(self, records: bytes) -> Batch:
+        """Raises EngineError if they are corrupt. This instance's own writes, which a peer sends back, are left out."""
+        batch, parts = Batch(), self._splitter.split(records, self._own_node)
+        if self._holds_drops:
+            self.note_drop(dropped_slots(records))
+        for shard in compress(self._shards, parts):
+            batch.parts_left += 1
+            self._submit_records(shard, parts[shard], batch)
+        return batch
 
-        What this instance wrote itself and a peer sends back is left out.
-        """
-        parts = self._splitter.split(records, self._own_node)
-        if self.on_drop is not None and (slots := dropped_slots(records)):
-            self.on_drop(slots)
-        batch.parts_left = len(parts)
-        for shard, part in enumerate(parts):
-            if part:
-                self._submit_records(shard, part, batch)
-            else:
-                self._count_down(batch)
+    def note_drop(self, slots: bytes | None) -> None:
+        """The next records empty or lack these slots, so they wait until the node no longer serves them."""
+        if slots and self._holds_drops:
+            self.dropping, self.is_held = self.dropping | int.from_bytes(slots, "little"), True
 
     def cut(self, records: bytes | memoryview, moving: bytes | None = None) -> Steps:
         """Prepare a slice of a full sync, or of the `moving` slots. For any thread. Raises EngineError.
@@ -168,20 +181,14 @@ class Applier:
         step_bytes = min(STEP_BYTES_MAX, max(0, self.message_bytes - len(head) - _BYTES.size))
         return Steps(*self._splitter.steps(records, head, step_bytes))
 
-    def steps(self, steps: Steps, batch: Batch, on_error: OnError | None = None) -> None:
-        """Apply a slice. `on_error` marks it as a slot move's, whose drops are the source's affair."""
-        is_sync = on_error is None
-        if is_sync and steps.dropped and self.on_drop is not None:
-            self.on_drop(steps.dropped)
-        batch.parts_left = len(steps.calls) + 1
+    def steps(self, steps: Steps, *, is_sync: bool = True) -> Batch:
+        """Apply a slice. A slot move's may fail, and its drops concern only the source."""
+        self.note_drop(steps.dropped if is_sync else None)
+        batch = Batch(len(steps.calls), may_fail=not is_sync)
         for shard, payload in steps.calls:
-            part = _Part(next(self._numbers), len(payload), batch, [], payload)
-            part.on_error, part.is_step = on_error, is_sync
-            self._lanes[shard].waiting.append(part)
-            self.bytes_in_flight += part.size
-            self.slice_bytes += part.size * is_sync
-            self._pump(shard)
-        self._count_down(batch)
+            self.slice_bytes += len(payload) * is_sync
+            self._submit(shard, _Part(next(self._numbers), len(payload), batch, [], payload, is_step=is_sync))
+        return batch
 
     def release(self) -> None:
         self.is_held = False
@@ -193,31 +200,19 @@ class Applier:
         for shard in paced:
             self._pump(shard)
 
-    def everywhere(
-        self,
-        call: str,
-        arguments: dict[str, Any],
-        done: Callable[[], None],
-        on_result: Callable[[Any], None] | None = None,
-        on_error: OnError | None = None,
-    ) -> None:
-        """Have every worker carry out a call, in its turn after what was given to it before."""
-        batch = Batch(lambda _: done())
-        batch.parts_left = len(self._lanes)
-        for shard in range(len(self._lanes)):
-            self._submit_call(shard, codec.encode_control(call, arguments), batch, on_result, on_error)
+    def everywhere(self, call: WorkerCall, **arguments: object) -> Batch:
+        return self.call(self._shards, call, **arguments)
 
-    def call(self, shard: int, call: str, arguments: dict[str, Any], on_result: Callable[[Any], None], on_error: OnError | None = None) -> None:
-        """As `everywhere`, for one worker."""
-        batch = Batch(lambda _: None)
-        batch.parts_left = 1
-        self._submit_call(shard, codec.encode_control(call, arguments), batch, on_result, on_error)
+    def call(self, shards: Sequence[int], call: WorkerCall, **arguments: object) -> Batch:
+        """Each of these workers executes it after what it was given before."""
+        batch, payload = Batch(len(shards), may_fail=call in _MAY_FAIL), codec.encode_control(call, arguments)
+        for shard in shards:
+            self._submit(shard, _Part(next(self._numbers), _CALL_BYTES, batch, [], payload))
+        return batch
 
-    def _submit_call(self, shard: int, payload: bytes, batch: Batch, on_result: Any, on_error: OnError | None) -> None:
-        part = _Part(next(self._numbers), _CALL_BYTES, batch, [], payload, on_result)
-        part.on_error = on_error
+    def _submit(self, shard: int, part: _Part) -> None:
         self._lanes[shard].waiting.append(part)
-        self.bytes_in_flight += _CALL_BYTES
+        self.bytes_in_flight += part.size
         self._pump(shard)
 
     def _submit_records(self, shard: int, records: bytes, batch: Batch) -> None:
@@ -238,54 +233,40 @@ class Applier:
                 return self.paced.add(shard)
             part = lane.waiting.popleft()
             lane.sent.append(part)
-            self._send(shard, part.message())
+            self._emit(ToWorker(shard, part.message()))
 
-    def answer(self, shard: int, message: list[bytes]) -> None:
-        """A worker's reply. Raises ApplyFailed if it could not do it."""
+    def answer(self, shard: int, message: list[bytes]) -> WorkerReply | None:
+        """Take a worker's reply. Returns None if it only confirms records. Raises ApplyFailed."""
         lane = self._lanes[shard]
         if not lane.sent or frames.request_id_of(message[-2]) != lane.sent[0].number:
-            return
+            return None
         part = lane.sent.popleft()
         self.bytes_in_flight -= part.size
         if part.is_step:
             self.slice_bytes -= part.size
-        try:
-            # Most answers need not be read any further.
-            result = None if message[-1].startswith(_APPLIED) else _read(shard, message)
-        except ApplyFailed as failure:
-            if part.on_error is None:
-                raise
-            self._pump(shard)
-            return part.on_error(failure)
-        if lane.waiting:
-            # Before anyone hears of it, who might submit more: the worker is to have its next part by then.
-            self._pump(shard)
-        if part.on_result is not None:
-            part.on_result(result)
+        batch, reply = part.batches[0], None
+        if not message[-1].startswith(_APPLIED):
+            if isinstance(result := read_reply(message), Exception):
+                batch.error, result = ApplyFailed(shard, result), {}
+                if not batch.may_fail:
+                    raise batch.error
+            reply = batch.replies[shard] = WorkerReply(**{name: result[name] for name in WorkerReply._fields if name in result})
         for batch in part.batches:
-            self._count_down(batch)
+            batch.parts_left -= batch.error is None
+        if lane.waiting:
+            self._pump(shard)
+        return reply
 
-    def _count_down(self, batch: Batch) -> None:
-        batch.parts_left -= 1
-        if not batch.parts_left:
-            batch.done(batch)
-
-    def update(self, snapshot: DirectorySnapshot) -> list[int]:
-        """Take note of a changed directory; returns the shards whose worker is a new one."""
-        changed = []
+    def update(self, snapshot: DirectorySnapshot) -> None:
         for lane, record in zip(self._lanes, snapshot.shards, strict=True):
-            up = record.state == "serving" and bool(record.endpoints)
-            if (up, record.generation) != (lane.up, lane.generation):
-                lane.up, lane.generation = up, record.generation
-                changed.append(record.shard)
-        return changed
+            lane.up, lane.generation = record.state == "serving" and bool(record.endpoints), record.generation
 
     def resend(self, shard: int) -> None:
         """Give everything that is not answered to the shard's new worker, in order."""
         lane = self._lanes[shard]
         if lane.up:
             for part in lane.sent:
-                self._send(shard, part.message())
+                self._emit(ToWorker(shard, part.message()))
         self._pump(shard)
 
     def forget(self) -> None:
@@ -297,29 +278,3 @@ class Applier:
         self.bytes_in_flight = sum(part.size for lane in self._lanes for part in (*lane.sent, *lane.waiting))
         for shard in range(len(self._lanes)):
             self._pump(shard)
-
-
-def reserve_step(applier: Applier, shard: int, entries: int, done: Callable[[bool], None]) -> None:
-    """Grow a worker's index in advance, for a short time. `done` hears whether it is large enough.
-
-    A worker of an earlier release refuses the call, and its index grows with the data.
-    """
-    applier.call(shard, "reserve", {"keys": entries}, lambda result: done(result["done"]), lambda _: done(True))
-
-
-def delete_all(applier: Applier, done: Callable[[], None]) -> None:
-    """Empty a replica, by a full sync that confirms nothing."""
-    unfinished = set(range(applier.shards))
-
-    def step(shard: int, call: str, cursor: int) -> None:
-        applier.call(shard, call, {"cursor": cursor, "slots": None}, lambda result: stepped(shard, call, int(result["cursor"])))
-
-    def stepped(shard: int, call: str, cursor: int) -> None:
-        if cursor or call == "mark":
-            return step(shard, call if cursor else "sweep", cursor)
-        unfinished.remove(shard)
-        if not unfinished:
-            done()
-
-    for shard in range(applier.shards):
-        step(shard, "mark", 0)

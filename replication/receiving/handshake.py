@@ -1,162 +1,174 @@
-"""The calls that a link makes before it follows its upstream. Times are monotonic seconds.
+"""The calls that a link makes before it follows, and the choice between resuming and a sync."""
 
-replication   to the upstream's router: where is the relay?
-hello         to the relay: which instance is it, and which positions do its logs still hold?
-backlog       to a promoted sibling that was ahead: the missing records. Then `hello` is repeated
-lineage       to a replica: does it follow this instance?
+from shmcache._engine import RECORDS_VERSION, EngineError
+from shmcache.limits import BACKLOG_ATTEMPTS_MAX, FETCH_RETRY_MS, LINK_SILENCE_MS_MAX
+from shmcache.protocol.shm.replication import INDIRECT, Identity
+from shmcache.protocol.wire.membership import name_of, replica_id_of
+
+from .. import lineage
+from ..backlog import Backlog
+from ..context import Remote
+from ..greeting import Cycle, LinkError, Refusal, check, followed_directly, positions_to_follow, reachable
+from ..messages import Ancestors, Endpoints, Hello, Locate, Message, Missed, Welcome, decode
+from ..node import Node
+from ..siblings import CatchUp, PartialSync, partial_syncs
+from .applying import Batch
+from .following import ShardFollower
+from .positions import Positions, ShardLink
+
+Stage = Locate | Hello | CatchUp | Batch | Welcome | Refusal
+"""What a handshake waits for:
+
+Locate            the router: where is the relay?
+Hello             the relay: which instance is it, and which positions do its logs still hold?
+CatchUp           a promoted sibling that was ahead: the missing records
+Batch             the workers, which apply those records. `Hello` is then repeated
+Welcome, Refusal  the upstream's lineage. This is the outcome, unless that shows a cycle
 """
 
-import time
-from collections.abc import Callable
-from typing import Any
 
-from shmcache.errors import ResponseError
-from shmcache.limits import BACKLOG_ATTEMPTS_MAX, FETCH_RETRY_MS, LINK_SILENCE_MS_MAX
-from shmcache.protocol.shm.replication import Identity
-
-from ..greeting import Refusal, Welcome, check, followed_directly, on_wire, positions_to_follow, reachable
-from ..lineage import Lineage
-from ..siblings import CatchUp
-from ..wires import Wires
-from .patience import Questions
+def plan_sync(
+    welcome: Welcome, own: Identity, own_heads: dict[int, int], backlog: Backlog | None
+) -> tuple[dict[int, int], dict[int, PartialSync | None]]:
+    """The upstream's shards that resume from a position, and those that need a sync: None is a full one."""
+    known, parts = positions_to_follow(welcome, own, own_heads), {}
+    if backlog is not None and len(known) < welcome.shards:
+        parts = partial_syncs(welcome, own, backlog)
+        known |= {number: part.position for number, part in parts.items() if not part.count}
+    return known, {number: parts.get(number) for number in range(welcome.shards) if number not in known}
 
 
-class Circle(Refusal):
-    """The upstream follows this instance."""
+def check_orders(node: Node, welcome: Welcome, *, needs_sync: bool) -> None:
+    """Raises Refusal if a cluster node must not follow this upstream now."""
+    if not node.settings.in_cluster:
+        return
+    orders = node.memory.orders
+    if welcome.replica_id != replica_id_of(orders.primary):
+        raise Refusal(f"node {name_of(orders.primary)} has lost the data that it had as the primary")
+    if (welcome.role, welcome.epoch) != ("primary", orders.epoch):
+        raise Refusal(f"node {name_of(orders.primary)} is not the primary of epoch {orders.epoch} yet")
+    node.needs_sync = needs_sync and orders.is_standby
+    if node.needs_sync:
+        raise Refusal("the standby needs a full sync, and waits until it is replaced")
 
 
 class Handshake:
-    """Of one link, for all its connections. `Link` describes the arguments."""
+    """Of one link, for all its connections. Its methods raise LinkError."""
 
-    def __init__(
-        self,
-        address: str,
-        wires: Wires,
-        questions: Questions,
-        identity: Callable[[], Identity],
-        before_hello: Callable[[], None],
-        hello: dict[str, Any],
-        own_heads: Callable[[], dict[int, int]],
-        *,
-        lineage: Lineage | None,
-        merge: bool,
-        objection: Callable[[Welcome, bool], str],
-        has_backlog: bool,
-    ) -> None:
-        self._address, self._wires, self._questions = address, wires, questions
-        self._identity, self._before_hello, self._hello = identity, before_hello, hello
-        self._own_heads, self._lineage, self._merge, self._objection = own_heads, lineage, merge, objection
-        self.welcome: Welcome | None = None
-        """The latest reply to `hello` that was acceptable."""
-        self._relay = ""
-        """The relay's endpoint, once the router has named it."""
-        self._asked_at = 0.0
+    def __init__(self, node: Node, remote: Remote) -> None:
+        self._node, self._remote = node, remote
+        self.stage: Stage = Locate()
+        self._request_id, self._asked_at = 0, 0.0
         self._timeout_s = FETCH_RETRY_MS / 1000
         """For one call. It doubles after each call that times out."""
-        self._catch_up: CatchUp | None = None
-        self._catch_ups_left = BACKLOG_ATTEMPTS_MAX if has_backlog else 0
-        self._refusal = ""
-        """Why the upstream is refused even if `lineage` finds no circle."""
+        self._catch_ups_left = 0 if node.backlog is None else BACKLOG_ATTEMPTS_MAX
 
-    def start(self, now: float) -> None:
-        self._asked_at, self._relay = now, ""
-        self._questions.forget()
-        self._questions.asked(self._wires.ask_router("replication", {}), "replication", now)
+    def start(self) -> None:
+        self._ask(Locate(), Locate())
 
-    def cancel(self) -> None:
-        self._catch_up = None
-
-    def excuse(self, seconds: float, now: float) -> None:
+    def excuse(self, seconds: float) -> None:
         """This process did not run for so long."""
-        self._asked_at = self._asked_at and min(now, self._asked_at + seconds)
+        self._asked_at = min(self._node.context.now, self._asked_at + seconds)
 
-    def tick(self, now: float) -> str:
-        """Returns the error if a call has timed out."""
-        if not self._asked_at:
-            self.start(now)
+    def tick(self, now: float, _has_news: bool) -> None:
+        if isinstance(self.stage, Batch):
+            if self.stage.is_done:
+                self._greet()
         elif now - self._asked_at > self._timeout_s:
             self._timeout_s = min(2 * self._timeout_s, LINK_SILENCE_MS_MAX / 1000)
             advice = "open that port, or choose one with --relay-listen on that instance"
-            where = f" at its relay address {self._relay}: {advice}" if self._relay else ""
-            return f"{self._address} does not answer{where}"
-        return ""
+            where = f" at its relay address {self._remote.relay_endpoint}: {advice}"
+            raise LinkError(
+                f"{self._remote.address} does not answer{'' if self.stage == Locate() else where}"
+            )
 
-    def resolved(self, result: dict[str, str]) -> None:
-        """Take the router's reply."""
-        self._relay = reachable(result["relay"], self._address)
-        self._wires.open(self._relay, reachable(result["log"], self._address))
-        self.greet()
-
-    def greet(self) -> None:
-        self._before_hello()
-        own = self._identity()
-        fields = {"replica": own.replica_id, "history": own.history, "epoch": own.epoch, "merge": self._merge}
-        if not self._merge and (followed := followed_directly(own)) is not None:
-            fields["followed"] = on_wire(followed)
-        self._ask("hello", self._hello | fields)
-
-    def answer(self, call: str, result: Any) -> Welcome | CatchUp | None:
-        """Take the relay's reply. Raises Refusal.
-
-        Returns the Welcome when the link may follow, or a complete CatchUp: apply it, then call `greet`.
-        """
-        if call == "hello":
-            return self._greeted(result)
-        return self._take_backlog(result) if call == "backlog" else self._traced(result)
-
-    def _ask(self, call: str, arguments: dict[str, Any]) -> None:
-        self._asked_at = time.monotonic()
-        self._questions.asked(self._wires.ask(call, arguments), call, self._asked_at)
-
-    def _greeted(self, result: Any) -> Welcome | CatchUp | None:
-        if isinstance(result, Exception):
-            if not isinstance(result, ResponseError) or result.code != "FENCED" or self._lineage is None:
-                raise Refusal(str(result))
-            # Its epoch may be older because it has just begun to follow this instance.
-            self._refusal = str(result)
-            self._ask("lineage", self._lineage.question())
+    def on_reply(self, request_id: int, result: object) -> Welcome | None:
+        """Returns the Welcome when the link may follow."""
+        if request_id != self._request_id:
             return None
-        welcome, own = Welcome.read(result), self._identity()
-        check(welcome, own, merge=self._merge)
-        is_full_sync = len(positions_to_follow(welcome, own, self._own_heads())) < welcome.shards
-        self._catch_up = CatchUp.plan(welcome, own) if is_full_sync and self._catch_ups_left > 0 else None
-        if reason := self._objection(welcome, is_full_sync and self._catch_up is None):
-            raise Refusal(reason)
-        if self._catch_up is not None:
-            self._catch_ups_left -= 1
-            return self._ask_backlog(self._catch_up)
-        self.welcome, self._refusal = welcome, ""
-        if welcome.role != "replica" or self._merge or self._lineage is None:
-            return self._accept()
-        self._ask("lineage", self._lineage.question())
+        remote = self._remote
+        match stage := self.stage:
+            case Locate():
+                if isinstance(found := decode(Endpoints, result), Exception):
+                    raise LinkError(str(found))
+                remote.relay_endpoint = reachable(found.relay, remote.address)
+                remote.log_endpoint = reachable(found.log, remote.address)
+                remote.connect()
+                self._greet()
+            case Hello():
+                return self._on_welcome(decode(Welcome, result))
+            case CatchUp():
+                self._on_backlog(stage, decode(Missed, result))
+            case Welcome() | Refusal():
+                ancestors = decode(Ancestors, result)
+                if reason := lineage.objection(self._node.state.replica_id, remote.address, ancestors):
+                    raise Cycle(reason)
+                if isinstance(stage, Refusal):
+                    raise stage
+                return self._accept(stage)
         return None
 
-    def _ask_backlog(self, catch_up: CatchUp) -> CatchUp | None:
-        if (arguments := catch_up.question()) is not None:
-            self._ask("backlog", arguments)
+    def _ask(self, stage: Stage, call: Message) -> None:
+        self.stage, self._asked_at = stage, self._node.context.now
+        self._request_id = self._remote.send(call, "router" if call == Locate() else "relay")
+
+    def _greet(self) -> None:
+        node, state = self._node, self._node.state
+        state.note_positions()
+        hello = Hello(
+            *(node.name, node.settings.announce, state.replica_id, state.history, state.epoch, state.merges),
+            node=node.settings.node,
+            # A peer may not have the value that a patch was made for, so it gets whole values.
+            log=1 if state.merges else RECORDS_VERSION,
+            # The primary may not have read this node's record yet.
+            read_replica=node.memory.node.is_read_replica,
+            followed=None if state.merges else followed_directly(state.identity()),
+        )
+        self._ask(hello, hello)
+
+    def _on_welcome(self, welcome: Welcome | Exception) -> Welcome | None:
+        node, own = self._node, self._node.state.identity()
+        if isinstance(welcome, Exception):
+            if getattr(welcome, "code", "") != "FENCED":
+                raise Refusal(str(welcome))
+            # Its epoch may be older because it has just begun to follow this instance.
+            self._ask(Refusal(str(welcome)), lineage.question(own.replica_id))
             return None
-        self._catch_up = None
-        return catch_up
+        check(welcome, own, merge=node.state.merges)
+        differs = len(positions_to_follow(welcome, own, node.heads())) < welcome.shards
+        catch_up = CatchUp.plan(welcome, own) if differs and self._catch_ups_left > 0 else None
+        check_orders(node, welcome, needs_sync=differs and catch_up is None)
+        if catch_up is not None:
+            self._catch_ups_left -= 1
+            self._catch_up(catch_up)
+        elif welcome.role == "replica" and not node.state.merges:
+            self._ask(welcome, lineage.question(own.replica_id))
+        else:
+            return self._accept(welcome)
+        return None
 
-    def _take_backlog(self, result: Any) -> CatchUp | None:
-        assert self._catch_up is not None
-        if isinstance(result, Exception):
-            self._catch_ups_left = 0
-            self.greet()
-            return None
-        self._catch_up.take(result)
-        return self._ask_backlog(self._catch_up)
-
-    def _traced(self, result: Any) -> Welcome:
-        """An older release does not know `lineage`. Its error is no objection."""
-        assert self._lineage is not None
-        if reason := self._lineage.objection(self._address, result):
-            raise Circle(reason)
-        if self._refusal:
-            raise Refusal(self._refusal)
-        return self._accept()
-
-    def _accept(self) -> Welcome:
-        assert self.welcome is not None
+    def _accept(self, welcome: Welcome) -> Welcome:
         self._timeout_s = FETCH_RETRY_MS / 1000
-        return self.welcome
+        return welcome
+
+    def _on_backlog(self, catch_up: CatchUp, missed: Missed | Exception) -> None:
+        if isinstance(missed, Exception):
+            self._catch_ups_left = 0
+            return self._greet()
+        catch_up.take(missed)
+        self._catch_up(catch_up)
+
+    def _catch_up(self, catch_up: CatchUp) -> None:
+        if (call := catch_up.question()) is not None:
+            return self._ask(catch_up, call)
+        node, before, ends = self._node, catch_up.before, catch_up.after.positions
+        shards = [ShardLink(ShardFollower(at), at, ends[n]) for n, at in sorted(before.positions.items())]
+        positions = Positions(before.history, shards, before.is_spread, is_open=False)
+        try:
+            for number, missed in catch_up.missed:
+                positions.add(number, node.applier.records(missed.records), missed.position, 0)
+            node.context.log.info("caught up from the new primary's backlog", bytes=catch_up.size)
+        except EngineError as error:
+            node.context.log.error("the new primary's backlog is corrupt", reason=str(error))
+        node.state.receive_from(next(one for one in node.state.followed if one != INDIRECT), positions)
+        self.stage = node.applier.everywhere("nothing")

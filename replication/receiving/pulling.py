@@ -5,11 +5,11 @@
 A slice that fails its checksum is requested again. Times are monotonic seconds.
 """
 
-import time
-from collections.abc import Callable
+from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from math import exp
-from typing import Any
+from typing import Generic, NamedTuple, TypeVar
 
 from shmcache._engine import EngineError, slice_checksum
 from shmcache.errors import ProtocolError, ResponseError
@@ -25,13 +25,25 @@ from shmcache.limits import (
     SLICES_IN_FLIGHT,
 )
 
+from ..context import Remote
+from ..effects import Disconnect, Future
 from ..frames import decompressed
-from ..wires import Wires
-from .applying import Steps
+from ..messages import GetSlice, Slice, decode
+from .applying import Applier, Steps
 from .patience import Questions
 from .window import Window
 
-_MALFORMED = (ProtocolError, EngineError, KeyError, TypeError, ValueError)
+S = TypeVar("S", bound=Slice)
+
+
+class Prepared(NamedTuple, Generic[S]):
+    reply: S
+    """Without its records."""
+    steps: Steps
+    size: int
+    done: bool
+    is_large: bool
+    """It has a large value: request no more of its shard until it is applied."""
 
 
 class Pace:
@@ -56,58 +68,45 @@ class Pace:
         return max(SLICE_BYTES, int(self._recent_bytes) // requests)
 
 
-class Puller:
+class Puller(Generic[S]):
     """The slices of all shards of one source. They have connections of their own."""
 
     def __init__(
         self,
-        call: str,
-        wires: Wires,
-        cut: Callable[[bytes | memoryview], Steps],
-        take: Callable[[int, dict[str, Any]], None],
-        refused: Callable[[int, Exception], None],
-        slice_bytes_max: int = SLICE_BYTES_MAX,
+        remote: Remote,
+        kind: type[S],
+        applier: Applier,
+        slice_bytes_max: int,
+        moving: bytes | None = None,
     ) -> None:
-        """`take(shard, slice)` gets the reply's fields, with `steps` and `size` in place of `records`.
-        `is_large` marks a slice with a large value: request no more of its shard until it is applied.
-
-        `refused(shard, error)` gets the errors that asking again does not cure. `cut` runs in a thread.
-        """
-        self._call, self._wires, self._cut, self._take, self._refused = call, wires, cut, take, refused
-        self._slice_bytes_max = slice_bytes_max
+        self._remote, self._context, self._kind = remote, remote.context, kind
+        self._applier, self._slice_bytes_max, self._moving = applier, slice_bytes_max, moving
+        self._jobs: dict[Future[Prepared[S] | Exception | None], tuple[int, Window, int]] = {}
+        """With shard, window and number."""
         self._questions, self._pace = Questions(), Pace()
         self._windows: dict[int, Window] = {}
         self._postponed: list[tuple[Window, int]] = []
         self._retry_at = 0.0
 
     @property
-    def is_active(self) -> bool:
-        return bool(self._windows)
-
-    @property
     def copies_max(self) -> int:
         return FAST_COPIES_MAX if self._pace.is_fast else COPIES_MAX
 
     def calm_until(self, now: float) -> float:
-        """Until then only a reply or an applied slice makes a request due; 0 without copies."""
-        if not self._windows:
-            return 0.0
+        """Until then only a reply or an applied slice makes a request due."""
         return self._retry_at if self._postponed else now + LINK_LOOK_MS / 1000
 
-    def request(
-        self, shard: int, window: Window, ahead: int, now: float, arguments: Callable[[], dict[str, Any]]
-    ) -> list[int]:
+    def request(self, call: GetSlice, window: Window, ahead: int, now: float) -> list[int]:
         """Request what is due of the next `ahead` slices, and return their numbers."""
-        self._windows[shard] = window
+        self._windows[shard := call.shard] = window
         numbers = window.wants(now, self._questions.lost_after_s(now), ahead)
         for number in numbers:
             requests = SLICES_IN_FLIGHT * min(len(self._windows), FAST_COPIES_MAX)
             most = min(self._slice_bytes_max, self._pace.slice_bytes(requests))
-            fields = {"shard": shard, "number": number, "from": window.start(number), "next": window.next}
+            call = replace(call, number=number, from_=window.start(number), next=window.next, most=most)
             # Connections that shared a slow link would all be late with their first reply.
             lane = shard if self._pace.is_fast else 0
-            request_id = self._wires.ask_slice(lane, self._call, arguments() | fields | {"most": most})
-            self._questions.asked(request_id, self._call, now, shard, number)
+            self._questions.asked(self._remote.send(call, lane), call.CALL, now, shard, number)
         return numbers
 
     def review(self, now: float) -> bool:
@@ -118,7 +117,7 @@ class Puller:
         if not self._questions.are_overdue(now):
             return True
         self._pace = Pace()
-        self._wires.close_slices()
+        self._context.emit(Disconnect(self._remote.peer, only_slices=True))
         for window in self._windows.values():
             window.all_again()
         return self._questions.give_up()
@@ -137,87 +136,76 @@ class Puller:
         """Cancel all copies, and disconnect."""
         self._windows.clear()
         self._postponed.clear()
+        self._jobs.clear()
         self._pace = Pace()
         self._questions.forget()
-        self._wires.close_slices()
+        self._context.emit(Disconnect(self._remote.peer, only_slices=True))
 
     def damaged(self) -> None:
         """A reply was unreadable. The connection works, and the request will be repeated."""
         self._questions.heard()
         self._pace.slow_down()
 
-    def answer(self, request_id: int, result: Any) -> bool:
+    def answer(self, request_id: int, result: object) -> bool:
         """Returns whether the reply was to one of these requests."""
-        now = time.monotonic()
+        now = self._context.now
         call, shard, number = self._questions.answered(request_id, now)
         if not call:
             return False
-        window = self._windows[shard]
-        code = result.code if isinstance(result, ResponseError) else ""
-        if code == "BUSY":
+        window, reply = self._windows[shard], decode(self._kind, result)
+        if not isinstance(reply, Exception) and not window.belongs(reply):
+            reply = ResponseError("GONE", "the source has begun this copy again")
+        if not isinstance(reply, Exception):
+            self._pace.note(len(reply.records or b""), now)
+            self._collect(shard, window, number, reply)
+        elif (code := getattr(reply, "code", "")) == "BUSY":
             self._postponed.append((window, number))
             self._retry_at = now + SLICE_RETRY_MS / 1000
-        elif not isinstance(result, Exception):
-            try:
-                self._pace.note(len(result.get("records", b"")), now)
-                self._collect(shard, window, number, dict(result))
-            except (*_MALFORMED, AttributeError) as error:
-                self._refused(shard, ProtocolError(f"malformed slice: {error!r}"))
         # No slice follows the last one, which may still be on its way.
         elif code != "DONE":
-            self._refused(shard, result)
+            self._jobs[failed := Future[Prepared[S] | Exception | None]()] = shard, window, number
+            failed.resolve(reply)
         return True
 
-    def _collect(self, shard: int, window: Window, number: int, result: dict[str, Any]) -> None:
-        if "checksum" in result and (result["bytes"] < result["size"] or "records" not in result):
-            # A piece is verified here, so that only it has to be sent again.
-            if not _is_intact(result):
-                return self._ask_again(window, number)
-            result["records"] = bytes(result["records"])
-            del result["checksum"]
-        if not window.belongs(result):
-            return self._refused(shard, ResponseError("GONE", "the source has begun this copy again"))
-        if (pieces := window.collect(number, result)) is not None:
-            done = partial(self._prepared, shard, window, number)
-            self._wires.offload(partial(self._prepare, result, pieces), done)
-
-    def _prepare(self, result: dict[str, Any], pieces: list[Any]) -> dict[str, Any] | Exception | None:
-        """Runs in a thread. None if the slice is corrupt."""
-        try:
-            if "checksum" in result and not _is_intact(result):
-                return None
-            records = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-            pieces.clear()
-            del result["records"]
-            if "uncompressed" in result:
-                records = decompressed(records, result["uncompressed"])
-            is_large = len(records) > 2 * SLICE_BYTES_MAX
-            return result | {"steps": self._cut(records), "size": len(records), "is_large": is_large}
-        except _MALFORMED as error:
-            return ProtocolError(f"the source has sent corrupt records: {error}")
-
-    def _prepared(self, shard: int, window: Window, number: int, found: Any) -> None:
-        if self._windows.get(shard) is not window:
-            return
-        if found is None:
-            return self._ask_again(window, number)
-        if isinstance(found, Exception):
-            return self._refused(shard, found)
-        try:
-            for ready in window.offer(number, found):
+    def take(self) -> Iterator[tuple[int, Prepared[S] | Exception]]:
+        """The next slices of each shard, and the errors that asking again does not cure."""
+        for job in [job for job in self._jobs if job.is_done]:
+            shard, window, number = self._jobs.pop(job)
+            if (found := job.result) is None:
+                self._ask_again(window, number)
+                continue
+            for ready in [found] if isinstance(found, Exception) else window.offer(number, found):
                 if self._windows.get(shard) is window:
-                    self._take(shard, ready)
-        except _MALFORMED as error:
-            self._refused(shard, ProtocolError(f"malformed slice: {error!r}"))
+                    yield shard, ready
+
+    def _collect(self, shard: int, window: Window, number: int, reply: S) -> None:
+        if reply.records is None or reply.bytes_ != reply.size:
+            # A piece is verified here, so that only it has to be sent again.
+            if reply.records is None or not _is_intact(reply, reply.records):
+                return self._ask_again(window, number)
+            reply = replace(reply, records=bytes(reply.records), checksum=None)
+        if (pieces := window.collect(number, reply)) is not None:
+            job = self._context.run(partial(self._prepare, replace(reply, records=None), pieces))
+            self._jobs[job] = shard, window, number
+
+    def _prepare(self, reply: S, pieces: list[bytes | memoryview]) -> Prepared[S] | Exception | None:
+        """Runs in a thread. None if the slice fails its checksum."""
+        records = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        pieces.clear()
+        if not _is_intact(reply, records):
+            return None
+        try:
+            if reply.uncompressed is not None:
+                records = decompressed(records, reply.uncompressed)
+            steps = self._applier.cut(records, self._moving)
+        except (ProtocolError, EngineError) as error:
+            return ProtocolError(f"the source has sent corrupt records: {error}")
+        return Prepared(reply, steps, len(records), reply.done, len(records) > 2 * SLICE_BYTES_MAX)
 
     def _ask_again(self, window: Window, number: int) -> None:
         self._pace.slow_down()
         window.again(number)
 
 
-def _is_intact(result: dict[str, Any]) -> bool:
-    records = result.get("records")
-    return records is not None and (len(records), slice_checksum(records)) == (
-        result["bytes"],
-        result["checksum"],
-    )
+def _is_intact(reply: Slice, records: bytes | memoryview) -> bool:
+    return reply.checksum is None or (len(records), slice_checksum(records)) == (reply.bytes_, reply.checksum)

@@ -13,6 +13,7 @@ from typing import Any
 
 from shmcache.limits import SLICES_IN_FLIGHT
 
+from ..messages import Slice
 from ..pieces import Pieces
 
 
@@ -27,7 +28,7 @@ class Window:
         self._last: int | None = None
         """Number of the slice that ends the copy, once it is known."""
         self._asked_at: dict[int, float] = {}
-        self._come: dict[int, dict[str, Any]] = {}
+        self._come: dict[int, Any] = {}
         self._pieces: dict[int, Pieces] = {}
         self._collected: set[int] = set()
         """Slices between `collect` and `offer`."""
@@ -61,13 +62,13 @@ class Window:
     def _lacks(self, number: int) -> bool:
         return self.next <= number < self.next + SLICES_IN_FLIGHT and number not in self._come and number not in self._collected
 
-    def belongs(self, result: dict[str, Any]) -> bool:
+    def belongs(self, result: Slice) -> bool:
         """False if the upstream forgot this copy, and a repeated request for slice 0 began another. Their slices do not fit together."""
         if self._run is None:
-            self._run = result.get("run", 0)
-        return bool(result.get("run", 0) == self._run)
+            self._run = result.run
+        return result.run == self._run
 
-    def collect(self, number: int, result: dict[str, Any]) -> list[bytes] | None:
+    def collect(self, number: int, result: Slice) -> list[bytes | memoryview] | None:
         """Take a reply in. After it has returned the pieces, the caller calls `offer` or `again`."""
         if not self._lacks(number):
             return None
@@ -79,13 +80,13 @@ class Window:
             self._collected.add(number)
         return pieces
 
-    def offer(self, number: int, result: dict[str, Any]) -> list[dict[str, Any]]:
+    def offer(self, number: int, result: Any) -> list[Any]:
         """Take a whole slice in."""
         self._collected.discard(number)
         if not self._lacks(number):
             return []
         self._come[number] = result
-        if result["done"]:
+        if result.done:
             self._last = number
         ready = []
         while self.next in self._come:

@@ -1,7 +1,6 @@
 """When a slot move's target keeps the moving keys as safely as its own (docs/internals/slot-moves.md)."""
 
-from functools import partial
-from typing import Any, Final
+from typing import Final, Protocol
 
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_SAVE_POLL_MS
@@ -9,33 +8,42 @@ from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.shm.replication import Word
 from shmcache.protocol.wire.membership import NO_STANDBY, name_of, replica_id_of
 from shmcache.protocol.wire.moves import SaveReport
-from shmcache.protocol.wire.needs import Ack, needed
+from shmcache.protocol.wire.needs import needed, parse_ack
 
 from ..acks import Follower
-from ..fencing import Ask
-from ..relay import Relay
-from .move_disk import Disk
+from ..effects import Future
+from ..messages import SaveMove
+from ..node import Node
 from .move_throttle import Ends, standbys_of
 
 _UNKNOWN_CALL: Final = "is allowed only from the instance's own host"
 """How the relay of an earlier release refuses `move_save`. Such a node saves nothing for a move."""
 
 
+class Disk(Protocol):
+    """This node's keeper (`server/relay/move_disk.py`)."""
+
+    @property
+    def trouble(self) -> str: ...
+    def sync(self, ends: Ends) -> bool: ...
+    def save(self, attempt: str) -> SaveReport: ...
+
+
 class Durability:
     """Of one attempt."""
 
-    def __init__(self, relay: Relay, attempt: str, ack: Ack, disk: Disk, ask: Ask) -> None:
-        self._relay, self._attempt, self._ack, self._disk, self._ask = relay, attempt, ack, disk, ask
+    def __init__(self, node: Node, attempt: str, disk: Disk) -> None:
+        self._node, self._attempt, self._ack, self._disk = node, attempt, parse_ack(node.settings.ack), disk
         self._copied: Ends | None = None
         """Where the logs ended when they had every moving key."""
         self._saves: dict[str, SaveReport] = {}
         """By node id."""
-        self._asked: set[str] = set()
+        self._asked: dict[str, Future[SaveReport]] = {}
         self._poll_at = 0.0
 
     def _members(self, memory: Memory, now: float) -> dict[str, Follower]:
         """Those that are connected, by node id."""
-        followers = self._relay.acks.followers
+        followers = self._node.acks.followers
         found = {node_id: followers.get(replica_id_of(node_id)) for node_id in memory.orders.members}
         return {node_id: one for node_id, one in found.items() if one is not None and one.is_connected(now)}
 
@@ -48,7 +56,7 @@ class Durability:
         }
 
     def _needed(self, memory: Memory) -> int:
-        return needed(self._ack, self._relay.region.word(Word.REPLICAS_KNOWN), memory.state.has_standby)
+        return needed(self._ack, self._node.region.word(Word.REPLICAS_KNOWN), memory.state.has_standby)
 
     def missing_copies(self, memory: Memory, now: float) -> str:
         """Why the set cannot hold enough copies at present; empty if it can."""
@@ -82,24 +90,18 @@ class Durability:
         return all(self._saves.get(node_id, SaveReport()).is_saved for node_id in awaited)
 
     def poll_saves(self, memory: Memory, now: float) -> None:
+        for node_id in [node_id for node_id, future in self._asked.items() if future.is_done]:
+            self._saves[node_id] = _report_of(self._asked.pop(node_id).result)
         if self._copied is None or now < self._poll_at:
             return
         self._poll_at = now + MOVE_SAVE_POLL_MS / 1000
-        for node_id in self._savers(memory, now) - self._asked:
+        for node_id in sorted(self._savers(memory, now) - self._asked.keys()):
             if node_id == memory.node.id:
                 self._saves[node_id] = self._disk.save(self._attempt)
             elif not self._saves.get(node_id, SaveReport()).is_saved and (node := memory.record_of(node_id)):
-                self._asked.add(node_id)
-                self._ask(node.router, "move_save", {"attempt": self._attempt}, partial(self._take, node_id))
-
-    def _take(self, node_id: str, result: Any) -> None:
-        self._asked.remove(node_id)
-        if isinstance(result, ResponseError) and _UNKNOWN_CALL in result.message:
-            self._saves[node_id] = SaveReport(is_saved=True)
-        elif isinstance(result, Exception):
-            self._saves[node_id] = SaveReport(trouble=f"its relay fails: {result}")
-        else:
-            self._saves[node_id] = SaveReport.from_json(result)
+                self._asked[node_id] = self._node.context.ask(
+                    node.router, SaveMove(self._attempt), SaveReport
+                )
 
     def obstacle(self, memory: Memory, now: float) -> str:
         """What an operator may have to repair before the copy can become durable; empty if nothing."""
@@ -108,6 +110,12 @@ class Durability:
             troubles[memory.node.id] = trouble
         found = (f"node {name_of(one)} cannot save the keys: {why}" for one, why in troubles.items() if why)
         return self.missing_copies(memory, now) or min(found, default="")
+
+
+def _report_of(result: object) -> SaveReport:
+    if isinstance(result, ResponseError) and _UNKNOWN_CALL in result.message:
+        return SaveReport(is_saved=True)
+    return result if isinstance(result, SaveReport) else SaveReport(trouble=f"its relay fails: {result}")
 
 
 def _source_has_standby(memory: Memory) -> bool:

@@ -1,20 +1,19 @@
 """What a relay does for one `MoveOrders`, and the simplest such job: dropping slots."""
 
-from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
-from typing import Any
 
+from shmcache.errors import ResponseError
 from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.slot_owners import bitmap_of, mask_of
 
-from ..receiving.applying import ApplyFailed
-from ..relay import Relay
+from ..node import Node
+from ..receiving.applying import Batch
+from ..receiving.walks import Walk
 
 
 class Job:
-    def __init__(self, relay: Relay, orders: MoveOrders) -> None:
-        self._relay, self.orders = relay, orders
+    def __init__(self, node: Node, orders: MoveOrders) -> None:
+        self._node, self.orders = node, orders
         self._slots = bitmap_of(mask_of(orders.slots))
         self.report = MoveReport(phase="copying")
         self.is_running = True
@@ -36,37 +35,25 @@ class Job:
     def _stop(self) -> None:
         self.close()
 
-    def _refused(self, failure: ApplyFailed) -> None:
-        if failure.code in ("OOM", "NOSPACE"):
+    def _has_finished(self, work: Batch | Walk) -> bool:
+        """A worker's refusal interrupts the job."""
+        is_done = self.is_running and (work.is_done if isinstance(work, Batch) else work.advance())
+        if (failure := work.error) and failure.code in ("OOM", "NOSPACE"):
             self.interrupt(f"the target has too little memory: {failure.reason}", is_final=True)
-        else:
+        elif failure:
             self.interrupt(f"worker {failure.shard}: {failure.reason}")
+        return is_done
 
-    def _drop(self, done: Callable[[], None]) -> None:
-        """Deletes the slots' keys. Each worker does that in short steps."""
-        applier = self._relay.applier
-        unfinished = set(range(applier.shards))
-
-        def step(shard: int, result: dict[str, Any]) -> None:
-            if not self.is_running:
-                return
-            if not result["done"]:
-                return applier.call(
-                    shard, "drop", {"slots": self._slots}, partial(step, shard), self._refused
-                )
-            unfinished.remove(shard)
-            if not unfinished:
-                done()
-
-        for shard in range(applier.shards):
-            step(shard, {"done": False})
+    def _fail(self, error: Exception) -> None:
+        self.interrupt(error.message if isinstance(error, ResponseError) else str(error))
 
 
 class Drop(Job):
-    def __init__(self, relay: Relay, orders: MoveOrders) -> None:
-        super().__init__(relay, orders)
-        self._drop(self._dropped)
+    def __init__(self, node: Node, orders: MoveOrders) -> None:
+        super().__init__(node, orders)
+        self._walk = Walk(node.applier, ["drop"], self._slots)
 
-    def _dropped(self) -> None:
-        self.report = MoveReport(phase="complete")
-        self.close()
+    def tick(self, now: float) -> None:
+        if self._has_finished(self._walk):
+            self.report = MoveReport(phase="complete")
+            self.close()

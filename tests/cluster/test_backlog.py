@@ -11,7 +11,8 @@ from shmcache.limits import BACKLOG_FRAME_BYTES
 from shmcache.protocol.shm.replication import Followed, Fork, Identity
 from shmcache.replication.backlog import Backlog
 from shmcache.replication.frames import Frame
-from shmcache.replication.greeting import Welcome
+from shmcache.replication.greeting import LinkError
+from shmcache.replication.messages import Missed, Welcome, encode
 from shmcache.replication.siblings import CatchUp, partial_syncs
 from tests.cluster.load import Load, assert_same, syncs
 from tests.cluster.named_hosts import named_hosts
@@ -52,18 +53,18 @@ def test_a_backlog_returns_a_whole_range_or_nothing():
 
 def test_a_large_backlog_comes_in_several_answers():
     backlog, catch_up = backlog_of((0, 10), (10, 20), (20, 30), size=1 << 20), CatchUp.plan(WELCOME, OWN)
-    with pytest.raises(ValueError, match="from 10 to 31"):
-        catch_up.take({"records": b"", "position": 31})
+    with pytest.raises(LinkError, match="from 10 to 31"):
+        catch_up.take(Missed(b"", 31))
     while question := catch_up.question():
-        catch_up.take(backlog.answer(**question))
-    assert [records[0] for records in catch_up.records] == [20, 30]
+        catch_up.take(backlog.answer(**encode(question)))
+    assert [missed.records[0] for _, missed in catch_up.missed] == [20, 30]
     assert catch_up.after == Followed(HISTORY, FORK.positions, exact=True)
 
 
 @pytest.mark.parametrize(
     ("welcome", "own"),
     [
-        (replace(WELCOME, has_backlog=False), OWN),
+        (replace(WELCOME, backlog=False), OWN),
         (replace(WELCOME, oldest={0: 501}), OWN),
         (replace(WELCOME, fork=replace(FORK, exact=False)), OWN),
         (replace(WELCOME, fork=replace(FORK, history=8)), OWN),

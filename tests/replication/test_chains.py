@@ -13,9 +13,9 @@ import shmcache
 from shmcache.errors import CacheTimeout, ResponseError, TooStale
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from shmcache.replication.receiving.arrivals import Arrivals
+from tests.replication.links import Following, new_context
 from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding
-from tests.replication.test_own_writes_during_copies import Following
 from tests.support.instance import RunningInstance, remove_objects, wait_until
 from tests.support.signals import suspend
 
@@ -81,30 +81,30 @@ def stamps(region: ReplicationRegion) -> list[int]:
 def test_only_the_primarys_logs_tell_by_themselves_what_has_arrived(region: ReplicationRegion) -> None:
     for role, told in (("primary", [500, 0]), ("replica", [])):
         following = Following({0: 640, 1: 640}, role)
-        arrivals = Arrivals(region, dict)
-        arrivals.follow(following.link)
+        arrivals = Arrivals(region, following.context)
+        arrivals.follow(following.stream.welcome, following.positions)
         following.heartbeat(0, 640, 500)
-        arrivals.advance(following.link, (0, 1))
+        arrivals.advance((0, 1))
         assert stamps(region) == told
 
 
 def test_what_a_replica_has_is_here_when_its_logs_are(region: ReplicationRegion) -> None:
     following = Following({0: 640, 1: 640}, "replica")
-    link, arrivals = following.link, Arrivals(region, dict)
-    arrivals.follow(link)
-    arrivals.tick(link, 100.0)
+    link, arrivals = following.stream, Arrivals(region, following.context)
+    arrivals.follow(following.stream.welcome, following.positions)
+    arrivals.tick(link.remote, 100.0)
     following.answer("arrivals", {"stamps": [7, 8, 9], "current_as_of_ms": 1_000, "ends": {"0": 640, "1": 960}})
-    arrivals.tick(link, 200.0)
+    arrivals.tick(link.remote, 200.0)
     assert (stamps(region), region.word(Word.CURRENT_AS_OF_MS)) == ([], 0)
     link.shards[1].applied = 960
-    arrivals.tick(link, 200.1)
+    arrivals.tick(link.remote, 200.1)
     assert (stamps(region), region.word(Word.CURRENT_AS_OF_MS)) == ([7, 8, 9], 1_000)
     # Asked again; what nobody can read changes nothing.
     whole = {"stamps": [1], "current_as_of_ms": 1, "ends": {"0": 640}}
     wrong = ({"stamps": [1] * 10_000}, {"stamps": 1}, {"stamps": [-1]}, {"stamps": [1 << 64]}, {"current_as_of_ms": float("inf")}, {"ends": {"-9": 1}}, {"ends": []})
-    for nonsense in (None, {}, ValueError(), *(whole | change for change in wrong)):
+    for turn, nonsense in enumerate((None, {}, ValueError(), *(whole | change for change in wrong))):
         following.answer("arrivals", nonsense)
-        arrivals.tick(link, 300.0)
+        arrivals.tick(link.remote, 300.0 + turn)
         assert stamps(region) == [7, 8, 9]
     arrivals.forget()
     assert stamps(region) == [0, 0, 0]
@@ -113,24 +113,24 @@ def test_what_a_replica_has_is_here_when_its_logs_are(region: ReplicationRegion)
 def test_one_question_at_a_time(region: ReplicationRegion) -> None:
     """However long the way is: a second one would make the answer to the first worthless."""
     following = Following({0: 640, 1: 640}, "replica")
-    link, arrivals = following.link, Arrivals(region, dict)
-    arrivals.follow(link)
+    link, arrivals = following.stream, Arrivals(region, following.context)
+    arrivals.follow(following.stream.welcome, following.positions)
     for turn in range(100):
         link.shards[0].applied += 8
-        arrivals.tick(link, 100 + turn / 200)
-    assert [call for call, _ in following.wires.asked].count("arrivals") == 1
+        arrivals.tick(link.remote, 100 + turn / 200)
+    assert len(following.asked("arrivals")) == 1
     # An answer that is lost is not waited for forever.
-    arrivals.tick(link, 102.0)
-    assert [call for call, _ in following.wires.asked].count("arrivals") == 2
+    arrivals.tick(link.remote, 102.0)
+    assert len(following.asked("arrivals")) == 2
     following.answer("arrivals", {"stamps": [7], "current_as_of_ms": 1, "ends": {}})
-    arrivals.tick(link, 102.001)
+    arrivals.tick(link.remote, 102.001)
     assert stamps(region) == [7]
 
 
 def test_a_primary_is_not_asked(region: ReplicationRegion) -> None:
     region.store(Word.IS_REPLICA, 0)
     with pytest.raises(ResponseError):
-        Arrivals(region, dict).answer()
+        Arrivals(region, new_context()).answer({})
 
 
 @pytest.mark.slow

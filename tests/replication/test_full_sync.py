@@ -8,11 +8,9 @@ import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.replication import ReplicationRegion
-from shmcache.replication.receiving.following import ShardFollower
-from shmcache.replication.receiving.shard_link import ShardLink
-from shmcache.replication.receiving.walks import Walks
+from shmcache.replication.receiving.applying import ApplyFailed, Batch
+from tests.replication.links import Following, Workers, finish
 from tests.replication.pairs import primary, replica, status, wait_caught_up, wait_equal
-from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.wire import wire
@@ -27,39 +25,42 @@ class SlowWorkers(Workers):
     def __init__(self):
         self.queue, self.visited = [], []
 
-    def call(self, shard, call, arguments, on_result):
-        self.queue.append((shard, call, arguments["cursor"], on_result))
+    def call(self, shards, call, cursor, **_):
+        self.queue.append((*shards, call, cursor, batch := Batch(1)))
+        return batch
 
-    def run(self):
+    def run(self, following):
+        following.tick()
         while self.queue:
-            shard, call, cursor, on_result = self.queue.pop(0)
+            shard, call, cursor, batch = self.queue.pop(0)
             end = min(cursor + self.STEPS[shard], self.BUCKETS[shard])
             self.visited += [(call, shard, bucket) for bucket in range(cursor, end)]
-            on_result({"cursor": end % self.BUCKETS[shard]})
+            finish(batch, shard, cursor=end % self.BUCKETS[shard])
+            following.tick()
 
 
 def test_every_worker_visits_each_of_its_buckets_once():
     workers = SlowWorkers()
     following = Following({1: 640}, workers=workers)
-    workers.run()
+    workers.run(following)
     following.slice(1, done=True)
-    workers.run()
+    workers.run(following)
     buckets = [(shard, bucket) for shard, count in enumerate(workers.BUCKETS) for bucket in range(count)]
     assert sorted(workers.visited) == [(call, *each) for call in ("mark", "sweep") for each in buckets]
-    assert not following.link.is_copying
+    assert not following.positions.is_copying
 
 
 def test_the_sweep_of_an_earlier_sync_does_not_complete_a_later_one():
     workers = SlowWorkers()
     following = Following({1: 640}, workers=workers)
-    workers.run()
+    workers.run(following)
     following.slice(1, done=True)
     # While the workers sweep, the log overruns this replica.
     following.heartbeat(0, 6400, 2)
-    following.link.tick(following.now)
+    following.tick()
     following.answer("fetch", ResponseError("GONE", "log overrun"))
-    workers.run()
-    assert (following.link.copies, following.link.shards[0].phase) == (0, "copying")
+    workers.run(following)
+    assert (following.link.copies, following.stream.shards[0].phase) == (0, "copying")
 
 
 @pytest.mark.slow
@@ -106,17 +107,22 @@ def test_marks_of_a_sync_that_a_promotion_interrupted_do_no_harm_later():
 )
 def test_indexes_are_sized_before_the_copy_also_if_a_worker_refuses(entries, expected):
     """Worker 2 is of an earlier release."""
-    calls, shard = [], ShardLink(ShardFollower(0), "marking")
+    calls = []
 
     class Sizing(Workers):
         shards = 3
 
-        def call(self, worker, call, arguments, on_result, on_error=None):
+        def call(self, workers, call, keys, **_):
+            (worker,), batch = workers, Batch(1)
             if call != "reserve":
-                return on_result({"cursor": 0})
+                return finish(batch, worker)
             assert shard.phase == "marking"
-            calls.append((worker, arguments["keys"]))
-            return on_error(None) if worker == 2 else on_result({"done": calls.count(calls[-1]) == 3})
+            calls.append((worker, keys))
+            batch.error = ApplyFailed(worker, ValueError()) if worker == 2 else None
+            return batch if batch.error else finish(batch, worker, done=calls.count(calls[-1]) == 3)
 
-    Walks(Sizing(), [shard], print, merge=False, entries=entries).start()
+    following = Following({}, workers=Sizing(), shards=len(entries), entries=entries)
+    shard = following.stream.shards[0]
+    for _ in range(3):
+        following.tick()
     assert (shard.phase, dict(calls), calls.count(calls[0])) == ("copying", expected, 3)

@@ -1,7 +1,7 @@
 """Values of many megabytes on their way to a replica: in pieces, so that each answer shows that the upstream lives, and none takes long."""
 
 import os
-from typing import Any
+from dataclasses import replace
 
 import pytest
 
@@ -10,9 +10,11 @@ from shmcache.errors import ResponseError
 from shmcache.limits import COPY_BYTES_MAX, FETCH_KEPT_S, PIECE_BYTES_MAX, PUBLISHED_BYTES_MAX
 from shmcache.replication.copying import Copy, CopyPool
 from shmcache.replication.frames import Frame
+from shmcache.replication.messages import SyncSlice, decode
 from shmcache.replication.pieces import Pieces, piece
 from shmcache.replication.receiving.window import Window
 from shmcache.replication.shipping import Fetches, OwnLogs
+from tests.replication.links import new_context
 from tests.replication.pairs import primary, replica, status, wait_equal
 
 LARGE = os.urandom(PUBLISHED_BYTES_MAX + 12345)
@@ -41,23 +43,23 @@ def test_a_copy_in_pieces() -> None:
     with primary(memory="256MB") as one, shmcache.connect(one.url) as client:
         for n in range(9):
             client.set(f"large{n}", LARGE)
-        copy, window = Copy(OwnLogs(one.snapshot()), CopyPool(), 0), Window()
+        copy, window = Copy(OwnLogs(one.snapshot()), CopyPool(new_context()), 0), Window()
         answers, ready, busy = 0, [], 0
-        while not (ready and ready[-1]["done"]):
+        while not (ready and ready[-1].done):
             for number in window.wants(0.0, 1.0):
                 try:
-                    found = copy.slice(number, window.start(number), window.next)
+                    found = decode(SyncSlice, copy.slice(number, window.start(number), window.next))
                 except ResponseError as error:
                     assert error.code in ("BUSY", "DONE")
                     busy += 1
                     window.again(number)
                     continue
-                assert len(found["records"]) <= PIECE_BYTES_MAX
+                assert len(found.records) <= PIECE_BYTES_MAX
                 answers += 1
                 if (pieces := window.collect(number, found)) is not None:
-                    ready += window.offer(number, found | {"records": b"".join(pieces)})
+                    ready += window.offer(number, replace(found, records=b"".join(pieces)))
         assert answers >= 9 * len(LARGE) // PIECE_BYTES_MAX
-        assert sum(len(each["records"]) for each in ready) > 9 * len(LARGE)
+        assert sum(len(each.records) for each in ready) > 9 * len(LARGE)
         assert sum(len(kept["records"]) for kept in copy._kept.values()) <= COPY_BYTES_MAX + len(LARGE) + PIECE_BYTES_MAX
 
 
@@ -68,12 +70,12 @@ def test_a_gap_in_pieces() -> None:
         position = logs.tailer(0, "test", None).position
         with shmcache.connect(one.url) as client:
             client.set("large", LARGE)
-        fetches, pieces, found = Fetches(logs), Pieces(), None
+        fetches, pieces, found = Fetches(logs, new_context()), Pieces(), None
         while found is None:
-            answer: dict[str, Any] = fetches.fetch(0, position, 1, pieces.size, 1, 1)
-            frame = Frame(*answer["frame"])
+            answer = fetches.fetch(0, position, 1, pieces.size, 1, 1)
+            frame = Frame(*answer.frame)
             assert len(frame.records) <= PIECE_BYTES_MAX
-            found = pieces.take(answer | {"records": frame.records}, frame.to_position)
+            found = pieces.take(replace(answer, records=frame.records), frame.to_position)
         assert LARGE in found
         assert fetches._kept
         fetches.review(1e12 + FETCH_KEPT_S)

@@ -1,5 +1,6 @@
 """Answers of a relay that do not come: what is asked again, and when a connection is made anew. No process but for one test, no clock."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,15 +21,16 @@ from shmcache.replication.receiving.patience import Questions
 from shmcache.replication.receiving.window import Window
 from shmcache.replication.shipping import Fetches, OwnLogs
 from shmcache.replication.switchover import Switchover
+from tests.replication.links import new_context
 from tests.replication.pairs import primary
 
 
-def a_slice(number: int, *, done: bool = False) -> dict[str, Any]:
-    return {"number": number, "done": done}
+def a_slice(number: int, *, done: bool = False) -> Any:
+    return SimpleNamespace(number=number, done=done)
 
 
-def numbers(slices: list[dict[str, Any]]) -> list[int]:
-    return [each["number"] for each in slices]
+def numbers(slices: list[Any]) -> list[int]:
+    return [each.number for each in slices]
 
 
 def test_a_slice_that_is_lost_is_asked_for_again_and_those_behind_it_wait() -> None:
@@ -66,7 +68,7 @@ def test_what_cannot_be_read_now_or_was_asked_over_another_connection_is_asked_a
 def test_the_upstream_gives_a_slice_again_as_long_as_it_may_be_on_its_way() -> None:
     with primary() as one, shmcache.connect(one.url) as client:
         client.mset({f"k{n}": f"{n}" * 100 for n in range(3000)})
-        copy = Copy(OwnLogs(one.snapshot()), CopyPool(), 0)
+        copy = Copy(OwnLogs(one.snapshot()), CopyPool(new_context()), 0)
         first = copy.slice(0)
         ahead = copy.slice(SLICES_IN_FLIGHT - 1)
         assert copy.slice(0) == first != ahead
@@ -137,9 +139,9 @@ def test_connections_that_bring_nothing_are_bounded_and_so_is_what_is_remembered
 @pytest.mark.parametrize("position", [10, 11])
 def test_a_replica_is_asked_again_to_take_the_role(position: int) -> None:
     follower = Follower(0, "x", "x", "tcp://127.0.0.1:1", [], {0: position})
-    switchover = Switchover(follower, 10.0, lambda _: None)
+    switchover = Switchover(follower, 10.0, None)
     assert not switchover.ready_to_hand_over({0: 10}, 0.0)
-    switchover.writes_have_stopped()
+    switchover.stopped = True
     assert switchover.ready_to_hand_over({0: 10}, 0.0)
     switchover.asked_at = 0.0
     assert not switchover.ready_to_hand_over({0: 10}, FETCH_RETRY_MS / 2000)
@@ -150,7 +152,7 @@ def test_a_replica_is_asked_again_to_take_the_role(position: int) -> None:
 def test_position_zero_may_be_gone_like_any_other() -> None:
     """A replica that copied an empty primary has come as far as 0: it must not get what is oldest in the ring for what comes next."""
     with primary(log_size="64KB", workers=1) as one, shmcache.connect(one.url) as client:
-        fetches = Fetches(OwnLogs(one.snapshot()))
+        fetches = Fetches(OwnLogs(one.snapshot()), new_context())
         for at in range(0, 2000, 50):
             client.mset({f"k{n}": "x" * 100 for n in range(at, at + 50)})
         with pytest.raises(ResponseError, match="no longer has position 0"):

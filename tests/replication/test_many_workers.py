@@ -13,9 +13,9 @@ from shmcache.errors import ResponseError
 from shmcache.limits import ACK_PAUSE_MS_MAX, ANSWER_S_MAX, COPIES_MAX, HEARTBEAT_LATE_MS, SLICES_IN_FLIGHT
 from shmcache.replication.receiving.patience import Questions
 from shmcache.replication.receiving.window import Window
+from tests.replication.links import Following
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.replication.test_full_sync import SlowWorkers
-from tests.replication.test_own_writes_during_copies import Following
 from tests.support.tiers import scaled
 
 SHARDS = 64
@@ -25,34 +25,34 @@ SYNC_S_MAX = 300
 
 def requests(following, shard=None):
     """The ids and arguments of the requests for slices so far."""
-    following.link.tick(following.now)
-    asked = [
-        (n, fields)
-        for n, (call, fields) in enumerate(following.wires.asked, 1)
-        if call == "slice" and "most" in fields
-    ]
+    following.tick()
+    asked = [(n, fields) for n, fields in following.asked("slice") if "most" in fields]
     return [(n, fields) for n, fields in asked if shard in (None, fields["shard"])]
 
 
 def test_all_shards_share_two_walks_and_few_are_copied_at_a_time():
     workers = SlowWorkers()
     following = Following({}, workers=workers, shards=SHARDS)
-    workers.run()
+    workers.run(following)
     for shard in range(SHARDS):
         assert len(requests(following)) == min(SHARDS, shard + COPIES_MAX) * SLICES_IN_FLIGHT
-        following.link.answer(requests(following, shard)[0][0], LAST_SLICE)
-        workers.run()
+        following.reply(requests(following, shard)[0][0], LAST_SLICE)
+        workers.run(following)
     assert len(workers.visited) == 2 * sum(workers.BUCKETS)
     assert following.link.copies == SHARDS
 
 
 def test_an_overrun_restarts_one_shard_whose_late_slices_are_ignored():
     following = Following({})
-    link, other = following.link, following.link.shards[1].window
+    link, other = following.link, following.sync.copies[1]
     (late, _), (overrun, before), *_ = requests(following, 0)
-    link.answer(overrun, ResponseError("GONE", "log overrun"))
-    link.answer(late, LAST_SLICE)
-    assert (link.state, link.shards[0].phase, link.shards[1].window) == ("following", "copying", other)
+    following.reply(overrun, ResponseError("GONE", "log overrun"))
+    following.reply(late, LAST_SLICE)
+    assert (link.state, link.stream.shards[0].phase, following.sync.copies[1]) == (
+        "following",
+        "copying",
+        other,
+    )
     assert requests(following, 0)[-1][1]["copy"] != before["copy"]
 
 
@@ -69,12 +69,12 @@ def test_a_replica_counts_as_copying_between_two_shards():
 
 def test_a_link_sleeps_only_until_a_heartbeat_is_late_or_an_acknowledgement_is_due():
     following = Following({0: 640, 1: 640})
-    link = following.link
+    link = following.stream
     assert link.idle_until == 0, "its positions are not acknowledged yet"
-    link.tick(link.heard_at)
+    following.tick()
     assert link.idle_until == link.heard_at + HEARTBEAT_LATE_MS / 1000
     link.heard_at += 60
-    assert link.idle_until <= time.monotonic() + ACK_PAUSE_MS_MAX / 1000
+    assert link.idle_until <= following.context.now + ACK_PAUSE_MS_MAX / 1000
     following.heartbeat(1, 704, 0)
     assert link.idle_until == 0, "it has a gap"
 
@@ -92,20 +92,20 @@ def test_a_request_is_not_repeated_while_it_waits_in_the_queue():
 
 
 def test_a_slow_handshake_gets_more_time_and_the_own_absence_does_not_count():
-    link = Following({}).link
+    following = Following({})
+    link = following.link
 
     def waited_s():
         link.fail("again")
-        link.tick(time.monotonic() + 100)
-        began = now = time.monotonic()
+        following.tick(100)
+        began = following.context.now
         while link.state == "resolving":
-            link.tick(now := now + 0.01)
-        return round(now - began)
+            following.tick(0.01)
+        return round(following.context.now - began)
 
     assert [waited_s() for _ in range(4)] == [1, 2, 3, 3]
-    link.tick(time.monotonic() + 100)
-    link.tick(time.monotonic() + 200)
-    link.tick(time.monotonic() + 300)
+    for _ in range(3):
+        following.tick(100)
     assert link.state == "resolving"
 
 

@@ -37,11 +37,11 @@ def published() -> list[int]:
 
 @pytest.fixture
 def publisher(published: list[int]) -> Publisher:
-    def publish(message: bytes) -> None:
-        if (frame := decode(message)).records:
+    def publish(effect: Any) -> None:
+        if (frame := decode(effect.message)).records:
             published.append(frame.to_position)
 
-    return Publisher(OneLog(), publish, compress=False)  # type: ignore[arg-type]
+    return Publisher(OneLog(), SimpleNamespace(emit=publish, unix_ms=1), compress=False)  # type: ignore[arg-type]
 
 
 def test_nobody_follows(publisher: Publisher, published: list[int]) -> None:

@@ -12,7 +12,9 @@ from shmcache.protocol.shm.replication import INDIRECT, Followed, Fork, Identity
 from shmcache.replication.acks import Follower
 from shmcache.replication.frames import Encoder, Frame
 from shmcache.replication.greeting import Welcome, positions_to_follow
+from shmcache.replication.receiving.applying import Batch
 from shmcache.replication.switchover import Switchover
+from tests.replication.links import EPOCH, HISTORY, Following, Workers, finish
 from tests.replication.pairs import (
     primary,
     relay_pid,
@@ -22,7 +24,6 @@ from tests.replication.pairs import (
     wait_caught_up,
     wait_equal,
 )
-from tests.replication.test_own_writes_during_copies import EPOCH, HISTORY, Following, Workers
 from tests.support.instance import wait_until
 from tests.support.signals import suspend
 
@@ -53,41 +54,39 @@ class BusyWorkers(Workers):
     def __init__(self):
         self.batches = []
 
-    def records(self, records, batch, *, own_too=False):
-        self.batches.append(batch)
+    def records(self, records):
+        self.batches.append(Batch(1))
+        return self.batches[-1]
 
 
 def test_positions_are_exact_after_the_link_has_ended_and_the_workers_have_answered():
     workers = BusyWorkers()
     link = Following({0: 640, 1: 640}, workers=workers).link
-    assert not link.followed().exact
-    link.log(Encoder(False).encode(Frame(0, EPOCH, HISTORY, 640, 704, 1, 1, 1, 1, bytes(64))))
+    assert not link.latest.positions.followed().exact
+    link.on_frame(Encoder(False).encode(Frame(0, EPOCH, HISTORY, 640, 704, 1, 1, 1, 1, bytes(64))))
     link.close()
-    assert link.followed() == Followed(HISTORY, {0: 640, 1: 640}, exact=False)
+    assert link.latest.positions.followed() == Followed(HISTORY, {0: 640, 1: 640}, exact=False)
     (batch,) = workers.batches
-    batch.done(batch)
-    assert link.followed() == Followed(HISTORY, {0: 704, 1: 640}, exact=True)
+    finish(batch)
+    assert link.latest.positions.followed() == Followed(HISTORY, {0: 704, 1: 640}, exact=True)
 
 
 def test_positions_are_not_exact_while_the_data_may_be_ahead_of_them():
     # A killed relay may have applied more than it has saved.
     resumed = Following({0: 576, 1: 640})
     resumed.link.close()
-    assert not resumed.link.followed().exact
+    assert not resumed.positions.followed().exact
     # A slice may contain writes up to the end of the log when it was read.
     for head, exact in ((640, True), (704, False)):
         synced = Following({1: 640})
-        synced.link.tick(synced.now)
-        first = next(number for number, (call, _) in enumerate(synced.wires.asked, 1) if call == "slice")
-        last_slice = {"records": b"", "done": True, "position": 640, "head": head, "last_stamp": 1}
-        synced.link.answer(first, last_slice)
+        synced.slice(1, done=True, head=head)
         synced.link.close()
-        assert synced.link.followed().exact is exact
+        assert synced.positions.followed().exact is exact
 
 
 def test_a_switchover_waits_a_second_for_close_siblings():
     target, sibling = (Follower(row, "", "", "", [], {0: at}) for row, at in enumerate((64, 0)))
-    switchover = Switchover(target, 10.0, print, [sibling], stopped=True)
+    switchover = Switchover(target, 10.0, None, [sibling], stopped=True)
     assert not switchover.ready_to_hand_over({0: 64}, 0.0)
     assert not switchover.ready_to_hand_over({0: 64}, 0.9)
     assert switchover.ready_to_hand_over({0: 64}, 1.0)

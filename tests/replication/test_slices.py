@@ -24,16 +24,19 @@ from shmcache.limits import (
 from shmcache.protocol.connections import curve
 from shmcache.protocol.wire import control
 from shmcache.replication import copying
-from shmcache.replication.copying import Copies, Copy, CopyPool, Request
-from shmcache.replication.receiving.applying import Applier
+from shmcache.replication.copying import Copies, Copy, CopyPool
+from shmcache.replication.effects import Caller
+from shmcache.replication.messages import GetSyncSlice, decode
+from shmcache.replication.receiving.applying import Applier, Batch
 from shmcache.replication.receiving.pulling import Pace
 from shmcache.replication.shipping import OwnLogs
+from tests.replication.links import HISTORY, Following, Workers, answers, finish, new_context, run_jobs
 from tests.replication.pairs import primary, relay_pid, status, wait_caught_up, wait_equal
-from tests.replication.test_own_writes_during_copies import Following, Workers
 from tests.support.instance import wait_until
 from tests.support.signals import suspend
 from tests.support.tiers import scaled
 
+CALLER = Caller([], 0)
 LARGE = os.urandom(3 << 20)
 DATA = {b"k%d" % number: b"%d" % number * 200 for number in range(4000)} | {b"large": LARGE}
 
@@ -49,11 +52,10 @@ class Collector(Workers):
     def __init__(self):
         self.data, self.batches, self.is_stalled = {}, [], False
 
-    def records(self, records, batch):
+    def records(self, records):
         self.data |= {record.key: record.value for record in decode_records(records)}
-        self.batches.append(batch)
-        if not self.is_stalled:
-            batch.done(batch)
+        self.batches.append(Batch(int(self.is_stalled)))
+        return self.batches[-1]
 
 
 class Sync:
@@ -62,25 +64,24 @@ class Sync:
     def __init__(self, logs, *, compress=False):
         self.workers, self.answered, self.wire_bytes = Collector(), 0, 0
         self.following = Following({}, workers=self.workers, shards=1)
-        self.link, self.copy = self.following.link, Copy(logs, CopyPool(compress=compress), 0)
+        self.link, self.copy = self.following.link, Copy(logs, CopyPool(new_context(), compress=compress), 0)
 
     def turn(self, change=lambda result: result):
         """Answers the new requests. Returns how many there were."""
-        self.link.tick(time.monotonic())
-        asked, first = list(self.following.wires.asked), self.answered
-        for self.answered, (call, fields) in enumerate(asked[first:], first + 1):
-            if call == "slice":
-                self.copy.request(Request.read(fields), lambda result: self._deliver(result, change))
-        return len(asked) - first
-
-    def _deliver(self, result, change):
-        if isinstance(result, dict):
-            self.wire_bytes += len(result["records"])
-            result = change(result)
-        self.link.answer(self.answered, result)
+        self.following.tick(0.005)
+        asked = self.following.asked("slice")[self.answered :]
+        self.answered += len(asked)
+        for request_id, fields in asked:
+            self.copy.request(decode(GetSyncSlice, fields), CALLER)
+            (result,) = answers(self.copy._pool)
+            if isinstance(result, dict):
+                self.wire_bytes += len(result["records"])
+                result = change(result)
+            self.following.reply(request_id, result)
+        return len(asked)
 
     def finish(self, change=lambda result: result):
-        wait_until(lambda: (self.turn(change), not self.link.is_copying)[1])
+        wait_until(lambda: (self.turn(change), not self.following.positions.is_copying)[1])
         assert self.workers.data == DATA
 
 
@@ -132,21 +133,21 @@ def test_corrupt_records_under_a_valid_checksum_end_the_sync_with_an_error(logs)
         }
 
     workers = Collector()
-    workers.cut = Applier(logs.snapshot, print).cut
+    workers.cut = Applier(logs.snapshot, new_context()).cut
     following = Following({}, workers=workers, shards=1)
-    following.link.tick(following.now)
-    first = following.wires.last("slice")[0] - SLICES_IN_FLIGHT + 1
-    following.link.answer(first, cut_short(Copy(logs, CopyPool(), 0).slice(0, 0, 0, SLICE_BYTES)))
+    following.tick()
+    first = following.asked("slice")[0][0]
+    following.reply(first, cut_short(Copy(logs, CopyPool(new_context()), 0).slice(0, 0, 0, SLICE_BYTES)))
     assert (following.link.state, workers.data) == ("down", {})
     assert "full sync of shard 0: the source has sent corrupt records" in following.link.last_error
 
 
 def test_slices_of_two_copies_are_not_mixed(logs):
     """The source forgets a copy, and a repeated request for slice 0 begins another with the same token."""
-    sync, other = Sync(logs), Copy(logs, CopyPool(), 0).slice(0, 0, 0, SLICE_BYTES)
-    window, replies = sync.link.shards[0].window, itertools.count()
+    sync, other = Sync(logs), Copy(logs, CopyPool(new_context()), 0).slice(0, 0, 0, SLICE_BYTES)
+    window, replies = sync.following.sync.copies[0].window, itertools.count()
     sync.turn(lambda result: result if next(replies) else other)
-    assert sync.link.shards[0].window is not window and len(sync.workers.batches) == 1
+    assert sync.following.sync.copies[0].window is not window and len(sync.workers.batches) == 1
     assert "begun this copy again" in sync.link.last_error
 
 
@@ -156,18 +157,18 @@ def test_a_stalled_worker_stops_the_requests(logs):
     while sync.turn():
         pass
     assert 0 < len(sync.workers.batches) <= SLICES_IN_FLIGHT
-    progress = sync.link.sync_progress(time.monotonic())
+    progress = sync.following.sync.progress(time.monotonic())
     assert 0 <= progress["permille"] < 1000 and progress["bytes"] > SLICE_BYTES
     sync.workers.is_stalled = False
     for batch in list(sync.workers.batches):
-        batch.done(batch)
+        finish(batch)
     sync.finish()
 
 
 def test_the_share_of_an_earlier_release_is_unknown():
     following = Following({})
     following.slice(1)
-    assert following.link.sync_progress(time.monotonic())["permille"] is None
+    assert following.sync.progress(time.monotonic())["permille"] is None
 
 
 def test_slices_grow_only_on_a_fast_link():
@@ -182,18 +183,20 @@ def test_slices_grow_only_on_a_fast_link():
 def test_stalled_replicas_share_one_limit_and_lose_their_memory_to_others(logs, monkeypatch):
     limit, replies = 1 << 20, []
     monkeypatch.setattr(copying, "COPIES_BYTES_MAX", limit)
-    copies = Copies(logs, CopyPool())
+    copies = Copies(logs, CopyPool(new_context()))
 
     def ask(replica, number):
-        copies.request(replica, 0, 1, Request(number, 0, 0, SLICE_BYTES_MAX), replies.append)
+        call = GetSyncSlice(replica, 1, shard=0, number=number, from_=0, most=SLICE_BYTES_MAX)
+        copies.request(CALLER, call, HISTORY)
+        replies.extend(answers(copies.pool))
         return getattr(replies[-1], "code", "")
 
     codes = {ask(f"r{replica}", number) for replica in range(20) for number in range(SLICES_IN_FLIGHT)}
     kept = sum(reply["size"] for reply in replies if isinstance(reply, dict))
     assert codes == {"", "BUSY"} and limit // 2 < kept <= limit + len(LARGE) + 4 * SLICE_BYTES
-    copies.review(time.monotonic() + COPY_PRESSED_IDLE_S_MAX + 1)
+    copies.review(copies.pool.context.now + COPY_PRESSED_IDLE_S_MAX + 1)
     assert (ask("late", 0), ask("r0", 0)) == ("", "GONE")
-    copies.review(time.monotonic() + COPY_IDLE_S_MAX + 1)
+    copies.review(copies.pool.context.now + COPY_IDLE_S_MAX + 1)
     assert not copies.pool._held
     with pytest.raises(ResponseError, match="no such full sync"):
         ask("r0", 1)
@@ -213,14 +216,15 @@ def test_a_copy_keeps_one_large_value_beyond_its_limit(logs, monkeypatch):
 
 def test_the_first_refusal_names_a_log_overrun():
     with primary(workers=1, log_size="64KB") as one, shmcache.connect(one.url) as client:
-        jobs, replies = [], []
-        copies = Copies(OwnLogs(one.snapshot()), CopyPool(lambda work, done: jobs.append((work, done))))
+        copies = Copies(OwnLogs(one.snapshot()), CopyPool(context := new_context()))
         for number in range(SLICES_IN_FLIGHT):
-            copies.request("r", 0, 1, Request(number, 0, 0, 1), replies.append)
-        for work, done in jobs:
+            copies.request(CALLER, GetSyncSlice("r", 1, shard=0, number=number, from_=0, most=1), HISTORY)
+        while copies.pool.jobs:
             for first in range(0, 2000, 10):
                 client.mset(dict.fromkeys(range(first, first + 10), "v" * 100))
-            done(work())
+            run_jobs(context)
+            copies.pool.advance(HISTORY)
+        replies = answers(copies.pool)
         assert [reply.code for reply in replies[2:]] == ["GONE"] * 2 and "log overrun" in replies[2].message
 
 

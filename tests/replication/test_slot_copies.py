@@ -14,9 +14,11 @@ from shmcache.protocol.wire.membership import Orders, SetState
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, mask_of
 from shmcache.replication.cluster_node.whole_slots import WholeSlots
 from shmcache.replication.copying import CopyPool
+from shmcache.replication.effects import Future
 from shmcache.replication.shipping import OwnLogs
 from shmcache.replication.slot_moves.move_source import SlotCopy
 from shmcache.replication.slot_moves.move_throttle import Throttle
+from tests.replication.links import answers, new_context
 from tests.support.instance import running_instance
 
 MOVING = mask_of("0-99,4000-9000,16383")
@@ -31,7 +33,7 @@ class Receiver:
 
     def __init__(self, instance):
         self.logs, slots = OwnLogs(instance.snapshot()), bitmap_of(MOVING)
-        self.copy = SlotCopy(self.logs, CopyPool(), 0, slots)
+        self.copy = SlotCopy(self.logs, CopyPool(new_context()), 0, slots)
         self.data, self.slices = {}, []
 
     def take(self):
@@ -94,7 +96,9 @@ def test_reading_ahead_keeps_the_ring_from_overtaking_a_target_that_pauses(insta
     for turn in range(20):
         client.mset({f"k{number}": f"{turn}" * 100 for number in range(turn, 10_000, 50)})
         if reads_ahead:
-            receiver.copy.read_ahead(inf, MOVE_QUEUE_BYTES_MAX, errors.append)
+            receiver.copy.read_ahead(inf, MOVE_QUEUE_BYTES_MAX)
+            answers(receiver.copy._pool)
+            errors.append(receiver.copy.error)
     if reads_ahead:
         assert errors == [None] * 20
         receiver.catch_up()
@@ -127,16 +131,18 @@ def test_an_import_waits_for_every_standby_also_if_the_log_only_refers_to_its_va
 
 
 class Replica:
-    """Stands in for the relay, its applier, its link and the cluster region."""
+    """Stands in for the node, its applier, its stream and the cluster region."""
 
-    state, is_copying, welcome = "following", False, None
+    is_primary = is_copying = False
+    memory = SimpleNamespace(owners=SlotOwners.initial(["s0"]), set="s0")
 
     def __init__(self):
-        self.identity = SimpleNamespace(role="replica", upstream="primary")
-        self.applier = self.logs = self
-        self.links = {"primary": self}
-        self.served, self.is_held, self.applied, self.now = ALL_SLOTS, False, 0, 0
+        self.applier = self.state = self.positions = self.remote = self
+        self.served, self.is_held, self.dropping, self.applied, self.now = ALL_SLOTS, False, 0, 0, 0
         self.whole = WholeSlots(self, self)
+
+    def on_drop(self, slots):
+        self.dropping, self.is_held = int.from_bytes(slots, "little"), True
 
     def served_bits(self):
         return self.served
@@ -144,18 +150,20 @@ class Replica:
     def release(self):
         self.is_held = False
 
-    def save(self):
+    def note_positions(self):
         pass
 
     def has_applied(self, ends):
         return self.applied >= ends[0]
 
-    def ask_beside(self, _call, _arguments, take):
-        self.answer = lambda slots, end: take({"slots": bitmap_of(slots), "ends": {"0": end}})
+    def request(self, _call, kind):
+        future = Future(kind)
+        self.answer = lambda slots, end: future.resolve({"slots": bitmap_of(slots), "ends": {"0": end}})
+        return future
 
     def tick(self):
         self.now += 0.1
-        self.whole.tick(SimpleNamespace(owners=SlotOwners.initial(["s0"]), set="s0"), self.now)
+        self.whole.tick(self, self.now)
 
 
 @pytest.mark.parametrize("steps", [("report", "unserve"), ("unserve", "report")])

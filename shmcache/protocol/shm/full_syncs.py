@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ...errors import InstanceNotFound, Unavailable
-from .replication import ReplicationRegion, Word
+from .replication import Completeness, ReplicationRegion, Word
 
 INCOMPLETE: Final = "a full sync is in progress, so the data are incomplete"
 
@@ -17,11 +17,8 @@ class FullSyncs:
         """`count`: the value of `Word.FULL_SYNCS` that the caller has seen."""
         self._instance, self.count = instance, count
         self._region: ReplicationRegion | None = None
-
-    @property
-    def is_running(self) -> bool:
+        self.is_running = False
         """As of the latest poll."""
-        return self.count % 2 == 1
 
     def poll(self) -> bool:
         """Whether a sync has begun or ended since the previous poll. Raises LayoutMismatch."""
@@ -29,8 +26,12 @@ class FullSyncs:
             # A relay can start at any time.
             with contextlib.suppress(InstanceNotFound):
                 self._region = ReplicationRegion.open(self._instance)
-        before, self.count = self.count, self._region.word(Word.FULL_SYNCS) if self._region else 0
-        return self.count != before
+        before = self.count, self.is_running
+        self.count = self._region.word(Word.FULL_SYNCS) if self._region else 0
+        # The count is odd during a sync, so the identity is read only at its two ends.
+        if self._region is not None and (self.count, self.count % 2) != before:
+            self.is_running = self._region.completeness() is Completeness.SYNCING
+        return (self.count, self.is_running) != before
 
     def close(self) -> None:
         if self._region is not None:

@@ -23,7 +23,7 @@ import dataclasses
 import secrets
 import struct
 from dataclasses import dataclass, field
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Any, Final, Literal, Self
 
 from ..._engine import ACKS_LAYOUT, Acks, Pages
@@ -86,6 +86,16 @@ class Word(IntEnum):
     """Grows by 1 before the first record of a full or partial sync, and after its last: odd while `Identity.syncing`."""
     OFFLINE_ROWS = ACKS_LAYOUT["OFFLINE_ROWS"]
     """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
+
+
+class Completeness(Enum):
+    """Whether an instance's data are a complete copy (`ReplicationRegion.completeness`)."""
+
+    COMPLETE = auto()
+    SYNCING = auto()
+    """A sync has begun and not ended. The data must not be saved, followed or elected."""
+    MIXED = auto()
+    """An operator has promoted an unfinished sync, or a node has lost a shard. Only a full sync makes it a replica again."""
 
 
 FSYNCS_AT: Final = ACKS_LAYOUT["FSYNCS_AT"]
@@ -265,7 +275,8 @@ class ReplicationRegion:
 
     def clear_stamps(self) -> None:
         """Nothing is known of the upstream's logs any more: whoever waits for a write of its own goes on waiting."""
-        for shard in range(SHARDS_MAX):
+        used_bytes = len(self._map[_STAMPS_AT:_ACKS_AT].rstrip(b"\0"))
+        for shard in range(-(-used_bytes // 8)):
             self.store_stamp(shard, 0)
 
     def acks(self, *, is_in_cluster: bool) -> Acks:
@@ -284,8 +295,23 @@ class ReplicationRegion:
         found = self._bodies.read()
         return None if found is None else _unpack_identity(found)
 
-    def store_identity(self, identity: Identity) -> None:
+    def completeness(self) -> Completeness:
+        """The one test of whether the data are complete."""
+        if (identity := self.identity()) is not None and identity.syncing:
+            return Completeness.SYNCING
+        return Completeness.MIXED if self.word(Word.STALE_MARKS) else Completeness.COMPLETE
+
+    def store_identity(self, identity: Identity, completeness: Completeness | None = None) -> None:
+        """With a `completeness`, also the words that repeat both. After a kill in between, it is the former or the new one."""
+        if completeness in (Completeness.COMPLETE, Completeness.MIXED):
+            self.store(Word.STALE_MARKS, completeness is Completeness.MIXED)
         self._bodies.write(dataclasses.asdict(identity))
+        if completeness is None:
+            return
+        if (syncs := self.word(Word.FULL_SYNCS)) % 2 != identity.syncing:
+            self.store(Word.FULL_SYNCS, syncs + 1)
+        self.store(Word.EPOCH, identity.epoch)
+        self.store(Word.IS_REPLICA, identity.role == "replica")
 
     def close(self) -> None:
         """Nothing to release: the mapping ends with its last reference."""

@@ -153,7 +153,6 @@ class RelaySettings(RelayOptions, Settings):
     relay_listen: str
     log_listen: str = ""
     """Empty: beside `relay_listen`."""
-    compress: bool
     security: dict[str, str]
     operator_keys: str = ""
 

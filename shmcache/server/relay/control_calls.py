@@ -1,169 +1,148 @@
-"""The relay's control calls (docs/operations/replication.md): from their arguments to the relay's decisions."""
+"""The relay's control calls (docs/internals/replication.md): who may make them, and those that only read."""
 
 import time
-from collections.abc import Callable
 from typing import Any
 
 from ...errors import ConfigError, ResponseError
-from ...protocol.shm.full_syncs import INCOMPLETE
-from ...replication.cluster_node.steering import Steering
-from ...replication.copying import Request
-from ...replication.pieces import start_of
-from ...replication.relay import HISTORY_CHANGED, Relay
-from ...replication.siblings import PartialSync
+from ...protocol.shown import shown
+from ...protocol.wire.membership import RelayReport
+from ...protocol.wire.needs import parse_ack
+from ...replication.effects import SaveLost
+from ...replication.messages import CALLS, Message, T, Verify, decode, encode
+from ...replication.receiving.link import Link
+from ...replication.relay import Relay
 from ...replication.verification import verify_calls
 from ..common.stats import process_stats
+from .lost_writes import save_lost
 from .progress import Transfers
 
-Reply = Callable[[Any], None]
 _ROLE_CHANGES = {
-    "replicate": "`shmcache cluster status` shows its primary; to follow another instance, restart it without --cluster",
+    "replicate": "`shmcache cluster status` shows its primary; to follow another instance, "
+    "restart it without --cluster",
     "demote": "use `shmcache cluster failover`, or `shmcache cluster leave` before maintenance",
-    "promote": "use `shmcache cluster failover --to NODE`, with --accept-loss if primary and standby are both off",
+    "promote": "use `shmcache cluster failover --to NODE`, "
+    "with --accept-loss if primary and standby are both off",
     "switchover": "use `shmcache cluster failover --to NODE`",
     "promoted": "use `shmcache cluster failover`",
     "fence": "use `shmcache cluster failover`",
 }
 """Calls that a cluster node refuses, and what to do instead."""
-READING_CALLS = frozenset({"digests", "entries", "large_keys", "replicas", "served", "lineage", "replication"})
+READING_CALLS = frozenset(
+    {"digests", "entries", "large_keys", "replicas", "served", "lineage", "replication"}
+)
 """With `--operator-keys`, other hosts need an operator's or a node's key for all other calls."""
+_LOCAL_CALLS = frozenset({"replicate", "promote", "switchover", "need_replicas", "forget", "cluster"})
+
+
+def _decoded(kind: type[T], arguments: object) -> T:
+    if isinstance(found := decode(kind, arguments), Exception):
+        raise ResponseError("PROTOCOL", str(found))
+    return found
 
 
 class RelayCalls:
-    """What admins on this host (trusted) and other instances may ask."""
+    def __init__(self, relay: Relay, log: Any) -> None:
+        self._relay, self._node, self._log = relay, relay.node, log
+        self.transfers = Transfers(relay, log)
+        self._losses: dict[str, Any] = {"lost_writes": 0}
+        """Fields of `RelayReport`."""
 
-    def __init__(self, relay: Relay, transfers: Transfers, steering: Steering | None = None) -> None:
-        """`steering`: of a cluster node."""
-        self._relay, self._transfers, self._steering = relay, transfers, steering
-
-    def carry_out(self, call: str, arguments: dict[str, Any], route: list[bytes], reply: Reply, *, trusted: bool) -> Any:
-        """The result; None if there is no answer or it comes later by `reply`. Raises ShmcacheError, KeyError, TypeError, ValueError."""
-        relay = self._relay
-        if self._steering is not None and call in _ROLE_CHANGES:
-            raise ConfigError(f"this instance is a node of a cluster, which decides its role: {_ROLE_CHANGES[call]}")
-        match call:
-            case "cluster" if trusted and self._steering is not None:
-                report = self._steering.report(wants_stamp=bool(arguments["wants_stamp"]))
-                return report.to_json() | {"move": self._steering.mover.report.to_json(), "progress": self._transfers.incoming()}
-            case "move" if trusted and self._steering is not None:
-                return self._steering.mover.report.to_json()
-            case "move_begin" | "move_slice" | "move_report" if self._steering is not None:
-                return self._steering.mover.answer(call, arguments, reply)
-            case "move_save" if self._steering is not None:
-                return self._steering.mover.save(str(arguments["attempt"]))
-            case "served" if self._steering is not None:
-                return self._steering.whole_slots.answer()
-            case "hello":
-                return relay.hello(route, arguments, time.monotonic())
-            case "fetch":
-                return relay.fetch(self._shard(arguments), int(arguments["position"]), int(arguments["most"]), start_of(arguments))
-            case "slice":
-                replica, shard, flushes = str(arguments["replica"]), self._shard(arguments), bool(arguments.get("flushes"))
-                if arguments.get("history", relay.identity.history) != relay.identity.history:
-                    raise ResponseError("STRANGER", HISTORY_CHANGED)
-                partial = PartialSync(arguments["slots"], int(arguments["position"])) if "slots" in arguments else None
-                relay.slice(replica, shard, int(arguments["copy"]), Request.read(arguments), reply, flushes, partial)
-                return None
-            case "backlog" if relay.backlog is not None:
-                return relay.backlog.answer(*(int(arguments[name]) for name in ("history", "shard", "start", "end")))
-            case "fence":
-                return {"understood": relay.roles.fenced(int(arguments["epoch"]), str(arguments["router"]))}
-            case "promoted":
-                relay.roles.promoted(str(arguments["replica"]), int(arguments["epoch"]))
-                return None
-            case "digests" | "entries" | "large_keys":
-                return verify_calls.answer(relay.logs.reader, self._shard(arguments), call, arguments)
-            case "libraries" if self._steering is not None:
-                return self._steering.library_acks.answer(str(arguments.get("replica", "")), str(arguments["known"]))
-            case "libraries":
-                return relay.libraries.answer(str(arguments["known"]))
-            case "arrivals":
-                return relay.arrivals.answer(relay.source)
-            case "lineage":
-                relay.lineage.answer([str(each) for each in arguments["path"]], int(arguments["patience_ms"]), reply)
-                return None
+    def read(self, name: str, arguments: object, *, is_local: bool) -> Message | dict[str, Any]:
+        """The call for the core, or the result if it only reads. Raises ShmcacheError, EngineError."""
+        steering = self._relay.steering
+        if steering is not None and name in _ROLE_CHANGES:
+            raise ConfigError(
+                f"this instance is a node of a cluster, which decides its role: {_ROLE_CHANGES[name]}"
+            )
+        match name:
             case "replicas":
-                return self.status()
+                return self._status()
+            case "move" if is_local and steering is not None:
+                return steering.mover.report.to_json()
+            case "digests" | "entries" | "large_keys":
+                call = _decoded(Verify, arguments)
+                return verify_calls.answer(self._node.logs.reader, call.shard, name, encode(call))
             case "replication":
                 # A replica asks the router for this port.
                 raise ConfigError("this is the port of its relay; use the address of its --listen")
-        if not trusted:
-            raise ResponseError("DENIED", f"{call!r} is allowed only from the instance's own host")
-        match call:
-            case "replicate" | "demote":
-                if not arguments.get("primary"):
-                    raise ConfigError("a replica needs a primary to follow")
-                relay.roles.demote(str(arguments["primary"]), lambda error: reply(error or self.status()))
-                return None
-            case "need_replicas":
-                relay.need_replicas(int(arguments["replicas"]), int(arguments["silence_ms"]), lambda: reply(self.status()))
-                return None
-            case "promote":
-                if arguments.get("needs_complete") and relay.identity.syncing:
-                    raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: promote another replica, or add --accept-loss")
-                relay.roles.promote(lambda error: reply(error or self.status()))
-                return None
-            case "switchover":
-                relay.roles.switchover(str(arguments["to"]), reply)
-                return None
-            case "forget":
-                if not relay.acks.forget(str(arguments["replica"])):
-                    raise ConfigError(f"no replica {arguments['replica']!r} is known")
-            case _:
-                raise ResponseError("PROTOCOL", f"unknown control call {call!r}")
-        return self.status()
+        kind = CALLS.get("replicate" if name == "demote" else name)
+        if not is_local and (kind is None or kind.CALL in _LOCAL_CALLS):
+            raise ResponseError("DENIED", f"{name!r} is allowed only from the instance's own host")
+        if kind is None:
+            raise ResponseError("PROTOCOL", f"unknown control call {name!r}")
+        return _decoded(kind, arguments)
 
-    def _shard(self, arguments: dict[str, Any]) -> int:
-        shard = int(arguments["shard"])
-        if not 0 <= shard < self._relay.logs.shards:
-            raise ValueError(f"there is no shard {shard}")
-        return shard
+    def on_wire(self, result: object) -> Any:
+        """The result of an `Answer`, with what only the process knows."""
+        if isinstance(result, RelayReport) and self._relay.steering is not None:
+            more = {
+                "move": self._relay.steering.mover.report.to_json(),
+                "progress": self.transfers.incoming(),
+            }
+            return result.to_json() | self._losses | more
+        return self._status() if result is None else encode(result)
 
-    def status(self) -> dict[str, Any]:
+    def save_lost(self, lost: SaveLost) -> None:
+        node = self._node
+        count, missed_bytes, path = save_lost(
+            node.logs, lost.positions, node.settings.lost_writes_folder, node.name
+        )
+        self._losses["lost_writes"] += count
+        self._losses.update(
+            loss_ms=node.context.unix_ms,
+            loss_writes=count,
+            loss_is_partial=missed_bytes > 0,
+            loss_file=shown(str(path or "")),
+        )
+        fields = {"records": count, "beyond_ring_bytes": missed_bytes, "saved_to": str(path or "")}
+        self._log.warning("writes that were never replicated are dropped", upstream=lost.upstream, **fields)
+
+    def _status(self) -> dict[str, Any]:
         """Role, links and followers, for people and metrics."""
-        relay = self._relay
-        now, now_ms = time.monotonic(), time.time_ns() // 1_000_000
-        identity = relay.identity
+        relay, node, identity, now = self._relay, self._node, self._node.state.identity(), time.monotonic()
         return {
-            "instance": relay.snapshot.instance,
+            "instance": node.name,
             "role": identity.role,
             "replica_id": identity.replica_id,
             "epoch": identity.epoch,
             "history": f"{identity.history:016x}",
-            "shards": relay.logs.shards,
-            "log_bytes": sum(relay.heads().values()),
+            "shards": node.logs.shards,
+            "log_bytes": sum(node.heads().values()),
             "upstream": identity.upstream,
             "lacks_data": relay.lacks_data,
-            "paused": relay.roles.paused,
+            "paused": node.is_paused,
             "relay": identity.relay_endpoint,
             "log": identity.log_endpoint,
-            "lost_writes": relay.lost_writes,
+            "lost_writes": self._losses["lost_writes"],
             "published": {
-                "records": relay.publisher.records,
-                "frames": relay.publisher.frames,
-                "bytes": relay.publisher.bytes,
-                "overtaken": relay.publisher.overtaken,
+                name: getattr(node.publisher, name) for name in ("records", "frames", "bytes", "overtaken")
             },
-            "links": [
-                {
-                    "upstream": link.address,
-                    "instance": link.welcome.instance if link.welcome else "",
-                    "state": link.state if not (link.state == "following" and link.is_copying) else "copying",
-                    "last_error": link.last_error,
-                    "applied_bytes": sum(s.applied for s in link.shards),
-                    "lag_bytes": sum(max(0, s.follower.head - s.applied) for s in link.shards),
-                    "lag_ms": now_ms - link.current_as_of_ms if link.current_as_of_ms else None,
-                    "caught_up": link.caught_up,
-                    "gaps": sum(s.follower.counts.gaps for s in link.shards),
-                    "duplicates": sum(s.follower.counts.duplicates for s in link.shards),
-                    "fetched": sum(s.follower.counts.fetched for s in link.shards),
-                    "copies": link.copies,
-                    "in_flight_bytes": relay.applier.bytes_in_flight,
-                }
-                | ({"sync": link.sync_progress(now)} if link.state == "following" and link.is_copying else {})
-                for link in relay.links.values()
-            ],
-            "replicas": relay.followers(now),
-            "progress": self._transfers.to_json(now),
+            "links": [self._link_status(link, now) for link in relay.roles.links.values()],
+            "replicas": relay.followers.rows(now),
+            "progress": self.transfers.to_json(now),
             "process": process_stats(),
-        } | ({} if self._steering is None else {"move": self._steering.mover.report.to_json(), "ack": self._steering.mover.ack})
+        } | (
+            {"move": relay.steering.mover.report.to_json(), "ack": parse_ack(node.settings.ack)}
+            if relay.steering
+            else {}
+        )
+
+    def _link_status(self, link: Link, now: float) -> dict[str, Any]:
+        stream, latest = link.stream, link.latest
+        shards, as_of_ms = (latest.shards, latest.positions.current_as_of_ms) if latest else ([], 0)
+        return {
+            "upstream": link.remote.address,
+            "instance": latest.welcome.instance if latest else "",
+            "state": link.state,
+            "last_error": link.last_error,
+            "applied_bytes": sum(s.applied for s in shards),
+            "lag_bytes": sum(max(0, s.follower.head - s.applied) for s in shards),
+            "lag_ms": time.time_ns() // 1_000_000 - as_of_ms if as_of_ms else None,
+            "caught_up": stream is not None and stream.is_caught_up,
+            **{
+                name: sum(getattr(s.follower.counts, name) for s in shards)
+                for name in ("gaps", "duplicates", "fetched")
+            },
+            "copies": link.copies,
+            "in_flight_bytes": self._node.applier.bytes_in_flight,
+        } | ({"state": "copying", "sync": stream.sync.progress(now)} if stream and stream.sync.copies else {})

@@ -1,4 +1,4 @@
-"""The relay process: what `shmcache.replication.relay` decides, carried out with sockets.
+"""The relay process: it turns messages into events for `shmcache.replication.relay`, and executes the effects.
 
     admin    ROUTER at ipc://   operators on this host: status and changes of role
     peers    ROUTER at tcp://   other instances: greetings, gaps, copies, acknowledgements
@@ -7,14 +7,12 @@
     bell     rung by workers after a write while the relay sleeps
 """
 
-import contextlib
 import time
-from collections.abc import Callable
+from collections import deque
 from dataclasses import replace
 from functools import cache, partial
-from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, assert_never
 
 import zmq
 
@@ -30,8 +28,6 @@ from ...limits import (
     COPIED_FRAME_BYTES_MAX,
     COPY_PRESSED_IDLE_S_MAX,
     LINK_LOOK_MS,
-    MOVE_TAIL_MS,
-    PACING_POLL_MS,
     PUBLISH_QUEUE_FRAMES,
     QUESTIONS_MAX,
     RELAY_CALL_BYTES_MAX,
@@ -39,7 +35,6 @@ from ...limits import (
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
-from ...protocol.attach import watch_log
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion, known_nodes
@@ -48,15 +43,12 @@ from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
-from ...protocol.wire.needs import parse_ack
-from ...replication.cluster_node.steering import Steering
-from ...replication.copying import CopyPool
-from ...replication.receiving.applying import Applier, ApplyFailed
+from ...replication import effects, events
+from ...replication.context import Context
+from ...replication.messages import Message, encode
+from ...replication.node import Node
 from ...replication.relay import Relay
-from ...replication.shipping import OwnLogs, Publisher
-from ...replication.slot_moves.move_disk import Disk
-from ...replication.slot_moves.moving import MoveHost
-from ...replication.wires import Listener
+from ...replication.shipping import OwnLogs
 from ..common import exit_codes
 from ..common.ack_waiters import doorbell_name
 from ..common.function_libraries import LibrariesFile, Watched
@@ -78,8 +70,8 @@ from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import RelaySettings
 from ..common.worker_line import WorkerLine
 from .control_calls import READING_CALLS, RelayCalls
-from .link_sockets import SocketWires
-from .progress import Transfers
+from .link_sockets import LinkSockets
+from .move_disk import Disk
 from .questions import Question
 from .threads import LOG_AFFINITY, Threads
 
@@ -87,15 +79,14 @@ _KEPT_BYTES: Final = 64 << 20
 _MAPPED_BYTES: Final = 8 << 20
 """Above the size of frames and slices."""
 _MORE_NOW: Final = int(zmq.SNDMORE | zmq.NOBLOCK)
-_BUSY_TURNS: Final = 10
-"""With more turns between two looks, the loop does not work out how long it could sleep: that takes a tenth of a turn."""
+_WRITTEN: Final = events.Written()
 
 
 class RelayProcess:
-    """The sockets of one relay, and its loop. It is the `Host` of the relay's decisions."""
+    """The sockets of one relay, and its loop."""
 
-    def __init__(self, settings: RelaySettings, log: Any) -> None:
-        self._settings, self._log = settings, log
+    def __init__(self, settings: RelaySettings, stop: StopFlag, log: Any) -> None:
+        self._settings, self._stop, self._log = settings, stop, log
         self._directory = Directory.open(settings.instance)
         self.selector = Selector()
         self._threads = Threads(self.selector, stream_threads(len(self._directory.snapshot().shards) or 1))
@@ -104,9 +95,9 @@ class RelayProcess:
         self._network = Network(self.context, self.selector, self.security)
         self._admin, self._peers = self._router(), self._router(KeyedRouter if settings.operator_keys else None)
         self._operators: Operators | None = None
+        self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         if settings.operator_keys:
-            cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
-            self._operators = Operators(settings.operator_keys, settings.security, cluster, log)
+            self._operators = Operators(settings.operator_keys, settings.security, self._cluster, log)
         keep_alive(self._peers)
         # ZeroMQ keeps the slices for a replica that reads nothing, until their connection ends.
         self._peers.tcp_maxrt = int(COPY_PRESSED_IDLE_S_MAX * 1000)
@@ -125,15 +116,16 @@ class RelayProcess:
         self._to_open: dict[int, str] = {}
         """Endpoints of workers that have no line yet."""
         self.questions: list[Question] = []
-        self._wires: list[SocketWires] = []
-        self._numbers = count(1)
+        self._generations: dict[int, int | None] = {}
+        self._links: dict[effects.Peer, LinkSockets] = {}
+        self._effects: deque[effects.Effect] = deque()
+        self._look_at = 0.0
         self._ringer = Ringer()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, "relay"), settings.gid)
         self._version = -1
         self._hub: tuple[str, int] = ("", 0)
         self._hub_connection: Connection | None = None
         self._told_hub: Any = None
-        self.steering: Steering | None = None
 
     def _router(self, kind: type[KeyedRouter] | None = None) -> Any:
         socket = self.context.socket(zmq.ROUTER, kind)
@@ -154,101 +146,69 @@ class RelayProcess:
             endpoints.append(listen(socket, endpoint, -1))
         return endpoints[0], endpoints[1]
 
-    def start(self, stop: StopFlag) -> Relay | None:
-        """Wait for the workers, then map their regions and take up the role. None if a stop was asked for meanwhile."""
+    def start(self, endpoints: tuple[str, str]) -> bool:
+        """Wait for the workers, then map their regions and take up the role. False if a stop was asked for meanwhile."""
         # No deadline: a restore from disk can take an hour, and the supervisor ends a start that fails.
-        while not stop.set:
+        while not self._stop.set:
             snapshot = self._directory.snapshot()
             if snapshot.router_endpoints and all(r.state == "serving" and r.endpoints for r in snapshot.shards):
                 break
             time.sleep(0.01)
         else:
-            return None
+            return False
         settings = replace(self._settings, announce=self._settings.announce or named_host(snapshot.router_endpoints))
         region = ReplicationRegion.take(settings.instance, len(snapshot.shards), gid=settings.gid)
         folder, name = settings.folder, settings.instance
-        self._acks = region.acks(is_in_cluster=settings.in_cluster)
         self._bell_of = cache(lambda waiter: str(bell_path(folder, name, doorbell_name(waiter))))
-        logs = OwnLogs(snapshot)
-        publisher = Publisher(logs, self._publish, compress=settings.compress)
-        applier = Applier(snapshot, self._to_worker, own_node=settings.node, logs=[watch_log(shard.log_name) for shard in snapshot.shards])
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
-        pool = CopyPool(self._threads.offload, compress=settings.compress)
-        self.relay = Relay(snapshot, region, logs, publisher, applier, self, libraries, settings, pool, self._log)
-        if settings.in_cluster:
-            disk = Disk(name, ipc_endpoint(Path(folder), name, "keeper"))
-            moves = MoveHost(self._connect, self.ask, disk, parse_ack(settings.ack))
-            self.steering = Steering(self.relay, ClusterRegion.open(name), self.request, moves)
-        self._transfers = Transfers(self.relay, self.steering, self._log)
-        self._calls = RelayCalls(self.relay, self._transfers, self.steering)
+        node = Node(Context(self._log), settings, region, OwnLogs(snapshot, self._cluster), libraries)
+        self.relay = Relay(node, Disk(name, ipc_endpoint(Path(folder), name, "keeper")))
+        self._calls = RelayCalls(self.relay, self._log)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
         self.selector.add_bell(self._bell.fileno(), self._on_bell)
-        self._follow_directory()
-        self._open_lines()
-        return self.relay
+        self._step(events.Started(*endpoints))
+        self._step(events.Tick(time.time()))
+        return True
 
     # --- the loop -----------------------------------------------------------------------------------
-    def run(self, stop: StopFlag) -> None:
-        """Serve until `stop` is set."""
-        relay, publisher = self.relay, self.relay.publisher
-        look_at, turns, is_busy = 0.0, 0, False
+    def run(self) -> None:
+        """Serve until the stop flag is set."""
         self.selector.wake_on_signals()
-        while not stop.set:
-            now = time.monotonic()
-            poll_ms: float = RELAY_POLL_MS
-            if self.steering is not None:
-                self.steering.follow()
-                if self.steering.mover.is_importing:
-                    poll_ms = MOVE_TAIL_MS
-            if now >= publisher.due_at:
-                publisher.step(relay.identity.history, relay.identity.epoch, now)
-            turns += 1
-            if now >= look_at:
-                look_at, turns, is_busy = now + LINK_LOOK_MS / 1000, 0, turns > _BUSY_TURNS
-                for unfinished in self._unfinished:
-                    unfinished.look()
-                self._look_around()
-                self._transfers.tick(now)
-            relay.tick(now)
-            is_waiting = is_busy or self.steering is not None or self.questions or self._to_open
-            if not is_waiting and (idle_ms := relay.idle_ms(now)) > poll_ms:
-                poll_ms = idle_ms
-                for wires in self._wires:
-                    wires.look()
-            if relay.applier.paced:
-                relay.applier.resume_paced()
-                poll_ms = PACING_POLL_MS
-            self.selector.run(max(0, min(poll_ms, (publisher.due_at - now) * 1000, (relay.fsyncs.due_at - now) * 1000)))
-            for link in relay.links.values():
-                if link.acks_due:
-                    link.flush()
-        relay.stop()
-        if self.steering is not None:
+        while not self._stop.set:
+            due_at = min(self.relay.due_at, self._look_at) if self.questions or self._to_open else self.relay.due_at
+            self.selector.run(max(0, due_at - time.monotonic()) * 1000)
+            if (now := time.monotonic()) >= self._look_at:
+                self._look_around(now)
+            if now >= self.relay.due_at:
+                self._step(events.Tick(time.time(), self._cluster.lease_age_us() if self._cluster else 0))
+                for sockets in self._links.values():
+                    sockets.look()
+        self._step(events.Stopping(is_drained=False))
+        if self._cluster is not None:
             self._drain()
 
     def _drain(self) -> None:
         """With exact positions, a node needs no full sync if the primary changes while it is away."""
         until = time.monotonic() + RELAY_DRAIN_S_MAX
-        for follower in self.relay.acks.followers.values():
-            # Otherwise it notices the next relay only when that refuses an acknowledgement.
-            self.request(follower.route, "stopping", {})
         for socket in (self._admin, self._peers):
             self.selector.remove(socket)
-        while not self.relay.applier.idle and time.monotonic() < until:
+        while not self.relay.node.applier.idle and time.monotonic() < until:
             self.selector.run(RELAY_POLL_MS)
-        self.relay.stop()
+        self._step(events.Stopping(is_drained=True))
 
-    def _look_around(self) -> None:
+    def _look_around(self, now: float) -> None:
         """At what changes now and then in this instance."""
+        self._look_at = now + LINK_LOOK_MS / 1000
+        for unfinished in self._unfinished:
+            unfinished.look()
         if self._directory.version != self._version:
             self._follow_directory()
         if self._to_open:
             self._open_lines()
-        for wires in self._wires:
-            wires.look()
         for question in list(self.questions):
-            question.tick(time.monotonic())
+            question.tick(now)
+        self._calls.transfers.tick(now)
         self._tell_hub()
 
     def close(self) -> None:
@@ -264,43 +224,78 @@ class RelayProcess:
         remove_socket(self._settings.endpoint)
 
     # --- out ----------------------------------------------------------------------------------------
-    def _publish(self, message: bytes) -> None:
-        # For a small frame, telling Python when ZeroMQ is done with it costs more than a copy.
-        self._log_socket.send(message, 0, len(message) < COPIED_FRAME_BYTES_MAX)
+    def _step(self, event: events.Event) -> None:
+        """An effect can cause an event at once. The effects of that one wait for their turn."""
+        queue, is_nested = self._effects, bool(self._effects)
+        queue.extend(self.relay.step(event, time.monotonic()))
+        while queue and not is_nested:
+            # The effects of a write come first, without the cost of `match`.
+            effect = queue[0]
+            if type(effect) is effects.Publish:
+                # For a small frame, telling Python when ZeroMQ is done with it costs more than a copy.
+                self._log_socket.send(effect.message, 0, len(effect.message) < COPIED_FRAME_BYTES_MAX)
+            elif type(effect) is effects.ToWorker:
+                # What a worker does not get the applier gives to the next one.
+                if effect.shard in self._workers:
+                    self._workers[effect.shard].send(effect.message)
+            elif type(effect) is effects.Acknowledge:
+                self._links[effect.peer].acknowledge(effect.data)
+            elif type(effect) is effects.Wake:
+                self._ringer.ring(self._bell_of(effect.waiter))
+            else:
+                self._execute(effect)
+            queue.popleft()
 
-    def _to_worker(self, shard: int, message: list[bytes]) -> None:
-        # What a worker does not get the applier gives to the next one.
-        if shard in self._workers:
-            self._workers[shard].send(message)
+    def _execute(self, effect: effects.ControlEffect) -> None:
+        match effect:
+            case effects.Answer(caller, result):
+                self._answer(caller, self._calls.on_wire(result))
+            case effects.Connect(peer) | effects.Subscribe(peer) | effects.Disconnect(peer) | effects.Send(peer):
+                sockets = self._links.pop(peer, None) or LinkSockets(self._network, self._threads, peer, self._step)
+                if effect != effects.Disconnect(peer):
+                    self._links[peer] = sockets
+                sockets.execute(effect)
+            case effects.Run(work, future):
+                self._threads.offload(work, lambda result: self._step(events.Completed(future, result)))
+            case effects.Store(identity, completeness):
+                self.relay.node.region.store_identity(identity, completeness)
+            case effects.Ask():
+                self._ask(effect)
+            case effects.Notify(route, call):
+                self._reply(self._peers, seal([*route, *control.request(call.CALL, encode(call))]))
+            case effects.SaveLost():
+                self._calls.save_lost(effect)
+            case effects.Ready(lacks_data, ""):
+                report(self._settings, ready=True, endpoints=list(self.relay.node.state.endpoints), lacks_data=lacks_data)
+            case effects.Ready():
+                report(self._settings, error=effect.error)
+                self._stop.set = True
+            case _:
+                assert_never(effect)
 
-    def wires(self, address: str) -> SocketWires:
-        wires = SocketWires(self._network, self._threads, address, lambda: self.relay.links.get(address), self._on_upstream_request)
-        self._wires.append(wires)
-        return wires
-
-    def _connect(self, address: str, listener: Listener) -> SocketWires:
-        """To the source of a slot move, which requests nothing. The caller closes the sockets."""
-        return SocketWires(self._network, self._threads, address, lambda: listener, lambda *_: None)
-
-    def drop_wires(self) -> None:
-        for wires in self._wires:
-            wires.close()
-        self._wires.clear()
-
-    def ask(self, address: str, call: str, arguments: dict[str, Any], take: Callable[[Any], None]) -> None:
+    def _ask(self, ask: effects.Ask) -> None:
         if len(self.questions) >= QUESTIONS_MAX:
-            return take(LimitExceeded(f"{QUESTIONS_MAX} requests to other instances are outstanding (QUESTIONS_MAX)"))
+            error = LimitExceeded(f"{QUESTIONS_MAX} requests to other instances are outstanding (QUESTIONS_MAX)")
+            return self._step(events.Completed(ask.future, error))
 
         def ended(result: Any) -> None:
             self.questions.remove(question)
-            take(result)
+            self._step(events.Completed(ask.future, result))
 
-        question = Question(self._network, address, call, arguments, ended)
+        question = Question(self._network, ask.address, ask.call, ended)
         self.questions.append(question)
         question.start()
 
-    def request(self, route: list[bytes], call: str, arguments: dict[str, Any]) -> None:
-        self._reply(self._peers, seal([*route, *control.request(call, arguments, next(self._numbers))]))
+    def _answer(self, caller: effects.Caller, result: Any) -> None:
+        socket = self._admin if caller.is_local else self._peers
+        if isinstance(result, ProtocolError | _engine.Busy):
+            result = ResponseError("PROTOCOL" if isinstance(result, ProtocolError) else "BUSY", str(result))
+        records = result.pop("records") if isinstance(result, dict) and isinstance(result.get("records"), memoryview) else None
+        message = control.reply(result, caller.request_id)
+        message = seal(message) if caller.has_checksum else message
+        if records is None:
+            return self._reply(socket, [*caller.route, *message])
+        self._attach(socket, caller.route, records, message)
 
     def _reply(self, socket: Any, message: list[bytes]) -> None:
         try:
@@ -324,12 +319,15 @@ class RelayProcess:
         self._version = self._directory.version
         snapshot = self._directory.snapshot()
         self._hub = (snapshot.hub_endpoints[0] if snapshot.hub_endpoints else "", snapshot.hub_generation)
-        for shard in self.relay.applier.update(snapshot):
-            self._forget_line(shard)
-            record = snapshot.shards[shard]
-            self._to_open.pop(shard, None)
-            if record.state == "serving" and record.endpoints:
-                self._to_open[shard] = record.endpoints[-1]
+        for shard, record in enumerate(snapshot.shards):
+            generation = record.generation if record.state == "serving" and record.endpoints else None
+            if generation != self._generations.get(shard):
+                self._generations[shard] = generation
+                self._forget_line(shard)
+                self._to_open.pop(shard, None)
+                if generation is not None:
+                    self._to_open[shard] = record.endpoints[-1]
+        self._step(events.WorkersChanged(snapshot))
 
     def _open_lines(self) -> None:
         """To workers that are new. One that is busy is tried again in the next turn."""
@@ -342,7 +340,7 @@ class RelayProcess:
             del self._to_open[shard]
             self._workers[shard] = line
             self.selector.add_bell(line.fileno(), partial(self._on_line, shard, endpoint))
-            self.relay.applier.resend(shard)
+            self._step(events.WorkerConnected(shard))
 
     def _on_line(self, shard: int, endpoint: str) -> None:
         line = self._workers[shard]
@@ -361,7 +359,7 @@ class RelayProcess:
     def _tell_hub(self) -> None:
         """Channels go the way of the data: this instance's hub joins that of its primary, or of its peers."""
         endpoint, generation = self._hub
-        upstreams = sorted(self.relay.links)
+        upstreams = sorted(self.relay.roles.links)
         wanted = (generation, upstreams)
         if not endpoint or wanted == self._told_hub or (self._told_hub is None and not upstreams):
             return
@@ -375,37 +373,11 @@ class RelayProcess:
         hub.call("upstream", {"endpoints": upstreams[:CHANNEL_UPSTREAMS_MAX]})
 
     def _on_worker(self, shard: int, message: list[bytes]) -> None:
-        try:
-            self.relay.applier.answer(shard, message)
-        except ApplyFailed as failure:
-            self._log.error("records cannot be applied", shard=failure.shard, reason=failure.reason)
-            self.relay.applier.forget()
-            for link in self.relay.links.values():
-                link.fail(f"shard {failure.shard} cannot apply records: {failure.reason}")
-
-    def _on_upstream_request(self, call: str, arguments: dict[str, Any], answer: Any) -> None:
-        """An upstream asks something of this replica, over the link's own connection."""
-        if call == "stopping" and self.steering is not None:
-            for link in self.relay.links.values():
-                link.fail(f"the relay of {link.address} is stopping")
-        elif call == "libraries_changed":
-            self.relay.libraries.ask_soon()
-        elif call == "promote" and self.steering is None:
-
-            def promoted(error: Exception | None) -> None:
-                if error is None:
-                    answer("promoted", {"replica": self.relay.identity.replica_id, "epoch": self.relay.identity.epoch})
-
-            def promote() -> None:
-                # The primary asks again.
-                with contextlib.suppress(LimitExceeded):
-                    self.relay.roles.promote(promoted, int(arguments["epoch"]))
-
-            self.relay.libraries.catch_up(self.relay.links.values(), arguments.get("libraries"), promote)
+        self._step(events.WorkerReplied(shard, message))
 
     def _on_bell(self) -> None:
+        self._step(_WRITTEN)
         self._bell.silence()
-        self.relay.publisher.ring()
 
     def _on_peer(self, message: list[bytes]) -> None:
         if len(message) != 2:
@@ -413,50 +385,32 @@ class RelayProcess:
         try:
             if self._operators is not None:
                 self._operators.check(self._peers.key, "acknowledge")
-            for waiter in self._acks.take_waiters(self.relay.acknowledged(message[:1], message[1], time.monotonic())):
-                self._ringer.ring(self._bell_of(waiter))
         except ResponseError as error:
-            self._reply(self._peers, seal([message[0], *control.reply(error, 0)]))
+            return self._answer(effects.Caller(message[:1], 0, has_checksum=True), error)
+        self._step(events.Acknowledged(message[:1], message[1]))
 
     def _on_call(self, socket: Any, message: list[bytes]) -> None:
-        # The other relays' calls come sealed, those of operators' tools do not.
-        is_sealed = socket is self._peers and len(message) == 4
-        inner = unseal(message) if is_sealed else message
+        # The other relays' calls have a checksum, those of operators' tools do not.
+        has_checksum = socket is self._peers and len(message) == 4
+        inner = unseal(message) if has_checksum else message
         if inner is None or len(inner) < 3:
             self._log.debug("a corrupt call was dropped")
             return
-        self._carry_out(socket, inner, seal if is_sealed else list)
-
-    def _carry_out(self, socket: Any, message: list[bytes], finished: Callable[[list[bytes]], list[bytes]]) -> None:
-        route, request_id = message[:-2], 0
-
-        def reply(result: Any) -> None:
-            if isinstance(result, dict) and isinstance(result.get("records"), memoryview):
-                records = result.pop("records")
-                return self._attach(socket, route, records, finished(control.reply(result, request_id)))
-            self._reply(socket, finished([*route, *control.reply(result, request_id)]))
-
+        caller = effects.Caller(inner[:-2], 0, socket is self._admin, has_checksum)
         try:
-            header = frames.unpack_header(message[-2])
-        except ProtocolError as error:
-            return reply(ResponseError("PROTOCOL", str(error)))
-        request_id = header.request_id
-        try:
+            header = frames.unpack_header(inner[-2])
+            caller = caller._replace(request_id=header.request_id)
             if not header.flags & frames.CONTROL:
                 raise ProtocolError("a relay answers control calls only")
-            call, arguments = codec.decode_control(message[-1])
-            if self._operators is not None and socket is self._peers and call not in READING_CALLS:
-                self._operators.check(socket.key, call)
-            result = self._calls.carry_out(call, arguments, route, reply, trusted=socket is self._admin)
-        except _engine.Busy as error:
-            # Nothing was done: whoever asks again is answered.
-            return reply(ResponseError("BUSY", str(error)))
+            name, arguments = codec.decode_control(inner[-1])
+            if self._operators is not None and not caller.is_local and name not in READING_CALLS:
+                self._operators.check(socket.key, name)
+            found = self._calls.read(name, arguments, is_local=caller.is_local)
         except (ShmcacheError, _engine.EngineError) as error:
-            return reply(error)
-        except (KeyError, TypeError, ValueError, IndexError, OverflowError, AttributeError) as error:
-            return reply(ResponseError("PROTOCOL", f"malformed arguments of the call: {error!r}"))
-        if result is not None:
-            reply(result)
+            return self._answer(caller, error)
+        if isinstance(found, Message):
+            return self._step(events.Called(caller, found))
+        self._answer(caller, found)
 
 
 def named_host(endpoints: tuple[str, ...]) -> str:
@@ -470,18 +424,12 @@ def main(settings: RelaySettings, stop: StopFlag, log: Any) -> int:
     """Relay until SIGTERM; returns the exit code."""
     keep_memory(_KEPT_BYTES, _MAPPED_BYTES)
     share_memory_among_threads()
-    process = RelayProcess(settings, log)
+    process = RelayProcess(settings, stop, log)
     try:
-        endpoints = process.bind()
-        relay = process.start(stop)
+        is_started = process.start(process.bind())
     except (zmq.ZMQError, ShmcacheError, _engine.EngineError, OSError) as error:
         return start_failed(settings, f"relay: {error}")
-    if relay is not None:
-        def refuse(reason: str) -> None:
-            report(settings, error=f"replica_of: {reason}")
-            stop.set = True
-
-        relay.begin(endpoints, lambda lacks: report(settings, ready=True, endpoints=list(endpoints), lacks_data=lacks), refuse)
-        process.run(stop)
+    if is_started:
+        process.run()
     process.close()
     return exit_codes.STOPPED

@@ -5,7 +5,6 @@ from dataclasses import astuple
 from typing import Any
 
 from ...limits import PROGRESS_SAMPLE_S
-from ...replication.cluster_node.steering import Steering
 from ...replication.relay import Relay
 from ..common.progress import LoggedProgress
 
@@ -14,8 +13,8 @@ Key = tuple[str, str, str]
 
 
 class Transfers:
-    def __init__(self, relay: Relay, steering: Steering | None, log: Any) -> None:
-        self._relay, self._steering, self._log = relay, steering, log
+    def __init__(self, relay: Relay, log: Any) -> None:
+        self._relay, self._steering, self._log = relay, relay.steering, log
         self._running: dict[Key, LoggedProgress] = {}
         self._due_at = 0.0
 
@@ -35,12 +34,11 @@ class Transfers:
     def _measure(self, now: float) -> Iterator[tuple[Key, int | None, object]]:
         """With the permille, and the `work` of `Estimator.note`."""
         relay = self._relay
-        for link in relay.links.values():
-            if link.state == "following" and link.is_copying:
-                sync = link.sync_progress(now)
-                yield ("full sync", "from", link.address), sync["permille"], (sync["bytes"], link.walk_steps)
-        if any(follower.syncing for follower in relay.acks.followers.values()):
-            for row in relay.followers(now):
+        for address, link in relay.roles.links.items():
+            if link.stream is not None and (sync := link.stream.sync).copies:
+                yield ("full sync", "from", address), sync.permille, (sync.size, sync.walk_steps)
+        if any(follower.syncing for follower in relay.node.acks.followers.values()):
+            for row in relay.followers.rows(now):
                 if row["connected"] and (permille := row["sync_permille"]) is not None:
                     # Before and after the copy the replica walks its own index, which only it can see.
                     work = now if permille in (0, 1000) else None

@@ -5,39 +5,35 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
+import zmq
+
 from ...errors import CacheTimeout, ConfigError, ResponseError
 from ...limits import DNS_REPEAT_S, LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
 from ...protocol.connections.host_addresses import Unresolved
 from ...protocol.wire.control import read_reply
 from ...replication.greeting import reachable
+from ...replication.messages import Endpoints, Locate, Message, decode, encode
 from ..common.network.connection import Connection, Network
 
 
 class Question:
     """`take` gets the result or an exception, once."""
 
-    def __init__(
-        self,
-        network: Network,
-        address: str,
-        call: str,
-        arguments: dict[str, Any],
-        take: Callable[[Any], None],
-    ) -> None:
-        self._call, self._arguments, self._take = call, arguments, take
+    def __init__(self, network: Network, address: str, call: Message, take: Callable[[Any], None]) -> None:
+        self._call, self._take = call, take
         size = 2 * MESSAGE_BYTES_MAX
         self._router = Connection(network, address, self._on_router, maxmsgsize=size)
         self._relay = Connection(
             network, "", self._on_relay, has_checksums=True, router=address, maxmsgsize=size
         )
         # The peer may spend `patience_ms` on asking other instances.
-        timeout_ms = int(arguments.get("patience_ms", LINEAGE_MS_MAX)) + LINEAGE_MS_MAX // 4
+        timeout_ms = getattr(call, "patience_ms", LINEAGE_MS_MAX) + LINEAGE_MS_MAX // 4
         self._until = time.monotonic() + timeout_ms / 1000
         self._retry_at = inf
 
     def start(self) -> None:
         self._retry_at = inf
-        self._send(self._router, "replication", {})
+        self._send(self._router, Locate())
 
     def tick(self, now: float) -> None:
         if now >= self._until:
@@ -45,27 +41,27 @@ class Question:
         elif now >= self._retry_at:
             self.start()
 
-    def _send(self, connection: Connection, call: str, arguments: dict[str, Any]) -> None:
+    def _send(self, connection: Connection, call: Message) -> None:
         self._router.close()
         try:
             connection.open()
-        except ConfigError as error:
+        except (ConfigError, zmq.ZMQError) as error:
             self._end(error)
         except Unresolved:
             self._retry_at = time.monotonic() + DNS_REPEAT_S
         else:
-            connection.call(call, arguments)
+            connection.call(call.CALL, encode(call))
 
     def _on_router(self, message: list[bytes]) -> None:
-        result = read_reply(message)
+        result = decode(Endpoints, read_reply(message))
         if isinstance(result, ResponseError) and result.code == "UNAVAILABLE":
             # Its relay is starting.
             self._retry_at = time.monotonic() + LINEAGE_MS_MAX / 16_000
         elif isinstance(result, Exception):
             self._end(result)
         else:
-            self._relay.endpoint = reachable(str(result["relay"]), self._router.endpoint)
-            self._send(self._relay, self._call, self._arguments)
+            self._relay.endpoint = reachable(result.relay, self._router.endpoint)
+            self._send(self._relay, self._call)
 
     def _on_relay(self, message: list[bytes]) -> None:
         self._end(read_reply(message))

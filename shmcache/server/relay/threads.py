@@ -35,7 +35,7 @@ class Threads:
         selector.add_bell(self._bell, self._hand_over)
 
     def offload(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Implements `Offload`. An exception of `work` is raised in the selector's loop."""
+        """Calls `done` with the result, in the selector's thread. An exception of `work` is raised there."""
         self._unfinished += 1
         if len(self._threads) < min(self._count, self._unfinished):
             self._threads.append(Thread(target=self._serve, name="slices", daemon=True))

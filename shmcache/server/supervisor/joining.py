@@ -23,8 +23,7 @@ from ...protocol.connections.security import Security, security_settings
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us, read_memory
 from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import unlink_region
-from ...protocol.shm.replication import ReplicationRegion, new_identity
-from ...protocol.shm.replication import Word as ReplicationWord
+from ...protocol.shm.replication import Completeness, ReplicationRegion, new_identity
 from ...protocol.wire import control
 from ...protocol.wire.membership import NodeRecord, SetState, name_of, replica_id_of
 from ...protocol.wire.moves import MoveOrders
@@ -336,7 +335,7 @@ def take_cluster_region(
             identity = replace(new_identity(), epoch=identity.epoch, syncing=identity.syncing)
             replication.store_identity(identity)
         if is_warm and not is_complete:
-            replication.store(ReplicationWord.STALE_MARKS, 1)
+            replication.store_identity(identity, Completeness.MIXED)
         memory = _memory(config, former, identity.replica_id)
         if memory.state.version:
             memory.epoch_min = max(memory.epoch_min, joined.epoch)

@@ -5,7 +5,6 @@ for the sockets' descriptors. What they tell is that something has changed, once
 after something was sent on it, as sending takes note of the change, too (the manual of ZMQ_FD). `used` says that it was.
 """
 
-import contextlib
 import select
 import signal
 import socket as sockets
@@ -35,8 +34,10 @@ def receive(socket: Any, heard: set[int] | None = None) -> list[bytes]:
         parts.append(part.bytes)
     if heard is not None:
         # What the socket says by itself, of a subscriber that has gone, came from nowhere.
-        with contextlib.suppress(zmq.ZMQError):
+        try:
             heard.add(part.get(_SOURCE))
+        except zmq.ZMQError:
+            pass
     return parts
 
 

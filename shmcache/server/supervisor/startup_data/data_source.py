@@ -34,7 +34,7 @@ from ....protocol.shm.directory import SHARDS_MAX
 from ....protocol.shm.names import persistence_name
 from ....protocol.shm.persistence import PersistenceRegion, Row, State, Word
 from ....protocol.shm.regions import opened, unlink_region
-from ....protocol.shm.replication import Followed, ReplicationRegion, new_identity
+from ....protocol.shm.replication import Completeness, Followed, ReplicationRegion, new_identity
 from ...common.foreign_keys import refuse_foreign_keys
 from ...common.function_libraries import NONE, LibrariesFile
 from ...common.settings import RestoreSettings, WorkerSettings
@@ -238,7 +238,7 @@ def refuse_incomplete_primary(config: Config, plan: Plan, found: Found) -> None:
     if not found.warm or config.replication.replica_of or config.cluster.cluster:
         return
     with contextlib.suppress(InstanceNotFound, LayoutMismatch), contextlib.closing(ReplicationRegion.open(plan.instance)) as region:
-        if (identity := region.identity()) and identity.syncing and identity.configured:
+        if (identity := region.identity()) and identity.configured and region.completeness() is Completeness.SYNCING:
             raise ConfigError(
                 f"replica_of: this replica stopped during a full sync, so its data are incomplete: start it with --replica-of {identity.configured}. "
                 "Then `shmcache promote --accept-loss` keeps these data as they are. With --cold it loads its data directory instead, or starts empty"

@@ -4,23 +4,12 @@ import contextlib
 import json
 import time
 from pathlib import Path
-from typing import NamedTuple
 
-from shmcache._engine import MARK_KEY, Overtaken, decode_records
-
-from .shipping import OwnLogs
+from ..._engine import MARK_KEY, Overtaken, decode_records
+from ...replication.shipping import OwnLogs
 
 _MOVE_EVENTS = ("imported", "dropping", "dropped")
 """A slot move repeats what a failover has lost of these."""
-
-
-class Loss(NamedTuple):
-    """The writes that one failover has lost."""
-
-    at_ms: int = 0
-    writes: int = 0
-    is_partial: bool = False
-    file: str = ""
 
 
 def save_lost(logs: OwnLogs, lost: dict[int, int], folder: str, instance: str) -> tuple[int, int, Path | None]:

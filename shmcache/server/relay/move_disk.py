@@ -4,13 +4,12 @@ import contextlib
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
-from shmcache.limits import MOVE_KEEPER_CALL_S
-from shmcache.protocol.shm.persistence import PersistenceRegion, Row, State
-from shmcache.protocol.wire import control
-from shmcache.protocol.wire.moves import SaveReport
-
-from .move_throttle import Ends
+from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError
+from ...limits import MOVE_KEEPER_CALL_S
+from ...protocol.shm.persistence import PersistenceRegion, Row, State
+from ...protocol.wire import control
+from ...protocol.wire.moves import SaveReport
+from ...replication.slot_moves.move_throttle import Ends
 
 
 class Disk:

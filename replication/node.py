@@ -1,0 +1,61 @@
+"""This instance, as the roles, the links and the slot moves share it."""
+
+from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.shm.replication import ReplicationRegion
+
+from .acks import Acknowledgements
+from .backlog import Backlog
+from .context import Context
+from .copying import CopyPool
+from .libraries import Libraries, Store
+from .receiving.applying import Applier, Batch
+from .receiving.arrivals import Arrivals
+from .settings import RelayOptions
+from .shipping import OwnLogs, Publisher
+from .state import Promotion, State
+
+
+class Node:
+    def __init__(
+        self, context: Context, settings: RelayOptions, region: ReplicationRegion, logs: OwnLogs, store: Store
+    ) -> None:
+        self.context, self.settings, self.region, self.logs = context, settings, region, logs
+        identity = region.identity()
+        assert identity is not None, "the region was taken"
+        self.name = logs.snapshot.instance
+        self.state = State(identity, region.completeness(), has_peers=bool(settings.peers))
+        self.publisher = Publisher(logs, context, compress=settings.compress)
+        self.applier = Applier(
+            logs.snapshot, context, settings.node, logs.watch(), holds_drops=settings.in_cluster
+        )
+        self.acks = Acknowledgements(region, logs.shards, settings.replicas, settings.lag_bytes_max)
+        self.libraries = Libraries(store, identity.replica_id, context.log)
+        self.arrivals = Arrivals(region, context)
+        self.pool = CopyPool(context, compress=settings.compress)
+        self.backlog = Backlog() if settings.in_cluster else None
+        self.memory = logs.cluster.memory() if logs.cluster else Memory()
+        """In a cluster: the agent's, with its orders."""
+        self.needs_sync = False
+        """The link refuses a full sync, because this node is the standby."""
+        self.is_paused = False
+        """Writes are refused because of a switchover, or by the agent's orders."""
+        self.stamp_floor = 0
+        self.told = Batch()
+        """Done when all workers have the current role."""
+
+    def heads(self) -> dict[int, int]:
+        """The ends of the own logs."""
+        return self.publisher.log_ends()
+
+    def tell_workers(self) -> Batch:
+        state = self.state
+        # During a promotion they pause, so a write that overtakes it is retried instead of refused.
+        self.told = self.applier.everywhere(
+            "role",
+            replica=not state.is_primary,
+            primary=state.upstream,
+            epoch=state.epoch,
+            paused=self.is_paused or isinstance(state.role, Promotion),
+            stamp=self.stamp_floor,
+        )
+        return self.told

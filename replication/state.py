@@ -1,0 +1,128 @@
+"""The role of an instance and the state of its data. Its stored `Identity` is derived from them."""
+
+from dataclasses import dataclass, field
+
+from shmcache.protocol.shm.replication import INDIRECT, Completeness, Fork, Identity, new_identity
+
+from .effects import Caller
+from .greeting import followed_directly
+from .receiving.positions import Positions
+from .receiving.walks import Walk
+
+
+@dataclass(frozen=True, slots=True)
+class Primary:
+    fence: str = ""
+    """The former primary's address, until that one knows of its successor."""
+
+
+@dataclass(frozen=True, slots=True)
+class Replica:
+    upstream: str
+    is_tentative: bool = False
+    """It was the primary, and is that again if the upstream turns out to follow it."""
+
+
+@dataclass(slots=True)
+class Promotion:
+    """The links are closed, and the paused workers apply what they were given."""
+
+    former: Primary | Replica
+    epoch: int
+    until: float
+    callers: list[Caller | str] = field(default_factory=list)
+    """Operators, or the address of the primary in a switchover."""
+    emptying: Walk | None = None
+    """In a cluster: deletes the data of an unfinished sync."""
+
+
+class State:
+    def __init__(self, stored: Identity, completeness: Completeness, *, has_peers: bool) -> None:
+        self.role: Primary | Replica | Promotion = (
+            Primary(stored.fence) if stored.role == "primary" else Replica(stored.upstream)
+        )
+        self.replica_id, self.epoch, self.configured = stored.replica_id, stored.epoch, stored.configured
+        self.endpoints = stored.relay_endpoint, stored.log_endpoint
+        self._has_peers = has_peers
+        self.completeness, self.history, self.fork = completeness, stored.history, stored.fork
+        self.followed = stored.followed
+        self._sources: dict[str, Positions] = {}
+        """By address: where the data came from. They outlive their links."""
+
+    def identity(self) -> Identity:
+        role = self.settled_role
+        return Identity(
+            self.replica_id,
+            self.history,
+            "primary" if isinstance(role, Primary) else "replica",
+            self.epoch,
+            self.upstream,
+            self.followed,
+            self.is_syncing,
+            self.fork,
+            role.fence if isinstance(role, Primary) else "",
+            self.configured,
+            *self.endpoints,
+        )
+
+    @property
+    def settled_role(self) -> Primary | Replica:
+        return self.role.former if isinstance(self.role, Promotion) else self.role
+
+    @property
+    def is_primary(self) -> bool:
+        return isinstance(self.settled_role, Primary)
+
+    @property
+    def merges(self) -> bool:
+        """Whether its links are to active-active peers. Their syncs add to its data, which stay complete."""
+        return self._has_peers and self.is_primary
+
+    @property
+    def upstream(self) -> str:
+        return role.upstream if isinstance(role := self.settled_role, Replica) else ""
+
+    @property
+    def is_syncing(self) -> bool:
+        return self.completeness is Completeness.SYNCING
+
+    def receive_from(self, address: str, positions: Positions) -> None:
+        self._sources = (self._sources if self.merges else {}) | {address: positions}
+        self.note_positions()
+
+    def note_positions(self) -> None:
+        for address, source in self._sources.items():
+            if (followed := source.followed()) is not None:
+                indirect = {INDIRECT: source.indirect} if source.indirect else {}
+                self.followed = (self.followed if self.merges else {}) | {address: followed} | indirect
+
+    def forget_positions(self) -> None:
+        """An instance that takes writes cannot resume from them."""
+        self._sources, self.followed = {}, {}
+
+    def begin_history(self, completeness: Completeness) -> None:
+        """At both ends of a sync: the own logs no longer lead to the data, so replicas start again."""
+        if not self.merges:
+            self.completeness, self.history = completeness, new_identity().history
+            self.followed, self.fork = {}, None
+        if completeness is Completeness.COMPLETE:
+            self.note_positions()
+
+    def take_over(self, epoch: int, heads: dict[int, int], fence: str) -> None:
+        """`heads`: the ends of the own logs."""
+        self.note_positions()
+        if (followed := followed_directly(self.identity())) is not None:
+            self.fork = Fork(followed.history, epoch, followed.positions, heads, followed.exact)
+        self.epoch = epoch
+        self.become_primary(fence)
+
+    def become_primary(self, fence: str = "") -> None:
+        self.role = Primary(fence)
+        self.forget_positions()
+        if self.is_syncing:
+            self.completeness = Completeness.MIXED
+
+    def become_replica(self, role: Replica) -> None:
+        self.role = role
+        if self.completeness is Completeness.MIXED:
+            self.completeness = Completeness.SYNCING
