@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shmcache.cli.bench import report
-from shmcache.cli.bench.cluster import acknowledged
+from shmcache.cli.bench.cluster import acknowledged, relay_load
 from tests.support import preloaded
 
 
@@ -34,7 +34,7 @@ def test_every_row_of_several_sets_is_measured():
     with preloaded.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
         rows = json.load(process.stdout)["rows"]
     assert process.returncode == 0
-    assert [row["ratio"] > 0 for row in rows] == [True] * 6
+    assert [row["ratio"] > 0 for row in rows] == [True] * 9
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
 
 
@@ -66,6 +66,11 @@ def test_a_move_is_measured_and_a_missing_peer_is_named():
 def test_acknowledged_writes_are_measured_for_a_pair_and_a_cluster(redis_server_program, monkeypatch):
     patient_cluster = partial(acknowledged.shmcache_cluster, failover_after="6s")
     monkeypatch.setattr(acknowledged, "shmcache_cluster", patient_cluster)
-    rows = [row for row in acknowledged.run(5) if row.peer == "redis-server"]
-    assert [row.ratio > 0 and row.p99_us >= row.value for row in rows] == [True] * 6
+    rows = [row for row in acknowledged.run(5) if row.peer.startswith("redis-server")]
+    assert [row.ratio > 0 and row.p99_us >= row.value for row in rows] == [True] * 9
     assert {row.group for row in rows} <= report.GROUPS.keys()
+
+
+@pytest.mark.slow
+def test_the_relays_are_measured_under_load(redis_server_program):
+    assert [0 < row.value <= row.cpu_us and row.ratio > 0 for row in relay_load.run(300)] == [True] * 2

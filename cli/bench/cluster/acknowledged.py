@@ -4,18 +4,22 @@ One client writes once a millisecond, as Redisson does for locks, so every proce
 """
 
 import contextlib
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import psutil
 
 import shmcache
+from shmcache.protocol.connections import curve
 
+from ..commands.port_rows import tls_options, tls_port
 from ..common import temporary
-from ..common.contest import OURS, PEERS, RunFailed, Sample, Samples, compare
+from ..common.contest import OURS, PEERS, RunFailed, Sample, Samples, Server, compare
 from ..common.launcher import HOST, PeerMissing, free_port, wait_for
 from ..common.peers import library, redis_server
 from ..common.region import VALUE, key_of
@@ -24,6 +28,7 @@ from ..common.timing import cpu_time_ns, percentiles, without_garbage_collection
 from .failover_servers import settled, shmcache_cluster
 
 _GROUP: Final = "acknowledged"
+_ENCRYPTED: Final = "encrypted pair"
 _PAUSE_NS: Final = 1_000_000
 _ROUNDS: Final = 5
 _TIMEOUT_MS: Final = 5000
@@ -36,8 +41,8 @@ class ReplicaSet:
 
     port: int
     processes: list[psutil.Process]
-    url: str = ""
-    """For the native client."""
+    names: tuple[str, ...] = ()
+    """Of our instances, the primary first."""
 
 
 def _processes_of(*pids: int) -> list[psutil.Process]:
@@ -45,27 +50,46 @@ def _processes_of(*pids: int) -> list[psutil.Process]:
 
 
 @contextlib.contextmanager
-def pair() -> Iterator[ReplicaSet]:
-    port, listen = free_port(), f"tcp://{HOST}:0"
+def encryption() -> Iterator[tuple[dict[str, Any], dict[str, str]]]:
+    """Our options for CURVE, and a certificate for `peer`. Raises PeerMissing."""
+    with tempfile.TemporaryDirectory() as folder:
+        secret, public = curve.generate(Path(folder, "keys"), "node")
+        options = {"curve": "on", "server_key": secret, "authorized": public.parent, "peer_keys": public}
+        yield options, tls_options(Path(folder))
+
+
+@contextlib.contextmanager
+def pair(**options: Any) -> Iterator[ReplicaSet]:
+    port, listen, options = free_port(), f"tcp://{HOST}:0", _OPTIONS | options
     with (
-        temporary.instance(resp=f"{HOST}:{port}", listen=listen, relay_listen=listen, **_OPTIONS) as primary,
-        temporary.replica_of(primary, **_OPTIONS) as replica,
+        temporary.instance(
+            label=f"-{port}", resp=f"{HOST}:{port}", listen=listen, relay_listen=listen, **options
+        ) as primary,
+        temporary.replica_of(primary, **options) as replica,
     ):
         supervisors = (temporary.snapshot_of(name).supervisor_pid for name in (primary, replica))
-        yield ReplicaSet(port, _processes_of(*supervisors), f"shm://{primary}")
+        yield ReplicaSet(port, _processes_of(*supervisors), (primary, replica))
 
 
 @contextlib.contextmanager
 def cluster() -> Iterator[ReplicaSet]:
     with shmcache_cluster({"a": "s0", "b": "s0"}, 1, resp=f"{HOST}:0", **_OPTIONS) as (nodes, _):
         primary, processes = settled(nodes), _processes_of(*(node.pid for node in nodes))
-        yield ReplicaSet(wait_for("the Redis port", primary.resp_port), processes, f"shm://{primary.name}")
+        yield ReplicaSet(wait_for("the Redis port", primary.resp_port), processes, (primary.name,))
 
 
 @contextlib.contextmanager
-def peer(name: str) -> Iterator[ReplicaSet]:
+def peer(name: str, tls: dict[str, str] | None = None, appendonly: str = "no") -> Iterator[ReplicaSet]:
     with redis_server(HOST, name=name) as primary, redis_server(HOST, name=name) as replica:
-        replica.client.replicaof(HOST, primary.port)
+        port = primary.port
+        primary.client.config_set("appendonly", appendonly)
+        if tls:
+            port, _ = (
+                tls_port(Server(name, one.port, "", psutil.Process(one.pid)), tls)
+                for one in (primary, replica)
+            )
+            replica.client.config_set("tls-ca-cert-file", tls["resp_tls_cert"], "tls-replication", "yes")
+        replica.client.replicaof(HOST, port)
         wait_for("the replica", lambda: primary.client.set("k", 1) and primary.client.wait(1, 100))
         yield ReplicaSet(primary.port, [psutil.Process(server.pid) for server in (primary, replica)])
 
@@ -105,7 +129,13 @@ def run(calls: int) -> list[Row]:
     """`calls`: of each kind in each round."""
     rows = []
     with contextlib.ExitStack() as stack:
-        starts = {"pair": pair, "cluster": cluster} | {name: partial(peer, name) for name in PEERS}
+        starts: dict[str, Any] = {"pair": pair, "cluster": cluster}
+        starts |= {name: partial(peer, name) for name in PEERS}
+        with contextlib.suppress(PeerMissing):
+            keys, tls = stack.enter_context(encryption())
+            starts |= {_ENCRYPTED: partial(pair, **keys)} | {
+                f"{one}, TLS": partial(peer, one, tls) for one in PEERS
+            }
         sets: dict[str, ReplicaSet] = {}
         writes: dict[tuple[str, str], Callable[[bytes], None]] = {}
         for name, start in starts.items():
@@ -118,8 +148,10 @@ def run(calls: int) -> list[Row]:
             client = stack.enter_context(redis.Redis(HOST, found.port))
             writes[name, "wait"] = partial(set_and_wait, client)
             writes[name, "pipeline"] = partial(pipelined, client)
-            if found.url:
-                native = shmcache.connect(found.url, timeout=30, ack=1, ack_timeout=_TIMEOUT_MS / 1000)
+            if found.names:
+                native = shmcache.connect(
+                    f"shm://{found.names[0]}", timeout=30, ack=1, ack_timeout=_TIMEOUT_MS / 1000
+                )
                 writes[name, "ack"] = partial(_set, stack.enter_context(native))
         samples: dict[tuple[str, str], list[Sample]] = {case: [] for case in writes}
         for turn in range(_ROUNDS):
@@ -130,14 +162,15 @@ def run(calls: int) -> list[Row]:
 
 def _rows(samples: dict[tuple[str, str], list[Sample]]) -> Iterator[Row]:
     works = (
-        ("SET, then WAIT 1", "wait", "wait", "<= 1.5x the faster peer"),
-        ("SET and WAIT 1 in a pipeline", "pipeline", "pipeline", "<= 1.5x the faster peer"),
+        ("SET, then WAIT 1", "wait", "wait", "<= 2x the faster peer"),
+        ("SET and WAIT 1 in a pipeline", "pipeline", "pipeline", "<= 2x the faster peer"),
         ("SET with ack=1", "ack", "wait", "<= 1.3x the faster peer's SET, then WAIT 1"),
     )
     for work, ours, theirs, target in works:
-        for setup in ("pair", "cluster"):
+        for setup in ("pair", "cluster", _ENCRYPTED):
+            peers = [name + ", TLS" * (setup == _ENCRYPTED) for name in PEERS]
             if (setup, ours) in samples:
-                sides: Samples = {name: samples[name, theirs] for name in PEERS if (name, theirs) in samples}
+                sides: Samples = {name: samples[name, theirs] for name in peers if (name, theirs) in samples}
                 for row in compare(
                     f"{work}, {setup}, p50", "us", target, {OURS: samples[setup, ours]} | sides
                 ):

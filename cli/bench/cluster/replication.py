@@ -19,7 +19,7 @@ from ..common.peers import redis_server
 from ..common.region import VALUE, key_of, memory_for
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, percentiles
-from . import acknowledged
+from . import acknowledged, relay_load
 from .two_hosts import Host, two_hosts
 
 SECONDS = 5.0
@@ -67,7 +67,7 @@ class Measured:
 def run(keys: int) -> list[Row]:
     """`keys` different keys of 16 bytes with values of 64; each measurement takes some seconds."""
     calls = ACK_CALLS // (2 if keys >= KEYS_FOR_FIGURES else 100)
-    return [*_between_hosts(keys), *acknowledged.run(calls)]
+    return [*_between_hosts(keys), *relay_load.run(30 * calls), *acknowledged.run(calls)]
 
 
 def _between_hosts(keys: int) -> list[Row]:
