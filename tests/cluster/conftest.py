@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.simulation.conftest import end_simulation as end_simulation
 from tests.support.etcd import etcd_cluster
 
 

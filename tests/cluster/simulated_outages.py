@@ -70,8 +70,10 @@ OUTAGES = (
 def survive_outage(world, outages=OUTAGES):
     """In a set of at least two nodes. Raises Violation."""
     world.is_punctual = True
-    world.run(3_000 + STEP * world.random.randrange(50))
-    world.run_until_healthy(10_000)
+    for node in world.nodes.values():
+        node.effects_left = 0
+    world.run(8_000 + STEP * world.random.randrange(50))
+    world.run_until_healthy(90_000)
     outage, node = world.random.choice(outages), world.random.choice([world.primary, world.any_node()])
     role = "the primary" if node is world.primary else "a replica"
     outage(world, node)

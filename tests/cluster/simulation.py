@@ -1,47 +1,56 @@
-"""The real `View` and `decide` in a simulated world: drifting clocks, lost and late messages, kills, pauses.
+"""A replica set of real agents' decisions, relay cores and engines (tests/simulation), with a faulty etcd.
 
 Each step checks that at most one node writes, that a new primary has every acknowledged write or else the
-newest remaining copy, and that no read replica gets a role.
+newest remaining copy, and that no read replica gets a role. The data are compared with a model.
 Times are milliseconds.
 """
 
 import copy
-import heapq
-import itertools
 import random
+from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 from shmcache.cluster import roles
 from shmcache.cluster.view import Handover, View
+from shmcache.limits import AGENT_RELAY_POLL_MS
 from shmcache.protocol.shm.cluster import Memory
-from shmcache.protocol.wire.membership import NodeRecord, Orders, RelayReport, SetState, name_of
+from shmcache.protocol.shm.replication import Completeness
+from shmcache.protocol.wire.membership import NodeRecord, RelayReport, SetState, name_of
+from shmcache.protocol.wire.slot_owners import ALL_SLOTS
+from shmcache.replication.effects import Caller
+from shmcache.replication.events import Called, Stopping
+from shmcache.replication.messages import GetReport
+from tests.simulation.data import Data, numbers_at, shard_of
+from tests.simulation.instance import Instance
+from tests.simulation.network import STEP, Network, Violation
 
-STEP = 20
+AGENT = Caller([], 0)
 FAILOVER_MS = 1_500
 READ_REPLICAS = ("r", "s")
 SHORT_FAULTS = (
     *"host agent pause stall slow forget busy lag planned isolate cut etcd".split(),
-    *"unheard restart restart sync".split(),
+    *"unheard restart restart sync relay relay worker slow_workers overrun shard".split(),
 )
 FAULTS = (*SHORT_FAULTS * 8, *["refusal", "late_refusal", "disk"] * 4, "doubt", "alone")
-SAVE_MS = {"none": 0, "snapshots": 8_000, "everysec": 1_000, "always": STEP}
+SAVE_MS = {"none": 0, "snapshots": 8_000, "everysec": 1_000, "always": 1}
 """How often each persistence mode brings the disk up to date."""
 
 
-class Violation(AssertionError):
-    pass
-
-
-class Node:
+class Node(Instance):
     """One incarnation. `memory`, `promise_us` and `lease` are its region; `view` is its agent."""
 
     def __init__(self, world, name, life, up_at):
-        self.world, self.name, self.life, self.up_at = world, name, life, up_at
-        self.id, self.rate = f"{name}.{life}", world.random.choice((0.9, 1.0, 1.1))
+        self.body = 0
+        self.cluster = SimpleNamespace(
+            word=lambda _: self.body, memory=lambda: self.memory, served_bits=lambda: ALL_SLOTS
+        )
+        super().__init__(world, name, life, up_at)
+        self.id = f"{name}.{self.replica_id}"
         record = NodeRecord(
             id=self.id,
             set="s0",
-            router=name,
+            router=self.address,
             place=name,
             incarnation=life,
             is_read_replica=name in READ_REPLICAS,
@@ -49,18 +58,10 @@ class Node:
         self.memory = Memory(set="s0", node=record)
         self.promise_us = self.clock(up_at) + FAILOVER_MS * 1000
         self.lease, self.view = (0, 0), None
-        self.paused_until = self.busy_until = self.read_at = self.synced_at = 0
-        self.obeyed, self.end = Orders(serial=-1), 0
-        self.log, self.acks, self.is_syncing, self.needs_sync = [], {}, False, False
-        self.disk = [], 0
-        """A log, and how much of it is saved."""
-
-    def clock(self, at=None):
-        return int((10_000 + (self.world.t if at is None else at)) * 1000 * self.rate)
-
-    @property
-    def runs(self):
-        return self.world.t >= max(self.up_at, self.paused_until)
+        self.report, self.report_at, self.read_at = None, 0, 0
+        self.acks, self.held = self.region.acks(is_in_cluster=True), []
+        """The writes whose replies wait for the standby."""
+        self.disk, self.has_lost_shard = (b"", 0), False
 
     @property
     def has_lease(self):
@@ -72,22 +73,32 @@ class Node:
 
     @property
     def stamp(self):
-        return 0 if self.is_syncing else 1 + max(self.log[-1:], default=0)
+        """An incomplete copy ranks below every complete one."""
+        return (
+            0
+            if self.is_syncing or self.has_lost_shard
+            else 1 + max(owner.last_stamp for owner in self.owners)
+        )
 
     def save(self):
-        """An incomplete copy counts as none."""
-        self.disk = self.log, 0 if self.is_syncing else len(self.log)
+        if self.runs and not (self.is_syncing or self.has_full_disk):
+            self.disk = self.dump()
+
+    def do_store(self, identity, completeness):
+        self.has_lost_shard &= not identity.syncing
+        super().do_store(identity, completeness)
 
     def start_agent(self):
         self.view = View(copy.copy(self.memory), self.promise_us, FAILOVER_MS, self.clock())
         self.view.resume_lease(self.lease[1])
+        self.report = None
 
     def store(self):
         if self.view.memory.state.version < self.memory.state.version:
             raise Violation(f"{self.id} goes back to an older state")
         self.promise_us = self.view.promise_us
         if self.view.memory != self.memory:
-            self.memory = copy.copy(self.view.memory)
+            self.memory, self.body = copy.copy(self.view.memory), self.body + 1
 
     def run_agent(self):
         world = self.world
@@ -122,83 +133,49 @@ class Node:
         self.on_etcd(0, None, None)
 
     def relay_report(self):
-        orders, length = self.obeyed, len(self.log)
-        acks = {node: have for node, (have, at) in self.acks.items() if self.world.t - at < 1_000}
-        reached = tuple(node for node in orders.standbys if acks.get(node, -1) >= self.end)
-        return RelayReport(
-            serial=orders.serial,
-            is_replica=orders.role == "replica",
-            epoch=orders.epoch or 1,
-            is_syncing=self.is_syncing,
-            needs_sync=self.needs_sync,
-            disk_error="full" * self.has_full_disk,
-            stamp=self.stamp,
-            close=tuple(node for node, have in acks.items() if length - have <= 1_000 // STEP),
-            reached=reached,
-            is_drained=orders.is_paused and all(acks.get(node) == length for node in orders.standbys),
+        return self.report and (
+            replace(self.report, disk_error="full") if self.has_full_disk else self.report
         )
 
-    def run_relay(self):
-        world, orders = self.world, self.memory.orders
-        if orders.serial != self.obeyed.serial and world.random.random() < 0.5:
-            if orders.role == "primary" and self.is_syncing:
-                self.log, self.is_syncing = [], False
-            if orders.epoch != self.obeyed.epoch:
-                self.acks, self.needs_sync = {}, False
-            self.obeyed, self.end = orders, len(self.log)
-        primary = world.nodes.get(name_of(self.obeyed.primary))
-        if self.obeyed.role != "replica" or primary.id != self.obeyed.primary or not primary.runs:
-            return
-        if (primary.obeyed.role, primary.obeyed.epoch) != ("primary", self.obeyed.epoch):
-            return
-        if world.reaches(primary.name, self.name) and world.reaches(self.name, primary.name):
-            self.follow(primary)
+    def poll_relay(self):
+        """As often as the agent's process does."""
+        view, orders = self.view, self.memory.orders
+        is_changing = self.report is None or self.report.serial != orders.serial
+        if is_changing or view.candidate or orders.is_paused or self.world.t >= self.report_at:
+            self.report_at = self.world.t + AGENT_RELAY_POLL_MS
+            self.step(Called(AGENT, GetReport(not view.is_primary and self.clock() >= view.promise_us)))
 
-    def follow(self, primary):
-        world, length = self.world, len(self.log)
-        if not self.is_syncing and self.log[-1:] != primary.log[max(0, length - 1) : length]:
-            self.needs_sync = self.obeyed.is_standby
-            if self.needs_sync:
-                return
-            self.is_syncing, self.synced_at, self.log = True, world.t + 500, []
-        if world.t >= self.synced_at and world.random.random() < 0.4:
-            self.log, self.is_syncing = self.log + primary.log[len(self.log) :], False
-            world.send(self, primary.name, Node.on_ack, self.id, self.obeyed.epoch, len(self.log))
+    def do_answer(self, caller, result):
+        if caller is not AGENT:
+            return super().do_answer(caller, result)
+        assert isinstance(result, RelayReport), result
+        self.report = result
 
-    def on_ack(self, sender, epoch, length):
-        orders = self.obeyed
-        if (orders.role, orders.epoch) != ("primary", epoch):
-            return
-        self.acks[sender] = max(length, self.acks.get(sender, (0, 0))[0]), self.world.t
-        have = min((self.acks.get(node, (0, 0))[0] for node in orders.standbys), default=0)
-        if self.has_lease and have > self.world.acked[0]:
-            self.world.acked = have, self.log[have - 1]
+    def release_replies(self):
+        """As a worker does: with the lease of the write's epoch, once the standbys have the write."""
+        while self.held and self.has_lease:
+            epoch, tag, number, position = self.held[0]
+            reached = self.acks.standby_position(shard_of(self, tag))
+            if epoch == self.lease[0] and reached is not None:
+                if reached < position:
+                    return
+                self.world.acked[tag] = number
+            del self.held[0]
 
 
-class World:
+class World(Network):
     def __init__(self, nodes, seed, faults=FAULTS, read_replicas=0):
-        self.random, self.faults, self.t = random.Random(seed), faults, 0
+        super().__init__(seed)
+        self.faults, self.data, self.write_chance = faults, Data(self), 0.2
         names = (*"abcde"[:nodes], *READ_REPLICAS[:read_replicas])
         self.nodes = {name: Node(self, name, 1, 0) for name in names}
         self.state, self.registered = SetState(), {}
-        self.cuts, self.events, self.numbers = set(), [], itertools.count(1)
-        self.etcd_down_until = self.etcd_slow_until = self.quiet_until = self.heal_at = 0
-        self.acked, self.wrote_at, self.wrote_epoch = (0, 0), 0, 0
+        self.etcd_down_until = self.etcd_slow_until = self.quiet_until = 0
+        self.acked, self.wrote_epoch = {}, 0
         modes = random.Random(seed).choices(list(SAVE_MS), k=len(names))
         self.save_ms = {name: SAVE_MS[mode] for name, mode in zip(names, modes, strict=True)}
-        self.story, self.full_until = [], {}
-        self.is_punctual = False
-        """No message is late, so that pauses can be compared with the documented times."""
+        self.full_until = {}
         self.unheard_until = self.refuses_until = self.changed_at = 0
-
-    def reaches(self, one, other):
-        return (one, other) not in self.cuts
-
-    def is_late(self, chance):
-        return self.random.random() < chance and not self.is_punctual
-
-    def later(self, delay, action, *arguments):
-        heapq.heappush(self.events, (self.t + delay, next(self.numbers), action, arguments))
 
     def send(self, sender, to, handler, *arguments):
         for _ in range(1 + (self.random.random() < 0.01)):
@@ -241,11 +218,12 @@ class World:
             raise Violation(f"{state} names a read replica")
         if state.epoch > self.state.epoch and state.primary != self.state.standby:
             # The primary was lost without a standby, or with it: acknowledged writes may be lost.
-            self.acked = 0, 0
+            self.acked = {}
             self.check_newest(state)
-        elif state.epoch > self.state.epoch and state.is_planned and self.primary.log:
+        elif state.epoch > self.state.epoch and state.is_planned and self.primary.id == self.state.primary:
             # A planned failover loses no write at all.
-            self.acked = max(self.acked, (len(self.primary.log), self.primary.log[-1]))
+            self.acked = numbers_at(self.primary)
+        self.primary.log("etcd", state=state.text)
         self.state, self.changed_at = state, self.t
 
     def check_newest(self, state):
@@ -259,50 +237,59 @@ class World:
 
     def step(self):
         self.t += STEP
-        if self.t >= self.heal_at:
-            self.cuts = set()
-        if self.faults and self.t >= self.quiet_until and self.random.random() < STEP / 1_500:
+        if self.faults and self.t >= self.quiet_until and self.random.random() < STEP / 1_000:
             self.story.append(fault := self.random.choice(self.faults))
             getattr(self, f"fault_{fault}")()
-        while self.events and self.events[0][0] <= self.t:
-            _, _, action, arguments = heapq.heappop(self.events)
-            action(*arguments)
+        self.run_events()
         for node in self.nodes.values():
             if node.runs:
                 if node.view is None:
                     node.start_agent()
                 node.run_agent()
+                node.run_relay()
                 if self.t >= node.busy_until:
-                    node.run_relay()
+                    node.poll_relay()
+                if (every_ms := self.save_ms[node.name]) > STEP and self.t % every_ms == 0:
+                    node.save()
+        self.run_events()
+        self.data.check_arrivals()
         self.write()
-        for node in self.nodes.values():
-            if (
-                node.runs
-                and not node.has_full_disk
-                and (every_ms := self.save_ms[node.name])
-                and self.t % every_ms == 0
-            ):
-                node.save()
-
-    def run(self, ms):
-        for _ in range(ms // STEP):
-            self.step()
+        if self.t % 500 == 0:
+            self.data.check_if_caught_up(self.any_node())
 
     def writers(self):
-        nodes = (node for node in self.nodes.values() if node.has_lease and not node.has_full_disk)
-        return [node for node in nodes if node.obeyed.role == "primary" and not node.obeyed.is_paused]
+        return [
+            node
+            for node in self.nodes.values()
+            if node.has_lease and node.is_writable and not node.has_full_disk
+        ]
 
     def write(self):
-        if len(holders := [node.id for node in self.nodes.values() if node.has_lease]) > 1:
-            raise Violation(f"{self.t} ms: {holders} have a lease")
+        if len(holders := [node for node in self.nodes.values() if node.has_lease]) > 1:
+            raise Violation(f"{self.t} ms: {[node.id for node in holders]} have a lease")
+        for node in holders:
+            node.release_replies()
         for node in self.writers():
-            length, last = self.acked
-            if length and node.log[length - 1 : length] != [last]:
-                raise Violation(f"{self.t} ms: {node.id} lacks acknowledged writes")
             if node.lease[0] < self.wrote_epoch:
                 raise Violation(f"{self.t} ms: {node.id} writes in a past epoch")
-            node.log.append(next(self.numbers))
-            self.wrote_at, self.wrote_epoch = self.t, node.lease[0]
+            if node.lease[0] > self.wrote_epoch:
+                self.wrote_epoch = node.lease[0]
+                self.check_primary(node)
+                self.data.renew_ttls(node)
+            if self.random.random() < self.write_chance:
+                tag, number = self.data.write(node)
+                node.held.append((node.lease[0], tag, number, node.owners[shard_of(node, tag)].log_position))
+
+    def check_primary(self, node):
+        self.data.check(node)
+        if not self.data.has(node, self.acked):
+            raise Violation(f"{self.t} ms: {node.id} lacks acknowledged writes")
+
+    def converge(self):
+        before, self.write_chance = self.write_chance, 0
+        self.data.converge(lambda: self.primary)
+        self.check_primary(self.primary)
+        self.write_chance = before
 
     @property
     def is_healthy(self):
@@ -326,9 +313,6 @@ class World:
         return self.t - began
 
     # --- faults ----------------------------------------------------------------------------------------
-    def any_node(self):
-        return self.random.choice(list(self.nodes.values()))
-
     @property
     def primary(self):
         return self.nodes.get(name_of(self.state.primary)) or self.any_node()
@@ -338,14 +322,17 @@ class World:
         return self.nodes.get(name_of(self.state.standby)) or self.any_node()
 
     def kill(self, node, away_ms):
+        node.destroy()
         self.nodes[node.name] = Node(self, node.name, node.life + 1, self.t + away_ms)
 
     def reboot(self, node, away_ms):
         """It keeps its disk."""
         if self.nodes[node.name] is node:
+            if self.save_ms[node.name] == SAVE_MS["always"]:
+                node.save()
             self.kill(node, away_ms)
-            log, length = self.nodes[node.name].disk = node.disk
-            self.nodes[node.name].log = log[:length]
+            self.nodes[node.name].disk = node.disk
+            self.nodes[node.name].load(*node.disk)
 
     def restart(self, node, away_ms, *, loses, is_graceful=False):
         """`loses`: "nothing", "memory" or "disk", which includes the memory."""
@@ -357,18 +344,15 @@ class World:
                 node.view.handover = Handover("", node.clock() + 1_000_000)
             self.later(1_000, partial(self.restart, node, away_ms, loses=loses))
         elif loses == "nothing":
+            if node.view is not None and node.view.is_leaving:
+                node.step(Stopping(is_drained=False))
             node.view = None
+            node.kill_relay()
+            for shard in range(len(node.owners)):
+                node.restart_worker(shard)
             self.pause(node, away_ms)
         else:
             (self.reboot if loses == "memory" else self.kill)(node, away_ms)
-
-    def cut(self, side, other, ms, *, both_ways=True):
-        self.cuts = {(x, y) for x in side for y in other if x != y}
-        self.cuts |= {(y, x) for x, y in self.cuts if both_ways}
-        self.heal_at = self.t + ms
-
-    def pause(self, node, ms):
-        node.paused_until = self.t + ms
 
     def fault_host(self):
         self.kill(self.any_node(), self.random.choice((100, 5_000)))
@@ -384,7 +368,7 @@ class World:
         """A restart follows while a node is in a full sync."""
         if (node := self.any_node()) is not self.primary:
             self.kill(node, 0)
-            self.nodes[node.name].is_syncing, self.nodes[node.name].synced_at = True, self.t + 3_000
+            self.nodes[node.name].slow_until = self.t + 3_000
             self.later(self.random.choice((500, 2_000)), self.fault_restart)
 
     def fault_disk(self):
@@ -409,8 +393,20 @@ class World:
     def fault_agent(self):
         self.any_node().view = None
 
-    def fault_pause(self):
-        self.pause(self.any_node(), self.random.choice((300, 1_000, 5_000)))
+    def fault_shard(self):
+        """A warm restart finds a shard missing, perhaps while primary and standby lose their memory."""
+        former = self.random.choice((self.primary, self.any_node()))
+        if len(former.owners) == 1 or former.is_syncing:
+            return
+        former.kill_relay()
+        former.restart_worker(0, is_empty=True)
+        kept = former.dump()
+        for node in dict.fromkeys([former, *self.random.choice(([], [self.primary, self.standby]))]):
+            self.kill(node, 100)
+        node = self.nodes[former.name]
+        node.load(*kept)
+        node.has_lost_shard = True
+        node.region.store_identity(node.region.identity(), Completeness.MIXED)
 
     def fault_stall(self):
         """The primary stops just after a renewal, and is then cut off from its standby and etcd."""
@@ -465,7 +461,7 @@ class World:
     def fault_lag(self):
         """A replica that has just fallen behind is to become the standby; then the primary is cut off."""
         primary, node = self.primary, self.any_node()
-        node.synced_at = self.t + 5_000
+        node.stalls_until = self.t + 5_000
         if primary.view is not None and node not in (primary, self.standby):
             handover = Handover(node.id, primary.clock() + 10_000_000)
             self.later(400, setattr, primary.view, "handover", handover)
@@ -494,15 +490,16 @@ class World:
         self.etcd_down_until = self.t + self.random.choice((1_000, 10_000))
 
 
-def history(nodes, seed, ms=20_000, faults=FAULTS, read_replicas=0):
+def history(nodes, seed, ms=10_000, faults=FAULTS, read_replicas=0):
     """Random faults, then none. Raises Violation."""
     world = World(nodes, seed, faults, read_replicas)
     try:
         world.run(ms)
         world.faults = ()
-        world.run(max(world.heal_at, world.quiet_until, world.etcd_down_until, world.t) - world.t + 9_000)
+        world.run(max(world.heal_at, world.quiet_until, world.etcd_down_until, world.t) - world.t + 2_000)
         # Without a standby, a takeover waits 60 s on a clock that may be slow.
-        world.run_until_healthy(80_000)
+        world.run_until_healthy(90_000)
+        world.converge()
     except Violation as error:
         raise Violation(f"{error}; faults: {' '.join(world.story)}") from error
     return world

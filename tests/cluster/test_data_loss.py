@@ -23,11 +23,11 @@ from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_se
 @pytest.mark.parametrize("seed", range(2))
 def test_a_node_that_started_minutes_earlier_waits_for_the_last_one(seed):
     world = settled(3, seed)
-    last = world.primary
+    last, data = world.primary, world.primary.dump()
     for node in list(world.nodes.values()):
         world.kill(node, 90_000 if node is last else 100)
     # As if loaded from its data directory.
-    world.nodes[last.name].log = last.log
+    world.nodes[last.name].load(*data)
     world.pause_ms(120_000)
     assert [node.name for node in world.writers()] == [last.name]
 

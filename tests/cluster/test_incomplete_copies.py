@@ -192,10 +192,10 @@ def test_the_former_primary_wins_among_equal_stamps(seed):
     world.kill(world.primary, 100)
     world.run(3_000)
     world.run_until_healthy(20_000)
-    last = world.primary
+    last, data = world.primary, world.primary.dump()
     assert last.name != "a"
     for node in list(world.nodes.values()):
         world.kill(node, 100)
-        world.nodes[node.name].log = list(last.log)
+        world.nodes[node.name].load(*data)
     world.pause_ms(20_000)
     assert [node.name for node in world.writers()] == [last.name]

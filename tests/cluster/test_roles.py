@@ -15,6 +15,7 @@ from shmcache.protocol.shm.cluster import FOREVER_US
 from shmcache.protocol.wire.membership import ALONE, SetState
 from tests.cluster.simulated_outages import survive_outage
 from tests.cluster.simulation import SHORT_FAULTS, Violation, history, settled
+from tests.simulation.data import numbers_at
 from tests.support.tiers import scaled
 
 
@@ -163,9 +164,10 @@ def test_a_primary_that_hears_nothing_yields():
 def test_read_replicas_never_lead_and_follow_in_the_end(nodes):
     for seed in range(2):
         world = history(nodes, seed, faults=SHORT_FAULTS, read_replicas=1 + seed)
-        last = world.primary.log[-1]
+        world.run(1_000)
+        last = numbers_at(world.primary)
         world.run(3_000)
-        assert last in world.nodes["r"].log
+        assert any(last.values()) and world.data.has(world.nodes["r"], last)
 
 
 def test_a_primary_with_only_read_replicas_needs_no_lease():
