@@ -57,7 +57,7 @@ class Relay:
     def step(self, event: events.Event, now: float) -> list[Effect]:
         """The first four events are the path of a write. In a steady state they need no tick."""
         self._context.now, pending = now, self._context.effects
-        due_at = self._review_at
+        due_at = now if self.node.memory.move_orders.step else self._review_at
         if type(event) is events.Written:
             publisher = self.node.publisher
             publisher.ring()
@@ -70,7 +70,6 @@ class Relay:
             due_at = self._on_worker(event.shard, event.message, now)
         elif type(event) is events.Acknowledged:
             self.followers.acknowledged(event.route, event.data, now)
-            due_at = now if self.node.memory.move_orders.step else due_at
         elif type(event) is events.Tick:
             self._tick(event, now)
             due_at = self.due_at = self._next_tick(now)

@@ -139,6 +139,8 @@ class Node(Instance):
 
     def poll_relay(self):
         """As often as the agent's process does."""
+        if not self.runs or self.world.t < self.busy_until:
+            return
         view, orders = self.view, self.memory.orders
         is_changing = self.report is None or self.report.serial != orders.serial
         if is_changing or view.candidate or orders.is_paused or self.world.t >= self.report_at:
@@ -247,11 +249,14 @@ class World(Network):
                     node.start_agent()
                 node.run_agent()
                 node.run_relay()
-                if self.t >= node.busy_until:
-                    node.poll_relay()
+                node.poll_relay()
                 if (every_ms := self.save_ms[node.name]) > STEP and self.t % every_ms == 0:
                     node.save()
         self.run_events()
+        for node in self.nodes.values():
+            # An agent polls more often than once a step while it waits for new orders to take effect.
+            if node.view and node.report and node.report.serial != node.memory.orders.serial:
+                node.poll_relay()
         self.data.check_arrivals()
         self.write()
         if self.t % 500 == 0:
@@ -461,7 +466,7 @@ class World(Network):
     def fault_lag(self):
         """A replica that has just fallen behind is to become the standby; then the primary is cut off."""
         primary, node = self.primary, self.any_node()
-        node.stalls_until = self.t + 5_000
+        node.deaf_until = self.t + 5_000
         if primary.view is not None and node not in (primary, self.standby):
             handover = Handover(node.id, primary.clock() + 10_000_000)
             self.later(400, setattr, primary.view, "handover", handover)

@@ -108,7 +108,7 @@ class Data:
         """The operator has accepted incomplete data, so they are the model from now on."""
         for tag in TAGS:
             run(node, tag, [("DEL", "hash")])
-            self._commit(node, tag, [], 0, contents_at(node, tag))
+            self._commit(node, tag, [], number_at(node, tag), contents_at(node, tag))
 
     def has(self, node, numbers):
         """Whether the node has these writes, by tag."""

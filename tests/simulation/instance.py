@@ -44,7 +44,7 @@ class Instance:
         self.world, self.name, self.life, self.up_at = world, name, life, up_at
         self.address, self.replica_id = f"tcp://{name}:1", f"{ord(name):08x}{life:08x}"
         self.rate, self.skew_ms = world.random.choice((0.9, 1.0, 1.1)), 0
-        self.paused_until = self.busy_until = self.slow_until = self.stalls_until = self.starts_at = (
+        self.paused_until = self.busy_until = self.slow_until = self.deaf_until = self.starts_at = (
             self.tick_at
         ) = 0
         self.relay, self.effects_left, self.awaits_change, self.stored = None, 0, False, None
@@ -142,7 +142,7 @@ class Instance:
         if queue is not self.queues[shard] or self.world.t < self.up_at:
             return
         is_slow = chance.random() < (0.8 if self.world.t < self.slow_until else 0.05)
-        if is_slow or not self.runs or self.world.t < self.stalls_until:
+        if is_slow or not self.runs:
             return self.world.later(STEP, self.work, shard, queue)
         (header, payload), owner = queue.popleft(), self.owner(shard)
         name, arguments = codec.decode_control(payload)

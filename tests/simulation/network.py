@@ -145,5 +145,5 @@ class Connection:
         self.send(self.server, self.client.name, self.client.post, self.arrive, message, **options)
 
     def arrive(self, message):
-        if self.is_open:
+        if self.is_open and self.world.t >= self.client.deaf_until:
             self.take(message)
