@@ -69,6 +69,7 @@ class Wake:
 class Store(NamedTuple):
     identity: Identity
     completeness: Completeness
+    offered_epoch: int
 
 
 class Connect(NamedTuple):

@@ -238,15 +238,21 @@ class Arrived(Message):
         _check_positions(self.followed.positions if self.followed else {})
 
 
-class Verify(Message):
-    """The arguments of `digests`, `entries` and `large_keys`."""
-
+class GetDigests(Message, call="digests"):
     shard: Shard
-    now_ms: U64 = 0
+    now_ms: U64
     keys_only: bool = False
-    cursor: U64 = 0
-    slots: Bitmap = bytes(SLOTS // 8)
-    most: U32 = 0
+
+
+class GetEntries(GetDigests, call="entries"):
+    _: KW_ONLY
+    slots: Bitmap
+    most: U32
+
+
+class GetLargeKeys(Message, call="large_keys"):
+    shard: Shard
+    cursor: U64
 
 
 # --- roles ------------------------------------------------------------------------------------------

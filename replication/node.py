@@ -1,7 +1,7 @@
 """This instance, as the roles, the links and the slot moves share it."""
 
 from shmcache.protocol.shm.cluster import Memory
-from shmcache.protocol.shm.replication import ReplicationRegion
+from shmcache.protocol.shm.replication import ReplicationRegion, Word
 
 from .acks import Acknowledgements
 from .backlog import Backlog
@@ -23,7 +23,8 @@ class Node:
         identity = region.identity()
         assert identity is not None, "the region was taken"
         self.name = logs.snapshot.instance
-        self.state = State(identity, region.completeness(), has_peers=bool(settings.peers))
+        offered_epoch = region.word(Word.OFFERED_EPOCH)
+        self.state = State(identity, region.completeness(), offered_epoch, has_peers=bool(settings.peers))
         self.publisher = Publisher(logs, context, compress=settings.compress)
         self.applier = Applier(
             logs.snapshot, context, settings.node, logs.watch(), holds_drops=settings.in_cluster
@@ -37,7 +38,7 @@ class Node:
         """In a cluster: the agent's, with its orders."""
         self.needs_sync = False
         """The link refuses a full sync, because this node is the standby."""
-        self.is_paused = False
+        self.is_paused = self.state.may_be_replaced
         """Writes are refused because of a switchover, or by the agent's orders."""
         self.stamp_floor = 0
         self.told = Batch()

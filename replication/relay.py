@@ -95,7 +95,9 @@ class Relay:
         return text.format(state.upstream)
 
     def _store_identity(self) -> None:
-        if (store := Store(self._state.identity(), self._state.completeness)) != self._stored:
+        if (
+            store := Store(self._state.identity(), self._state.completeness, self._state.offered_epoch)
+        ) != self._stored:
             self._stored, effects = store, self._context.effects
             # Only the former identity shows which writes were lost, so those are saved first.
             effects.insert(int(bool(effects) and isinstance(effects[0], SaveLost)), store)

@@ -25,6 +25,8 @@ from .receiving.walks import Walk
 from .state import Primary, Promotion, Replica
 from .switchover import Switchover
 
+_HAS_PEERS = "this instance has active-active peers, so it cannot also be a replica"
+
 
 class CycleCheck(NamedTuple):
     """Whether the new upstream follows this instance."""
@@ -156,7 +158,7 @@ class Roles:
             raise ConfigError("a replica needs a primary to follow")
         check_address(address)
         if self._node.settings.peers:
-            raise ConfigError("this instance has active-active peers, so it cannot also be a replica")
+            raise ConfigError(_HAS_PEERS)
         if self.check:
             raise ConfigError(f"this instance is already becoming a replica of {self.check.address}")
         self.admit()
@@ -204,7 +206,7 @@ class Roles:
 
     def _watch_link(self, role: Replica, link: Link) -> None:
         if link.latest is not None:
-            self._state.role = Replica(role.upstream)
+            self._state.role, self._state.offered_epoch = Replica(role.upstream), 0
             self._resume()
         elif role.is_tentative and link.has_met_cycle:
             text = "staying the primary: the requested upstream is a replica of this instance"
@@ -219,6 +221,12 @@ class Roles:
             router = call.router and check_address(call.router)
             self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
             self._yield_to(router, call.epoch)
+        elif self._state.role == Primary() and call.epoch == self._state.offered_epoch < self._state.epoch:
+            # It has obeyed the late request of a switchover that an operator has cancelled.
+            self._state.role, self._fenced = (
+                Primary(call.router and check_address(call.router)),
+                Future(Fenced),
+            )
         return Fenced(not self._state.is_primary)
 
     def on_promoted(self, call: Promoted) -> None:
@@ -226,7 +234,7 @@ class Roles:
             self._yield_to(self._switchover.target.router, call.epoch)
 
     def _yield_to(self, router: str, epoch: int) -> None:
-        self._node.is_paused = False
+        self._node.is_paused, self._state.offered_epoch = False, 0
         self._replicate(Replica(router))
         if self._switchover is not None and self._switchover.target.router == router:
             self._end_switchover({"primary": router, "epoch": epoch})
@@ -239,8 +247,13 @@ class Roles:
         if call.needs_complete and state.is_syncing:
             advice = "promote another replica, or add --accept-loss"
             raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: {advice}")
-        if state.is_primary or self._switchover is None:
-            self._resume()
+        if self.check and isinstance(self.check.origin, Caller):
+            self._context.emit(Answer(self.check.origin, ConfigError("the instance was promoted meanwhile")))
+            self.check = None
+        if state.may_be_replaced:
+            # The replica may still obey that request, and must not fence this instance then.
+            state.epoch = state.offered_epoch + 1
+        self._resume()
         match role := state.role:
             case Primary():
                 self._node.tell_workers()
@@ -306,6 +319,8 @@ class Roles:
         node, now = self._node, self._context.now
         if not self._state.is_primary:
             raise ConfigError("only a primary can start a switchover")
+        if node.settings.peers:
+            raise ConfigError(_HAS_PEERS)
         connected = [one for one in node.acks.followers.values() if one.is_connected(now)]
         found = [one for one in connected if to in (one.replica_id, one.name, one.router)]
         # After a cold start, a replica's former id counts as connected for a moment.
@@ -317,10 +332,8 @@ class Roles:
         if not found[0].router:
             raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
         close = [one for one in connected if node.acks.is_close(one, node.heads())]
-        # The target of an earlier switchover may have taken the role, so a timeout must not resume writes.
-        asked_at = self._switchover.asked_at if self._switchover else 0.0 if node.is_paused else None
         self._end_switchover(ConfigError("another switchover has replaced this one"))
-        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, caller, close, asked_at=asked_at)
+        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, caller, close)
         node.is_paused = True
         self._log.info("switchover started", to=found[0].name)
         node.tell_workers()
@@ -331,8 +344,8 @@ class Roles:
         if self._state.is_primary and switchover.ready_to_hand_over(node.heads(), now):
             call = Promote(epoch=self._state.epoch + 1, libraries=node.libraries.digest())
             self._context.emit(Notify(target.route, call))
-            switchover.asked_at = now
-        if now > switchover.until and switchover.asked_at is None:
+            switchover.asked_at, self._state.offered_epoch = now, call.epoch
+        if now > switchover.until and not self._state.may_be_replaced:
             text = "the replica did not catch up in time"
             self._log.warning(f"switchover aborted: {text}", to=target.name)
             self._end_switchover(ResponseError("TIMEOUT", f"{text}; nothing has changed"))

@@ -37,13 +37,15 @@ class Promotion:
 
 
 class State:
-    def __init__(self, stored: Identity, completeness: Completeness, *, has_peers: bool) -> None:
+    def __init__(
+        self, stored: Identity, completeness: Completeness, offered_epoch: int = 0, *, has_peers: bool
+    ) -> None:
         self.role: Primary | Replica | Promotion = (
             Primary(stored.fence) if stored.role == "primary" else Replica(stored.upstream)
         )
         self.replica_id, self.epoch, self.configured = stored.replica_id, stored.epoch, stored.configured
         self.endpoints = stored.relay_endpoint, stored.log_endpoint
-        self._has_peers = has_peers
+        self._has_peers, self.offered_epoch = has_peers, offered_epoch
         self.completeness, self.history, self.fork = completeness, stored.history, stored.fork
         self.followed = stored.followed
         self._sources: dict[str, Positions] = {}
@@ -77,6 +79,11 @@ class State:
     def merges(self) -> bool:
         """Whether its links are to active-active peers. Their syncs add to its data, which stay complete."""
         return self._has_peers and self.is_primary
+
+    @property
+    def may_be_replaced(self) -> bool:
+        """A switchover has asked a replica to take the role, and the outcome is unknown."""
+        return self.offered_epoch > self.epoch
 
     @property
     def upstream(self) -> str:

@@ -110,6 +110,8 @@ def open_tailer(log_name: str, name: str, position: int | Literal["oldest"] | No
 
     Raises InstanceNotFound; Overtaken if the position is gone; EngineError.
     """
+    if isinstance(position, int) and position % 8:
+        raise Overtaken(f"no record of {log_name} begins at {position}: positions are multiples of 8")
     with opened(log_name, f"the log {log_name} no longer exists", writable=True) as fd:
         # To the engine, 0 is the oldest record that there is.
         tailer = LogTailer(fd, name, 0 if position == "oldest" else position)

@@ -84,9 +84,9 @@ class Node(Instance):
         if self.runs and not (self.is_syncing or self.has_full_disk):
             self.disk = self.dump()
 
-    def do_store(self, identity, completeness):
+    def do_store(self, identity, *words):
         self.has_lost_shard &= not identity.syncing
-        super().do_store(identity, completeness)
+        super().do_store(identity, *words)
 
     def start_agent(self):
         self.view = View(copy.copy(self.memory), self.promise_us, FAILOVER_MS, self.clock())

@@ -15,7 +15,7 @@ from tests.simulation import operators
 from tests.simulation.instance import Instance
 from tests.support.seeds import run_seed
 
-ODD = (None, -1, 2**64 - 1, 0.5, float("inf"), "text", "x" * 5_000, b"\xff", [], [[]], {}, {"0": -1})
+ODD = (None, -1, 3, 8, 2**64 - 1, 0.5, float("inf"), "text", "x" * 5_000, b"\xff", [], [[]], {}, {"0": -1})
 PLAUSIBLE = {
     **dict.fromkeys(("name", "replica", "known", "to", "libraries", "attempt"), "x"),
     **dict.fromkeys(("router", "primary"), "tcp://c:1"),

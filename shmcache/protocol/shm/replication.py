@@ -86,6 +86,8 @@ class Word(IntEnum):
     """Grows by 1 before the first record of a full or partial sync, and after its last: odd while `Identity.syncing`."""
     OFFLINE_ROWS = ACKS_LAYOUT["OFFLINE_ROWS"]
     """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
+    OFFERED_EPOCH = 24
+    """The epoch that a switchover has asked a replica to take. A primary with a lower one refuses writes."""
 
 
 class Completeness(Enum):

@@ -8,7 +8,7 @@ from ...protocol.shown import shown
 from ...protocol.wire.membership import RelayReport
 from ...protocol.wire.needs import parse_ack
 from ...replication.effects import SaveLost
-from ...replication.messages import CALLS, Message, T, Verify, decode, encode
+from ...replication.messages import CALLS, Message, T, decode, encode
 from ...replication.receiving.link import Link
 from ...replication.relay import Relay
 from ...replication.verification import verify_calls
@@ -60,8 +60,8 @@ class RelayCalls:
             case "move" if is_local and steering is not None:
                 return steering.mover.report.to_json()
             case "digests" | "entries" | "large_keys":
-                call = _decoded(Verify, arguments)
-                return verify_calls.answer(self._node.logs.reader, call.shard, name, encode(call))
+                call = encode(_decoded(CALLS[name], arguments))
+                return verify_calls.answer(self._node.logs.reader, call["shard"], name, call)
             case "replication":
                 # A replica asks the router for this port.
                 raise ConfigError("this is the port of its relay; use the address of its --listen")

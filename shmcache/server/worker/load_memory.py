@@ -16,7 +16,8 @@ from ...protocol.shm.persistence import PersistenceRegion, Row
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import used_by_others
 
-_POLL_S: Final = 0.002
+_POLL_S_PER_SHARD: Final = 0.0005
+"""Waiting shards must leave the cores to the slowest one, also if they outnumber them."""
 
 
 class LoadMemory:
@@ -77,5 +78,5 @@ class LoadMemory:
                 advanced_at = time.monotonic()
             elif time.monotonic() - advanced_at > REPLAY_STALL_S:
                 self._slowest_left = 0
-            else:
-                time.sleep(_POLL_S)
+            if self._slowest_left > left_bytes:
+                time.sleep(_POLL_S_PER_SHARD * len(shards))
