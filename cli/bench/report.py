@@ -93,7 +93,7 @@ SECTIONS: Final = {
     "replication": Section(
         "Replication",
         "The primary and the replica have half of the cores each, and "
-        "`--workers 1 --log-size 64MB --curve off`. Neither system encrypts.",
+        "`--workers 1 --log-size 64MB --curve off`. A row says if it is encrypted.",
     ),
     "persistence": Section(
         "Persistence",

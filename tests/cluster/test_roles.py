@@ -55,7 +55,7 @@ def rewrite(monkeypatch, owner, name, old, new):
     monkeypatch.setattr(owner, name, classmethod(found[name]) if inspect.ismethod(function) else found[name])
 
 
-# A rule, how it is left out, and the faults and seed that show the consequence.
+# A rule, how it is left out, and the fault that shows the consequence.
 OMISSIONS = {
     "the lease is shorter than the promise": (Timing, "of", "1_500, 1_200", "1_500, 1_900", "isolate"),
     "the lease counts from the call": (View, "note_answer", "us, answer.number)", "us, now_us)", "stall"),
@@ -94,6 +94,8 @@ OMISSIONS = {
     "a put that may arrive is kept": (View, "note_put_void", "not self.open_puts", "True", "late_refusal"),
     "a primary stops before it hands over": (roles, "_lead", " and obeyed.is_drained", "", "planned"),
 }
+FIRST_SEEDS = dict(zip(OMISSIONS, (23, 0, 13, 24, 25, 11, 0, 71, 6, 0, 7, 0), strict=True))
+"""These save the search. After a change of the simulation, it goes on from there."""
 
 
 @pytest.mark.slow
@@ -103,7 +105,7 @@ def test_each_rule_is_needed(rule, monkeypatch):
     *omission, fault = OMISSIONS[rule]
     rewrite(monkeypatch, *omission)
     with pytest.raises(Violation):
-        for seed in range(400):
+        for seed in range(FIRST_SEEDS[rule], 400):
             history(3, seed, faults=(fault, fault, fault, "isolate"))
 
 

@@ -118,6 +118,11 @@ class World(Network):
 def history(seed, ms=6_000, faults=FAULTS):
     """Random faults, a repair, and a switchover under writes. Raises Violation."""
     world = World(seed, faults)
+    if seed % 8 == 7:
+        # The replicas copy an empty primary, and one misses its first writes.
+        world.writes, world.leaders = False, {world.nodes["a"]}
+        world.later(400, world.fault_overrun)
+        world.later(400, setattr, world, "writes", True)
     try:
         world.run(ms)
         primary = world.repair()

@@ -39,7 +39,7 @@ def test_operators_change_roles_under_random_faults():
     assert not findings, "\n".join(findings)
 
 
-# By the commit that fixed it: how the fault is put back, and the first seed that finds it.
+# By the commit that fixed it: how the fault is put back, and the seed at which the search begins.
 FAULTS = {
     "8efaa017: all workers continue from the largest cursor": (
         (
@@ -61,7 +61,7 @@ FAULTS = {
     ),
     "c81bc7ae: position 0 stands for the oldest record": (
         (shipping, "open_tailer", "position == 0 and", "False and"),
-        (operators.history, 0),
+        (operators.history, 31),
     ),
     "0fd5d712: a replica does not notice that the primary's relay has restarted": (
         (Stream, "on_reply", '"STRANGER"', "None"),
@@ -69,7 +69,7 @@ FAULTS = {
     ),
     "b3418a14: a node that has lost a shard ranks like a complete one": (
         (Steering, "_rank", ", Completeness.MIXED: 2", ""),
-        (cluster, 0),
+        (cluster, 12),
     ),
 }
 
