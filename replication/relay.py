@@ -95,9 +95,8 @@ class Relay:
         return text.format(state.upstream)
 
     def _store_identity(self) -> None:
-        if (
-            store := Store(self._state.identity(), self._state.completeness, self._state.offered_epoch)
-        ) != self._stored:
+        store = Store(self._state.identity(), self._state.completeness, self._state.offered_epoch)
+        if store != self._stored:
             self._stored, effects = store, self._context.effects
             # Only the former identity shows which writes were lost, so those are saved first.
             effects.insert(int(bool(effects) and isinstance(effects[0], SaveLost)), store)
@@ -126,11 +125,8 @@ class Relay:
             self._store_identity()
 
     def _next_tick(self, now: float) -> float:
-        node, streams, due_at = (
-            self.node,
-            [link.stream for link in self.roles.links.values()],
-            self._review_at,
-        )
+        node, due_at = self.node, self._review_at
+        streams = [link.stream for link in self.roles.links.values()]
         if node.applier.paced:
             due_at = now + PACING_POLL_MS / 1000
         elif self.steering is not None:

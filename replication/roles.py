@@ -217,21 +217,19 @@ class Roles:
 
     def on_fence(self, call: Fence) -> Fenced:
         """Another instance claims to have replaced this one. Raises ConfigError."""
+        router = call.router and check_address(call.router)
         if self._state.is_primary and call.epoch > self._state.epoch:
-            router = call.router and check_address(call.router)
             self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
             self._yield_to(router, call.epoch)
         elif self._state.role == Primary() and call.epoch == self._state.offered_epoch < self._state.epoch:
             # It has obeyed the late request of a switchover that an operator has cancelled.
-            self._state.role, self._fenced = (
-                Primary(call.router and check_address(call.router)),
-                Future(Fenced),
-            )
+            self._state.role, self._fenced = Primary(router), Future(Fenced)
         return Fenced(not self._state.is_primary)
 
     def on_promoted(self, call: Promoted) -> None:
-        if self._switchover is not None and self._switchover.target.replica_id == call.replica:
-            self._yield_to(self._switchover.target.router, call.epoch)
+        target = self._switchover.target if self._switchover else None
+        if target is not None and target.replica_id == call.replica and call.epoch > self._state.epoch:
+            self._yield_to(target.router, call.epoch)
 
     def _yield_to(self, router: str, epoch: int) -> None:
         self._node.is_paused, self._state.offered_epoch = False, 0

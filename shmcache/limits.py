@@ -473,7 +473,7 @@ PUBLISH_FRAME_PAUSE_MS: Final = 0.5
 PUBLISH_FRAMES_PAUSE_MS_MAX: Final = 5
 PUBLISH_PAUSE_FRAMES_MIN: Final = 3
 PUBLISH_PROMPT_S: Final = 1.0
-"""It does not for so long after a client has waited for an acknowledgement."""
+"""A relay omits that pause for so long after a client has waited for an acknowledgement."""
 PUBLISH_RATE_S: Final = 0.01
 """Writes are counted over so long."""
 HEARTBEAT_MS: Final = 100

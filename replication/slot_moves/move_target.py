@@ -283,8 +283,7 @@ class Import(Job):
         applier = self._node.applier
         if lap.is_final or self._lap_s == inf:
             # The workers log a new stamp, so that a node with the whole copy is newer than one with a part.
-            self._importing[
-                applier.everywhere("import", records=b"", slots=self._slots, stamp=self._stamp)
-            ] = 0
+            stamping = applier.everywhere("import", records=b"", slots=self._slots, stamp=self._stamp)
+            self._importing[stamping] = 0
         # The replies also give the heartbeats that stamp, for a client that waits for it at a replica.
         lap.submitted = applier.everywhere("nothing")

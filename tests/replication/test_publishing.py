@@ -74,3 +74,15 @@ def test_while_all_copy_frames_are_gathered(publisher: Publisher, published: lis
     publisher.step(1, 1, after)
     publisher.step(1, 1, after + 1e-6)
     assert published == [8, 16, 24]
+
+
+@pytest.mark.parametrize(("waited_at", "rounds"), [(-inf, 1), (99.5, 2)])
+def test_frames_of_many_shards_are_gathered_unless_a_client_waits(waited_at, rounds):
+    logs = OneLog()
+    logs.shards = 16
+    publisher = Publisher(logs, SimpleNamespace(emit=id, unix_ms=1), compress=False)
+    publisher.attend(True)
+    publisher.waited_at = waited_at
+    for now in (100.0, 100.004):
+        publisher.step(1, 1, now)
+    assert publisher.frames == 16 * rounds and publisher.due_at <= 100.005

@@ -168,6 +168,7 @@ class RelayProcess:
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
         self.selector.add_bell(self._bell.fileno(), self._on_bell)
         self._step(events.Started(*endpoints))
+        self._look_around(time.monotonic())
         self._step(events.Tick(time.time()))
         return True
 
