@@ -50,7 +50,7 @@ class Workers:
     """Apply everything at once."""
 
     is_full, is_held, idle = False, False, True
-    shards, slice_bytes = 1, 0
+    shards, slice_bytes, bytes_in_flight, paced = 1, 0, 0, ()
 
     def records(self, records):
         return Batch()
