@@ -44,6 +44,9 @@ def pytest_runtest_makereport(item, call):
 
 
 def pytest_terminal_summary(terminalreporter, config):
+    if hasattr(config, "workerinput"):
+        # A process of pytest-xdist knows only its own failures.
+        return
     stats = terminalreporter.stats
     if reasons := Counter(one.longrepr[2].removeprefix("Skipped: ") for one in stats.get("skipped", ())):
         terminalreporter.section("skipped")
