@@ -233,6 +233,8 @@ class Arrived(Message):
     is_spread: bool = False
     followed: Followed | None = None
     """Its positions in the primary's logs, if it follows the primary directly."""
+    history: U64 | None = None
+    """Of `ends`. A connection can reach another instance than at its handshake."""
 
     def __post_init__(self) -> None:
         _check_positions(self.followed.positions if self.followed else {})
@@ -313,6 +315,7 @@ class GetServed(Message, call="served"): ...
 class Served(Message):
     slots: Bitmap
     ends: dict[Shard, U64]
+    history: U64 | None = None
 
 
 class BeginMove(Message, call="move_begin"):

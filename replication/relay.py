@@ -238,7 +238,7 @@ class Relay:
             case messages.GetSyncSlice():
                 self.followers.request_slice(caller, call)
             case messages.GetArrivals():
-                return node.arrivals.answer(node.heads())
+                return node.arrivals.answer(node.heads(), state.history)
             case messages.GetLineage():
                 self._lineage.answer(caller, call, roles.check.address if roles.check else state.upstream)
             case messages.NeedReplicas(replicas, silence_ms):

@@ -70,7 +70,8 @@ class WholeSlots:
 
     def _gain(self, stream: Stream, now: float) -> None:
         if (question := self._question) is not None and question.stream is stream:
-            if isinstance(served := question.served.result, Served):
+            served = question.served.result
+            if isinstance(served, Served) and served.history in (None, stream.positions.history):
                 if not stream.positions.has_applied(served.ends):
                     return
                 if gained := question.slots & int.from_bytes(served.slots, "little") & ~self._slots():
@@ -88,4 +89,4 @@ class WholeSlots:
         if not self._node.state.is_primary:
             raise ResponseError("UNAVAILABLE", "this node is not the primary")
         # In this order: a slot's import is in the logs before the slot is served.
-        return Served(bitmap_of(self._region.served_bits()), self._node.heads())
+        return Served(bitmap_of(self._region.served_bits()), self._node.heads(), self._node.state.history)

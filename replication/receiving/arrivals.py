@@ -64,21 +64,21 @@ class Arrivals:
         if (as_of_ms := source.current_as_of_ms) or source.is_copying or not self._region.word(Word.STANDBY_ROWS) & IN_CLUSTER:
             self._region.store(Word.CURRENT_AS_OF_MS, as_of_ms)
 
-    def answer(self, own_ends: dict[int, int]) -> Arrived:
+    def answer(self, own_ends: dict[int, int], history: int) -> Arrived:
         """To a replica of this one. Raises ResponseError if this instance is the primary itself."""
         region, table = self._region, self._region.upstream_table()
         if not region.word(Word.IS_REPLICA):
             raise ResponseError("ERR", "this instance is a primary: read its write logs instead")
         stamps, coordinates = list(map(region.stamp, range(table.shards))), bool(region.word(Word.UPSTREAM_COORDINATES))
         followed = None if self._source is None or self.is_chained else self._source.followed()
-        return Arrived(stamps, region.word(Word.CURRENT_AS_OF_MS), own_ends, coordinates, table.is_spread, followed)
+        return Arrived(stamps, region.word(Word.CURRENT_AS_OF_MS), own_ends, coordinates, table.is_spread, followed, history)
 
     def tick(self, upstream: Remote, now: float) -> None:
         """Ask, if the upstream is a replica and it is time; take over what it said when that is here, too."""
         if (source := self._source) is None or not self.is_chained:
             return self.note_age()
         if self._asked is not None and self._asked.is_done:
-            if isinstance(told := self._asked.result, Arrived):
+            if isinstance(told := self._asked.result, Arrived) and told.history in (None, source.history):
                 if not source.has_applied(told.ends):
                     return
                 self._take_over(told)

@@ -99,9 +99,9 @@ def test_what_a_replica_has_is_here_when_its_logs_are(region: ReplicationRegion)
     link.shards[1].applied = 960
     arrivals.tick(link.remote, 200.1)
     assert (stamps(region), region.word(Word.CURRENT_AS_OF_MS)) == ([7, 8, 9], 1_000)
-    # Asked again; what nobody can read changes nothing.
+    # Asked again; a malformed reply, or one about another history, changes nothing.
     whole = {"stamps": [1], "current_as_of_ms": 1, "ends": {"0": 640}}
-    wrong = ({"stamps": [1] * 10_000}, {"stamps": 1}, {"stamps": [-1]}, {"stamps": [1 << 64]}, {"current_as_of_ms": float("inf")}, {"ends": {"-9": 1}}, {"ends": []})
+    wrong = ({"stamps": [1] * 10_000}, {"stamps": 1}, {"stamps": [-1]}, {"stamps": [1 << 64]}, {"current_as_of_ms": float("inf")}, {"ends": {"-9": 1}}, {"ends": []}, {"history": 1})
     for turn, nonsense in enumerate((None, {}, ValueError(), *(whole | change for change in wrong))):
         following.answer("arrivals", nonsense)
         arrivals.tick(link.remote, 300.0 + turn)
@@ -130,7 +130,7 @@ def test_one_question_at_a_time(region: ReplicationRegion) -> None:
 def test_a_primary_is_not_asked(region: ReplicationRegion) -> None:
     region.store(Word.IS_REPLICA, 0)
     with pytest.raises(ResponseError):
-        Arrivals(region, new_context()).answer({})
+        Arrivals(region, new_context()).answer({}, 1)
 
 
 @pytest.mark.slow

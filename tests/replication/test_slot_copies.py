@@ -133,7 +133,7 @@ def test_an_import_waits_for_every_standby_also_if_the_log_only_refers_to_its_va
 class Replica:
     """Stands in for the node, its applier, its stream and the cluster region."""
 
-    is_primary = is_copying = False
+    is_primary, is_copying, history = False, False, 1
     memory = SimpleNamespace(owners=SlotOwners.initial(["s0"]), set="s0")
 
     def __init__(self):
