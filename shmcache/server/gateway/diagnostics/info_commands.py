@@ -211,7 +211,9 @@ async def _channels(gateway: Any) -> dict[str, Any]:
 
 async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
     gateway = client.gateway
-    base, hub = gateway.base, await _channels(gateway)
+    hub = await _channels(gateway)
+    # A killed worker loses the counts since its last tick, which CONFIG RESETSTAT may have seen.
+    counts = {name: max(0, _total(shards, name) - gateway.base.get(name, 0)) for name in ("expired", "evicted", "hits", "misses")}
     ops, in_kbps, out_kbps = gateway.figures.rates()
     return {
         "total_connections_received": gateway.connections,
@@ -229,16 +231,16 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "sync_full": 0,
         "sync_partial_ok": 0,
         "sync_partial_err": 0,
-        "expired_keys": _total(shards, "expired") - base.get("expired", 0),
+        "expired_keys": counts["expired"],
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
         "expire_cycle_cpu_milliseconds": 0,
-        "evicted_keys": _total(shards, "evicted") - base.get("evicted", 0),
+        "evicted_keys": counts["evicted"],
         "evicted_clients": 0,
         "total_eviction_exceeded_time": 0,
         "current_eviction_exceeded_time": 0,
-        "keyspace_hits": _total(shards, "hits") - base.get("hits", 0),
-        "keyspace_misses": _total(shards, "misses") - base.get("misses", 0),
+        "keyspace_hits": counts["hits"],
+        "keyspace_misses": counts["misses"],
         "pubsub_channels": hub.get("client_channels", 0),
         "pubsub_patterns": hub.get("client_patterns", 0),
         "pubsubshard_channels": hub.get("client_shard_channels", 0),
