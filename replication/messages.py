@@ -274,6 +274,18 @@ class SwitchTo(Message, call="switchover"):
     to: Text
 
 
+class Confirm(Message, call="confirm"):
+    """Before a replica obeys `Promote`, which may have been cancelled since it was sent."""
+
+    replica: Text
+    epoch: U32
+    followed: Followed | None = None
+
+
+class Confirmed(Message):
+    is_valid: bool
+
+
 class Promoted(Message, call="promoted"):
     replica: Text
     epoch: U32

@@ -261,6 +261,8 @@ class Relay:
                 roles.promote(caller, messages.Promote(call.needs_complete))
             case messages.SwitchTo(to):
                 roles.switch_to(caller, to)
+            case messages.Confirm():
+                return roles.on_confirm(call)
             case messages.Promoted():
                 roles.on_promoted(call)
             case messages.Fence():

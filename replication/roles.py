@@ -16,7 +16,7 @@ from shmcache.protocol.wire.membership import Orders
 
 from . import lineage
 from .effects import Answer, Caller, Future, Notify, Ready
-from .messages import Ancestors, Fence, Fenced, LibraryData, Promote, Promoted
+from .messages import Ancestors, Confirm, Confirmed, Fence, Fenced, LibraryData, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
 from .receiving.link import Link
@@ -45,7 +45,9 @@ class Roles:
         self._replies: list[tuple[Caller | str, Batch, float]] = []
         """They wait for the workers, but only until then: one stuck worker must not prevent a change."""
         self._switchover: Switchover | None = None
-        self._handover: tuple[Promote, Future[LibraryData]] | None = None
+        self._successor = ""
+        """The replica to which a switchover was confirmed."""
+        self._handover: tuple[int, Future[LibraryData], Future[Confirmed]] | None = None
         self._fenced, self._fence_at = Future(Fenced), 0.0
 
     @property
@@ -90,8 +92,8 @@ class Roles:
         if (check := self.check) and check.ancestors.is_done:
             self.check = None
             self._end_check(check)
-        if (handover := self._handover) and handover[1].is_done:
-            self.promote(self._state.upstream, handover[0])
+        if self._handover is not None:
+            self._continue_handover(*self._handover)
         while self._replies and (self._replies[0][1].is_done or now >= self._replies[0][2]):
             self._reply(self._replies.pop(0)[0])
         match role := self._state.role:
@@ -206,7 +208,7 @@ class Roles:
 
     def _watch_link(self, role: Replica, link: Link) -> None:
         if link.latest is not None:
-            self._state.role, self._state.offered_epoch = Replica(role.upstream), 0
+            self._state.role = Replica(role.upstream)
             self._resume()
         elif role.is_tentative and link.has_met_cycle:
             text = "staying the primary: the requested upstream is a replica of this instance"
@@ -221,9 +223,6 @@ class Roles:
         if self._state.is_primary and call.epoch > self._state.epoch:
             self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
             self._yield_to(router, call.epoch)
-        elif self._state.role == Primary() and call.epoch == self._state.offered_epoch < self._state.epoch:
-            # It has obeyed the late request of a switchover that an operator has cancelled.
-            self._state.role, self._fenced = Primary(router), Future(Fenced)
         return Fenced(not self._state.is_primary)
 
     def on_promoted(self, call: Promoted) -> None:
@@ -232,7 +231,7 @@ class Roles:
             self._yield_to(target.router, call.epoch)
 
     def _yield_to(self, router: str, epoch: int) -> None:
-        self._node.is_paused, self._state.offered_epoch = False, 0
+        self._node.is_paused, self._state.offered_epoch, self._successor = False, 0, ""
         self._replicate(Replica(router))
         if self._switchover is not None and self._switchover.target.router == router:
             self._end_switchover({"primary": router, "epoch": epoch})
@@ -248,9 +247,6 @@ class Roles:
         if self.check and isinstance(self.check.origin, Caller):
             self._context.emit(Answer(self.check.origin, ConfigError("the instance was promoted meanwhile")))
             self.check = None
-        if state.may_be_replaced:
-            # The replica may still obey that request, and must not fence this instance then.
-            state.epoch = state.offered_epoch + 1
         self._resume()
         match role := state.role:
             case Primary():
@@ -264,11 +260,18 @@ class Roles:
 
     def on_handover(self, call: Promote) -> None:
         """The primary's request in a switchover, which it repeats. Its function libraries come first."""
-        libraries, call = self._node.libraries, Promote(epoch=call.epoch, libraries=call.libraries)
-        if self.stream is not None and call.libraries not in (None, libraries.digest()):
-            self._handover = call, libraries.request(self.stream.remote)
-        elif self.stream is not None:
-            self.promote(self._state.upstream, call)
+        if (stream := self.stream) is not None:
+            libraries = self._node.libraries.request(stream.remote)
+            confirm = Confirm(self._state.replica_id, call.epoch, stream.positions.followed())
+            self._handover = call.epoch, libraries, stream.remote.request(confirm, Confirmed)
+
+    def _continue_handover(
+        self, epoch: int, libraries: Future[LibraryData], reply: Future[Confirmed]
+    ) -> None:
+        # An earlier release denies a call that it does not know.
+        is_valid = reply.result == Confirmed(is_valid=True) or getattr(reply.result, "code", "") == "DENIED"
+        if is_valid and libraries.is_done:
+            self.promote(self._state.upstream, Promote(epoch=epoch))
 
     def _begin_promotion(self, promotion: Promotion) -> None:
         self.close_links()
@@ -353,8 +356,18 @@ class Roles:
             text = "the replica has not answered"
             refused = "writes are refused until its role is known"
             self._log.error(f"{text} the switchover request; {refused}", to=target.name)
-            advice = "`shmcache promote` makes this instance the primary again"
+            advice = "repeat the switchover, or `shmcache promote` makes this instance the primary again"
             self._end_switchover(ResponseError("UNAVAILABLE", f"{text}; {advice}"))
+
+    def on_confirm(self, call: Confirm) -> Confirmed:
+        """At most one replica gets the role, and only with every write."""
+        state, followed, switchover = self._state, call.followed, self._switchover
+        is_offered = state.is_primary and state.may_be_replaced and call.epoch == state.offered_epoch
+        has_all = followed and (followed.history, followed.positions) == (state.history, self._node.heads())
+        chosen = self._successor or (switchover.target.replica_id if switchover else call.replica)
+        if is_valid := bool(is_offered and has_all and chosen == call.replica):
+            self._successor = chosen
+        return Confirmed(is_valid)
 
     def _end_switchover(self, result: object) -> None:
         if self._switchover is not None:
@@ -363,6 +376,6 @@ class Roles:
 
     def _resume(self) -> None:
         if self._node.is_paused:
-            self._node.is_paused = False
+            self._node.is_paused, self._state.offered_epoch, self._successor = False, 0, ""
             self._end_switchover(ConfigError("another role change has cancelled the switchover"))
             self._node.tell_workers()

@@ -43,6 +43,8 @@ def test_writes_stay_paused_until_the_target_answers(world, then):
     assert not world.writers()
     world.pause(b, 0)
     world.run(3_000)
+    if not world.writers():
+        world.call(a, "switchover", to=b.address)
     assert world.writers() == [b]
     world.converge(b)
 
@@ -53,9 +55,21 @@ def test_the_target_of_a_cancelled_switchover_does_not_replace_the_primary(world
     written = dict([world.data.write(a)])
     world.pause(b, 0)
     world.run(4_000)
-    assert world.logged["promoted"] == 1
+    assert not world.logged["promoted"] and a.stored.epoch == 1
     assert world.writers() == [a] and world.data.has(a, written)
     world.converge(a)
+
+
+@pytest.mark.parametrize("pause_ms", [0, 20, 40, 60, 1_500])
+def test_only_one_of_two_targets_becomes_the_primary(world, pause_ms):
+    a, b, c = world.nodes.values()
+    world.pause(b, 4_000 * (pause_ms > 1_000))
+    a.call("switchover", to=b.address)
+    world.run(pause_ms)
+    a.call("switchover", to=c.address)
+    world.run(7_000)
+    assert len(world.writers()) == world.logged["promoted"] == 1
+    world.converge(*world.writers())
 
 
 def test_a_promotion_replaces_an_earlier_request_to_replicate(world):
