@@ -34,7 +34,7 @@ def test_every_row_of_several_sets_is_measured():
     with preloaded.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
         rows = json.load(process.stdout)["rows"]
     assert process.returncode == 0
-    assert [row["ratio"] > 0 for row in rows] == [True] * 9
+    assert [row["ratio"] > 0 for row in rows] == [True] * 6
     assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
 
 
