@@ -38,7 +38,10 @@ class LoadMemory:
         owner, share = self._owner, self._share
         (used, limit, _), more = owner.memory, len(records) * RECORDS_GROWTH_MAX
         needed, total = self._with_reserve(used + more), self._with_reserve(self.total)
-        if needed > limit:
+        if len(records) > self.total:
+            # A value that can never fit must fail the start, instead of being loaded and then evicted.
+            total = self.total
+        if needed > limit or limit > total:
             wanted = min(needed + share // HOLD_HEADROOM_DIVISOR, self._free(total))
             owner.set_limit(min(total, max(share, more, wanted)))
         try:
