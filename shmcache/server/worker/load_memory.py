@@ -43,14 +43,14 @@ class LoadMemory:
             total = self.total
         if needed > limit or limit > total:
             wanted = min(needed + share // HOLD_HEADROOM_DIVISOR, self._free(total))
-            owner.set_limit(min(total, max(share, more, wanted)))
+            self._set_limit(min(total, max(share, more, wanted)))
         try:
             return owner.apply(records, is_logged=False)
         except _engine.NoRoom:
             if not (self._evicts or self._has_log):
                 raise
         # The others may hold data that they delete later. Records that took effect are skipped.
-        owner.set_limit(total)
+        self._set_limit(total)
         return owner.apply(records, is_logged=False)
 
     def keep_pace(self, left_bytes: int) -> None:
@@ -62,6 +62,11 @@ class LoadMemory:
         if self._has_reserve:
             self._await_slowest(0)
             self._owner.set_limit(min(self._owner.memory[1], max(self._share, self._free(self.total))))
+
+    def _set_limit(self, limit: int) -> None:
+        # Setting a fixed limit again would move its reserve up, and admit data that do not fit.
+        if self._settings.moves_memory or limit != self._owner.memory[1]:
+            self._owner.set_limit(limit)
 
     def _with_reserve(self, size: int) -> int:
         """The replay of a full cache needs more than the cache had: its heaps are divided differently."""
