@@ -3,11 +3,11 @@
 The digests cover the entry of each key. The elements of large collections are compared through commands (`contents.py`).
 
 While writes go on, slots differ by what is on its way. So those that differ are compared again, a few times: what is on its way
-arrives, what is really different stays.
+arrives, what is really different stays. Slots that are written all the time are then compared key by key.
 """
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -24,6 +24,7 @@ from . import contents, verify_calls
 _ROUNDS: Final = 5
 _PAUSE_S: Final = 0.3
 _ENTRIES_MAX: Final = 1_000_000
+_BATCH_ENTRIES: Final = 200_000
 _BUSY_TRIES: Final = 50
 _BUSY_PAUSE_S: Final = 0.02
 _SUBKEY_PREFIX: Final = b"\xffP\x00\xff"
@@ -91,7 +92,14 @@ def compare(here: Side, there: Side, most: int, clients: tuple[contents.Execute,
             break
     keys = sum(answer["keys"] for answer in own)
     named: dict[bytes, Difference] = {}
-    entries = _name(here, there, differing, most, keys_only) if differing else []
+    entries: list[Difference] = []
+    # Without `keys_only` the number of entries in a slot is unknown.
+    most_keys = max(1, keys, sum(answer.get("keys", 0) for answer in answers))
+    slots, step = sorted(differing), max(1, most, keys_only * SLOTS * _BATCH_ENTRIES // most_keys)
+    while slots and len(entries) < max(1, most):
+        entries += _differing_keys(here, there, slots[:step], keys_only)
+        del slots[:step]
+    differing = {*slots, *(each.slot for each in entries)}
     for key in _differing_collections(here, *clients) if clients else ():
         differing.add(key_slot(key))
         if len(named) < most:
@@ -146,20 +154,32 @@ def _total(digests: Any) -> Any:
     return total
 
 
-def _name(here: Side, there: Side, slots: set[int], most: int, keys_only: bool) -> list[Difference]:
+def _digests(side: Side, slots: Iterable[int], now_ms: int, keys_only: bool) -> dict[bytes, int]:
     bits = bytearray(SLOTS // 8)
-    # Some slots are enough to name a few keys, and bound what is fetched.
-    for slot in sorted(slots)[: max(1, most)]:
+    for slot in slots:
         bits[slot >> 3] |= 1 << (slot & 7)
-    now_ms = time.time_ns() // 1_000_000
     arguments = {"slots": bytes(bits), "now_ms": now_ms, "most": _ENTRIES_MAX, "keys_only": keys_only}
-    ours, theirs = (
-        {key: digest for answer in side.ask_shards("entries", arguments) for key, _, _, digest in answer["entries"]}
-        for side in (here, there)
-    )
+    return {key: digest for answer in side.ask_shards("entries", arguments) for key, _, _, digest in answer["entries"]}
+
+
+def _differing_keys(here: Side, there: Side, slots: list[int], keys_only: bool) -> list[Difference]:
+    """Keys that are never equal, and that stay unchanged on one side. A key that changes on both is being replicated."""
+
+    def read() -> list[dict[bytes, int]]:
+        now_ms = time.time_ns() // 1_000_000
+        return [_digests(side, slots, now_ms, keys_only) for side in (here, there)]
+
+    ours, theirs = first_ours, first_theirs = read()
+    suspects = {key for key, _ in ours.items() ^ theirs.items()}
+    for _ in range(_ROUNDS - 1):
+        if not suspects:
+            break
+        time.sleep(_PAUSE_S)
+        ours, theirs = read()
+        stale = (key for key in suspects if ours.get(key) == first_ours.get(key) or theirs.get(key) == first_theirs.get(key))
+        suspects = {key for key in stale if ours.get(key) != theirs.get(key)}
     found = []
-    for key in sorted(ours.keys() | theirs.keys()):
-        if ours.get(key) != theirs.get(key):
-            what = "only there" if key not in ours else "only here" if key not in theirs else "different value, stamp or expiry time"
-            found.append(Difference(key, key_slot(key), what))
-    return found[:most]
+    for key in sorted(suspects):
+        what = "only there" if key not in ours else "only here" if key not in theirs else "different value, stamp or expiry time"
+        found.append(Difference(key, key_slot(key), what))
+    return found

@@ -95,3 +95,29 @@ def test_verify_names_a_collection_whose_entries_are_equal_but_whose_replies_dif
         monkeypatch.setattr(contents, "differing", with_merged_set)
         code, (difference,) = run()
     assert (code, difference["key"][-3:], difference["what"]) == (1, "set", "other elements")
+
+
+def test_a_key_that_is_written_all_the_time_differs_only_if_it_is_not_replicated(monkeypatch):
+    monkeypatch.setattr(verifying, "_PAUSE_S", 0)
+    with pair() as (primary, replica), shmcache.connect(primary.url) as client:
+        client.set("hot", 0)
+        wait_equal(primary, replica)
+        here, there = (verifying.local_side(one.name) for one in (primary, replica))
+        first = {}
+
+        def after_a_write(call, arguments):
+            client.with_options(ack=1).incr("hot")
+            return here.ask(call, arguments)
+
+        def after_a_write_there(call, arguments):
+            after_a_write(call, arguments | {"shard": 0})
+            return there.ask(call, arguments)
+
+        def frozen(call, arguments):
+            return first.setdefault((call, arguments["shard"]), after_a_write_there(call, arguments))
+
+        busy = verifying.Side(here.shards, after_a_write)
+        found = verifying.compare(busy, verifying.Side(there.shards, after_a_write_there), 10)
+        assert (found.slots_differing, found.differences) == (0, [])
+        found = verifying.compare(busy, verifying.Side(there.shards, frozen), 10)
+        assert (found.slots_differing, [each.key for each in found.differences]) == (1, [b"hot"])
