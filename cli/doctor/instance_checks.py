@@ -216,6 +216,10 @@ def check_backups(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
 def check_replication(instance: str, relay: Mapping[str, Any]) -> Check:
     """`relay`: its answer to `replicas`."""
     name, troubles = f"replication of {instance}", []
+    # Only a cluster node reports "move". Its agent ends a pause.
+    if relay.get("paused") and "move" not in relay:
+        advice = "wait for its target, repeat the switchover, or promote one of the two"
+        return Check(name, "fail", "an unfinished switchover has paused writes", advice, command_for(instance, "replicas"))
     for link in relay["links"]:
         if link["state"] != "following":
             troubles.append(f"not replicating from {link['upstream']} ({link['last_error'] or link['state']})")

@@ -50,6 +50,7 @@ FINDINGS = [
     *(own.check_file_system("x", "/it's", kind) for kind in ("tmpfs", "nfs", "overlay")),
     *(own.check_sync("x", "/d", "always", [ms]) for ms in (50, 5000)),
     own.check_snapshot("x", KEEPER),
+    own.check_replication("x", {"paused": True}),
     own.check_replication("x", {"links": [], "replicas": [{"name": "r", "connected": False, "silent_ms": 9000}]}),
 ]
 
