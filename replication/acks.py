@@ -30,6 +30,10 @@ class Follower:
     may_be_replaced: bool = False
     """A new replica of its name has connected since its last acknowledgement. That may be the same one after a cold start."""
 
+    def has(self, ends: dict[int, int]) -> bool:
+        """Whether it has acknowledged the logs up to these positions."""
+        return all(self.positions.get(shard, 0) >= end for shard, end in ends.items())
+
     def is_connected(self, now: float) -> bool:
         return now - self.heard_at <= LINK_SILENCE_MS_MAX / 1000
 

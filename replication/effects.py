@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, NamedTuple, final
 
-from shmcache.protocol.shm.replication import Completeness, Identity
+from shmcache.protocol.shm.replication import Completeness, Identity, ReplicationRegion, Word
 
 from .messages import Message, T, decode
 
@@ -70,6 +70,12 @@ class Store(NamedTuple):
     identity: Identity
     completeness: Completeness
     offered_epoch: int
+    successor: int
+
+    def write(self, region: ReplicationRegion) -> None:
+        region.store_identity(self.identity, self.completeness)
+        region.store(Word.SUCCESSOR, self.successor)
+        region.store(Word.OFFERED_EPOCH, self.offered_epoch)
 
 
 class Connect(NamedTuple):

@@ -31,9 +31,9 @@ class Lineage:
         self._context, self._own_id = context, own_id
         self._forwarded: dict[Future[Ancestors], Caller] = {}
 
-    def answer(self, caller: Caller, call: GetLineage, upstream: str) -> None:
+    def answer(self, caller: Caller, call: GetLineage, upstream: str, epoch: int) -> None:
         if not upstream or self._own_id in call.path or len(call.path) >= CHAIN_MAX:
-            return self._context.emit(Answer(caller, Ancestors([self._own_id])))
+            return self._context.emit(Answer(caller, Ancestors([self._own_id], None if upstream else epoch)))
         call = question(*call.path, self._own_id, timeout_ms=call.patience_ms)
         self._forwarded[self._context.ask(upstream, call, Ancestors)] = caller
 

@@ -145,6 +145,8 @@ class GetLineage(Message, call="lineage"):
 
 class Ancestors(Message):
     ids: list[Text]
+    epoch: U32 | None = None
+    """Only a primary names it."""
 
 
 # --- gaps and slices --------------------------------------------------------------------------------
@@ -295,6 +297,8 @@ class Fence(Message, call="fence"):
     epoch: U32
     router: Text
     replica: Text = ""
+    history: U64 | None = None
+    """Of the receiver, when the successor's data came from it."""
 
 
 class Fenced(Message):

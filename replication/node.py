@@ -1,7 +1,7 @@
 """This instance, as the roles, the links and the slot moves share it."""
 
 from shmcache.protocol.shm.cluster import Memory
-from shmcache.protocol.shm.replication import ReplicationRegion, Word
+from shmcache.protocol.shm.replication import ReplicationRegion
 
 from .acks import Acknowledgements
 from .backlog import Backlog
@@ -20,17 +20,14 @@ class Node:
         self, context: Context, settings: RelayOptions, region: ReplicationRegion, logs: OwnLogs, store: Store
     ) -> None:
         self.context, self.settings, self.region, self.logs = context, settings, region, logs
-        identity = region.identity()
-        assert identity is not None, "the region was taken"
         self.name = logs.snapshot.instance
-        offered_epoch = region.word(Word.OFFERED_EPOCH)
-        self.state = State(identity, region.completeness(), offered_epoch, has_peers=bool(settings.peers))
+        self.state = State(region, has_peers=bool(settings.peers))
         self.publisher = Publisher(logs, context, compress=settings.compress)
         self.applier = Applier(
             logs.snapshot, context, settings.node, logs.watch(), holds_drops=settings.in_cluster
         )
         self.acks = Acknowledgements(region, logs.shards, settings.replicas, settings.lag_bytes_max)
-        self.libraries = Libraries(store, identity.replica_id, context.log)
+        self.libraries = Libraries(store, self.state.replica_id, context.log)
         self.arrivals = Arrivals(region, context)
         self.pool = CopyPool(context, compress=settings.compress)
         self.backlog = Backlog() if settings.in_cluster else None

@@ -95,7 +95,8 @@ class Relay:
         return text.format(state.upstream)
 
     def _store_identity(self) -> None:
-        store = Store(self._state.identity(), self._state.completeness, self._state.offered_epoch)
+        state = self._state
+        store = Store(state.identity(), state.completeness, state.offered_epoch, state.successor)
         if store != self._stored:
             self._stored, effects = store, self._context.effects
             # Only the former identity shows which writes were lost, so those are saved first.
@@ -240,7 +241,8 @@ class Relay:
             case messages.GetArrivals():
                 return node.arrivals.answer(node.heads(), state.history)
             case messages.GetLineage():
-                self._lineage.answer(caller, call, roles.check.address if roles.check else state.upstream)
+                upstream = roles.check.address if roles.check else state.upstream
+                self._lineage.answer(caller, call, upstream, state.epoch)
             case messages.NeedReplicas(replicas, silence_ms):
                 roles.admit()
                 self.followers.require(replicas, silence_ms)

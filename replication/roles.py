@@ -6,6 +6,7 @@ be a primary by then.
 
 from math import inf
 from typing import NamedTuple
+from zlib import crc32
 
 from shmcache.errors import ConfigError, LimitExceeded, ResponseError
 from shmcache.limits import FENCE_RETRY_S, PEERS_MAX, ROLE_CHANGE_WAIT_S, ROLE_CHANGES_MAX, SWITCHOVER_S_MAX
@@ -16,6 +17,7 @@ from shmcache.protocol.wire.membership import Orders
 
 from . import lineage
 from .effects import Answer, Caller, Future, Notify, Ready
+from .fencing import Fencing
 from .messages import Ancestors, Confirm, Confirmed, Fence, Fenced, LibraryData, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
@@ -45,10 +47,8 @@ class Roles:
         self._replies: list[tuple[Caller | str, Batch, float]] = []
         """They wait for the workers, but only until then: one stuck worker must not prevent a change."""
         self._switchover: Switchover | None = None
-        self._successor = ""
-        """The replica to which a switchover was confirmed."""
         self._handover: tuple[int, Future[LibraryData], Future[Confirmed]] | None = None
-        self._fenced, self._fence_at = Future(Fenced), 0.0
+        self._fencing = Fencing(node)
 
     @property
     def stream(self) -> Stream | None:
@@ -70,12 +70,14 @@ class Roles:
         role, address = state.settled_role, settings.replica_of
         if settings.in_cluster:
             # Until the agent's orders arrive, the workers keep their role.
+            state.fences = []
             state.role, state.configured = Primary() if state.is_primary else role, ""
             return
         if address != state.configured:
             if address:
                 self._check_cycle(address, (role, state.configured))
             role, state.configured = Replica(address) if address else Primary(), address
+            state.fences = []
         elif address and state.is_primary:
             text = "ignoring --replica-of: this instance was promoted and stays the primary"
             self._log.warning(text, replica_of=address, epoch=state.epoch)
@@ -85,7 +87,7 @@ class Roles:
             state.role = role
             self.links = {peer: Link(self._node, peer, Batch()) for peer in settings.peers[:PEERS_MAX]}
         else:
-            state.become_primary(role.fence)
+            state.become_primary()
         self._node.tell_workers()
 
     def tick(self, now: float) -> None:
@@ -101,8 +103,8 @@ class Roles:
                 self._continue_promotion(role)
             case Replica() if role.upstream in self.links:
                 self._watch_link(role, self.links[role.upstream])
-            case Primary() if role.fence and not self._replies:
-                self._fence(role.fence, now)
+        if self._state.fences and not self._replies and (self._state.is_primary or self.stream):
+            self._fencing.tick(now)
         if self._switchover is not None:
             self._continue_switchover(self._switchover, now)
 
@@ -120,7 +122,7 @@ class Roles:
         if isinstance(caller, Caller):
             return self._context.emit(Answer(caller))
         self._context.ask(caller, Promoted(self._state.replica_id, self._state.epoch), object)
-        self._fence_at = self._context.now + FENCE_RETRY_S
+        self._fencing.due_at = self._context.now + FENCE_RETRY_S
 
     def close_links(self) -> None:
         for link in self.links.values():
@@ -176,8 +178,17 @@ class Roles:
         error = lineage.objection(state.replica_id, check.address, result)
         error = str(result) if isinstance(result, ConfigError) else error
         if isinstance(check.origin, Caller):
+            epoch = result.epoch if isinstance(result, Ancestors) and state.is_primary else None
+            if not error and epoch is not None and epoch < state.epoch:
+                error = (
+                    f"{check.address} has epoch {epoch}, which is older than this primary's {state.epoch}; "
+                    "to discard the data here, restart with --cold and --replica-of"
+                )
             if error:
                 return self._context.emit(Answer(check.origin, ConfigError(error)))
+            if check.address != state.upstream:
+                # The new upstream may have nothing to do with the former primaries.
+                state.fences = []
             self._replicate(Replica(check.address, is_tentative=state.is_primary))
             self.reply_when_told(check.origin)
         elif error and (link := self.links.get(check.address)) and link.latest is None:
@@ -220,7 +231,12 @@ class Roles:
     def on_fence(self, call: Fence) -> Fenced:
         """Another instance claims to have replaced this one. Raises ConfigError."""
         router = call.router and check_address(call.router)
-        if self._state.is_primary and call.epoch > self._state.epoch:
+        if not self._state.is_primary:
+            return self._fencing.forward(call)
+        if self._state.merges:
+            self._log.warning("a replica of this peer was promoted, and is now independent", replica=router)
+            return Fenced(understood=True)
+        if call.epoch > self._state.epoch:
             self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
             self._yield_to(router, call.epoch)
         return Fenced(not self._state.is_primary)
@@ -231,7 +247,7 @@ class Roles:
             self._yield_to(target.router, call.epoch)
 
     def _yield_to(self, router: str, epoch: int) -> None:
-        self._node.is_paused, self._state.offered_epoch, self._successor = False, 0, ""
+        self._node.is_paused, self._state.offered_epoch, self._state.successor = False, 0, 0
         self._replicate(Replica(router))
         if self._switchover is not None and self._switchover.target.router == router:
             self._end_switchover({"primary": router, "epoch": epoch})
@@ -291,7 +307,7 @@ class Roles:
             self._log.info("promoted", epoch=promotion.epoch)
         # In a cluster the lease has fenced the former primary.
         state.take_over(promotion.epoch, node.heads(), fence="" if in_cluster else state.upstream)
-        self._fenced, self._fence_at = Future(Fenced), 0.0
+        self._fencing.restart()
         node.tell_workers()
         for caller in promotion.callers:
             self.reply_when_told(caller)
@@ -305,14 +321,6 @@ class Roles:
             self._state.forget_positions()
             self._state.begin_history(Completeness.COMPLETE)
         return not self._state.is_syncing
-
-    def _fence(self, address: str, now: float) -> None:
-        """A replaced primary may return at any time, and must not go on as one."""
-        if self._fenced.result == Fenced(understood=True):
-            self._state.role = Primary()
-        elif now >= self._fence_at:
-            call = Fence(self._state.epoch, self._node.settings.announce, self._state.replica_id)
-            self._fenced, self._fence_at = self._context.ask(address, call, Fenced), now + FENCE_RETRY_S
 
     # --- switchover ---------------------------------------------------------------------------------
     def switch_to(self, caller: Caller, to: str) -> None:
@@ -332,7 +340,8 @@ class Roles:
             )
         if not found[0].router:
             raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
-        close = [one for one in connected if node.acks.is_close(one, node.heads())]
+        heads = node.heads()
+        close = [one for one in connected if node.acks.is_close(one, heads)]
         self._end_switchover(ConfigError("another switchover has replaced this one"))
         self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, caller, close)
         node.is_paused = True
@@ -364,9 +373,11 @@ class Roles:
         state, followed, switchover = self._state, call.followed, self._switchover
         is_offered = state.is_primary and state.may_be_replaced and call.epoch == state.offered_epoch
         has_all = followed and (followed.history, followed.positions) == (state.history, self._node.heads())
-        chosen = self._successor or (switchover.target.replica_id if switchover else call.replica)
-        if is_valid := bool(is_offered and has_all and chosen == call.replica):
-            self._successor = chosen
+        caller = 1 + crc32(call.replica.encode())
+        is_target = switchover is None or switchover.target.replica_id == call.replica
+        is_chosen = state.successor == caller if state.successor else is_target
+        if is_valid := bool(is_offered and has_all and is_chosen):
+            state.successor = caller
         return Confirmed(is_valid)
 
     def _end_switchover(self, result: object) -> None:
@@ -376,6 +387,6 @@ class Roles:
 
     def _resume(self) -> None:
         if self._node.is_paused:
-            self._node.is_paused, self._state.offered_epoch, self._successor = False, 0, ""
+            self._node.is_paused, self._state.offered_epoch, self._state.successor = False, 0, 0
             self._end_switchover(ConfigError("another role change has cancelled the switchover"))
             self._node.tell_workers()

@@ -2,7 +2,16 @@
 
 from dataclasses import dataclass, field
 
-from shmcache.protocol.shm.replication import INDIRECT, Completeness, Fork, Identity, new_identity
+from shmcache.limits import FENCES_MAX
+from shmcache.protocol.shm.replication import (
+    INDIRECT,
+    Completeness,
+    Fork,
+    Identity,
+    ReplicationRegion,
+    Word,
+    new_identity,
+)
 
 from .effects import Caller
 from .greeting import followed_directly
@@ -12,8 +21,7 @@ from .receiving.walks import Walk
 
 @dataclass(frozen=True, slots=True)
 class Primary:
-    fence: str = ""
-    """The former primary's address, until that one knows of its successor."""
+    """It takes writes, unless it is paused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,16 +45,18 @@ class Promotion:
 
 
 class State:
-    def __init__(
-        self, stored: Identity, completeness: Completeness, offered_epoch: int = 0, *, has_peers: bool
-    ) -> None:
+    def __init__(self, region: ReplicationRegion, *, has_peers: bool) -> None:
+        stored = region.identity()
+        assert stored is not None, "the region was taken"
         self.role: Primary | Replica | Promotion = (
-            Primary(stored.fence) if stored.role == "primary" else Replica(stored.upstream)
+            Primary() if stored.role == "primary" else Replica(stored.upstream)
         )
         self.replica_id, self.epoch, self.configured = stored.replica_id, stored.epoch, stored.configured
         self.endpoints = stored.relay_endpoint, stored.log_endpoint
-        self._has_peers, self.offered_epoch = has_peers, offered_epoch
-        self.completeness, self.history, self.fork = completeness, stored.history, stored.fork
+        self._has_peers, self.offered_epoch = has_peers, region.word(Word.OFFERED_EPOCH)
+        self.successor = region.word(Word.SUCCESSOR)
+        self.fences = stored.fence.splitlines()
+        self.completeness, self.history, self.fork = region.completeness(), stored.history, stored.fork
         self.followed = stored.followed
         self._sources: dict[str, Positions] = {}
         """By address: where the data came from. They outlive their links."""
@@ -62,7 +72,7 @@ class State:
             self.followed,
             self.is_syncing,
             self.fork,
-            role.fence if isinstance(role, Primary) else "",
+            "\n".join(self.fences),
             self.configured,
             *self.endpoints,
         )
@@ -121,10 +131,12 @@ class State:
         if (followed := followed_directly(self.identity())) is not None:
             self.fork = Fork(followed.history, epoch, followed.positions, heads, followed.exact)
         self.epoch = epoch
-        self.become_primary(fence)
+        if fence and fence not in self.fences:
+            self.fences = [*self.fences, fence][-FENCES_MAX:]
+        self.become_primary()
 
-    def become_primary(self, fence: str = "") -> None:
-        self.role = Primary(fence)
+    def become_primary(self) -> None:
+        self.role = Primary()
         self.forget_positions()
         if self.is_syncing:
             self.completeness = Completeness.MIXED

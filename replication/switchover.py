@@ -30,4 +30,4 @@ class Switchover:
             return False
         self.siblings_until = min(self.siblings_until, now + SWITCHOVER_SIBLINGS_S)
         awaited = [self.target, *(self.siblings if now < self.siblings_until else ())]
-        return all(follower.positions.get(shard, 0) >= head for follower in awaited for shard, head in heads.items())
+        return all(follower.has(heads) for follower in awaited)

@@ -542,6 +542,8 @@ RELAY_TEXT_CHARS_MAX: Final = 1_024
 """Of a name, address or digest in a message between relays."""
 HEARTBEATS_KEPT_MAX: Final = 64
 """Of one shard, at a replica that has not applied its log up to them yet."""
+FENCES_MAX: Final = 16
+"""Unreachable former primaries that an instance still tries to fence. It forgets the oldest."""
 FENCE_RETRY_S: Final = 1.0
 """Between two attempts to tell a former primary of its successor."""
 ROLE_CHANGE_WAIT_S: Final = 2.0

@@ -164,4 +164,4 @@ class Steering:
         follower = self._node.acks.followers.get(replica_id_of(node_id))
         if follower is None or not self._library_acks.is_current(follower.replica_id):
             return False
-        return all(follower.positions.get(shard, 0) >= end for shard, end in ends.items())
+        return follower.has(ends)

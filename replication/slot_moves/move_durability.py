@@ -49,11 +49,7 @@ class Durability:
 
     def _holders(self, memory: Memory, ends: Ends, now: float) -> set[str]:
         """The connected members that have the logs up to there."""
-        return {
-            node_id
-            for node_id, follower in self._members(memory, now).items()
-            if all(follower.positions.get(shard, 0) >= end for shard, end in ends.items())
-        }
+        return {node_id for node_id, follower in self._members(memory, now).items() if follower.has(ends)}
 
     def _needed(self, memory: Memory) -> int:
         return needed(self._ack, self._node.region.word(Word.REPLICAS_KNOWN), memory.state.has_standby)

@@ -76,7 +76,10 @@ class Following:
         self.context, self.sliced = new_context(), 0
         node = mock.Mock(context=self.context, applier=workers or Workers(), backlog=None, heads=dict)
         node.settings = SimpleNamespace(in_cluster=False, peers=(), node=0, announce="")
-        node.state = State(identity, Completeness.COMPLETE, has_peers=False)
+        stored = SimpleNamespace(
+            identity=lambda: identity, completeness=lambda: Completeness.COMPLETE, word=lambda _: 0
+        )
+        node.state = State(stored, has_peers=False)
         node.name, node.arrivals.is_chained = "no-such-instance", False
         self.link = Link(node, UPSTREAM, Batch())
         self.tick()

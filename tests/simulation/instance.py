@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from shmcache import _engine
 from shmcache.errors import CacheTimeout, ShmcacheError
 from shmcache.protocol.shm.directory import new_snapshot
-from shmcache.protocol.shm.replication import Completeness, ReplicationRegion, Word
+from shmcache.protocol.shm.replication import Completeness, ReplicationRegion
 from shmcache.protocol.wire import codec, control, frames
 from shmcache.replication import effects, events
 from shmcache.replication.context import Context
@@ -290,11 +290,10 @@ class Instance:
             queue.append(message)
             self.world.later(0, self.work, shard, queue)
 
-    def do_store(self, identity, completeness, offered_epoch):
+    def do_store(self, identity, *others):
         before, self.stored = self.stored or identity, identity
         self.awaits_change &= (before.role, before.syncing) == (identity.role, identity.syncing)
-        self.region.store_identity(identity, completeness)
-        self.region.store(Word.OFFERED_EPOCH, offered_epoch)
+        effects.Store(identity, *others).write(self.region)
 
     def do_publish(self, message):
         for connection in self.subscribers:

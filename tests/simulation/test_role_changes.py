@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from shmcache.limits import SWITCHOVER_S_MAX
+from shmcache.replication.messages import encode
 from tests.simulation.data import numbers_at
 from tests.simulation.operators import World
 
@@ -96,3 +97,73 @@ def test_an_active_active_peer_refuses_a_switchover(world):
     a.kill_relay()
     world.run(2_000)
     assert "active-active peers" in str(a.call("switchover", to=b.address)[0])
+
+
+def test_a_restarted_relay_confirms_no_second_successor(world):
+    (a, b), c = unanswered_switchover(world), world.nodes["c"]
+    followed = {"history": a.stored.history, "positions": encode(a.relay.node.heads())}
+    world.call(a, "confirm", replica=b.replica_id, epoch=2, followed=followed)
+    a.kill_relay()
+    world.run(5_000)
+    results = a.call("switchover", to=c.address)
+    world.run(2_000)
+    assert not results and not world.writers()
+    world.pause(b, 0)
+    a.call("switchover", to=b.address)
+    world.run(3_000)
+    assert world.writers() == [b] and world.logged["promoted"] == 1
+
+
+@pytest.mark.parametrize("targets", ["c", "cb"])
+def test_a_former_primary_is_fenced_after_later_switchovers(world, targets):
+    a, primary, c = world.nodes.values()
+    world.cut(["a"], world.nodes, 12_000)
+    world.call(primary, "promote")
+    world.call(c, "replicate", primary=primary.address)
+    for target in map(world.nodes.get, targets):
+        world.call(primary, "switchover", to=target.address)
+        primary = target
+    world.nodes["b"].kill_relay()
+    assert a in world.writers()
+    world.run(16_000)
+    assert world.writers() == [primary] and not any(node.stored.fence for node in world.nodes.values())
+    world.converge(primary)
+
+
+def test_the_promoted_end_of_a_chain_fences_its_start(world):
+    a, b, c = world.nodes.values()
+    world.call(c, "replicate", primary=b.address)
+    world.run(2_000)
+    world.cut(["a"], world.nodes, 4_000)
+    world.call(c, "promote")
+    world.run(9_000)
+    assert world.writers() == [c] and a.stored.upstream == c.address and not c.stored.fence
+    world.converge(c)
+
+
+def test_a_fence_is_not_forwarded_for_other_data(world):
+    a, b, c = world.nodes.values()
+    results = b.call("fence", epoch=9, router=c.address, history=b.stored.history + 1)
+    world.run(2_000)
+    assert results and world.writers() == [a]
+
+
+def test_a_peer_stays_a_peer_when_its_replica_is_promoted(world):
+    a, b, _ = world.nodes.values()
+    a.options = replace(a.options, peers=("tcp://peer:1",))
+    a.kill_relay()
+    world.call(b, "promote")
+    world.run(4_000)
+    assert list(a.relay.roles.links) == ["tcp://peer:1"] and not b.stored.fence
+
+
+def test_a_primary_refuses_to_follow_an_older_epoch(world):
+    a, b, c = world.nodes.values()
+    world.call(a, "switchover", to=b.address)
+    c.destroy()
+    world.start("c", 2, "")
+    world.leaders.add(world.nodes["c"])
+    world.run(500)
+    results = b.call("replicate", primary=c.address)
+    world.run(2_000)
+    assert "older than this primary's 2" in str(results[0]) and b.is_writable

@@ -88,6 +88,8 @@ class Word(IntEnum):
     """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
     OFFERED_EPOCH = 24
     """The epoch that a switchover has asked a replica to take. A primary with a lower one refuses writes."""
+    SUCCESSOR = 25
+    """1 + the CRC-32 of the id of the replica to which that offer was confirmed; 0: to none."""
 
 
 class Completeness(Enum):
@@ -162,7 +164,7 @@ class Identity:
     """A full copy was begun and is not complete: the data are no state of anyone."""
     fork: Fork | None = None
     fence: str = ""
-    """Of a primary that took over: the former primary's address, until that one knows."""
+    """The addresses of the primaries that this instance has replaced, a line each, until they know."""
     configured: str = ""
     """The option `replica_of` at the last start: a changed one is obeyed, the same one does not undo what was done live."""
     relay_endpoint: str = ""

@@ -39,7 +39,7 @@ from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion, known_nodes
 from ...protocol.shm.directory import Directory
-from ...protocol.shm.replication import ReplicationRegion, Word
+from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
@@ -258,9 +258,8 @@ class RelayProcess:
                 sockets.execute(effect)
             case effects.Run(work, future):
                 self._threads.offload(work, lambda result: self._step(events.Completed(future, result)))
-            case effects.Store(identity, completeness, offered_epoch):
-                self.relay.node.region.store_identity(identity, completeness)
-                self.relay.node.region.store(Word.OFFERED_EPOCH, offered_epoch)
+            case effects.Store():
+                effect.write(self.relay.node.region)
             case effects.Ask():
                 self._ask(effect)
             case effects.Notify(route, call):
