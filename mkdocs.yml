@@ -77,6 +77,7 @@ nav:
       - Metrics: reference/metrics.md
       - reference/benchmarks.md
       - Benchmark results: reference/benchmark-results/README.md
+      - reference/benchmark-results/further.md
       - reference/glossary.md
   - Development:
       - CONTRIBUTING.md
