@@ -72,6 +72,8 @@ nav:
       - Pub/sub: reference/pubsub.md
       - reference/releases.md
       - Options: reference/configuration.md
+      - reference/kubernetes.md
+      - reference/tested.md
       - Command line: reference/cli.md
       - Python API: reference/python-api.md
       - Metrics: reference/metrics.md
