@@ -213,6 +213,9 @@ def mapped(
         raise InstanceNotFound(f"{whose} is not ready")
     region = Pages(fd, writable=writable)
     found_magic, found = _START.unpack(region[: _START.size])
+    if not any(found_magic):
+        # See `taken`.
+        raise InstanceNotFound(f"{whose} is not ready")
     if found_magic != magic or found not in (layout, also):
         raise LayoutMismatch(f"{whose} has layout version {found}, this release needs {layout}: {advice}")
     return region
