@@ -26,6 +26,7 @@ class Fencing:
         """Only while this instance is the primary or follows it."""
         state = self._state
         done = [address for address, reply in self._replies.items() if reply.result == _UNDERSTOOD]
+        self._replies = {address: reply for address, reply in self._replies.items() if address not in done}
         state.fences = [address for address in state.fences if address not in (*done, state.upstream)]
         if now >= self.due_at:
             history = state.fork.history if state.fork else None

@@ -30,6 +30,11 @@ from .switchover import Switchover
 _HAS_PEERS = "this instance has active-active peers, so it cannot also be a replica"
 
 
+def _word_of(replica_id: str) -> int:
+    """As in `Word.SUCCESSOR`."""
+    return 1 + crc32(replica_id.encode())
+
+
 class CycleCheck(NamedTuple):
     """Whether the new upstream follows this instance."""
 
@@ -239,6 +244,8 @@ class Roles:
         if call.epoch > self._state.epoch:
             self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
             self._yield_to(router, call.epoch)
+        elif call.epoch < self._state.epoch and self._state.successor == _word_of(call.replica):
+            self._state.add_fence(router)
         return Fenced(not self._state.is_primary)
 
     def on_promoted(self, call: Promoted) -> None:
@@ -263,6 +270,9 @@ class Roles:
         if self.check and isinstance(self.check.origin, Caller):
             self._context.emit(Answer(self.check.origin, ConfigError("the instance was promoted meanwhile")))
             self.check = None
+        if state.is_primary and state.may_be_replaced and state.successor:
+            # The target may take the offered epoch at any time, and must then yield.
+            state.epoch = state.offered_epoch + 1
         self._resume()
         match role := state.role:
             case Primary():
@@ -340,6 +350,11 @@ class Roles:
             )
         if not found[0].router:
             raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
+        if not self._state.may_be_replaced:
+            self._state.successor = 0
+        elif self._state.successor not in (0, _word_of(found[0].replica_id)):
+            advice = "wait for it, or `shmcache promote` this instance first"
+            raise ConfigError(f"the target of an earlier switchover may be the primary by now: {advice}")
         heads = node.heads()
         close = [one for one in connected if node.acks.is_close(one, heads)]
         self._end_switchover(ConfigError("another switchover has replaced this one"))
@@ -373,7 +388,7 @@ class Roles:
         state, followed, switchover = self._state, call.followed, self._switchover
         is_offered = state.is_primary and state.may_be_replaced and call.epoch == state.offered_epoch
         has_all = followed and (followed.history, followed.positions) == (state.history, self._node.heads())
-        caller = 1 + crc32(call.replica.encode())
+        caller = _word_of(call.replica)
         is_target = switchover is None or switchover.target.replica_id == call.replica
         is_chosen = state.successor == caller if state.successor else is_target
         if is_valid := bool(is_offered and has_all and is_chosen):
@@ -387,6 +402,6 @@ class Roles:
 
     def _resume(self) -> None:
         if self._node.is_paused:
-            self._node.is_paused, self._state.offered_epoch, self._state.successor = False, 0, 0
+            self._node.is_paused, self._state.offered_epoch = False, 0
             self._end_switchover(ConfigError("another role change has cancelled the switchover"))
             self._node.tell_workers()

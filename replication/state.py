@@ -131,9 +131,12 @@ class State:
         if (followed := followed_directly(self.identity())) is not None:
             self.fork = Fork(followed.history, epoch, followed.positions, heads, followed.exact)
         self.epoch = epoch
-        if fence and fence not in self.fences:
-            self.fences = [*self.fences, fence][-FENCES_MAX:]
+        self.add_fence(fence)
         self.become_primary()
+
+    def add_fence(self, address: str) -> None:
+        if address and address not in self.fences:
+            self.fences = [*self.fences, address][-FENCES_MAX:]
 
     def become_primary(self) -> None:
         self.role = Primary()

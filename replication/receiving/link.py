@@ -12,6 +12,7 @@ from math import inf
 from typing import Literal, NamedTuple
 
 from shmcache.limits import AWAY_MS, CLUSTER_LINK_RETRY_MS, LINK_RETRY_MS, LINK_RETRY_MS_MAX
+from shmcache.protocol.shm.replication import INDIRECT
 
 from ..context import Remote
 from ..effects import SaveLost
@@ -128,6 +129,13 @@ class Link:
             and (lost := lost_writes(welcome.fork, state.identity(), node.heads()))
         ):
             node.context.emit(SaveLost(self.remote.address, lost))
+        is_own_successor = (
+            welcome.fork and welcome.fork.history == state.history and welcome.epoch > state.epoch
+        )
+        if is_own_successor and not state.merges and not node.settings.in_cluster:
+            # This was the middle of a chain, so only it knows the former primary.
+            for address in state.followed.keys() - {INDIRECT}:
+                state.add_fence(address)
         self._failures, self._earlier_copies = 0, self.copies
         self._stage = self.latest = Stream(node, self.remote, welcome)
         if not state.merges:

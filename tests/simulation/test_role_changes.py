@@ -6,6 +6,7 @@ import pytest
 
 from shmcache.limits import SWITCHOVER_S_MAX
 from shmcache.replication.messages import encode
+from shmcache.replication.state import Promotion
 from tests.simulation.data import numbers_at
 from tests.simulation.operators import World
 
@@ -107,7 +108,7 @@ def test_a_restarted_relay_confirms_no_second_successor(world):
     world.run(5_000)
     results = a.call("switchover", to=c.address)
     world.run(2_000)
-    assert not results and not world.writers()
+    assert "earlier switchover" in str(results[0]) and not world.writers()
     world.pause(b, 0)
     a.call("switchover", to=b.address)
     world.run(3_000)
@@ -130,12 +131,15 @@ def test_a_former_primary_is_fenced_after_later_switchovers(world, targets):
     world.converge(primary)
 
 
-def test_the_promoted_end_of_a_chain_fences_its_start(world):
+@pytest.mark.parametrize("repoints", [False, True])
+def test_the_promoted_end_of_a_chain_fences_its_start(world, repoints):
     a, b, c = world.nodes.values()
     world.call(c, "replicate", primary=b.address)
     world.run(2_000)
     world.cut(["a"], world.nodes, 4_000)
     world.call(c, "promote")
+    if repoints:
+        world.call(b, "replicate", primary=c.address)
     world.run(9_000)
     assert world.writers() == [c] and a.stored.upstream == c.address and not c.stored.fence
     world.converge(c)
@@ -167,3 +171,24 @@ def test_a_primary_refuses_to_follow_an_older_epoch(world):
     results = b.call("replicate", primary=c.address)
     world.run(2_000)
     assert "older than this primary's 2" in str(results[0]) and b.is_writable
+
+
+def test_a_promotion_overrules_a_confirmed_switchover(world):
+    a, b, _ = world.nodes.values()
+    run_relay = b.step
+
+    def until_confirmed(event):
+        run_relay(event)
+        if isinstance(b.relay.node.state.role, Promotion):
+            b.step = run_relay
+            world.pause(b, 5_000)
+
+    b.step = until_confirmed
+    a.call("switchover", to=b.address)
+    world.run(2_000)
+    world.call(a, "promote")
+    written = dict([world.data.write(a)])
+    world.run(9_000)
+    assert world.logged["promoted"] == 1 and world.writers() == [a] and world.data.has(a, written)
+    world.converge(a)
+    assert {node.stored.epoch for node in world.nodes.values()} == {3}
