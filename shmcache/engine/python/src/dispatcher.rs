@@ -22,6 +22,7 @@ use protocol::table::{self, Command, Spec};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
 use shm::clock::monotonic_coarse_us;
+use shm::system::HUGE_BUFFER_BYTES;
 use smallvec::{smallvec, SmallVec};
 use std::cell::Cell;
 use std::ops::Range;
@@ -488,6 +489,11 @@ impl PyDispatcher {
             return if is_left { detour() } else { self.read(reader.get(), spec, args) };
         }
         let (timeout, until_us) = deadline(timeout)?;
+        // The value of a SET or FILL. The caller would pack it again after `WAIT`, and can send it without a copy.
+        let is_large = |arg: &Bound<PyAny>| arg.cast_exact::<PyBytes>().is_ok_and(|bytes| bytes.as_bytes().len() >= HUGE_BUFFER_BYTES);
+        if args.iter_borrowed().skip(2).take(2).any(|arg| is_large(&arg)) && instance.embedded.is_none() {
+            return detour();
+        }
         let mut payload = SCRATCH.take();
         let flags = self.begin(&mut payload, kind.flags(), 1);
         let (reach, slot) = self.pack(&mut payload, kind, args, is_raw)?;

@@ -12,9 +12,11 @@ use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, Wire};
 #[cfg(target_os = "linux")]
 use protocol::sockets::{has_events, watch, Events, ENDED};
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyList};
 use pyo3::IntoPyObjectExt;
 use shm::layout::line::{line_bytes, LARGE_RING_BYTES, RING_BYTES};
+use shm::system::HUGE_BUFFER_BYTES;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::ops::Range;
@@ -170,8 +172,14 @@ impl PyLine {
     }
 
     /// Whether all of it is on its way.
-    fn send(&mut self, header: &[u8], payload: &[u8]) -> PyResult<bool> {
-        self.line.send(self::header(header)?, payload).map_err(gone)?;
+    fn send(&mut self, header: &[u8], payload: &Bound<PyBytes>) -> PyResult<bool> {
+        let sent = match &mut self.line {
+            Link::Line(line) if payload.as_bytes().len() >= HUGE_BUFFER_BYTES => {
+                line.send_owned(self::header(header)?, Box::new(PyBackedBytes::from(payload.clone())))
+            }
+            line => line.send(self::header(header)?, payload.as_bytes()),
+        };
+        sent.map_err(gone)?;
         Ok(self.line.is_pushed())
     }
 

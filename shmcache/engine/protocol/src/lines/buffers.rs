@@ -35,6 +35,7 @@ pub fn reserve(buffer: &mut Vec<u8>, bytes: usize) {
         take_spare(buffer);
     }
     buffer.reserve(bytes);
+    shm::system::prefer_huge_pages(&mut buffer.spare_capacity_mut()[..bytes]);
 }
 
 fn take_spare(buffer: &mut Vec<u8>) {

@@ -21,6 +21,7 @@ use ring::{Broken, Place, Reader, Writer};
 use shm::layout::line::{FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT};
 use shm::layout::{line, padded, LAYOUT_VERSION, MAGIC_LINE, WORD};
 use shm::memory::{object_bytes, SharedMap};
+use shm::system::HUGE_BUFFER_BYTES;
 use std::io;
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -46,8 +47,11 @@ const PREFIX_BYTES: usize = WORD as usize + FRAME_HEADER_BYTES;
 const _: () = assert!(PREFIX_BYTES.is_multiple_of(WORD as usize));
 /// Rings that are not taken from a bell's descriptor: to take them costs a system call each time, and it holds some hundred.
 const UNHEARD_MAX: u32 = 64;
+/// A large payload is published in pieces, so that the other side copies one while this side copies the next.
+const PIECE_BYTES: usize = line::RING_BYTES as usize / 2;
 
 pub type Header = [u8; FRAME_HEADER_BYTES];
+pub type Payload = Box<dyn AsRef<[u8]> + Send + Sync>;
 
 /// One side of a line.
 pub struct Line {
@@ -61,6 +65,8 @@ pub struct Line {
     /// What had no room in the ring, from `sent` on.
     outbox: Vec<u8>,
     sent: usize,
+    /// A large payload that is sent from where it is: its part that precedes the outbox. That has at least its last word.
+    owned: Option<(Payload, Range<usize>)>,
     frame_bytes_max: usize,
     patience: Patience,
     /// Rings that the owner was told of and has not taken from the bell.
@@ -121,6 +127,7 @@ impl Line {
             parsed: 0,
             outbox: Vec::new(),
             sent: 0,
+            owned: None,
             frame_bytes_max,
             patience: Patience::default(),
             unheard: 0,
@@ -166,10 +173,45 @@ impl Line {
         self.push()
     }
 
+    /// As `send`, without a copy of what has to wait for room.
+    pub fn send_owned(&mut self, header: &Header, payload: Payload) -> Result<(), Gone> {
+        let bytes = (*payload).as_ref();
+        if bytes.is_empty() || !self.outbox.is_empty() || self.writer.room(&self.map, PREFIX_BYTES)? < PREFIX_BYTES {
+            return self.send(header, bytes);
+        }
+        self.writer.put(&self.map, &(bytes.len() as u64).to_le_bytes());
+        self.writer.put(&self.map, header);
+        self.publish();
+        let last_word = (padded(bytes.len() as u64) - WORD) as usize;
+        self.outbox.extend_from_slice(&bytes[last_word..]);
+        self.outbox.resize(WORD as usize, 0);
+        self.owned = Some((payload, 0..last_word));
+        self.push()
+    }
+
+    /// Returns whether there was room.
+    #[cold]
+    fn push_owned(&mut self) -> Result<bool, Gone> {
+        let Some((payload, unsent)) = &mut self.owned else { return Ok(true) };
+        let room = self.writer.room(&self.map, PIECE_BYTES)?.min(PIECE_BYTES).min(unsent.len());
+        self.writer.put(&self.map, &(**payload).as_ref()[unsent.start..][..room]);
+        unsent.start += room;
+        if unsent.start == unsent.end {
+            self.owned = None;
+        } else if room == 0 {
+            return Ok(false);
+        }
+        self.publish();
+        Ok(true)
+    }
+
     /// Send what had no room, as far as there is some now.
     #[inline]
     pub fn push(&mut self) -> Result<(), Gone> {
         while !self.outbox.is_empty() {
+            if self.owned.is_some() {
+                if self.push_owned()? { continue } else { break }
+            }
             let room = self.writer.room(&self.map, self.outbox.len() - self.sent)?;
             if room == 0 {
                 break;
@@ -195,7 +237,8 @@ impl Line {
 
     /// Position behind all that was sent.
     pub fn sent(&self) -> u64 {
-        self.writer.head() + (self.outbox.len() - self.sent) as u64
+        let owned = self.owned.as_ref().map_or(0, |(_, unsent)| unsent.len());
+        self.writer.head() + (owned + self.outbox.len() - self.sent) as u64
     }
 
     /// Position behind what the other side has taken. A frame that ends behind it was never seen whole.
@@ -274,11 +317,22 @@ impl Line {
                 self.inbox.drain(..self.parsed);
                 self.parsed = 0;
             }
+            if end >= HUGE_BUFFER_BYTES && end > self.inbox.capacity() {
+                // The start of the next frame may arrive with the end of this one.
+                let missing = end - self.inbox.len() + line::LARGE_RING_BYTES as usize;
+                reserve(&mut self.inbox, missing);
+            }
             return Ok(None);
         }
         let start = self.parsed + PREFIX_BYTES;
         self.parsed += end;
         Ok(Some(start..start + bytes as usize))
+    }
+
+    /// Position behind what this side has taken from the ring.
+    #[inline]
+    pub fn received(&self) -> u64 {
+        self.reader.tail()
     }
 
     /// What has arrived and `next_frame` has yet to find, in bytes since the line began.
@@ -361,10 +415,16 @@ impl Line {
 
     fn wait_by(&mut self, mut patience: Spin, hear: impl FnOnce(&Bell) -> Heard) -> Result<Option<Range<usize>>, Gone> {
         loop {
+            let head = self.writer.head();
             self.push()?;
             if let Some(payload) = self.next_frame()? {
                 self.patience.end(&patience, true);
                 return Ok(Some(payload));
+            }
+            if self.writer.head() != head {
+                // The other side is taking a large frame.
+                self.patience.end(&patience, true);
+                patience = self.begin();
             }
             if patience.lasts() || !self.may_sleep() {
                 continue;

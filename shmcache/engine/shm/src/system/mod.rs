@@ -123,6 +123,18 @@ pub unsafe fn advise(address: *mut u8, bytes: usize, advice: Advice) -> io::Resu
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// From this size on, a private buffer is worth huge pages. numpy has the same threshold.
+pub const HUGE_BUFFER_BYTES: usize = 4 << 20;
+
+/// For private memory that is about to be filled.
+#[inline]
+pub fn prefer_huge_pages(room: &mut [std::mem::MaybeUninit<u8>]) {
+    if room.len() >= HUGE_BUFFER_BYTES {
+        // SAFETY: the slice is mapped.
+        let _ = unsafe { advise(room.as_mut_ptr().cast(), room.len(), Advice::HugePages) };
+    }
+}
+
 /// Whether the kernel knows `Advice::Collapse`, and its huge pages have the size of an extent.
 pub fn can_collapse() -> bool {
     // SAFETY: the range is empty, so the kernel checks only the advice.

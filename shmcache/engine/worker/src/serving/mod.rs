@@ -112,6 +112,8 @@ impl Passed {
 #[derive(Default)]
 pub struct Turn {
     pub served: u32,
+    /// How often a part of a large frame has arrived.
+    pieces: u32,
     pub passed: Vec<Passed>,
     /// No line is awake: the caller may wait for the bells.
     pub is_idle: bool,
@@ -247,6 +249,10 @@ impl Lines {
                     }
                     Ok(Answered::Suspended(suspended)) => self.suspend(&suspended.0, suspended.1, owner.take_rests(), turn),
                     Ok(Answered::Nothing) => {}
+                    Ok(Answered::Piece) => {
+                        turn.pieces += 1;
+                        latencies.ended = Instant::now();
+                    }
                     Ok(Answered::Done) => {
                         turn.served += 1;
                         skipped += 1;
@@ -307,7 +313,7 @@ impl Lines {
             self.serve_parked(owner, latencies, &mut turn);
         }
         while !self.awake.is_empty() {
-            let before = turn.served;
+            let before = turn.served + turn.pieces;
             self.look(owner, latencies, &mut turn);
             self.serve_parked(owner, latencies, &mut turn);
             if let (Some(began), Some(came)) = (spin.waited_from(), latencies.begun.take()) {
@@ -316,7 +322,7 @@ impl Lines {
             if !turn.passed.is_empty() {
                 return turn;
             }
-            if turn.served > before {
+            if turn.served + turn.pieces > before {
                 // Log tailers sleep until the caller wakes them.
                 let now = latencies.ended;
                 turn.is_rung = is_rung(now, BELLS_SERVING);
@@ -354,6 +360,8 @@ impl Lines {
 
 enum Answered {
     Nothing,
+    /// A part of a large frame has arrived. The worker stays awake for the next.
+    Piece,
     Done,
     Passed(Header, Vec<u8>),
     /// A coordinator is gone, and has left this shard's part prepared.
@@ -378,8 +386,9 @@ fn answer(
     if !line.is_pushed() {
         return Ok(Answered::Nothing);
     }
+    let received = line.received();
     let Some(place) = line.next_frame()? else {
-        return Ok(Answered::Nothing);
+        return Ok(if line.received() == received { Answered::Nothing } else { Answered::Piece });
     };
     let (header, payload) = line.frame(place.clone());
     let is_peer = header[0] == cross::peers::VERSION;
