@@ -94,6 +94,7 @@ nav:
       - internals/protocol.md
       - internals/client.md
       - internals/fingerprints.md
+      - internals/values.md
       - internals/router.md
       - internals/gateway.md
       - internals/library.md

@@ -1556,10 +1556,38 @@ MAX_DIMENSIONS: Final[int]
 
 TUPLE_CODE: Final[int]
 
+HUGE_BUFFER_BYTES: Final[int]
+"""From this size on, a buffer gets huge pages, and a payload is sent without a further copy."""
+ARRAY_CODE: Final[int]
+
+def join_buffers(parts: Sequence[Any]) -> bytes:
+    """As `b"".join`, in huge pages. The parts are contiguous buffers of unsigned bytes."""
+
+def checksum_buffers(parts: Sequence[Any]) -> int:
+    """The CRC-32C of such parts."""
+
+def unpack_value(data: bytes, makers: dict[int, Callable[..., Any]], other: Callable[[bytes], Any]) -> Any:
+    """The reverse of `pack_value`. Raises ValueError, or what a callback raises.
+
+    `makers` take the fields of each code. `other` takes the msgpack of an extension, or of text that is no UTF-8.
+    """
+
+@final
+class ValueFile:
+    """One version of a value in shared memory. Reads raise EngineError once the key has another."""
+
+    def seek(self, position: int) -> None: ...
+    def read(self, size: int | None = None, /) -> bytes: ...
+    def readinto(self, buffer: Any) -> int: ...
+    def readline(self) -> bytes:
+        """Always raises. `pickle.load` needs the method."""
+    def __len__(self) -> int: ...
+
 def pack_value(
-    value: object, fields: Callable[[Any], bytes | tuple[int, tuple[Any, ...]]], array_type: type | None, expands: bool
-) -> bytes | None:
-    """The value as msgpack. For a type that it does not know, `fields` returns msgpack, or a code and the fields.
+    value: object, fields: Callable[[Any], bytes | memoryview | tuple[int, tuple[Any, ...]]], array_type: type | None, expands: bool
+) -> list[Any] | None:
+    """The value as msgpack, in parts. For a type that it does not know, `fields` returns msgpack, binary data that
+    become a part of their own, or a code and the fields.
 
     None if the value is nested too deeply. Unless it `expands`, also if a list, dict, set, bytearray or `array_type`
     occurs twice, or if repeated strings and tuples make up most of a large value.
@@ -1692,9 +1720,10 @@ class Fetcher:
     def __init__(self, prefix: bytes, unpack: Callable[[bytes], Any], missing: object, unsure: object) -> None:
         """`unpack` makes a value of a msgpack payload."""
     def attached(
-        self, reader: Reader, decode: Callable[[bytes, bytes], Any], table_in: Callable[[Any], Any], hints_paths: list[str]
+        self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], hints_paths: list[str]
     ) -> Fetcher:
-        """One that reads there, and shares `hits`. `decode(name, stored)` makes arrays, tables and pickles.
+        """One that reads there, and shares `hits`. `decode(name, stored)` makes arrays, tables and pickles,
+        and `decode(name, start, file)` any large value.
 
         For views: `table_in(buffer)` makes a table, and `hints_paths` has the file with the pins of each shard.
         """
@@ -1704,5 +1733,7 @@ class Fetcher:
         """As `fetch`; `unsure` if the value has another fingerprint."""
     def view(self, key: object, /) -> Any:
         """As `fetch`: a read-only array, table or memoryview, pinned or copied. A value that is not current is `missing`."""
+    def pin(self, key: object, fingerprint: bytes | None, /) -> Any:
+        """`missing`, `unsure`, or: the stored bytes as a memoryview, their stamp, and whether `fetch_matching` would hit."""
     @property
     def hits(self) -> int: ...

@@ -966,6 +966,10 @@ CACHE_KEY_DEPTH_MAX: Final = 32
 """Nesting of tuples in a key."""
 CACHE_TUPLE_DEPTH_MAX: Final = 512
 """Nesting of tuples in a value that is stored without pickle."""
+VIEW_BUFFERS_MAX: Final = 65_536
+"""Arrays of one value that a view shares. Further ones are copied."""
+VIEW_VERIFIED_KEYS_MAX: Final = 65_536
+"""Keys whose signature or checksum a cache remembers as verified."""
 CACHE_CHECKED_TYPES_MAX: Final = 1_024
 """Types whose pickles a process remembers as readable."""
 PICKLE_KEY_CHARACTERS_MIN: Final = 16

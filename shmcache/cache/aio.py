@@ -15,7 +15,7 @@ from .holds import AsyncLock, AsyncSemaphore
 from .listing import key_scan, next_keys, remaining_ttl
 from .loading.loads import compute, compute_many
 from .state import MISSING, UNSURE
-from .views import complete_view
+from .views import ViewStore, complete_view, store_for
 
 _Value = TypeVar("_Value")
 _Argument = TypeVar("_Argument")
@@ -73,9 +73,9 @@ class Cache(BaseCache):
         self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value:
         """Return the value, or load it with stampede protection. See `shmcache.Cache.get_or_compute`."""
-        value: _Value = self._state.fetch(key)
+        value: _Value = ViewStore(self._loops.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
         if value is MISSING or value is UNSURE:
-            value = await compute(self._loops, key, value, load, self._state.rules(ttl, how))
+            value = await compute(store_for(self._loops, how.get("view")), key, value, load, self._state.rules(ttl, how))
         if is_turn_over():
             await end_turn()
         return value
@@ -90,15 +90,18 @@ class Cache(BaseCache):
         **how: Unpack[LoadOptions],
     ) -> dict[_Argument, Any]:
         """Return a dict with a value for each argument. See `shmcache.Cache.get_or_compute_many`."""
-        found = await compute_many(self._loops, arguments, load_many, key, self._state.rules(ttl, how))
+        found = await compute_many(store_for(self._loops, how.get("view")), arguments, load_many, key, self._state.rules(ttl, how))
         if is_turn_over():
             await end_turn()
         return found
 
-    async def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
-        """Store a value. Raise DataError if it cannot be serialized."""
-        if type(tags) is not tuple or tags or not await self._loops.set_soon(key, value, ttl):
-            await self._loops.set([(key, value)], ttl, tags)
+    async def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = (), view: bool = False) -> None:
+        """Store a value. Raise DataError if it cannot be serialized.
+
+        With `view=True`, the method `view` can return any object, such as a DataFrame, without a copy.
+        """
+        if view or type(tags) is not tuple or tags or not await self._loops.set_soon(key, value, ttl):
+            await store_for(self._loops, view).set([(key, value)], ttl, tags)
 
     async def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Call `set` for each item, in batches. It is not atomic."""

@@ -42,6 +42,7 @@ class LoadOptions(TypedDict, total=False):
     none_ttl: Ttl
     tags: Tags
     load_timeout: Seconds
+    view: bool
 
 
 def key_bytes(key: object, prefix: bytes = b"") -> bytes:
@@ -132,6 +133,7 @@ class Rules:
     """Gives each value its TTL in milliseconds. `ttl_ms` is then 0."""
     times_out: bool = True
     """After twice `load_timeout_ms` a waiter gets CacheTimeout. False: it loads for itself."""
+    is_view: bool = False
 
     def _restore(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
@@ -149,6 +151,7 @@ class Rules:
             tag_keys(options.get("tags", ()), prefix),
             milliseconds(options.get("load_timeout", LOAD_TIMEOUT_S), "load_timeout", 0.001, LOAD_TIMEOUT_S_MAX),
             times_out="load_timeout" in options,
+            is_view=bool(options.get("view")),
         )
 
     @classmethod

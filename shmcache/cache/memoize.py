@@ -38,6 +38,7 @@ from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
 from .store import Store
+from .views import ViewStore
 
 if TYPE_CHECKING:
     from .base import BaseCache
@@ -199,6 +200,8 @@ class Memo:
         # All results have this tag: `cache_clear` is one deletion, and reaches loads that are under way.
         self._own_tag = digest(signature.key if isinstance(signature.key, str) else signature.name, 6)
         self.state = cache._state
+        self._store_type = ViewStore if plan.rules.is_view else Store
+        self.source = ViewStore(self._driver) if plan.rules.is_view else self.state
         self.accepted = Accepted(self.state)
         self.hits = self.misses = 0
         self.locate: Locator = self._locate_first
@@ -285,7 +288,7 @@ class Memo:
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
         )
         reuse = Reuse(rules, fingerprint, self.accepted)
-        store = Store(self._driver, fingerprint, warns=warns, reuse=reuse)
+        store = self._store_type(self._driver, fingerprint, warns=warns, reuse=reuse)
         return Handover(compute(store, key, fetched, load, rules, hands_over=True))
 
     def checked(self, result: Any) -> Any:
@@ -331,7 +334,7 @@ class Memo:
                 await self._delete(others)
             except ShmcacheError as error:
                 self.state.warn("results of other closures of a function were not deleted", error)
-            return await recompute(Store(self._driver, fingerprint), key, load, rules)
+            return await recompute(self._store_type(self._driver, fingerprint), key, load, rules)
 
         return self._finish(refresh())
 
@@ -414,7 +417,7 @@ def memoized(
         if (is_outdated := memo.is_outdated) and is_outdated():
             memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
-        value = memo.state.fetch_matching(key, fingerprint)
+        value = memo.source.fetch_matching(key, fingerprint)
         if value is MISSING or (
             value is UNSURE and (value := memo.accepted.fetch(key, fingerprint)) is UNSURE
         ):
@@ -433,7 +436,7 @@ def memoized(
         if (is_outdated := memo.is_outdated) and is_outdated():
             memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
-        value = memo.state.fetch_matching(key, fingerprint)
+        value = memo.source.fetch_matching(key, fingerprint)
         if value is MISSING or (
             value is UNSURE and (value := memo.accepted.fetch(key, fingerprint)) is UNSURE
         ):

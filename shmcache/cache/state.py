@@ -98,6 +98,8 @@ class State:
     fetch_matching: Callable[[Any, bytes], Any]
     """As `fetch`; UNSURE if the value has another fingerprint."""
     view: Callable[[Any], Any]
+    pin: Callable[[Any, bytes | None], Any]
+    """See `Fetcher.pin`."""
     is_disabled: bool
     """Whether reads miss and values are not stored (`switch`)."""
 
@@ -181,7 +183,7 @@ class State:
         self._reader: Reader | None = None
         self.codec = self._new_codec(awaits_attachment=self._is_local)
         source = self.near.table if self.near else self._detached
-        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view
+        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view, self._detached.pin
         self._expose_readers()
 
     def _expose_readers(self) -> None:
@@ -193,7 +195,7 @@ class State:
             if self.is_disabled:
                 readers, is_guarded = (_missing,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
-            self.fetch, self.fetch_matching, self.view = guarded if is_guarded else readers
+            self.fetch, self.fetch_matching, self.view, self.pin = guarded if is_guarded else readers
 
     @property
     def is_degraded(self) -> bool:
@@ -209,7 +211,7 @@ class State:
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.hints_paths))
-            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view
+            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view, fetcher.pin
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
@@ -233,10 +235,6 @@ class State:
             return None if (reader := self._reader) is None else int(reader.command("KEYSTAMP", name))
         except EngineError:
             return None
-
-    def fetcher(self, fingerprint: bytes | None) -> Callable[[Any], Any]:
-        """`fetch`, or `fetch_matching` with this fingerprint."""
-        return self.fetch if fingerprint is None else lambda key: self.fetch_matching(key, fingerprint)
 
     def rules(self, ttl: Ttl | TtlOf[Any], options: LoadOptions) -> Rules:
         if callable(ttl):

@@ -14,10 +14,10 @@ from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_k
 from .background import Command
 from .drivers import Driver, failed_at, run
 from .encoding import reserved
-from .encoding.values import Envelope, Generations, envelope_of
+from .encoding.values import Envelope, Generations, envelope_of, has_buffers
 from .fingerprints.isolation import private_twins
 from .loading.reuse import Reuse
-from .near import note_sent
+from .near import NearCache, note_sent
 from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
 from .replica_sets.sets import tag_names
@@ -43,6 +43,8 @@ class Entry(NamedTuple):
     """Why a stored value counts as missing."""
     is_rival: bool = False
     """Whether the value counts as missing here, but is a hit for callers with its fingerprint."""
+    is_view: bool = False
+    """Whether it is an object that was stored with `view=True`."""
 
     @property
     def miss_reason(self) -> str:
@@ -57,6 +59,8 @@ class Entry(NamedTuple):
 
 
 class Store:
+    writes_views = False
+
     def __init__(self, driver: Driver, fingerprint: bytes | None = None, *, warns: bool = True, reuse: Reuse | None = None) -> None:
         """`fingerprint` is written with each value. A value with another fingerprint is read as missing,
         and logged if `warns`, unless `reuse` accepts it.
@@ -69,6 +73,24 @@ class Store:
         return name[len(self.state.prefix) :]
 
     # --- reading ------------------------------------------------------------------------------------
+    def fetcher(self) -> Callable[[Any], Any]:
+        """`State.fetch`, or `fetch_matching` with this fingerprint."""
+        state, fingerprint = self.state, self.fingerprint
+        return state.fetch if fingerprint is None else lambda key: state.fetch_matching(key, fingerprint)
+
+    def result(self, name: bytes, value: Any, stamp: object = None) -> Any:
+        """What the caller of a load gets. `stamp`: the reply to its FILL."""
+        return value
+
+    def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
+        return self.state.codec.decode(name, data)
+
+    def _note_near(self, near: NearCache, name: bytes, found: Stamped | None, value: Any) -> None:
+        near.note_read(name, found, value, self.state.codec, self.driver.owners)
+
+    async def _stamped(self, names: Sequence[bytes]) -> list[Any]:
+        return await self.driver.each([("GETSTAMP", name) for name in names])
+
     async def read(self, names: Sequence[bytes]) -> list[Entry]:
         return await self._entries(names, await self.driver.batch([("GETSTAMP", name) for name in names]))
 
@@ -76,7 +98,7 @@ class Store:
         """As `when_down` says. `found`: their values, if the server has sent them already."""
         try:
             if found is None:
-                results = await self.driver.each([("GETSTAMP", name) for name in names])
+                results = await self._stamped(names)
                 return await self._entries(names, self._tolerated(results), tolerant=True)
             return await self._entries(names, found, tolerant=True)
         except UNREACHED as error:
@@ -93,7 +115,7 @@ class Store:
     async def filled(self, name: bytes, stamp: int, data: bytes | None = None) -> Entry:
         """The value that a waiter was woken for. On the host the server does not send it."""
         if data is None:
-            value = self.state.fetcher(self.fingerprint)(name.removeprefix(self.state.prefix))
+            value = self.fetcher()(name.removeprefix(self.state.prefix))
             if value is not MISSING and value is not UNSURE:
                 # The caller's miss is counted already.
                 self.state.counts["hits"] -= 1
@@ -102,14 +124,13 @@ class Store:
 
     async def _entries(self, names: Sequence[bytes], found: Sequence[Stamped | None], *, tolerant: bool = False) -> list[Entry]:
         """Stored values, decoded. Their tags are read after them, so no deletion of a tag is missed."""
-        codec = self.state.codec
-        envelopes = [envelope_of(one[0])[0] if one else Envelope() for one in found]
-        tags = list({key for envelope in envelopes for key, _ in envelope.tags})
+        envelopes = [envelope_of(one[0]) if one else (Envelope(), 0) for one in found]
+        tags = list({key for envelope, _ in envelopes for key, _ in envelope.tags})
         reads = [("GET", key) for key in tags]
         generations = self._tolerated(await self.driver.each(reads)) if tolerant else await self.driver.batch(reads)
         standing = set(zip(tags, generations, strict=True))
         entries = []
-        for name, one, envelope in zip(names, found, envelopes, strict=True):
+        for name, one, (envelope, at) in zip(names, found, envelopes, strict=True):
             value, objection, stored = MISSING, "", envelope.fingerprint
             if one and name.startswith(self._reserved):
                 reserved.refuse_reserved(self._key(name), one[0])
@@ -122,7 +143,7 @@ class Store:
                 objection = "one of the value's tags was deleted or evicted, or cache_clear() was called"
             elif one:
                 try:
-                    value = codec.decode(name, one[0])
+                    value = self._decode(name, *one)
                 except Exception as error:
                     if is_interrupt(error):
                         raise
@@ -134,9 +155,10 @@ class Store:
                     if not objection and not self.state.near:
                         self._reuse.accept(name, other, one[1])
             is_rival = bool(other and objection) and standing.issuperset(envelope.tags)
-            entries.append(Entry(one[1] if one else 0, MISSING if objection else value, envelope, self.state.now_ms, objection, is_rival))
+            is_view = one is not None and has_buffers(one[0], envelope, at)
+            entries.append(Entry(one[1] if one else 0, MISSING if objection else value, envelope, self.state.now_ms, objection, is_rival, is_view))
             if self.state.near:
-                self.state.near.note_read(name, one if entries[-1].is_usable() else None, value, codec, self.driver.owners)
+                self._note_near(self.state.near, name, one if entries[-1].is_usable() else None, value)
         return entries
 
     async def look(self, keys: Sequence[Key], fetched: Sequence[Any]) -> list[Entry]:
@@ -144,7 +166,7 @@ class Store:
         state = self.state
         # The native readers take a tuple or UUID only as bytes.
         fetched = [
-            state.fetcher(self.fingerprint)(key_bytes(key)) if one is UNSURE and isinstance(key, (tuple, UUID)) else one
+            self.fetcher()(key_bytes(key)) if one is UNSURE and isinstance(key, (tuple, UUID)) else one
             for key, one in zip(keys, fetched, strict=True)
         ]
         names = [state.name(key) for key, value in zip(keys, fetched, strict=True) if value is UNSURE]
@@ -161,7 +183,7 @@ class Store:
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
         wanted = listed(keys, "keys")
-        entries = await self.look(wanted, list(map(self.state.fetcher(self.fingerprint), wanted)))
+        entries = await self.look(wanted, list(map(self.fetcher(), wanted)))
         return {key: entry.value for key, entry in zip(wanted, entries, strict=True) if entry.is_usable()}
 
     # --- tags ---------------------------------------------------------------------------------------
@@ -232,14 +254,14 @@ class Store:
         if is_reserved and name in dict(tags):
             raise reserved.collision(self._key(name))
         try:
-            data = self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
+            data = self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint, self.writes_views)
             return reserved.as_users(self._key(name), data) if is_reserved else data
         except DataError:
             if self.state.codec.secrets:
                 raise
         # Whether pickle needs keys depends on the instance, which may not be attached yet.
         await self.driver.open(name)
-        return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint)
+        return self.state.codec.encode(name, value, fresh_until_ms, tags, self.fingerprint, self.writes_views)
 
     def _usual_set(self, key: Key, value: Any, ttl: Ttl) -> Command | None:
         """The one command for a value without tags; None if `set` has to store it."""
@@ -347,6 +369,7 @@ class Store:
                 await self.driver.batch([self.outlast(tag, life_ms) for tag, _ in entry.envelope.tags])
                 if life_ms != 0 and entry.envelope.fresh_until_ms:
                     writer = Store(self.driver, entry.envelope.fingerprint)
+                    writer.writes_views = entry.is_view
                     data = await writer.encode(name, entry.value, 0, entry.envelope.tags)
                     if not await call("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms)):
                         continue

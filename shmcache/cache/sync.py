@@ -17,7 +17,7 @@ from .loading.loads import compute, compute_many
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result
 from .signatures import KeyOption
 from .state import MISSING, UNSURE
-from .views import complete_view
+from .views import ViewStore, complete_view, store_for
 
 _Value = TypeVar("_Value")
 _Argument = TypeVar("_Argument")
@@ -57,9 +57,10 @@ class Cache(BaseCache):
         return run(self._threads.get(key, default)) if value is UNSURE else value
 
     def view(self, key: Key) -> Any:
-        """Return a zero-copy, read-only ndarray, `pyarrow.Table` or memoryview (docs/guides/views.md).
+        """Return a zero-copy, read-only value (docs/guides/views.md).
 
-        Return None if the value is missing or stale. Raise DataError for a value of another type.
+        It is an ndarray, a `pyarrow.Table`, a memoryview, or an object that was stored with `view=True`.
+        Return None if the value is missing or stale. Raise DataError for any other value.
         """
         value = self._state.view(key)
         return run(complete_view(self._threads, key, value)) if value is MISSING or value is UNSURE else value
@@ -79,13 +80,14 @@ class Cache(BaseCache):
         * `none_ttl`: the TTL of a None result; `ttl` by default.
         * `tags`: see `delete_tag`.
         * `load_timeout`: seconds after which the next waiter loads too; 30 by default.
+        * `view`: the result's arrays are read-only and zero-copy (docs/guides/views.md).
 
         After twice that time a waiter loads for itself, or gets CacheTimeout if `load_timeout` was given. If the
         load raises, waiters get a LoadFailed that is also an instance of the original class, if that can be rebuilt.
         """
-        value: _Value = self._state.fetch(key)
+        value: _Value = ViewStore(self._threads.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
         if value is MISSING or value is UNSURE:
-            value = run(compute(self._threads, key, value, load, self._state.rules(ttl, how)))
+            value = run(compute(store_for(self._threads, how.get("view")), key, value, load, self._state.rules(ttl, how)))
         return value
 
     def get_or_compute_many(
@@ -102,12 +104,15 @@ class Cache(BaseCache):
         `load_many` gets a list of the missing arguments, and returns a dict or their values in order. `key`
         is a pattern that turns an argument into a key, such as "user:{}".
         """
-        return run(compute_many(self._threads, arguments, load_many, key, self._state.rules(ttl, how)))
+        return run(compute_many(store_for(self._threads, how.get("view")), arguments, load_many, key, self._state.rules(ttl, how)))
 
-    def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = _NO_TAGS) -> None:
-        """Store a value. Raise DataError if it cannot be serialized."""
-        if tags is not _NO_TAGS or not self._threads.set_now(key, value, ttl):
-            run(self._threads.set([(key, value)], ttl, tags))
+    def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = _NO_TAGS, view: bool = False) -> None:
+        """Store a value. Raise DataError if it cannot be serialized.
+
+        With `view=True`, the method `view` can return any object, such as a DataFrame, without a copy.
+        """
+        if view or tags is not _NO_TAGS or not self._threads.set_now(key, value, ttl):
+            run(store_for(self._threads, view).set([(key, value)], ttl, tags))
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
         """Call `set` for each item, in batches. It is not atomic."""

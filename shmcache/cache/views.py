@@ -1,63 +1,103 @@
-"""Views: values that are read where they lie. `Fetcher.view` pins them; this module has the cases that it leaves."""
+"""Zero-copy reads: `view=True`, and the cases of `Cache.view` that `Fetcher.view` leaves to Python."""
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
-from .. import _engine
+from .._engine import is_interrupt
 from ..errors import DataError
 from .arguments import Key
-from .encoding.reserved import refuse_reserved
-from .encoding.tables import table_in
-from .encoding.values import Envelope, array_in, envelope_of
+from .encoding import objects
+from .encoding.values import NotViewable
 from .outages.outage import UNREACHED
 from .replica_sets.sets import are_local
 from .state import MISSING, UNSURE
-from .store import Entry, Store
+from .store import Store
 
 
-def view_of(payload: memoryview, envelope: Envelope) -> Any:
-    if envelope.kind == _engine.VALUE_ARRAY and envelope.shape:
-        return array_in(payload, envelope.shape)
-    return table_in(payload) if envelope.kind == _engine.VALUE_ARROW else payload
+class ViewStore(Store):
+    """Its values have the types that `get` returns, but their arrays are read-only, and shared if possible."""
+
+    writes_views = True
+
+    def fetch_matching(self, key: Any, fingerprint: bytes | None = None) -> Any:
+        """As `State.fetch_matching`."""
+        found = self.state.pin(key, fingerprint)
+        if found is MISSING or found is UNSURE:
+            return found
+        data, stamp, is_hit = found
+        value = self._or_default(self.state.name(key), data, stamp, UNSURE) if is_hit else UNSURE
+        self.state.counts["hits"] += value is not UNSURE
+        return value
+
+    def fetcher(self) -> Callable[[Any], Any]:
+        return partial(self.fetch_matching, fingerprint=self.fingerprint)
+
+    def result(self, name: bytes, value: Any, stamp: object = None) -> Any:
+        found: Any = self._pinned(name) if type(stamp) is int else None
+        is_own = isinstance(found, tuple) and found[1] == stamp
+        view = self._or_default(name, found[0], found[1], MISSING) if is_own else MISSING
+        return objects.read_only(value) if view is MISSING else view
+
+    def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
+        return self.state.codec.decode_in_place(name, data, stamp)
+
+    def _or_default(self, name: bytes, data: memoryview, stamp: int, default: object) -> Any:
+        try:
+            return self._decode(name, data, stamp)
+        except Exception as error:
+            if is_interrupt(error):
+                raise
+            return default
+
+    def _pinned(self, name: bytes) -> Any:
+        """As GETSTAMP, or UNSURE."""
+        found = self.state.pin(self._key(name), None)
+        return None if found is MISSING else found if found is UNSURE else found[:2]
+
+    async def _stamped(self, names: Sequence[bytes]) -> list[Any]:
+        found = {name: self._pinned(name) for name in names}
+        if unsure := [name for name in found if found[name] is UNSURE]:
+            try:
+                await self.driver.open(unsure[0])
+                if are_local(self.driver.client, unsure[:1]):
+                    # A command makes the client attach anew if its regions are retired.
+                    await self.driver.call("EXISTS", unsure[0])
+            except UNREACHED as error:
+                self.state.tolerate(error)
+            found |= {name: self._pinned(name) for name in unsure}
+            remote = [name for name in unsure if found[name] is UNSURE]
+            found |= zip(remote, await super()._stamped(remote), strict=True)
+        return [found[name] for name in names]
+
+
+class _StrictViewStore(ViewStore):
+    """For `Cache.view`: text and bytes are memoryviews, and other values were stored with `view=True`."""
+
+    def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
+        try:
+            return self.state.codec.view(name, data, stamp)
+        except NotViewable:
+            return NotViewable
+
+    def _note_near(self, *_: object) -> None:
+        """Its values are not those of `get`."""
+
+
+def store_for(store: Store, view: bool | None) -> Store:
+    return ViewStore(store.driver) if view else store
 
 
 async def complete_view(store: Store, key: Key, value: Any) -> Any:
     """The view or None, after `State.view` has said MISSING or UNSURE."""
-    state, driver = store.state, store.driver
-    name = state.name(key)
-    try:
-        if value is UNSURE:
-            await driver.open(name)
-            if are_local(driver.client, [name]):
-                # A command makes the client attach anew if its regions are retired.
-                await driver.call("EXISTS", name)
-                value = state.view(name[len(state.prefix) :])
-        if value is UNSURE:
-            value = await _copy(store, name)
-    except UNREACHED as error:
-        state.tolerate(error)
-        value = MISSING
-    state.counts["misses"] += value is MISSING
-    return None if value is MISSING else value
-
-
-async def _copy(store: Store, name: bytes) -> Any:
-    state = store.state
-    if (data := await store.driver.call("GET", name)) is None:
-        return MISSING
-    refuse_reserved(name[len(state.prefix) :], data)
-    envelope, at = envelope_of(data)
-    generations = await store.driver.batch([("GET", tag) for tag, _ in envelope.tags])
-    if generations != [generation for _, generation in envelope.tags] or not Entry(0, data, envelope, state.now_ms).is_usable():
-        return MISSING
-    if envelope.kind in (_engine.VALUE_MSGPACK, _engine.VALUE_PICKLE):
-        raise DataError(f"view needs an array without objects, an Arrow table, bytes or text, but {name!r:.80} holds another type: use get")
-    try:
-        view = view_of(memoryview(data)[at:], envelope)
-    except Exception as error:
-        if _engine.is_interrupt(error):
-            raise
-        state.counts["refused"] += 1
-        state.warn("a value cannot be read, and counts as missing", (name, error))
-        return MISSING
-    state.counts["hits"] += 1
-    return view
+    strict = _StrictViewStore(store.driver)
+    (entry,) = await strict.look([key], [value if value is MISSING else strict.fetch_matching(key)])
+    if not entry.is_usable():
+        return None
+    if entry.value is NotViewable:
+        store.state.counts["hits"] -= 1
+        raise DataError(
+            f"{store.state.name(key)!r:.80} is no array, Arrow table, bytes or text: "
+            "store it with view=True, or use get"
+        )
+    return entry.value

@@ -4,7 +4,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from shmcache.cache.encoding.records import records_bytes
+from shmcache.cache.encoding.records import records_parts
 from shmcache.errors import DataError
 
 POINT = np.dtype([("x", "<f4"), ("id", ">i8"), ("name", "U3")])
@@ -68,4 +68,4 @@ def test_objects_and_metadata_still_need_pickle(local):
 
 def test_earlier_releases_cannot_take_it_for_a_table():
     with pytest.raises((pa.ArrowException, OSError)):
-        pa.ipc.open_stream(records_bytes(filled(POINT, 3)))
+        pa.ipc.open_stream(b"".join(records_parts(filled(POINT, 3))))

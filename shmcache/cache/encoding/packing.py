@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 
 import msgpack
 
-from ..._engine import TUPLE_CODE, is_interrupt, pack_value
+from ..._engine import ARRAY_CODE, TUPLE_CODE, is_interrupt, pack_value, unpack_value
 from . import graphs
 
 
@@ -34,6 +34,12 @@ class _Type(NamedTuple):
     code: int
     fields: Callable[[Any], Iterable[Any]]
     make: Callable[..., Any]
+
+
+class _Lent(NamedTuple):
+    """The bytes of a large array, which `pack_parts` does not copy."""
+
+    buffer: memoryview
 
 
 def _is_numpys(dtype: Any) -> Any:
@@ -70,10 +76,11 @@ def flat_array(data: Any, dtype: str) -> Any:
 def _array_fields(array: Any) -> Iterable[Any]:
     if not is_plain_dtype(array.dtype):
         raise Unpackable(array)
-    return dtype_text(array.dtype), array.tobytes(), *array.shape
+    data = array.tobytes() if array.nbytes < _LENT_BYTES else _Lent(array.ravel().view("u1").data)
+    return dtype_text(array.dtype), data, *array.shape
 
 
-def _array(dtype: str, data: bytes, *shape: int) -> Any:
+def _array(dtype: str, data: bytes | memoryview, *shape: int) -> Any:
     return flat_array(data, dtype).reshape(shape).copy()
 
 
@@ -114,19 +121,19 @@ _TYPES: Final[dict[Any, _Type]] = {
     timedelta: _Type(110, lambda span: (span.days, span.seconds, span.microseconds), timedelta),
     timezone: _Type(111, lambda zone: zone.__getinitargs__(), timezone),
     ZoneInfo: _Type(112, _zone_fields, ZoneInfo),
-    "numpy array": _Type(113, _array_fields, _array),
+    "numpy array": _Type(ARRAY_CODE, _array_fields, _array),
     "numpy scalar": _Type(114, _array_fields, lambda *fields: _array(*fields)[()]),
 }
-_BY_CODE: Final = {known.code: known for known in _TYPES.values()}
+_MAKERS: Final = {known.code: known.make for known in _TYPES.values()}
 _BUILT_INTO_MSGPACK: Final = frozenset({str, bytearray, memoryview, msgpack.ExtType, msgpack.Timestamp})
 _UINT64: Final = range(1 << 64)
-_MARK_START: Final = b"\xc7\x00"
+_LENT_BYTES: Final = 64 << 10
 _GRAPH_START: Final = b"\xc1"
 """No msgpack value starts with this byte, so a graph is a miss for earlier releases, never a wrong value."""
 
 
 def _built_in(item: Any) -> bytes:
-    if type(item) is msgpack.ExtType and item.code in _BY_CODE and not item.data:
+    if type(item) is msgpack.ExtType and item.code in _MAKERS and not item.data:
         raise Unpackable(item)
     try:
         packed: bytes = msgpack.packb(item, unicode_errors="surrogatepass")
@@ -136,7 +143,7 @@ def _built_in(item: Any) -> bytes:
     return packed
 
 
-def _fields(item: object) -> bytes | tuple[int, tuple[Any, ...]]:
+def _fields(item: object) -> bytes | memoryview | tuple[int, tuple[Any, ...]]:
     """What `pack_value` leaves to Python. Of str and int, those with surrogates and those beyond int64."""
     if type(item) in _BUILT_INTO_MSGPACK or (type(item) is int and item in _UINT64):
         return _built_in(item)
@@ -146,20 +153,22 @@ def _fields(item: object) -> bytes | tuple[int, tuple[Any, ...]]:
             known = _TYPES["numpy array"]
         elif isinstance(item, numpy.generic):
             known = _TYPES["numpy scalar"]
+    if type(item) is _Lent:
+        return item.buffer
     if known is None:
         raise Unpackable(item)
     return known.code, tuple(known.fields(item))
 
 
-def _extension(code: int, data: bytes) -> Any:
-    return _BY_CODE[code] if code in _BY_CODE and not data else msgpack.ExtType(code, data)
-
-
-def _made(items: list[Any]) -> Any:
-    return items[0].make(*items[1:]) if items and type(items[0]) is _Type else items
+def _from_built_in(item: bytes) -> Any:
+    return msgpack.unpackb(item, unicode_errors="surrogatepass")
 
 
 def pack(value: object, *, expands: bool = True) -> bytes:
+    return b"".join(pack_parts(value, expands=expands))
+
+
+def pack_parts(value: object, *, expands: bool) -> list[Any]:
     """Raises Unpackable. `expands`: a shared part is packed each time it occurs, instead of raising NotATree."""
     if (packed := pack_value(value, _fields, getattr(sys.modules.get("numpy"), "ndarray", None), expands)) is None:
         raise NotATree(value)
@@ -177,12 +186,8 @@ def pack_graph(value: object) -> bytes:
 def unpack(data: bytes) -> Any:
     """Bytes that `pack` did not make may raise any Exception, but run no code."""
     try:
-        if _MARK_START not in data:
-            return msgpack.unpackb(data, strict_map_key=False, unicode_errors="surrogatepass")
-        return msgpack.unpackb(
-            data, strict_map_key=False, unicode_errors="surrogatepass", ext_hook=_extension, list_hook=_made
-        )
-    except msgpack.FormatError:
+        return unpack_value(data, _MAKERS, _from_built_in)
+    except ValueError:
         if data[:1] != _GRAPH_START or data[1:2] == _GRAPH_START:
             raise
     return graphs.rebuild(unpack(data[1:]))

@@ -2,14 +2,16 @@
 
 import hmac
 import pickle
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Any, Final
 
-from ..._engine import is_interrupt
+from ..._engine import ValueFile, is_interrupt, join_buffers
 from ...errors import DataError
 from ...limits import CACHE_CHECKED_TYPES_MAX
 
 BLANK_SEAL: Final = bytes(32)
+_PIECE_BYTES: Final = 64 << 10
 _readable: set[tuple[type, type]] = set()
 
 
@@ -17,12 +19,22 @@ class Unreadable(DataError):
     """Pickle could not load the value again. A load returns such a value without storing it."""
 
 
-def check_readable(payload: bytes, outer: type, inner: type) -> None:
+class _Parts(list[Any]):
+    write = list.append
+
+
+def dump(value: object) -> list[Any]:
+    """A pickle in parts. Large buffers are not copied."""
+    pickle.dump(value, parts := _Parts(), 5)
+    return parts if len(parts) == 1 else [pickle.PickleBuffer(part).raw() for part in parts]
+
+
+def check_readable(parts: list[Any], outer: type, inner: type) -> None:
     """Load the first pickle of an `outer` that contains an `inner`. Raises Unreadable."""
     if (outer, inner) in _readable:
         return
     try:
-        pickle.loads(payload)
+        pickle.loads(join_buffers(parts))
     except Exception as error:
         if is_interrupt(error):
             raise
@@ -32,14 +44,24 @@ def check_readable(payload: bytes, outer: type, inner: type) -> None:
     _readable.add((outer, inner))
 
 
-def seal(secret: bytes, name: bytes, envelope: bytes, payload: bytes | memoryview) -> bytes:
+def seal(secret: bytes, name: bytes, envelope: bytes, payload: Iterable[Any]) -> bytes:
     """It covers the key's name, so that nobody can move a value; the envelope's check and seal count as zeros."""
     blank = envelope[:6] + b"\0\0" + envelope[8 : -len(BLANK_SEAL)] + BLANK_SEAL
     digest = hmac.new(secret, len(name).to_bytes(8, "little") + name + blank, "sha256")
-    digest.update(payload)
+    for part in payload:
+        digest.update(part)
     return digest.digest()
 
 
-def is_sealed(secrets: Sequence[bytes], name: bytes, envelope: bytes, payload: memoryview) -> bool:
-    found = envelope[-len(BLANK_SEAL) :]
-    return any(hmac.compare_digest(found, seal(secret, name, envelope, payload)) for secret in secrets)
+def _pieces(file: ValueFile, at: int) -> Iterable[bytes]:
+    file.seek(at)
+    return iter(partial(file.read, _PIECE_BYTES), b"")
+
+
+def is_sealed(secrets: Sequence[bytes], name: bytes, envelope: bytes, payload: memoryview | ValueFile) -> bool:
+    """A file has the whole value."""
+    for secret in secrets:
+        parts = (payload,) if isinstance(payload, memoryview) else _pieces(payload, len(envelope))
+        if hmac.compare_digest(envelope[-len(BLANK_SEAL) :], seal(secret, name, envelope, parts)):
+            return True
+    return False

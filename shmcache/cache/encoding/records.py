@@ -59,7 +59,7 @@ def _dtype(description: Any) -> Any:
     return numpy.dtype((numpy.record, dtype)) if is_record else dtype
 
 
-def records_bytes(array: Any) -> bytes:
+def records_parts(array: Any) -> list[Any]:
     """Raises Unpackable."""
     is_fortran = array.flags.fnc
     try:
@@ -68,7 +68,7 @@ def records_bytes(array: Any) -> bytes:
         raise packing.Unpackable(array) from None
     head = _HEAD.pack(MAGIC, len(fields)) + fields
     flat = array.ravel("F" if is_fortran else "C").view("u1")
-    return b"".join((head, bytes(-len(head) % _ALIGNMENT), flat))
+    return [head, bytes(-len(head) % _ALIGNMENT), flat]
 
 
 def records_in(payload: memoryview) -> Any:

@@ -1,8 +1,9 @@
 """`pyarrow.Table` values in Arrow's IPC stream format. Structured arrays share their envelope type."""
 
+from types import SimpleNamespace
 from typing import Any
 
-from ..._engine import is_interrupt
+from ..._engine import is_interrupt, join_buffers
 from .packing import Unpackable
 from .records import MAGIC, records_in
 
@@ -52,15 +53,21 @@ def table_in(payload: Any) -> Any:
     return table
 
 
+def _stream_of(table: Any) -> bytes:
+    import pyarrow
+
+    parts: list[Any] = []
+    with pyarrow.ipc.new_stream(SimpleNamespace(write=parts.append, closed=False), table.schema) as writer:
+        writer.write_table(table)
+    return join_buffers([memoryview(part).cast("B") for part in parts if len(part)])
+
+
 def table_bytes(table: Any) -> Any:
     """A buffer that `table_in` accepts. Raises Unpackable."""
     import pyarrow
 
-    sink = pyarrow.BufferOutputStream()
     try:
-        with pyarrow.ipc.new_stream(sink, table.schema) as writer:
-            writer.write_table(table)
-        payload = sink.getvalue()
+        payload = _stream_of(table)
         table_in(payload)
     except (pyarrow.ArrowException, OSError) as error:
         if is_interrupt(error):

@@ -94,7 +94,7 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         # The second lookup counts the call.
         store.state.counts["misses"] -= 1
         key, name, rules = variant, store.state.name(variant), variant_rules(rules)
-        (entry,) = await store.look([key], [store.state.fetcher(store.fingerprint)(key)])
+        (entry,) = await store.look([key], [store.fetcher()(key)])
     if rules.for_background and entry.is_usable(rules.stale_ms):
         if entry.is_usable() or (detached := rules.for_background()) is None:
             return await _Call(store, hand_over, rules).refreshed(name, entry)
@@ -133,7 +133,7 @@ async def compute_many(
         if has_mask(key) and not has_mask(pattern) and not _is_shown(argument):
             raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
-        store = Store(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
+        store = type(store)(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
     by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
     if len(by_name) < len(wanted) or pattern in keys:
         raise DataError(f"the pattern {pattern!r:.80} gives several arguments the same key")
@@ -142,7 +142,7 @@ async def compute_many(
         missing = [by_name[name] for name in names]
         return _in_order(await store.driver.result(load_many(missing.copy())), missing)
 
-    entries = dict(zip(by_name, await store.look(keys, list(map(store.state.fetcher(store.fingerprint), keys))), strict=True))
+    entries = dict(zip(by_name, await store.look(keys, list(map(store.fetcher(), keys))), strict=True))
     values = _Call(store, loader, rules).usable(entries)
     missing = [(name, entry) for name, entry in entries.items() if name not in values]
     # More leases at once would push each other, and those of other callers, out of the server's table.
@@ -437,13 +437,15 @@ class _Call:
         results = await leases.end(commands)
         if failed := failed_at(results):
             await leases.end([leases.leave(commands[at][1], _NOT_STORED) for at in failed])
-        outcomes = {name: Outcome(value) for name, value in values.items()}
+        outcomes = {}
         for (word, name, *_), result in zip(commands, results, strict=True):
             has_failed = isinstance(result, ShmcacheError)
             if word == "FILL" and (has_failed or result is None):
                 self._note_unstored([name], result or _VOIDED)
+            value = self._store.result(name, values[name], result if word == "FILL" else None)
+            outcomes[name] = Outcome(value)
             if has_failed or word == "LEAVE":
-                outcomes[name] = Outcome(values[name], ended_at if result and is_current and not has_failed else began)
+                outcomes[name] = Outcome(value, ended_at if result and is_current and not has_failed else began)
         return outcomes
 
     async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
@@ -455,4 +457,4 @@ class _Call:
             await self._driver.batch([("SET", name, *arguments) for name, arguments in stored.items() if arguments])
         except ShmcacheError as error:
             self._note_unstored([name for name, arguments in stored.items() if arguments], error)
-        return {name: Outcome(value, began) for name, value in values.items()}
+        return {name: Outcome(self._store.result(name, value), began) for name, value in values.items()}

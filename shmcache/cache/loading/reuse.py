@@ -19,12 +19,12 @@ _MASK_BYTES: Final = 4
 
 
 def options_mask(ttl: object, rules: Rules, tags: list[str]) -> int:
-    """0 for results without a TTL and tags. `ttl` is the decorator's argument."""
-    if rules.ttl_ms is None and rules.none_ttl_ms is None and not tags:
+    """0 for results without a TTL, tags and views. `ttl` is the decorator's argument."""
+    if rules.ttl_ms is None and rules.none_ttl_ms is None and not tags and not rules.is_view:
         return 0
     code = getattr(layers_of(ttl)[-1], "__code__", None) if callable(ttl) else None
     options = rules.ttl_ms, rules.none_ttl_ms, tags, callable(ttl), code and facts_of(code).digest
-    return int(digest(repr(options), _MASK_BYTES), 16)
+    return int(digest(repr(options) + "view" * rules.is_view, _MASK_BYTES), 16)
 
 
 def masked(fingerprint: bytes, mask: int) -> bytes:
@@ -75,6 +75,8 @@ class Reuse(NamedTuple):
 
     async def objection(self, driver: Driver, name: bytes, stamp: int, envelope: Envelope, value: Any) -> str:
         """Why the stored value does not meet the options; empty if it does."""
+        if self.rules.is_view:
+            return "the value was stored with other options, perhaps without view=True"
         if set(self.rules.tags) - {self.rules.function_tag} - {tag for tag, _ in envelope.tags}:
             return "the value lacks a tag that the function now has"
         if (life_ms := self.rules.life_ms(value)) is None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgpack
 
+from ..._engine import HUGE_BUFFER_BYTES, join_buffers
 from ...errors import ProtocolError, ResponseError, ShmcacheError, from_refusal, from_reply
 from ...limits import OPTIONS_BYTES_MAX, PACKER_BYTES_MAX
 
@@ -31,6 +32,8 @@ class SetReply(list[Any]):
 def encode_commands(commands: Sequence[Sequence[Any]]) -> bytes:
     """A batch of `(name, arg, ...)`. Ints beyond 64 bits become their decimal digits."""
     global _packer
+    if len(commands) == 1 and any(map(_is_large, commands[0][2:4])):
+        return _encode_large(commands[0])
     try:
         payload: bytes = _packer.pack(commands)
     except OverflowError:
@@ -39,6 +42,18 @@ def encode_commands(commands: Sequence[Sequence[Any]]) -> bytes:
         # It would hold on to a buffer of that size.
         _packer = msgpack.Packer()
     return payload
+
+
+def _is_large(part: Any) -> bool:
+    return type(part) is bytes and HUGE_BUFFER_BYTES <= len(part) < 1 << 32
+
+
+def _encode_large(command: Sequence[Any]) -> bytes:
+    """A batch of one command with a large value, which msgpack would copy twice."""
+    parts = [b"\x91", _packer.pack_array_header(len(command))]
+    for part in command:
+        parts += (b"\xc6" + len(part).to_bytes(4), part) if _is_large(part) else (_packb(_digits(part)),)
+    return join_buffers(parts)
 
 
 def _digits(part: Any) -> Any:

@@ -3,6 +3,7 @@
 mod acks;
 mod acl;
 mod blocks;
+mod buffers;
 mod calls;
 mod convert;
 mod dispatcher;
@@ -194,6 +195,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     reading::samples::register(module)?;
     owning::scripts::register(module)?;
     values::value_packer::register(module)?;
+    values::value_unpacker::register(module)?;
+    buffers::register(module)?;
     log::register(module)?;
     Ok(())
 }

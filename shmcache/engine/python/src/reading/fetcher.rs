@@ -1,14 +1,17 @@
 //! `Fetcher`: a hit of `shmcache.Cache` in one call. It finds the key, checks freshness and tags, and makes the value.
 
 use super::reader::PyReader;
-use super::views::{wrap, Viewers};
+use super::value_file::{PyValueFile, Version};
+use super::views::{wrap, PyView, Viewers};
 use crate::interrupts::keep_interrupt;
 use crate::values::envelopes::plain_value;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
+use pyo3::IntoPyObjectExt;
 use shm::envelope::{self, Envelope, Fingerprint};
 use shm::layout::Kind;
 use shm::memory::ReaderMap;
+use shm::reader::route::Route;
 use shm::reader::{ShardReader, Unread};
 use smallvec::SmallVec;
 use std::path::PathBuf;
@@ -20,6 +23,8 @@ use std::sync::Arc;
 type Name = SmallVec<[u8; 128]>;
 /// Values up to this size are copied to the stack first, larger ones into a `bytes` object.
 const SMALL_BYTES: usize = 512;
+/// From this size on, a value is read as a file.
+const FILE_BYTES: usize = 64 << 10;
 
 /// What stays when a cache attaches anew.
 struct Cache {
@@ -38,7 +43,7 @@ pub struct PyFetcher {
 
 struct Attached {
     viewers: Arc<Viewers>,
-    /// Decodes all that is neither bytes, text nor msgpack.
+    /// Decodes large values, and all that is neither bytes, text nor msgpack.
     decode: Py<PyAny>,
     table_in: Py<PyAny>,
 }
@@ -62,6 +67,52 @@ fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
         }
     }
     Ok(envelope.fresh_until_ms == 0 || reader.shards[0].time_ms() < envelope.fresh_until_ms)
+}
+
+/// None unless the value is current.
+#[inline(never)]
+fn decode_file<'py>(reader: &PyReader, decode: &Bound<'py, PyAny>, name: &[u8], mut file: PyValueFile, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    let start = file.read(decode.py(), Some(envelope::BYTES_MAX))?;
+    let (envelope, _) = Envelope::read(start.as_bytes()).unwrap_or_default();
+    let is_hit = envelope::matches(envelope.fingerprint, expected) && is_current(reader, &envelope) == Ok(true);
+    is_hit.then(|| decode.call1((name, &start, file))).transpose()
+}
+
+/// A value that is pinned, or else copied.
+struct InPlace<'py> {
+    envelope_bytes: usize,
+    length: usize,
+    stamp: u64,
+    data: Result<PyView, PyResult<Bound<'py, PyBytes>>>,
+}
+
+impl<'py> InPlace<'py> {
+    /// Copies the envelope to `start`. The inner None: the key has another type.
+    #[inline(always)]
+    fn find(py: Python<'py>, viewers: &Arc<Viewers>, shard: Route, name: &[u8], start: &mut [u8]) -> Result<Option<Option<Self>>, Unread> {
+        shard.read(name, |map, glimpse| {
+            (glimpse.meta.kind_code() == Kind::String as u8).then(|| {
+                let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
+                let envelope_bytes = if length < 8 { 0 } else { envelope::claimed_bytes(u64::from_le_bytes(first_bytes(map, at))).min(length) };
+                map.read(at, &mut start[..envelope_bytes]);
+                let copy = |buffer: &mut [u8]| {
+                    map.read(at, buffer);
+                    Ok(())
+                };
+                let data = viewers.pin(&shard, map, at, length as u64).ok_or_else(|| PyBytes::new_with(py, length, copy));
+                InPlace { envelope_bytes, length, stamp: map.stamp(glimpse.offset), data }
+            })
+        })
+    }
+
+    /// A read-only buffer of the bytes from `at` on.
+    #[inline(always)]
+    fn buffer(self, py: Python<'py>, at: usize) -> PyResult<Bound<'py, PyAny>> {
+        match self.data {
+            Ok(view) => Bound::new(py, view.skip(at)).map(Bound::into_any),
+            Err(copy) => PyMemoryView::from(copy?.as_any())?.get_item(PySlice::new(py, at as isize, isize::MAX, 1)),
+        }
+    }
 }
 
 impl PyFetcher {
@@ -98,7 +149,7 @@ impl PyFetcher {
         let (Some(Attached { viewers, decode, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
             return Ok(None);
         };
-        let (reader, mut small) = (viewers.reader.get(), [0; SMALL_BYTES]);
+        let (reader, mut small, mut version) = (viewers.reader.get(), [0; SMALL_BYTES], None);
         let shard = reader.shard_of(&name);
         let found = shard.read(&name, |map, glimpse| {
             let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
@@ -108,11 +159,19 @@ impl PyFetcher {
             };
             let large = match small.get_mut(..length) {
                 Some(buffer) => copy(buffer).map(|()| None),
+                None if length >= FILE_BYTES => {
+                    version = Some(Version::of(map, glimpse));
+                    Ok(None)
+                }
                 None => PyBytes::new_with(py, length, copy).map(Some),
             };
             (glimpse.meta.kind_code() == Kind::String as u8, length, large)
         });
         let (length, large) = match found {
+            Ok(Some((true, FILE_BYTES.., _))) => {
+                let file = PyValueFile::new(viewers.reader.clone_ref(py), &name, version.expect("the lookup has set it"));
+                return Ok(decode_file(reader, decode.bind(py), &name, file, expected)?.inspect(|_| self.count_hit(&shard)));
+            }
             Ok(Some((true, length, large))) => (length, large?),
             Ok(None) => {
                 shard.count(false);
@@ -146,29 +205,17 @@ impl PyFetcher {
         };
         let (reader, mut start) = (viewers.reader.get(), [0; envelope::BYTES_MAX]);
         let shard = reader.shard_of(&name);
-        let found = shard.read(&name, |map, glimpse| {
-            (glimpse.meta.kind_code() == Kind::String as u8).then(|| {
-                let (at, bytes) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes());
-                let claimed = if bytes < 8 { 0 } else { envelope::claimed_bytes(u64::from_le_bytes(first_bytes(map, at))).min(bytes as usize) };
-                map.read(at, &mut start[..claimed]);
-                let copy = |buffer: &mut [u8]| {
-                    map.read(at, buffer);
-                    Ok(())
-                };
-                (claimed, bytes as usize, viewers.pin(&shard, map, at, bytes).ok_or_else(|| PyBytes::new_with(py, bytes as usize, copy)))
-            })
-        });
         let miss = || {
             shard.count(false);
             Ok(Some(self.cache.missing.bind(py).clone()))
         };
-        let (claimed, length, pinned) = match found {
+        let found = match InPlace::find(py, viewers, shard, &name, &mut start) {
             Ok(Some(Some(found))) => found,
             Ok(None) => return miss(),
             _ => return Ok(None),
         };
-        let (envelope, at) = Envelope::read(&start[..claimed]).unwrap_or_default();
-        if at == 0 && self.may_be_reserved(&name, length) {
+        let (envelope, at) = Envelope::read(&start[..found.envelope_bytes]).unwrap_or_default();
+        if at == 0 && self.may_be_reserved(&name, found.length) {
             return Ok(None);
         }
         match is_current(reader, &envelope) {
@@ -176,15 +223,33 @@ impl PyFetcher {
             Ok(false) => return miss(),
             Err(_) => return Ok(None),
         }
-        let payload = match pinned {
-            Ok(view) => Bound::new(py, view.skip(at))?.into_any(),
-            Err(copy) => PyMemoryView::from(copy?.as_any())?.get_item(PySlice::new(py, at as isize, isize::MAX, 1))?,
-        };
+        let payload = found.buffer(py, at)?;
         let value = match envelope.kind {
             envelope::ARROW => Some(table_in.bind(py).call1((payload,))?),
             _ => wrap(&payload, &envelope)?,
         };
         Ok(value.inspect(|_| self.count_hit(&shard)))
+    }
+
+    fn find_pinned<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let (py, mut name) = (key.py(), Name::new());
+        let (Some(Attached { viewers, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
+            return Ok(None);
+        };
+        let (reader, mut start) = (viewers.reader.get(), [0; envelope::BYTES_MAX]);
+        let shard = reader.shard_of(&name);
+        let found = match InPlace::find(py, viewers, shard, &name, &mut start) {
+            Ok(Some(Some(found))) if !self.may_be_reserved(&name, found.length) => found,
+            Ok(None) => {
+                shard.count(false);
+                return Ok(Some(self.cache.missing.bind(py).clone()));
+            }
+            _ => return Ok(None),
+        };
+        shard.count(true);
+        let ((envelope, _), stamp) = (Envelope::read(&start[..found.envelope_bytes]).unwrap_or_default(), found.stamp);
+        let is_hit = envelope::matches(envelope.fingerprint, expected) && is_current(reader, &envelope) == Ok(true);
+        (PyMemoryView::from(&found.buffer(py, 0)?)?, stamp, is_hit).into_bound_py_any(py).map(Some)
     }
 
     #[inline]
@@ -245,6 +310,11 @@ impl PyFetcher {
         self.or_unsure(py, self.find_view(key))
     }
 
+    #[pyo3(signature = (key, fingerprint, /))]
+    fn pin<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find_pinned(key, fingerprint.map(TryInto::try_into).transpose()?))
+    }
+
     #[getter]
     fn hits(&self) -> u64 {
         self.cache.hits.load(Relaxed)
@@ -252,5 +322,6 @@ impl PyFetcher {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_class::<PyValueFile>()?;
     module.add_class::<PyFetcher>()
 }

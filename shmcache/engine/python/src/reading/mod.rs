@@ -10,4 +10,5 @@ pub mod samples;
 pub mod stream;
 pub mod summary;
 pub mod survey;
+pub mod value_file;
 pub mod views;

@@ -3,3 +3,4 @@
 pub mod envelopes;
 pub mod unpacking;
 pub mod value_packer;
+pub mod value_unpacker;

@@ -4,7 +4,9 @@
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyFrozenSet, PyInt, PyList, PySet, PyString, PyTuple};
+use pyo3::types::{
+    PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyFrozenSet, PyInt, PyList, PyMemoryView, PySet, PyString, PyTuple,
+};
 use rmp::encode::{self as mp, ByteBuf};
 use std::collections::HashSet;
 
@@ -44,6 +46,8 @@ struct Packer<'a, 'py> {
     root: usize,
     seen: HashSet<usize>,
     repeated_bytes: usize,
+    /// Buffers that are not copied, and where each belongs in `out`.
+    lent: Vec<(usize, Bound<'py, PyAny>)>,
 }
 
 #[allow(deprecated)] // Its replacement is unsafe, and under the interpreter's lock the count is exact.
@@ -62,6 +66,16 @@ fn changed() -> Stop {
 
 // Writes to a `ByteBuf` cannot fail, so their results are dropped.
 impl<'py> Packer<'_, 'py> {
+    fn into_parts(self) -> PyResult<Bound<'py, PyList>> {
+        let (py, out, mut start) = (self.fields.py(), self.out.as_slice(), 0);
+        let parts = PyList::empty(py);
+        for (end, buffer) in self.lent {
+            parts.append(&out[std::mem::replace(&mut start, end)..end])?;
+            parts.append(buffer)?;
+        }
+        parts.append(crate::buffers::joined(py, &[&out[start..]])?).map(|()| parts)
+    }
+
     fn is_repeat(&mut self, item: &Bound<'py, PyAny>, depth: usize, path: Path) -> bool {
         if path != Path::First || depth == 0 {
             return path == Path::Repeat;
@@ -151,6 +165,11 @@ impl<'py> Packer<'_, 'py> {
             self.out.as_mut_vec().extend_from_slice(packed.as_bytes());
             return Ok(());
         }
+        if found.is_exact_instance_of::<PyMemoryView>() {
+            let _ = mp::write_bin_len(&mut self.out, length(found.len()?)?);
+            self.lent.push((self.out.as_slice().len(), found));
+            return Ok(());
+        }
         let (code, items): (u8, Bound<PyTuple>) = found.extract()?;
         self.marked(code, &items, depth, path)
     }
@@ -208,7 +227,7 @@ fn pack_value<'py>(
     fields: &Bound<'py, PyAny>,
     array_type: &Bound<'py, PyAny>,
     expands: bool,
-) -> PyResult<Option<Bound<'py, PyBytes>>> {
+) -> PyResult<Option<Bound<'py, PyList>>> {
     let mut packer = Packer {
         out: ByteBuf::with_capacity(256),
         fields,
@@ -216,9 +235,10 @@ fn pack_value<'py>(
         root: value.as_ptr() as usize,
         seen: HashSet::new(),
         repeated_bytes: 0,
+        lent: Vec::new(),
     };
     match packer.pack(value, 0, if expands { Path::Untracked } else { Path::First }) {
-        Ok(()) => Ok(Some(PyBytes::new(value.py(), packer.out.as_slice()))),
+        Ok(()) => packer.into_parts().map(Some),
         Err(Stop::NotATree) => Ok(None),
         Err(Stop::Error(error)) => Err(error),
     }

@@ -1,0 +1,178 @@
+//! `unpack_value`: the reverse of `pack_value`. Unlike the msgpack package it makes the repeated keys of rows once, and
+//! does not copy an array's bytes before numpy does.
+
+use crate::buffers::joined;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PySlice, PyString, PyTuple};
+use rmp::Marker;
+
+/// As in the msgpack package, which earlier releases used.
+const DEPTH_MAX: usize = 1024;
+const KEYS: usize = 64;
+const KEYS_FROM_BYTES: usize = 256;
+const ARRAY_CODE: u8 = 113;
+
+type Found<'py> = PyResult<Bound<'py, PyAny>>;
+
+struct Unpacker<'a, 'py> {
+    data: &'a Bound<'py, PyBytes>,
+    rest: &'a [u8],
+    makers: &'a Bound<'py, PyDict>,
+    other: &'a Bound<'py, PyAny>,
+    /// Recent keys with their msgpack, direct-mapped. Empty for a short value.
+    keys: Vec<Option<(&'a [u8], Bound<'py, PyAny>)>>,
+}
+
+#[cold]
+fn malformed(what: &str) -> PyErr {
+    PyValueError::new_err(format!("malformed msgpack: {what}"))
+}
+
+impl<'a, 'py> Unpacker<'a, 'py> {
+    #[inline(always)]
+    fn take(&mut self, length: usize) -> PyResult<&'a [u8]> {
+        self.rest.split_off(..length).ok_or_else(|| malformed("it ends early"))
+    }
+
+    /// Big-endian.
+    #[inline(always)]
+    fn number<const BYTES: usize>(&mut self) -> PyResult<usize> {
+        let mut word = [0; 8];
+        word[8 - BYTES..].copy_from_slice(self.take(BYTES)?);
+        Ok(usize::from_be_bytes(word))
+    }
+
+    #[inline(always)]
+    fn key(&mut self, depth: usize) -> Found<'py> {
+        let packed = match self.rest {
+            [marker @ 0xa1..=0xbf, ..] if !self.keys.is_empty() => self.rest.get(..=usize::from(marker & 31)),
+            _ => None,
+        };
+        let Some(packed) = packed else { return self.value(depth) };
+        let place = packed
+            .iter()
+            .fold(0, |hash: u8, &byte| hash.wrapping_mul(31).wrapping_add(byte)) as usize
+            % KEYS;
+        if let Some((_, key)) = self.keys[place].as_ref().filter(|(known, _)| *known == packed) {
+            self.rest = &self.rest[packed.len()..];
+            return Ok(key.clone());
+        }
+        let key = self.value(depth)?;
+        self.keys[place] = Some((packed, key.clone()));
+        Ok(key)
+    }
+
+    #[inline(never)]
+    fn dict(&mut self, length: usize, depth: usize) -> Found<'py> {
+        let dict = PyDict::new(self.data.py());
+        if self.keys.is_empty() && self.rest.len() >= KEYS_FROM_BYTES {
+            self.keys.resize(KEYS, None);
+        }
+        for _ in 0..length {
+            dict.set_item(self.key(depth + 1)?, self.value(depth + 1)?)?;
+        }
+        Ok(dict.into_any())
+    }
+
+    /// A list, or a type that is marked by an empty extension.
+    #[inline(never)]
+    fn list(&mut self, length: usize, depth: usize) -> Found<'py> {
+        let (py, mut items) = (self.data.py(), Vec::with_capacity(length.min(1024)));
+        let (code, make) = match *self.rest {
+            [0xc7, 0, code, ..] if length > 0 => (code, self.makers.get_item(code)?),
+            _ => (0, None),
+        };
+        self.take(if make.is_some() { 3 } else { 0 })?;
+        for _ in usize::from(make.is_some())..length {
+            let is_array_data = code == ARRAY_CODE && self.rest.first() == Some(&Marker::Bin32.to_u8());
+            items.push(if is_array_data {
+                self.memoryview()
+            } else {
+                self.value(depth + 1)
+            }?);
+        }
+        match make {
+            Some(make) => make.call1(PyTuple::new(py, items)?),
+            None => PyList::new(py, items).map(Bound::into_any),
+        }
+    }
+
+    #[inline(never)]
+    fn memoryview(&mut self) -> Found<'py> {
+        let length = self.take(1).and_then(|_| self.number::<4>())?;
+        let start = (self.data.as_bytes().len() - self.rest.len()) as isize;
+        self.take(length)?;
+        PyMemoryView::from(self.data)?.get_item(PySlice::new(self.data.py(), start, start + length as isize, 1))
+    }
+
+    /// Leaves the item that began at `start` to Python.
+    #[cold]
+    #[inline(never)]
+    fn other(&self, start: &[u8]) -> Found<'py> {
+        self.other.call1((&start[..start.len() - self.rest.len()],))
+    }
+
+    #[inline(always)]
+    fn value(&mut self, depth: usize) -> Found<'py> {
+        use Marker::*;
+        let (py, start) = (self.data.py(), self.rest);
+        let marker = Marker::from_u8(self.take(1)?[0]);
+        let number = match marker {
+            FixPos(number) | FixStr(number) | FixArray(number) | FixMap(number) => number.into(),
+            U8 | I8 | Str8 | Bin8 | Ext8 => self.number::<1>()?,
+            U16 | I16 | Str16 | Bin16 | Ext16 | Array16 | Map16 => self.number::<2>()?,
+            U32 | I32 | F32 | Str32 | Bin32 | Ext32 | Array32 | Map32 => self.number::<4>()?,
+            U64 | I64 | F64 => self.number::<8>()?,
+            FixExt1 | FixExt2 | FixExt4 | FixExt8 | FixExt16 => 1 << (start[0] - FixExt1.to_u8()),
+            FixNeg(_) | Null | True | False | Reserved => 0,
+        };
+        let int = |number: i64| Ok(PyInt::new(py, number).into_any());
+        match marker {
+            Null => Ok(py.None().into_bound(py)),
+            True | False => Ok(PyBool::new(py, marker == True).to_owned().into_any()),
+            FixPos(_) | U8 | U16 | U32 | I64 => int(number as i64),
+            U64 => Ok(PyInt::new(py, number).into_any()),
+            FixNeg(number) => int(number.into()),
+            I8 => int((number as i8).into()),
+            I16 => int((number as i16).into()),
+            I32 => int((number as i32).into()),
+            F32 => Ok(PyFloat::new(py, f32::from_bits(number as u32).into()).into_any()),
+            F64 => Ok(PyFloat::new(py, f64::from_bits(number as u64)).into_any()),
+            FixStr(_) | Str8 | Str16 | Str32 => match PyString::from_bytes(py, self.take(number)?) {
+                Ok(text) => Ok(text.into_any()),
+                Err(_) => self.other(start),
+            },
+            Bin8 | Bin16 | Bin32 => joined(py, &[self.take(number)?]).map(Bound::into_any),
+            FixExt1 | FixExt2 | FixExt4 | FixExt8 | FixExt16 | Ext8 | Ext16 | Ext32 => {
+                self.take(1 + number).and_then(|_| self.other(start))
+            }
+            Reserved => Err(malformed("a reserved marker")),
+            _ if depth >= DEPTH_MAX => Err(malformed("it is nested too deeply")),
+            FixArray(_) | Array16 | Array32 => self.list(number, depth),
+            FixMap(_) | Map16 | Map32 => self.dict(number, depth),
+        }
+    }
+}
+
+#[pyfunction]
+fn unpack_value<'py>(data: &Bound<'py, PyBytes>, makers: &Bound<'py, PyDict>, other: &Bound<'py, PyAny>) -> Found<'py> {
+    let mut unpacker = Unpacker {
+        data,
+        rest: data.as_bytes(),
+        makers,
+        other,
+        keys: Vec::new(),
+    };
+    let value = unpacker.value(0)?;
+    unpacker
+        .rest
+        .is_empty()
+        .then_some(value)
+        .ok_or_else(|| malformed("bytes follow the value"))
+}
+
+pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add("ARRAY_CODE", ARRAY_CODE)?;
+    module.add_function(wrap_pyfunction!(unpack_value, module)?)
+}
