@@ -70,13 +70,13 @@ SECTIONS: Final = {
     "cache": Section(
         "Cache",
         "`shmcache.Cache` and other Python caching libraries.",
-        trial="--seconds 0.002 --processes 4",
+        trial="--seconds 0.002 --processes 4 --mb 1",
     ),
     "resp": Section(
         "Redis port",
-        "The same Redis clients use both servers over loopback: redis-benchmark with 50 connections "
-        "(`-P 16`: pipelines of 16), then one redis-py client.",
+        "One redis-py client uses both servers over loopback.",
         "--keys 20000",
+        only="one client",
     ),
     "pubsub": Section(
         "Pub/sub",

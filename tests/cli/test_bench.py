@@ -54,9 +54,10 @@ def test_percentiles_take_the_clock_off():
 
 @pytest.mark.slow
 def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
-    command = [sys.executable, "-m", "shmcache.cli", "bench", "cache", "--json", "--seconds", "0.002", "--processes", "4"]
+    command = [sys.executable, "-m", "shmcache.cli", "bench", "cache", "--json", "--seconds", "0.002", "--processes", "4", "--mb", "1"]
     rows = json.loads(preloaded.check_output(command))["rows"]
     assert all(row["value"] > 0 for row in rows)
     assert {row["peer"] for row in rows} >= {"diskcache", "dogpile.cache, Redis", "Django, Redis", "functools.lru_cache", "shm://"}
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}
     assert [row["peer"] for row in rows if "Pydantic" in row["work"]] == ["diskcache"] * 2
+    assert sum(row["peer"] == "Redis, pickle" for row in rows) == 17 and sum(row["unit"] == "copies" for row in rows) == 3

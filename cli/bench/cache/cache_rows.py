@@ -20,7 +20,7 @@ from ..common.launcher import PeerMissing, free_port
 from ..common.peers import redis_server
 from ..common.results import Row, missing
 from ..common.turns import Calls, in_turns
-from . import in_process, models, near
+from . import in_process, large_values, models, near
 from .crowds import GetOrCompute, at_once, stampede, succession
 
 TEXT = "x" * 100
@@ -73,7 +73,7 @@ def _compared(work: str, unit: str, target: str, ours: float, theirs: dict[str, 
     return rows or [Row(work, ours, unit, target)]
 
 
-def run(chosen: list[str], seconds: float, processes: int) -> list[Row]:
+def run(chosen: list[str], seconds: float, processes: int, megabytes: float = 100) -> list[Row]:
     with contextlib.ExitStack() as running:
         peers, tcp = _Peers(running), f"tcp://127.0.0.1:{free_port()}"
         rows = _start(peers, min(processes, 200)) if "start" in chosen else []
@@ -93,6 +93,9 @@ def run(chosen: list[str], seconds: float, processes: int) -> list[Row]:
             rows += near.run(tcp, local.client, seconds)
         if "memory" in chosen:
             rows += in_process.run(f"shm://{name}", seconds)
+        if "large" in chosen:
+            with _unstarted() as url:
+                rows += large_values.run(url, peers.disk, peers.redis, seconds, megabytes)
         return rows + peers.absent
 
 

@@ -8,7 +8,7 @@ from ...common.options import Json
 from ..common.plot import Plot
 from ..common.results import chosen_rows, emit
 
-ROWS = ("start", "crowd", "killed", "hit", "model", "view", "near", "memory")
+ROWS = ("start", "crowd", "killed", "hit", "model", "view", "near", "memory", "large")
 
 
 def cache(
@@ -17,9 +17,10 @@ def cache(
     processes: Annotated[int, typer.Option("--processes", help="Number of processes that miss one key at once.", min=2, max=5000)] = 1000,
     as_json: Json = False,
     plot: Plot = None,
+    megabytes: Annotated[float, typer.Option("--mb", help="Size of the largest values in the row `large`.", min=0.1, max=400)] = 100,
 ) -> None:
     """Compare shmcache.Cache with diskcache, dogpile.cache and Django: startup, hits, stampedes and views."""
     from .cache_rows import run
 
-    found = run(chosen_rows(rows, ROWS), seconds, processes)
+    found = run(chosen_rows(rows, ROWS), seconds, processes, megabytes)
     emit({"benchmark": "cache"}, "cache", found, as_json, plot)
