@@ -399,6 +399,10 @@ impl Connection {
                     break;
                 }
             };
+            if bytes >= shm::system::HUGE_BUFFER_BYTES && self.is_bulk {
+                // With huge pages, its copy holds up the thread's other clients for less time.
+                protocol::lines::buffers::reserve(&mut self.queue.bodies, bytes + STEP_BYTES);
+            }
             let flow = match &parser.words(data)[..] {
                 [] => Flow::Next,
                 args => self.begin(cx, args, checks, &mut timer),

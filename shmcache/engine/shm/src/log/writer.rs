@@ -16,6 +16,8 @@ use std::os::fd::BorrowedFd;
 pub const MIN_LOG_BYTES: u64 = 64 << 10;
 /// In a group that is too large for the ring, longer values go as references.
 pub const SMALL_VALUE_BYTES: usize = 1024;
+/// See `wants_value`.
+const UNREAD_VALUE_BYTES: usize = 8 << 10;
 
 pub struct LogWriter {
     map: SharedMap,
@@ -140,6 +142,14 @@ impl LogWriter {
         } else {
             most
         }
+    }
+
+    /// For a write outside a group. Until a log has had a tailer, only recovery reads it, and that needs no copy of a long value.
+    #[inline]
+    pub fn wants_value(&self, bytes: usize) -> bool {
+        // Tailers take the first free place and leave their names.
+        let has_had_tailer = || [log::TAILER_PID, log::TAILER_NAME].iter().any(|field| self.map.load(log::TAILERS_AT + field) != 0);
+        bytes <= self.max_value_bytes() && (bytes <= UNREAD_VALUE_BYTES || has_had_tailer())
     }
 
     /// A group may take half of the ring, fillers included.

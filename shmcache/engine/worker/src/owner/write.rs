@@ -117,7 +117,7 @@ impl Owner {
             }
         };
         let flags = if self.is_there(place.1.as_ref()) { 0 } else { FLAG_CREATED };
-        self.stage_set(key, value, offset, origin, deadline, flags);
+        self.stage_entry(key, value, self.log.wants_value(value.len()), (offset, origin, deadline, flags));
         self.log.commit();
         pass(FailPoint::LogPublished);
         self.link(place, key, offset);
@@ -222,6 +222,12 @@ impl Owner {
     /// `flags`: as in a record.
     #[inline]
     pub(super) fn stage_set(&mut self, key: &[u8], value: &[u8], offset: Offset, origin: Origin, deadline: u64, flags: u8) {
+        self.stage_entry(key, value, value.len() <= self.log.max_value_bytes(), (offset, origin, deadline, flags));
+    }
+
+    /// Unless the record `has_value`, it refers to the entry.
+    #[inline]
+    fn stage_entry(&mut self, key: &[u8], value: &[u8], has_value: bool, (offset, origin, deadline, flags): (Offset, Origin, u64, u8)) {
         self.tell_leases(key, Effect::Set);
         let record = Record {
             kind: self.map.meta(offset).kind(),
@@ -231,7 +237,7 @@ impl Owner {
             value,
             ..self.record(Effect::Set, origin, key)
         };
-        if value.len() <= self.log.max_value_bytes() {
+        if has_value {
             self.log.stage(record);
         } else {
             let mut reference = [0; 16];
