@@ -236,6 +236,8 @@ class Roles:
     def on_fence(self, call: Fence) -> Fenced:
         """Another instance claims to have replaced this one. Raises ConfigError."""
         router = call.router and check_address(call.router)
+        if isinstance(self._state.role, Promotion):
+            return Fenced(understood=False)
         if not self._state.is_primary:
             return self._fencing.forward(call)
         if self._state.merges:
@@ -273,6 +275,8 @@ class Roles:
         if state.is_primary and state.may_be_replaced and state.successor:
             # The target may take the offered epoch at any time, and must then yield.
             state.epoch = state.offered_epoch + 1
+            for follower in self._node.acks.followers.values():
+                state.add_fence(follower.router if _word_of(follower.replica_id) == state.successor else "")
         self._resume()
         match role := state.role:
             case Primary():

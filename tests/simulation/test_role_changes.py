@@ -173,22 +173,27 @@ def test_a_primary_refuses_to_follow_an_older_epoch(world):
     assert "older than this primary's 2" in str(results[0]) and b.is_writable
 
 
-def test_a_promotion_overrules_a_confirmed_switchover(world):
-    a, b, _ = world.nodes.values()
+@pytest.mark.parametrize("switches", [False, True])
+def test_a_promotion_overrules_a_confirmed_switchover(world, switches):
+    a, b, c = world.nodes.values()
     run_relay = b.step
 
     def until_confirmed(event):
         run_relay(event)
         if isinstance(b.relay.node.state.role, Promotion):
             b.step = run_relay
-            world.pause(b, 5_000)
+            world.pause(b, 8_000)
 
     b.step = until_confirmed
     a.call("switchover", to=b.address)
     world.run(2_000)
     world.call(a, "promote")
     written = dict([world.data.write(a)])
-    world.run(9_000)
-    assert world.logged["promoted"] == 1 and world.writers() == [a] and world.data.has(a, written)
-    world.converge(a)
-    assert {node.stored.epoch for node in world.nodes.values()} == {3}
+    if switches:
+        world.call(a, "switchover", to=c.address)
+    world.run(12_000)
+    primary = c if switches else a
+    assert world.logged["promoted"] == 1 + switches and world.writers() == [primary]
+    assert world.data.has(primary, written)
+    world.converge(primary)
+    assert {node.stored.epoch for node in world.nodes.values()} == {3 + switches}
