@@ -28,6 +28,7 @@ from .outages.outage import UNREACHED
 from .state import MISSING, UNSURE
 from .store import Store
 from .sync import Cache
+from .views import store_for
 
 _SEAL_PURPOSE: Final = b"shmcache: seals of pickles"
 _SCRIPTS: Final = ("__main__:", "__mp_main__:")
@@ -118,8 +119,10 @@ class ProjectCache(BackendCache):
     def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
         return {key: value for store, group in self._by_store(keys) for key, value in run(store.get_many(group)).items()}
 
-    def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:
-        if tags or not self._store_of(key).set_now(key, value, ttl):
+    def set(self, key: Key, value: Any, ttl: Ttl = DEFAULT, *, tags: Tags = (), view: bool = False) -> None:
+        if view:
+            run(store_for(self._store_of(key), view).set([(key, value)], ttl, tags))
+        elif tags or not self._store_of(key).set_now(key, value, ttl):
             self.set_many({key: value}, ttl, tags=tags)
 
     def set_many(self, mapping: Mapping[Any, Any], ttl: Ttl = DEFAULT, *, tags: Tags = ()) -> None:

@@ -148,7 +148,7 @@ class Store:
                     if is_interrupt(error):
                         raise
                     self.state.counts["refused"] += 1
-                    self.state.warn("a value cannot be read, and counts as missing", (name, error))
+                    self.state.warn("a value cannot be read, and counts as missing", (name, error.with_traceback(None)))
                     objection = "the value cannot be decoded"
                 if other and self._reuse and not objection:
                     objection = await self._reuse.objection(self.driver, name, one[1], envelope, value)

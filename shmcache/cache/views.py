@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from .._engine import is_interrupt
 from ..errors import DataError
@@ -13,6 +13,12 @@ from .outages.outage import UNREACHED
 from .replica_sets.sets import are_local
 from .state import MISSING, UNSURE
 from .store import Store
+
+_NOTED_COPY_BYTES: Final = 1 << 20
+_COPIED: Final = (
+    "a view is a private copy, because over a quarter of its shard or too many values are viewed: "
+    "drop old views first, or give the server more memory"
+)
 
 
 class ViewStore(Store):
@@ -40,7 +46,12 @@ class ViewStore(Store):
         return objects.read_only(value) if view is MISSING else view
 
     def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
+        self._note_copy(name, data)
         return self.state.codec.decode_in_place(name, data, stamp)
+
+    def _note_copy(self, name: bytes, data: bytes | memoryview) -> None:
+        if len(data) >= _NOTED_COPY_BYTES and isinstance(data, memoryview) and type(data.obj) is bytes:
+            self.state.warn(_COPIED, name)
 
     def _or_default(self, name: bytes, data: memoryview, stamp: int, default: object) -> Any:
         try:
@@ -48,6 +59,8 @@ class ViewStore(Store):
         except Exception as error:
             if is_interrupt(error):
                 raise
+            # `is_interrupt` has made the error and this frame refer to each other, which would keep the pin.
+            error.__traceback__ = None
             return default
 
     def _pinned(self, name: bytes) -> Any:
@@ -75,6 +88,7 @@ class _StrictViewStore(ViewStore):
     """For `Cache.view`: text and bytes are memoryviews, and other values were stored with `view=True`."""
 
     def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
+        self._note_copy(name, data)
         try:
             return self.state.codec.view(name, data, stamp)
         except NotViewable:
@@ -85,7 +99,7 @@ class _StrictViewStore(ViewStore):
 
 
 def store_for(store: Store, view: bool | None) -> Store:
-    return ViewStore(store.driver) if view else store
+    return ViewStore(store.driver, store.fingerprint) if view else store
 
 
 async def complete_view(store: Store, key: Key, value: Any) -> Any:

@@ -1,6 +1,7 @@
 """`view=True`: frames and other objects whose arrays stay in shared memory."""
 
 import asyncio
+import gc
 import os
 import pickle
 import signal
@@ -281,3 +282,26 @@ def test_earlier_releases_miss_views_and_read_plain_values(signed, instance, pre
     signed.set_many({"frame": pd.DataFrame(columns()), "dict": columns()})
     printed = output(release_python(release), EARLIER, instance.url, prefix, KEYS[0].decode())
     assert printed.split() == ["None", *[str(block(0).sum())] * 2]
+
+
+def test_a_polars_subset_is_stored_without_its_source():
+    numbers = pl.int_range(50_000, eager=True)
+    frame = pl.DataFrame({"n": numbers, "text": numbers.cast(str) + " is a long string"})
+    frame = frame.with_columns(list=pl.concat_list("text"), gaps=pl.when(pl.col("n") % 2 == 0).then("n"))
+    for subset in frame.head(10), frame.tail(10), frame.filter(pl.col("n") % 5000 == 0):
+        assert len(Codec(tuple(KEYS)).encode(b"k", subset, is_view=True)) < 5000
+        assert through_a_view(subset)[0]["n"].flags == subset["n"].flags
+
+
+def test_a_copy_beyond_the_bound_is_logged_and_a_refused_view_keeps_no_pin(caplog):
+    with running_instance(memory="16MB") as server, shmcache.Cache(server.url, pickle=KEYS) as cache:
+        views = [cache.get_or_compute(key, lambda: [block(0, 600_000)], view=True) for key in "ab"]
+        assert [is_shared(view[0]) for view in views] == [True, False] and "private copy" in caplog.text
+        views.clear()
+        cache.client.setrange("a", 1000, "changed")
+        gc.disable()
+        try:
+            wait_until(lambda: figures(cache)["viewed_bytes"] == 0 and is_shared(cache.view("b")[0]))
+            assert cache.view("a") is None and figures(cache)["viewed_bytes"] == 0
+        finally:
+            gc.enable()

@@ -11,7 +11,6 @@ from typing import Any, Final
 from ..._engine import is_interrupt
 from ...errors import DataError
 
-_SLACK_BYTES: Final = 4096
 Reduced = tuple[Callable[..., Any], tuple[Any, ...]] | None
 """None leaves the object to its own pickle."""
 
@@ -22,10 +21,11 @@ def load_array(buffer: Any, dtype: Any, shape: tuple[int, ...], order: Any) -> A
     return numpy.frombuffer(buffer, dtype).reshape(shape, order=order)
 
 
-def load_polars_series(array: Any, name: str) -> Any:
+def load_polars_series(array: Any, name: str, is_descending: bool | None = None) -> Any:
     import polars
 
-    return polars.Series(name, array)
+    series = polars.Series(name, array)
+    return series if is_descending is None else series.set_sorted(descending=is_descending)
 
 
 def load_polars_frame(columns: list[Any]) -> Any:
@@ -58,16 +58,20 @@ def _polars_series(series: Any) -> Reduced:
     if series.dtype == polars.Object or series.is_empty():
         return None
     try:
-        array = series.rechunk().to_arrow(compat_level=polars.CompatLevel.newest())
-        if array.get_total_buffer_size() > array.nbytes + _SLACK_BYTES:
-            # The pickle of a slice would have all of its source.
-            array = pyarrow.concat_arrays([array])
+        level = polars.CompatLevel.newest()
+        is_flat = series.dtype.is_numeric() or series.dtype.is_temporal()
+        array = series.rechunk().to_arrow(compat_level=level) if is_flat else None
+        if array is None or array.offset:
+            # A slice or filter keeps the buffers of its source. Arrow's older layouts can be trimmed.
+            trimmed = pyarrow.concat_arrays([series.to_arrow(compat_level=polars.CompatLevel.oldest())])
+            array = polars.Series(trimmed).to_arrow(compat_level=level)
         is_same = load_polars_series(array, series.name).dtype == series.dtype
     except (Exception, polars.exceptions.PanicException) as error:
         if isinstance(error, Exception) and is_interrupt(error):
             raise
         return None
-    return (load_polars_series, (array, series.name)) if is_same else None
+    order = False if series.flags["SORTED_ASC"] else series.flags["SORTED_DESC"] or None
+    return (load_polars_series, (array, series.name, order)) if is_same else None
 
 
 def _polars_frame(frame: Any) -> Reduced:
