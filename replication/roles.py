@@ -287,11 +287,23 @@ class Roles:
             case Replica():
                 until = self._context.now + ROLE_CHANGE_WAIT_S
                 self._begin_promotion(Promotion(role, call.epoch or state.epoch + 1, until, [caller]))
+        if isinstance(caller, Caller) and state.successor == _word_of(state.replica_id):
+            self._outrank_former_primary()
+
+    def _outrank_former_primary(self) -> None:
+        """It may have overruled its switchover to this instance, and died. The operator's choice must last."""
+        state, self._state.successor = self._state, 0
+        if isinstance(state.role, Promotion):
+            state.role.epoch += 2
+        elif state.fences:
+            state.epoch += 2
+            self._node.tell_workers()
 
     def on_handover(self, call: Promote) -> None:
         """The primary's request in a switchover, which it repeats. Its function libraries come first."""
         if (stream := self.stream) is not None:
             libraries = self._node.libraries.request(stream.remote)
+            self._state.successor = _word_of(self._state.replica_id)
             confirm = Confirm(self._state.replica_id, call.epoch, stream.positions.followed())
             self._handover = call.epoch, libraries, stream.remote.request(confirm, Confirmed)
 

@@ -173,8 +173,7 @@ def test_a_primary_refuses_to_follow_an_older_epoch(world):
     assert "older than this primary's 2" in str(results[0]) and b.is_writable
 
 
-@pytest.mark.parametrize("switches", [False, True])
-def test_a_promotion_overrules_a_confirmed_switchover(world, switches):
+def overrule_a_confirmed_switchover(world):
     a, b, c = world.nodes.values()
     run_relay = b.step
 
@@ -188,6 +187,25 @@ def test_a_promotion_overrules_a_confirmed_switchover(world, switches):
     a.call("switchover", to=b.address)
     world.run(2_000)
     world.call(a, "promote")
+    return a, b, c
+
+
+@pytest.mark.parametrize("kills", [False, True])
+def test_a_later_promotion_of_an_overruled_target_lasts(world, kills):
+    a, b, _ = overrule_a_confirmed_switchover(world)
+    world.cut(["a"], world.nodes, 15_000)
+    if kills:
+        b.kill_relay()
+    world.run(11_000)
+    world.call(b, "promote")
+    written = dict([world.data.write(b)])
+    world.run(9_000)
+    assert world.writers() == [b] and world.data.has(b, written)
+
+
+@pytest.mark.parametrize("switches", [False, True])
+def test_a_promotion_overrules_a_confirmed_switchover(world, switches):
+    a, _, c = overrule_a_confirmed_switchover(world)
     written = dict([world.data.write(a)])
     if switches:
         world.call(a, "switchover", to=c.address)

@@ -89,7 +89,7 @@ class Word(IntEnum):
     OFFERED_EPOCH = 24
     """The epoch that a switchover has asked a replica to take. A primary with a lower one refuses writes."""
     SUCCESSOR = 25
-    """1 + the CRC-32 of the id of the replica to which that offer was confirmed; 0: to none."""
+    """1 + the CRC-32 of the id of the replica to which that offer was confirmed; 0: to none. The target stores its own."""
 
 
 class Completeness(Enum):
