@@ -291,7 +291,7 @@ class Roles:
             self._outrank_former_primary()
 
     def _outrank_former_primary(self) -> None:
-        """It may have overruled its switchover to this instance, and died. The operator's choice must last."""
+        """It may have overruled its switchover to this instance, and died. This promotion must last."""
         state, self._state.successor = self._state, 0
         if isinstance(state.role, Promotion):
             state.role.epoch += 2

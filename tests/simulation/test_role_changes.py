@@ -192,7 +192,7 @@ def overrule_a_confirmed_switchover(world):
 
 @pytest.mark.parametrize("kills", [False, True])
 def test_a_later_promotion_of_an_overruled_target_lasts(world, kills):
-    a, b, _ = overrule_a_confirmed_switchover(world)
+    _, b, _ = overrule_a_confirmed_switchover(world)
     world.cut(["a"], world.nodes, 15_000)
     if kills:
         b.kill_relay()

@@ -3,7 +3,6 @@
 mod acks;
 mod acl;
 mod blocks;
-mod buffers;
 mod calls;
 mod convert;
 mod dispatcher;
@@ -196,7 +195,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     owning::scripts::register(module)?;
     values::value_packer::register(module)?;
     values::value_unpacker::register(module)?;
-    buffers::register(module)?;
+    values::buffers::register(module)?;
     log::register(module)?;
     Ok(())
 }

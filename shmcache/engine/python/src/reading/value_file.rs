@@ -5,8 +5,8 @@
 #![allow(unsafe_code)]
 
 use super::reader::PyReader;
-use crate::buffers::{filled_bytes, with_room, Room};
 use crate::errors::EngineError;
+use crate::values::buffers::{filled_bytes, with_room, Room};
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;

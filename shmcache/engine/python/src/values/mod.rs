@@ -1,5 +1,6 @@
 //! The encoding of `Cache` values.
 
+pub mod buffers;
 pub mod envelopes;
 pub mod unpacking;
 pub mod value_packer;

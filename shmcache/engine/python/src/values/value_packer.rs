@@ -73,7 +73,9 @@ impl<'py> Packer<'_, 'py> {
             parts.append(&out[std::mem::replace(&mut start, end)..end])?;
             parts.append(buffer)?;
         }
-        parts.append(crate::buffers::joined(py, &[&out[start..]])?).map(|()| parts)
+        parts
+            .append(crate::values::buffers::joined(py, &[&out[start..]])?)
+            .map(|()| parts)
     }
 
     fn is_repeat(&mut self, item: &Bound<'py, PyAny>, depth: usize, path: Path) -> bool {

@@ -1,7 +1,7 @@
 //! `unpack_value`: the reverse of `pack_value`. Unlike the msgpack package it makes the repeated keys of rows once, and
 //! does not copy an array's bytes before numpy does.
 
-use crate::buffers::joined;
+use crate::values::buffers::joined;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PySlice, PyString, PyTuple};
