@@ -383,7 +383,7 @@ impl Connection {
         let mut timer = super::commands::Timer::default();
         self.is_behind = true;
         if self.is_bulk {
-            self.queue.bodies.reserve(input.rest().len().min(4 * STEP_BYTES));
+            self.queue.bodies.reserve(input.rest().len().min(5 * STEP_BYTES));
         }
         for _ in 0..STEP_COMMANDS {
             let data = &input.rest()[at..];

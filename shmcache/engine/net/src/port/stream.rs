@@ -7,8 +7,8 @@ use std::os::fd::OwnedFd;
 
 /// An empty buffer keeps up to this much memory, until the connection is idle.
 const KEPT_BYTES: usize = 8 << 10;
-/// Read at a time from a client that sends much.
-const BULK_READ_BYTES: usize = 128 << 10;
+/// Read at a time from a client that sends much. It exceeds a full queue, because each read ends a wave.
+const BULK_READ_BYTES: usize = 320 << 10;
 /// Plaintext of a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 
