@@ -222,7 +222,7 @@ def test_bad_indices_next_to_an_unusual_date_are_still_refused(local, client, pr
     table, sink = pa.table({"day": DATE, "bad": column}), io.BytesIO()
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
-    client.set(prefix + "k", Envelope(_engine.VALUE_ARROW).to_bytes() + sink.getvalue())
+    client.set(prefix + "k", _engine.write_envelope(*Envelope(_engine.VALUE_ARROW)) + sink.getvalue())
     assert (local.get("k"), local.stats()["refused"]) == (None, 1)
 
 

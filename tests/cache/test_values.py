@@ -100,7 +100,7 @@ def test_damaged_payloads_are_misses_or_values(local, client, prefix):
         client.set(prefix + "k", data[: chance.choice([None, -1])])
         local.get("k")
     assert local.stats()["refused"] > 100
-    client.set(prefix + "k", Envelope(_engine.VALUE_ARRAY, shape=("O", False, [1])).to_bytes() + b"pointer!")
+    client.set(prefix + "k", _engine.write_envelope(*Envelope(_engine.VALUE_ARRAY, shape=("O", False, [1]))) + b"pointer!")
     assert "k" not in local
 
 

@@ -86,6 +86,18 @@ def test_references_stay_without_a_reader(shard: Shard):
     assert [record.kind for record in _engine.decode_records(frame.records)] == ["set_ref"]
 
 
+def test_long_values_are_references_until_the_log_has_had_a_tailer():
+    with regions() as made:
+        owner = made.create(memory_bytes=64 << 20, log_bytes=LOG_BYTES)
+        owner.command("SET", "before", b"x" * 10_000)
+        _engine.LogTailer(made.log, "gone", 0).close()
+        owner.command("SET", "after", b"x" * 10_000)
+        tailer = _engine.LogTailer(made.log, "plain", 0)
+        assert [record.kind for record in _engine.decode_records(tailer.poll())] == ["set_ref", "set"]
+        tailer.close()
+        owner.close()
+
+
 def test_references_become_values(shard: Shard):
     """With a reader it is a plain set: same sequence number, stamp, deadline and group, and the value."""
     made, owner, tailer = shard

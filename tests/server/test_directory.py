@@ -141,6 +141,14 @@ def test_other_layout_version_is_a_typed_error_and_can_be_replaced(name: str) ->
     successor.close()
 
 
+def test_a_region_whose_magic_is_not_written_yet_is_not_ready(name: str) -> None:
+    writer = DirectoryWriter.create(new_snapshot(name, 1, 1))
+    writer._map.write(0, bytes(12))
+    with pytest.raises(InstanceNotFound, match="not ready"):
+        Directory.open(name)
+    writer.close()
+
+
 @pytest.mark.parametrize("size", [0, 10, 64, 5000])
 def test_junk_under_the_name_is_a_typed_error_and_can_be_replaced(name: str, size: int) -> None:
     """An empty or foreign object under the directory's name harms neither readers nor the next server."""

@@ -153,9 +153,9 @@ def _fields(item: object) -> bytes | memoryview | tuple[int, tuple[Any, ...]]:
             known = _TYPES["numpy array"]
         elif isinstance(item, numpy.generic):
             known = _TYPES["numpy scalar"]
-    if type(item) is _Lent:
-        return item.buffer
     if known is None:
+        if type(item) is _Lent:
+            return item.buffer
         raise Unpackable(item)
     return known.code, tuple(known.fields(item))
 

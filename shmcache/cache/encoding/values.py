@@ -36,12 +36,6 @@ class Envelope(NamedTuple):
     fingerprint: bytes | None = None
     """Identifies the code and arguments that computed the value."""
 
-    def to_bytes(self) -> bytes:
-        try:
-            return _engine.write_envelope(*self)
-        except ValueError:
-            raise DataError("the tags are too long with the cache's prefix: use fewer or shorter ones") from None
-
 
 class Refused(Exception):
     """A pickle that may come from somebody else."""
@@ -54,7 +48,7 @@ class NotViewable(Exception):
 def envelope_of(data: bytes | memoryview) -> tuple[Envelope, int]:
     """A stored value's envelope, and where its payload begins."""
     found = _engine.read_envelope(data if type(data) is bytes else bytes(data[: _engine.MAX_ENVELOPE_BYTES]))
-    return (Envelope(), 0) if found is None else (Envelope(*found[0]), found[1])
+    return (Envelope(), 0) if found is None else (tuple.__new__(Envelope, found[0]), found[1])
 
 
 def has_buffers(data: bytes | memoryview, envelope: Envelope, at: int) -> bool:
@@ -168,13 +162,17 @@ class Codec:
             (kind, payload), shape = self._graph(value), None
         except packing.Unpackable as error:
             kind, payload, shape = _engine.VALUE_PICKLE, self._pickled(value, error.item, is_view), None
-        envelope = Envelope(kind, fresh_until_ms, tags, shape, None, fingerprint)
-        if kind == _engine.VALUE_PICKLE and self.secrets:
-            blank = envelope._replace(seal=pickles.BLANK_SEAL).to_bytes()
-            envelope = envelope._replace(seal=pickles.seal(self.secrets[0], name, blank, payload))
+        seal = pickles.BLANK_SEAL if kind == _engine.VALUE_PICKLE and self.secrets else None
+        try:
+            head = _engine.write_envelope(kind, fresh_until_ms, tags, shape, seal, fingerprint)
+        except ValueError:
+            raise DataError("the tags are too long with the cache's prefix: use fewer or shorter ones") from None
+        if seal:
+            seal = pickles.seal(self.secrets[0], name, head, payload)
+            head = _engine.write_envelope(kind, fresh_until_ms, tags, shape, seal, fingerprint)
         if len(payload) == 1 and len(payload[0]) < _engine.HUGE_BUFFER_BYTES:
-            return b"".join((envelope.to_bytes(), payload[0]))
-        return _engine.join_buffers([envelope.to_bytes(), *payload])
+            return b"".join((head, payload[0]))
+        return _engine.join_buffers([head, *payload])
 
     def _graph(self, value: object) -> tuple[int, list[Any]]:
         """A pickle where that is allowed: it is faster, and earlier releases read it."""

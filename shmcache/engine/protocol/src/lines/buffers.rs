@@ -32,8 +32,14 @@ pub fn empty(buffer: &mut Vec<u8>) {
 #[inline]
 pub fn reserve(buffer: &mut Vec<u8>, bytes: usize) {
     if buffer.len() + bytes > buffer.capacity().max(KEPT_BYTES) {
-        take_spare(buffer);
+        return grow(buffer, bytes);
     }
+    buffer.reserve(bytes);
+}
+
+#[inline(never)]
+fn grow(buffer: &mut Vec<u8>, bytes: usize) {
+    take_spare(buffer);
     buffer.reserve(bytes);
     shm::system::prefer_huge_pages(&mut buffer.spare_capacity_mut()[..bytes]);
 }

@@ -208,6 +208,11 @@ impl Line {
     /// Send what had no room, as far as there is some now.
     #[inline]
     pub fn push(&mut self) -> Result<(), Gone> {
+        if self.outbox.is_empty() { Ok(()) } else { self.push_waiting() }
+    }
+
+    #[inline(never)]
+    fn push_waiting(&mut self) -> Result<(), Gone> {
         while !self.outbox.is_empty() {
             if self.owned.is_some() {
                 if self.push_owned()? { continue } else { break }
@@ -298,6 +303,18 @@ impl Line {
         }
     }
 
+    /// Make room for a frame of so many bytes, of which a part has arrived.
+    #[cold]
+    fn expect_frame(&mut self, bytes: usize) {
+        self.inbox.drain(..std::mem::take(&mut self.parsed));
+        if bytes >= HUGE_BUFFER_BYTES && bytes > self.inbox.capacity() {
+            // The start of the next frame may arrive with the end of this one.
+            let missing = bytes - self.inbox.len() + line::LARGE_RING_BYTES as usize;
+            reserve(&mut self.inbox, missing);
+        }
+    }
+
+    #[inline(always)]
     fn parse(&mut self) -> Result<Option<Range<usize>>, Gone> {
         let rest = &self.inbox[self.parsed..];
         if rest.is_empty() {
@@ -312,16 +329,7 @@ impl Line {
         }
         let end = PREFIX_BYTES + padded(bytes) as usize;
         if rest.len() < end {
-            if self.parsed > 0 {
-                // What was looked at makes room for what is to come.
-                self.inbox.drain(..self.parsed);
-                self.parsed = 0;
-            }
-            if end >= HUGE_BUFFER_BYTES && end > self.inbox.capacity() {
-                // The start of the next frame may arrive with the end of this one.
-                let missing = end - self.inbox.len() + line::LARGE_RING_BYTES as usize;
-                reserve(&mut self.inbox, missing);
-            }
+            self.expect_frame(end);
             return Ok(None);
         }
         let start = self.parsed + PREFIX_BYTES;
