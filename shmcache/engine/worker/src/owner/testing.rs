@@ -44,6 +44,8 @@ impl Regions {
         };
         let mut owner = Owner::create(self.data.as_fd(), self.hints.as_fd(), self.log.as_fd(), &options).expect("memory for a test");
         owner.use_short_headers();
+        // Tests read the log without registering a tailer, and need its values (`LogWriter::wants_value`).
+        owner.log.map().store(shm::layout::log::TAILERS_AT + shm::layout::log::TAILER_NAME, 1);
         owner
     }
 
