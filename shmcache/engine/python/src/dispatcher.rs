@@ -491,7 +491,7 @@ impl PyDispatcher {
         let (timeout, until_us) = deadline(timeout)?;
         // The value of a SET or FILL. The caller would pack it again after `WAIT`, and can send it without a copy.
         let is_large = |arg: &Bound<PyAny>| arg.cast_exact::<PyBytes>().is_ok_and(|bytes| bytes.as_bytes().len() >= HUGE_BUFFER_BYTES);
-        if args.as_slice().iter().skip(2).take(2).any(is_large) && instance.embedded.is_none() {
+        if (2..args.len().min(4)).any(|at| args.get_borrowed_item(at).is_ok_and(|arg| is_large(&arg))) && instance.embedded.is_none() {
             return detour();
         }
         let mut payload = SCRATCH.take();

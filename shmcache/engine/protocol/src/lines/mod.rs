@@ -65,7 +65,7 @@ pub struct Line {
     /// What had no room in the ring, from `sent` on.
     outbox: Vec<u8>,
     sent: usize,
-    /// A large payload that is sent from where it is: its part that precedes the outbox. That has at least its last word.
+    /// A large payload and its unsent range, which precedes the outbox. Its last word is in the outbox, so that is not empty.
     owned: Option<(Payload, Range<usize>)>,
     frame_bytes_max: usize,
     patience: Patience,
