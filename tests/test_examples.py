@@ -104,6 +104,9 @@ def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request
     with shmcache.connect(instance.url) as client:
         client.flushall()
     variables = os.environ | {"SHMCACHE_URL": instance.url, "XDG_CACHE_HOME": str(tmp_path)}
+    if page.stem == "views":
+        # Unlike a reader's auto-started instance, this one is not private.
+        variables["SHMCACHE_PICKLE_KEY"] = uuid.uuid4().hex
     command = [sys.executable, "-W", "error::UserWarning", "example.py"]
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")

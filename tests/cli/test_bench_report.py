@@ -79,15 +79,15 @@ def test_a_report_keeps_other_results_and_survives_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows = [dataclasses.asdict(row) for row in ROWS]
-    earlier = {"resp": {"command": "shmcache bench resp", "trial": False, "rows": rows}}
+    earlier = {"pubsub": {"command": "shmcache bench pubsub", "trial": False, "rows": rows}}
     (tmp_path / "results.json").write_text(json.dumps({"setup": report._setup(), "benchmarks": earlier}))
     monkeypatch.setitem(report.SECTIONS, "local", report.Section("Broken", "", trial="--no-such-option"))
     code, output = bench("report", tmp_path, "--trial", "--only", "local,growth")
     assert code == 1 and "--only local" in output
     page = (tmp_path / "README.md").read_text()
-    assert "| 400x |" in page and "| **0.50x** |" in page and "(resp.svg)" in page
+    assert "| 400x |" in page and "| **0.50x** |" in page and "(pubsub.svg)" in page
     assert "trial run" in page and "longest single SET" in page and "Broken" not in page
-    assert [path.name for path in tmp_path.glob("*.svg")] == ["resp.svg"]
+    assert [path.name for path in tmp_path.glob("*.svg")] == ["pubsub.svg"]
 
 
 def test_a_section_from_another_machine_has_its_own_setup(
