@@ -74,7 +74,7 @@ class ViewStore(Store):
             try:
                 await self.driver.open(unsure[0])
                 if are_local(self.driver.client, unsure[:1]):
-                    # A command makes the client attach anew if its regions are retired.
+                    # A command makes the client attach again if its regions are retired.
                     await self.driver.call("EXISTS", unsure[0])
             except UNREACHED as error:
                 self.state.tolerate(error)
@@ -104,8 +104,11 @@ def store_for(store: Store, view: bool | None) -> Store:
 
 async def complete_view(store: Store, key: Key, value: Any) -> Any:
     """The view or None, after `State.view` has said MISSING or UNSURE."""
+    if value is MISSING:
+        store.state.counts["misses"] += 1
+        return None
     strict = _StrictViewStore(store.driver)
-    (entry,) = await strict.look([key], [value if value is MISSING else strict.fetch_matching(key)])
+    (entry,) = await strict.look([key], [strict.fetch_matching(key)])
     if not entry.is_usable():
         return None
     if entry.value is NotViewable:

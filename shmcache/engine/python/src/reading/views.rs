@@ -84,7 +84,7 @@ impl PyView {
     }
 }
 
-/// The memoryview or array that uses this payload, as `view_of` in `cache/views.py`. None for other types.
+/// The memoryview or array that uses this payload, as `Codec.view` in `cache/encoding/values.py`. None for other types.
 pub fn wrap<'py>(payload: &Bound<'py, PyAny>, envelope: &Envelope) -> PyResult<Option<Bound<'py, PyAny>>> {
     static FROMBUFFER: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let py = payload.py();
