@@ -9,7 +9,7 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from pathlib import Path
 from typing import Any, Final
 
@@ -51,10 +51,11 @@ class Appender:
         cipher: Cipher | None,
         log: Any,
         made_durable: Callable[[], None],
+        pool: Executor,
         is_spread: bool = False,
         instance: str = "",
     ) -> None:
-        """`policy`: no, everysec or always. `made_durable` is called when more is on the disk."""
+        """`policy`: no, everysec or always. `made_durable` is called when more is on the disk. `pool` runs background syncs."""
         self._files, self._folder, self._region, self._shards = files, folder, region, shards
         self.policy, self._segment_bytes, self._cipher, self._log = policy, segment_bytes, cipher, log
         self._made_durable, self._is_spread, self._instance = made_durable, is_spread, instance
@@ -69,7 +70,7 @@ class Appender:
         self._dirty = False
         self._due = self._retry_at = 0.0
         self._syncing: Future[tuple[int, dict[int, int]]] | None = None
-        self._pool = ThreadPoolExecutor(1, "sync")
+        self._pool = pool
         self.last_error = ""
         self.syncs = self.bytes = 0
         self.file_bytes = 0
@@ -427,7 +428,6 @@ class Appender:
             self.sync()
         elif self._writer is not None:
             self._end_writer()
-        self._pool.shutdown()
 
     def _abandon(self) -> None:
         if self._syncing is not None:

@@ -12,11 +12,25 @@ from collections.abc import Callable
 from ..limits import SNAPSHOT_POLL_MS
 from .walking import Steps, Walk
 
+StartThread = Callable[[Steps], Callable[[], None]]
+"""Runs the steps in the background, and returns a function that waits for their end."""
+
+
+def start_thread(steps: Steps) -> Callable[[], None]:
+    def run() -> None:
+        for goes_on in steps:
+            if not goes_on:
+                time.sleep(SNAPSHOT_POLL_MS / 1000)
+
+    thread = threading.Thread(target=run, name="snapshot", daemon=True)
+    thread.start()
+    return thread.join
+
 
 class SnapshotJob:
     """It has ended when `walk.manifest` or `error` is set."""
 
-    def __init__(self, walk: Walk, threads: int) -> None:
+    def __init__(self, walk: Walk, threads: int, start: StartThread = start_thread) -> None:
         self.walk, self.began = walk, time.monotonic()
         self.error: BaseException | None = None
         self.is_written = False
@@ -25,35 +39,28 @@ class SnapshotJob:
         self._waiting: queue.SimpleQueue[int] = queue.SimpleQueue()
         for shard in range(walk.shards):
             self._waiting.put(shard)
-        self._threads = [self._start(work) for work in (self._finish, *[self._copy] * threads)]
+        parts = self._finish, *[self._copy] * threads
+        self._joins = [start(self._until_stopped(part())) for part in parts]
 
-    def _start(self, work: Callable[[], None]) -> threading.Thread:
-        def run() -> None:
-            try:
-                work()
-            except BaseException as error:
-                self.error = self.error or error
-                self._stopped.set()
+    def _until_stopped(self, steps: Steps) -> Steps:
+        try:
+            while not self._stopped.is_set() and (goes_on := next(steps, None)) is not None:
+                yield goes_on
+        except BaseException as error:
+            self.error = self.error or error
+            self._stopped.set()
 
-        thread = threading.Thread(target=run, name="snapshot", daemon=True)
-        thread.start()
-        return thread
-
-    def _run(self, steps: Steps) -> bool:
-        """False if the job was stopped."""
-        return not any(self._stopped.wait(0 if goes_on else SNAPSHOT_POLL_MS / 1000) for goes_on in steps)
-
-    def _copy(self) -> None:
+    def _copy(self) -> Steps:
         with contextlib.suppress(queue.Empty):
-            while not self._stopped.is_set():
-                self._run(self.walk.copy(self._waiting.get_nowait()))
+            while True:
+                yield from self.walk.copy(self._waiting.get_nowait())
 
-    def _finish(self) -> None:
-        if self._run(self.walk.finish()):
-            self.is_written = True
-            self._decided.wait()
-            if not self._stopped.is_set():
-                self.walk.publish()
+    def _finish(self) -> Steps:
+        yield from self.walk.finish()
+        self.is_written = True
+        while not self._decided.is_set():
+            yield False
+        self.walk.publish()
 
     def publish(self) -> None:
         """After `is_written`: the caller has checked that the data were valid throughout."""
@@ -62,7 +69,6 @@ class SnapshotJob:
     def close(self) -> None:
         """Wait for the threads, and remove the snapshot unless it was published."""
         self._stopped.set()
-        self._decided.set()
-        for thread in self._threads:
-            thread.join()
+        for join in self._joins:
+            join()
         self.walk.close()

@@ -147,7 +147,7 @@ def test_no_write_hangs_while_the_policy_changes(client: redis.Redis, instance: 
 def test_a_snapshot_that_failed_is_tried_again() -> None:
     config = load({}, environ={})
     settings = keeper_settings(config, make_plan(config, {0}, Path("/tmp/x"), -1, 1))
-    times = SnapshotTimes(replace(settings, save_points=([0, 3],)))
+    times = SnapshotTimes(replace(settings, save_points=([0, 3],)), time.monotonic)
     times.records = 3
     now = time.monotonic()
     assert times.is_due(now)

@@ -1,28 +1,29 @@
-"""Power cuts at every operation of the disk: what was durable is there, each shard is as it once was, and what reads it can be cut as well.
+"""The real keeper under a power cut after every disk operation.
 
-That these tests can fail is tested too: with a disk that does not sync what it is told to, cuts are found that lose what was said to be durable. Found with them
-when they were new: a log segment whose header was torn was taken for damage; a segment that only a snapshot could make sense of was
-read, or gone on from, without that snapshot; folders whose own names were not on the disk; the end of a segment that was not synced
-before another one began. `-m long`: hundreds of thousands of cuts.
+`durability_oracle.py` says what the next start must find. The last tests break the keeper on purpose.
 """
 
-import contextlib
+import itertools
 import random
-import shutil
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from shmcache.persistence.appending import Appender
 from shmcache.persistence.segments import SegmentWriter
 from shmcache.persistence.walking import Walk
 from shmcache.protocol.shm.rounds import Rounds
-from tests.support.disk_lives import Life
+from shmcache.server.keeper.process import Keeper
+from tests.support.disk_lives import FAULTS, Life
+from tests.support.durability_oracle import BrokenPromise
 from tests.support.tiers import scaled
-from tests.support.torn_disk import Operation, materialise
+from tests.support.torn_disk import Picture, TornDisk, materialise
 
-_POLICIES = ("always", "everysec", "no")
+_POLICIES = ("always", "everysec", "no", "off")
 
 
 @pytest.fixture
@@ -32,85 +33,173 @@ def base() -> Iterator[Path]:
         yield Path(folder)
 
 
-def cut_everywhere(base: Path, life: Life, seed: str, each: int, lives: int) -> int:
-    """Check `each` disks for a cut after every operation of a life, and go on from one of them with another; returns how many."""
-    rng = random.Random(f"{seed}/{lives}")
-    folder = base / f"cut{lives}"
-    following = base / f"life{lives}"
-    chosen = rng.randrange(len(life.disk.record) // 2, len(life.disk.record))
-    seen: set[int] = set()
-    checked = 0
-    for operations, disk in life.disk.cuts():
-        for nth in range(each):
-            state = f"{seed}/{lives}/{operations}/{nth}"
-            picture = disk.after_cut(random.Random(state))
-            checked += 1
-            if operations == chosen and not nth:
-                materialise(picture, following)
-            look = hash((tuple(picture.items()), life.durable(operations)))
-            if look in seen:
-                # The same disk need not be read twice.
-                continue
-            seen.add(look)
-            materialise(picture, folder)
-            # Mostly the same number of shards, as that also compares positions.
+def new_life(
+    base: Path, policy: str, seed: int = 1, shards: int = 2, picture: Picture | None = None, **options: Any
+) -> closing[Life]:
+    materialise(picture or {Path(): None}, base / "data")
+    return closing(Life(base / "data", seed, policy, shards, **options))
+
+
+def cut_everywhere(life: Life, draws: int, since: int = 0) -> Picture:
+    """After each operation, check the disk that has only what was synced, and `draws` random ones.
+
+    Returns one of the later disks.
+    """
+    life.note_acknowledgements()
+    folder, count = life.folder.with_name("cut"), life.shards.count
+    chosen_at = life.rng.randint(max(since, len(life.disk.record) // 2), len(life.disk.record))
+    seed, recovered = life.rng.random(), {}
+    for at, disk in itertools.islice(life.disk.cuts(), since, None):
+        rng = random.Random(f"{seed}/{at}")
+        for picture in [disk.after_cut(None), *(disk.after_cut(rng) for _ in range(draws))]:
             try:
-                life.check(folder, operations, rng.choice((life.shards.count, life.shards.count, 1, 3)))
+                if (key := hash(frozenset(picture.items()))) not in recovered:
+                    materialise(picture, folder)
+                    recovered[key] = life.recover(folder, rng.choice((count, count, 1, 3)))
+                life.oracle.check(at, recovered[key])
             except Exception as error:
-                error.add_note(f"cut {state}: after {life.disk.record[max(0, operations - 1)]!r:.300}")
+                latest = [f"{one.name} {one.path.name}" for one in life.disk.record[:at][-12:]]
+                error.add_note(f"cut after operation {at}: {latest}")
                 raise
-    if lives > 1:
+        if at == chosen_at:
+            chosen = picture
+    return chosen
+
+
+def writes(life: Life) -> None:
+    for _ in range(2):
+        life.write()
+        life.keeper.turn()
+    life.settle()
+
+
+def save(life: Life) -> None:
+    life.write()
+    life.save()
+    life.wait()
+
+
+def compaction(life: Life) -> None:
+    life.grow()
+    writes(life)
+
+
+def full_sync(life: Life) -> None:
+    """It begins during a snapshot."""
+    life.save()
+    life.full_sync()
+    life.settle()
+
+
+def stop(life: Life) -> None:
+    life.write()
+    life.stop_and_start()
+
+
+_EVENTS = (writes, save, compaction, full_sync, stop)
+
+
+@pytest.mark.parametrize(
+    "policy",
+    ["always", "everysec", *(pytest.param(policy, marks=pytest.mark.slow) for policy in ("no", "off"))],
+)
+def test_cuts_in_each_event(base: Path, policy: str) -> None:
+    with new_life(base, policy) as life:
+        for event in _EVENTS:
+            event(life)
+        cut_everywhere(life, scaled(1, 10))
+        is_compacted = ("snapshot started", {"reason": "the append-only file has grown"}) in life.log.lines
+        assert is_compacted == (policy != "off")
+
+
+def interrupt(base: Path, policy: str, event: Callable[[Life], None], fault: str, step: int) -> bool:
+    """One disk operation of the event fails. Returns False if the event has fewer operations."""
+    with new_life(base, policy, seed=step) as life:
+        writes(life)
+        attempts_at = []
+
+        def fail_once(_: object) -> BaseException | None:
+            attempts_at.append(len(life.disk.record))
+            return FAULTS[fault]() if len(attempts_at) == step + 1 else None
+
+        life.fault = fail_once
+        event(life)
+        if len(attempts_at) <= step:
+            return False
+        life.stop()
+        cut_everywhere(life, scaled(1, 6), since=attempts_at[step])
+    return True
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("policy", "event", "fault"),
+    scaled(
+        [("off", save, "kill"), ("always", stop, "kill"), ("everysec", stop, "error")],
+        list(itertools.product(_POLICIES, _EVENTS, FAULTS)),
+    ),
+)
+@pytest.mark.timeout(600)
+def test_cuts_after_a_fault_at_each_step(
+    base: Path, policy: str, event: Callable[[Life], None], fault: str
+) -> None:
+    for step in itertools.count():
+        print("fault at step", step)
+        if not interrupt(base, policy, event, fault, step):
+            break
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", _POLICIES)
+@pytest.mark.parametrize("number", range(scaled(2, 200)))
+def test_cuts_in_random_lives(base: Path, policy: str, number: int) -> None:
+    """Two more lives follow the first, each from a disk that a cut has left."""
+    rng = random.Random(f"{policy}/{number}")
+    options = {
+        "fault_share": rng.choice((0, 0.2, 0.2)),
+        "on_warm_data": rng.random() < 0.4,
+        "spans": number % 2 == 1,
+    }
+    shards = rng.choice((2, 2, 3))
+    for steps in (scaled(12, 30), 5, 5):
+        with new_life(base, policy, rng.getrandbits(32), shards, **options) as life:
+            life.run(steps)
+            options = {"fault_share": 0.1, "picture": cut_everywhere(life, scaled(1, 3))}
+        if life.has_spans:
+            # The keys of its transactions depend on the number of shards.
+            break
         shards = rng.randint(1, 3)
-        with contextlib.closing(Life(following, rng.getrandbits(32), life.policy, shards, fault_share=0.1)) as second:
-            second.run(8)
-            checked += cut_everywhere(base, second, seed, each, lives - 1)
-    shutil.rmtree(following, ignore_errors=True)
-    return checked
 
 
-def lives(base: Path, policy: str, seed: int, steps: int, each: int) -> int:
-    """A life, perhaps with faults, perhaps of data that were there before persistence was; then two more."""
-    root = base / "root"
-    root.mkdir()
-    fault_share = 0.2 if seed % 2 else 0.0
-    with contextlib.closing(Life(root, seed, policy, 2, fault_share=fault_share, on_warm_data=seed % 4 > 1)) as life:
-        life.run(steps)
-        checked = cut_everywhere(base, life, f"{policy}/{seed}", each, 3)
-    shutil.rmtree(root)
-    return checked
+@pytest.mark.parametrize(
+    ("owner", "skipped", "policy", "event", "message"),
+    [
+        (Appender, "append", "always", writes, "never acknowledged"),
+        (Appender, "append", "everysec", writes, "over a second old"),
+        (Appender, "append", "no", stop, "graceful stop"),
+        (Appender, "_wants_sync", "everysec", writes, "over a second old"),
+        (Appender, "end", "no", stop, "graceful stop"),
+        (SegmentWriter, "sync", "always", writes, "acknowledged as synced"),
+        (TornDisk, "sync_folder", "off", save, "SAVE had succeeded"),
+        (Keeper, "_follow_syncs", "always", full_sync, "no complete state|acknowledged as synced"),
+        (Keeper, "_follow_syncs", "off", full_sync, "no complete state"),
+        (Keeper, "_finish", "off", stop, "graceful stop"),
+    ],
+)
+def test_a_skipped_step_is_detected(base, monkeypatch, owner, skipped, policy, event, message) -> None:
+    monkeypatch.setattr(owner, skipped, lambda *_: None)
+    with new_life(base, policy) as life, pytest.raises(BrokenPromise, match=message):
+        event(life)
+        cut_everywhere(life, 0)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("policy", _POLICIES)
-@pytest.mark.timeout(600)
-def test_cuts(base: Path, policy: str) -> None:
-    checked = sum(lives(base, policy, seed, 16, 3) for seed in range(scaled(2, 4)))
-    assert checked > scaled(400, 1000)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("policy", _POLICIES)
-@pytest.mark.timeout(600)
-def test_transactions_over_several_shards_are_there_whole_or_not_at_all(base: Path, policy: str) -> None:
-    """Cuts, ends of the keeper and snapshots between the commits of their parts; two or three shards, read into any number."""
-    for seed in scaled((1, 2), range(4)):
-        root = base / "root"
-        root.mkdir()
-        shards = 2 + seed % 2
-        with contextlib.closing(Life(root, seed, policy, shards, fault_share=0.1 * (seed // 2), on_warm_data=seed == 1, spans=True)) as life:
-            life.run(8)
-            cut_everywhere(base, life, f"spans/{policy}/{seed}", 2, 1)
-        shutil.rmtree(root)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("policy", _POLICIES)
-@pytest.mark.parametrize("block", range(scaled(1, 50)))
-@pytest.mark.timeout(600)
-def test_many_cuts(base: Path, policy: str, block: int) -> None:
-    """Longer lives. With --long, each case has about a thousand cuts."""
-    for seed in range(100 + 4 * block, 100 + 4 * block + scaled(1, 4)):
-        lives(base, policy, seed, scaled(20, 30), 3)
+def test_an_acknowledgement_before_the_sync_is_detected(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sync = Appender.sync
+    monkeypatch.setattr(Appender, "sync", lambda aof: (aof._publish(aof._writer.whole), sync(aof)))
+    with new_life(base, "always") as life:
+        writes(life)
+        with pytest.raises(BrokenPromise, match="acknowledged as synced"):
+            cut_everywhere(life, 0)
 
 
 def _says_no_round(rule: pytest.MonkeyPatch) -> None:
@@ -135,53 +224,14 @@ def _ends_its_files_apart(rule: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("forget", [_says_no_round, _reads_no_further, _ends_its_files_apart])
-@pytest.mark.timeout(600)
-def test_a_forgotten_rule_of_rounds_is_found_out(base: Path, forget: Callable[[pytest.MonkeyPatch], None]) -> None:
-    """The proof that each rule is needed, and its absence seen."""
-    for seed in range(60):
-        root = base / "root"
-        root.mkdir()
-        with pytest.MonkeyPatch.context() as rule:
-            forget(rule)
-            with contextlib.closing(Life(root, seed, "always", 2, spans=True)) as life:
-                life.run(10)
-                if lost := lost_cuts(base, life, seed):
-                    # A file that ends early loses ordinary writes too.
-                    assert forget is _ends_its_files_apart or all("there in part" in text for text in lost), lost
-                    return
-        shutil.rmtree(root)
-    pytest.fail("nothing was lost")
-
-
-def lost_cuts(base: Path, life: Life, seed: int) -> list[str]:
-    """What the cuts of a life on a lying disk have lost."""
-    lost = []
-    for operations, disk in life.disk.cuts():
-        materialise(disk.after_cut(random.Random(f"{seed}/{operations}")), base / "cut")
-        try:
-            life.check(base / "cut", operations, 2)
-        except Exception as error:
-            lost.append(str(error))
-    return lost
-
-
-@pytest.mark.parametrize("lie", ["sync", "sync_folder"])
-def test_a_lying_disk_is_found_out(base: Path, lie: str) -> None:
-    """The proof that a forgotten sync would be seen: here the disk forgets it, after it was asked for."""
-    root = base / "root"
-    root.mkdir()
-    with contextlib.closing(Life(root, 4, "always", 2)) as life:
-        life.run(12)
-        # Another operation in its place, so that the counts of operations stay.
-        life.disk.record = [Operation("open", one.path, file=0) if one.name == lie else one for one in life.disk.record]
-        assert lost_cuts(base, life, 1)
-
-
-def test_too_early_an_answer_is_found_out(base: Path) -> None:
-    """The proof that DURABLE before the sync would be seen."""
-    root = base / "root"
-    root.mkdir()
-    with contextlib.closing(Life(root, 4, "always", 2)) as life:
-        life.run(12)
-        life.notes = [(max(0, operations - 1), rows) for operations, rows in life.notes]
-        assert any("durable up to" in text for text in lost_cuts(base, life, 2))
+def test_a_forgotten_rule_of_rounds_is_detected(base, monkeypatch, forget) -> None:
+    forget(monkeypatch)
+    with new_life(base, "off" if forget is _ends_its_files_apart else "always") as life:
+        life.save()
+        life.keeper.turn(thread_steps=2)
+        life.prepare_span(0)
+        for shard in range(2):
+            life.commit_span(shard)
+            life.wait()
+        with pytest.raises(BrokenPromise, match="there in part"):
+            cut_everywhere(life, 10)

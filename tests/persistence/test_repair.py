@@ -125,11 +125,9 @@ def test_old_damage_hinders_nothing(tmp_path: Path) -> None:
     life = Life(root, 1, "always", 1)
     for n in range(3):
         life.command("SET", "key1", n)
-        life.keeper.snapshot()
-        for _ in range(10):
-            life.now += 1
-            life.keeper.turn(life.now)
-    life.keeper.aof.end()
+        life.save()
+        life.wait()
+    life.stop()
     numbers = segment_numbers(root)
     life.close()
     flip(segment_path(root, numbers[0]), 200)

@@ -17,11 +17,9 @@ def write_and_save(life, purpose):
     """Returns the digests of the snapshot."""
     for _ in range(20):
         life.command("SET", f"key{life.rng.randrange(40)}", life.rng.randbytes(400))
-        life.keeper.turn(life.now)
-    life.keeper.snapshot()
-    life.keeper._walk._fields["purpose"] = purpose
-    while life.keeper._walk:
-        life.keeper.turn(life.now)
+        life.keeper.turn()
+    life.save() if purpose == Purpose.BACKUP else life.grow()
+    life.wait()
     return life.shards.digests(1)
 
 
@@ -29,13 +27,13 @@ def write_and_save(life, purpose):
 def test_a_cut_at_each_step_of_the_retention(tmp_path, monkeypatch):
     root, cut = tmp_path / "root", tmp_path / "cut"
     root.mkdir()
-    monkeypatch.setattr("tests.support.small_keeper.retire", lambda *_: None)
+    monkeypatch.setattr("shmcache.server.keeper.snapshots.retire", lambda *_: 0)
     with closing(Life(root, 1, "always", 1)) as life:
         backup = write_and_save(life, Purpose.BACKUP)
         write_and_save(life, Purpose.COMPACTION)
         write_and_save(life, Purpose.COMPACTION)
         life.command("SET", "logged", 1)
-        life.keeper.turn(life.now)
+        life.keeper.turn()
         latest = life.shards.digests(1)
     retire(recorded := TornDisk(root), root, 2)
     assert snapshot_numbers(root) == [1, 3]

@@ -16,7 +16,6 @@ from shmcache.persistence.segments import open_segment, segment_numbers, segment
 from shmcache.persistence.snapshots import snapshot_numbers
 from shmcache.protocol.shm.persistence import Row, State, Word
 from tests.support.disk_lives import Life, Shards, read_back, span_key
-from tests.support.small_keeper import SmallKeeper
 from tests.support.torn_disk import Operation
 
 
@@ -28,8 +27,7 @@ def life(tmp_path: Path) -> Iterator[Life]:
 
 def turn(life: Life, times: int = 1) -> None:
     for _ in range(times):
-        life.now += 1.1
-        life.keeper.turn(life.now)
+        life.keeper.turn(1.1)
 
 
 def durable(life: Life) -> list[int]:
@@ -54,7 +52,7 @@ def found_after_kill(life: Life) -> list[bytes | None]:
     try:
         return found(life.folder)
     finally:
-        life.keeper = SmallKeeper(life)
+        life.keeper.restart()
 
 
 def test_nothing_of_it_is_durable_before_all_is_there(life: Life) -> None:
@@ -108,7 +106,7 @@ def test_a_base_that_is_begun_between_two_parts(life: Life) -> None:
     life.keeper.kill()
     life.region.store(Word.STATE, State.BASING)
     life.region.store(Word.LINEAGE, secrets.randbits(63) | 1)
-    life.keeper = SmallKeeper(life)
+    life.keeper.restart()
     turn(life, 20)
     assert not snapshot_numbers(life.folder)
     life.commit_span(1)
@@ -120,8 +118,8 @@ def test_a_base_that_is_begun_between_two_parts(life: Life) -> None:
 @pytest.mark.parametrize("first", [0, 1])
 def test_a_snapshot_alone_has_it_whole(life: Life, first: int) -> None:
     """Without the log behind it, as after `shmcache snapshot restore`. The snapshot waits for the second part."""
-    life.keeper.snapshot()
-    while life.keeper._walk is not None and life.keeper._walk.shard == 0:
+    life.save()
+    while life.keeper.real.status()["making"]["shard"] == 0:
         turn(life)
     life.prepare_span(0)
     life.commit_span(first)
@@ -159,7 +157,6 @@ def test_a_moment_in_the_past_leaves_it_out_everywhere_or_nowhere(life: Life) ->
             for shard, owner in enumerate(again.owners):
                 load(restore, shard, 2, again.slots, owner.apply)
             assert values(again) == expected
-    life.keeper = SmallKeeper(life)
 
 
 def test_only_what_belongs_together_is_bound_together(life: Life) -> None:

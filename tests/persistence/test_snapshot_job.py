@@ -138,18 +138,16 @@ def test_the_aof_does_not_continue_across_writes_that_only_a_snapshot_has(tmp_pa
     """A crash just after the snapshot, a cold start, and then the loss of that snapshot."""
     with contextlib.closing(Life(tmp_path, 0, "always", 1)) as life:
         life.command("SET", "deleted", 1)
-        life.keeper.snapshot()
-        while snapshot_numbers(tmp_path) != [1]:
-            life.keeper.turn(1)
-        life.keeper.snapshot()
+        life.save()
+        life.wait()
+        life.save()
         life.command("DEL", "deleted")
         while snapshot_numbers(tmp_path) != [1, 2]:
-            life.keeper.step_snapshot() if is_ahead else life.keeper.turn(2)
+            life.keeper.real._snapshots.job.publish()
+            life.keeper.step_threads() if is_ahead else life.keeper.turn()
     with contextlib.closing(Life(tmp_path, 0, "always", 1)) as life:
         life.command("SET", "later", 1)
-        life.keeper.turn(3)
-        while not life.keeper.aof.is_based:
-            life.keeper.turn(4)
+        life.settle()
         digests = life.shards.digests(1)
     remove_snapshot(OS_FILES, tmp_path, 2)
     with contextlib.closing(Shards(1)) as again:

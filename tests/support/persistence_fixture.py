@@ -19,7 +19,6 @@ import shmcache
 from shmcache.persistence.snapshots import snapshot_numbers
 from tests.support.disk_lives import Life, Shards
 from tests.support.instance import running_instance, wait_until
-from tests.support.small_keeper import SmallKeeper
 
 _FAR_MS = 4_000_000_000_000
 _EVICTING_BYTES = 1 << 20
@@ -37,17 +36,14 @@ def content(shards: Shards) -> dict[str, Any]:
 
 
 def _finish(life: Life, folder: Path) -> None:
-    life.keeper.turn(life.now + 10)
-    life.keeper.aof.end()
+    life.stop()
     (folder / "expected.json").write_text(json.dumps(content(life.shards), indent=1) + "\n")
     life.close()
 
 
 def _snapshot(life: Life) -> None:
-    life.keeper.snapshot()
-    for _ in range(20):
-        life.now += 0.1
-        life.keeper.turn(life.now)
+    life.save()
+    life.wait()
 
 
 def write_log(folder: Path) -> None:
@@ -64,7 +60,7 @@ def write_log(folder: Path) -> None:
     life.command("MSET", "{group}a", 1, "{group}b", 2, "{group}c", 3)
     life.command("SET", "gone soon", "x", "PX", 1)
     life.command("SET", "mortal", "until then", "PXAT", _FAR_MS)
-    life.keeper.turn(life.now)
+    life.keeper.turn()
     # Deadlines are looked at in coarse steps.
     until = time.monotonic() + 2
     while time.monotonic() < until:
@@ -73,7 +69,7 @@ def write_log(folder: Path) -> None:
         time.sleep(0.05)
     life.command("SET", "large", b"0123456789" * 2_000)
     # What changes before it is read is in the file whole.
-    life.keeper.turn(life.now)
+    life.keeper.turn()
     life.command("APPEND", "large", "and more")
     life.command("SETRANGE", "large", 5, "in the middle")
     life.command("DEL", "key3")
@@ -83,11 +79,11 @@ def write_log(folder: Path) -> None:
     life.command("INCR", "counter")
     life.command("SET", "", "the empty key")
     life.command("SET", "empty", "")
-    life.keeper.turn(life.now)
-    life.keeper.aof.rotate()
+    life.keeper.turn()
+    life.keeper.restart()
     life.command("SET", "key6", "in the last segment")
     life.command("MSET", "{group}a", "again", "{group}d", 4)
-    life.keeper.turn(life.now)
+    life.keeper.turn()
     _finish(life, folder)
 
 
@@ -100,14 +96,11 @@ def write_evicting(folder: Path) -> None:
         life.command("SET", f"fill{n}", b"F" * 20_000)
         n += 1
     # What came before is in the snapshot alone, and compressed.
-    life.keeper.kill()
-    life.keeper = SmallKeeper(life)
-    for _ in range(20):
-        life.now += 1
-        life.keeper.turn(life.now)
+    life.keeper.restart()
+    life.wait()
     for last in range(3):
         life.command("SET", f"after{last}", b"A" * 8_000)
-        life.keeper.turn(life.now)
+        life.keeper.turn()
     _finish(life, folder)
 
 

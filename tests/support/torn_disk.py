@@ -188,8 +188,8 @@ class Disk:
         assert isinstance(found, Inode)
         return found
 
-    def after_cut(self, rng: random.Random) -> Picture:
-        """What the disk may look like when the power comes back."""
+    def after_cut(self, rng: random.Random | None) -> Picture:
+        """What the disk may look like when the power comes back. Without `rng`, all that is pending is lost."""
         picture: Picture = {}
         _draw(self._top, Path(), rng, picture)
         return picture
@@ -209,13 +209,13 @@ def _load(path: Path) -> Folder:
     return Folder(names)
 
 
-def _draw(folder: Folder, at: Path, rng: random.Random, picture: Picture) -> None:
+def _draw(folder: Folder, at: Path, rng: random.Random | None, picture: Picture) -> None:
     picture[at] = None
-    for name, what in folder.after_cut(rng).items():
+    for name, what in (folder.after_cut(rng) if rng else folder.certain).items():
         if isinstance(what, Folder):
             _draw(what, at / name, rng, picture)
         else:
-            picture[at / name] = what.after_cut(rng)
+            picture[at / name] = what.after_cut(rng) if rng else what.certain
 
 
 def materialise(picture: Picture, to: Path) -> None:
@@ -240,7 +240,11 @@ class Operation:
     file: int = 0
 
 
-Fault = Callable[[Operation], OSError | None]
+class Killed(BaseException):
+    """As a fault, it kills the writing process: no operation succeeds until `end_process`."""
+
+
+Fault = Callable[[Operation], OSError | Killed | None]
 
 
 class TornDisk:
@@ -252,13 +256,22 @@ class TornDisk:
         self._first = Disk(root)
         self._lock = threading.RLock()
         self._opened = 0
+        self.is_killed = False
+        self.files: list[TornFile] = []
+
+    def end_process(self) -> None:
+        """Close its files. Writes that it has not synced stay pending."""
+        while self.files:
+            self.files.pop().close()
+        self.is_killed = False
 
     @contextlib.contextmanager
     def doing(self, name: str, path: Path, argument: Any = None, file: int = 0) -> Iterator[None]:
         """Fail, or do and record as one step."""
         with self._lock:
             operation = Operation(name, path, argument, file)
-            if (error := self.fault(operation)) is not None:
+            if (error := Killed() if self.is_killed else self.fault(operation)) is not None:
+                self.is_killed = isinstance(error, Killed)
                 raise error
             yield
             self.record.append(operation)
@@ -295,7 +308,7 @@ class TornDisk:
 
     def remove_tree(self, path: Path) -> None:
         if path.exists():
-            with self.doing("remove_tree", path):
+            with contextlib.suppress(OSError), self.doing("remove_tree", path):
                 shutil.rmtree(path)
 
     def sync_folder(self, path: Path) -> None:
@@ -321,6 +334,7 @@ class TornFile:
 
     def __init__(self, disk: TornDisk, path: Path, fd: int, number: int) -> None:
         self._disk, self._path, self._fd, self._number = disk, path, fd, number
+        disk.files.append(self)
 
     def write(self, data: bytes) -> None:
         try:

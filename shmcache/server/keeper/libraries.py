@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from ...errors import ShmcacheError
 from ...limits import LIBRARIES_LOOK_MS, PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
-from ...persistence.files import OS_FILES
+from ...persistence.files import Files
 from ...persistence.libraries import in_manifest, load, save
 from ..common.function_libraries import NONE, LibrariesFile, Watched, check
 from ..common.settings import KeeperSettings
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 class KeptLibraries:
     """Puts them on the disk when they have changed, and into snapshots."""
 
-    def __init__(self, settings: KeeperSettings, cipher: Cipher | None, log: Any, on_change: Callable[[bytes], None]) -> None:
+    def __init__(self, settings: KeeperSettings, files: Files, cipher: Cipher | None, log: Any, on_change: Callable[[bytes], None]) -> None:
         """`on_change` may raise OSError, and is then called again."""
-        self._on_change = on_change
+        self._files, self._on_change = files, on_change
         self._folder, self._cipher, self._log = Path(settings.data_dir), cipher, log
         self._watched = Watched(LibrariesFile(settings.folder, settings.instance, settings.gid))
         self._due = 0.0
@@ -51,7 +51,7 @@ class KeptLibraries:
                 return
             count = len(check(self._watched.data))
             self._on_change(self._watched.data)
-            save(OS_FILES, self._folder, self._watched.data, self._cipher)
+            save(self._files, self._folder, self._watched.data, self._cipher)
         except (OSError, ValueError) as error:
             self._due = now + PERSISTENCE_RETRY_MS / 1000
             if str(error) != self.last_error:

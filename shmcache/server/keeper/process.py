@@ -32,7 +32,6 @@ from ...limits import (
 from ...persistence.appending import Appender
 from ...persistence.blocks import open_cipher
 from ...persistence.epoch import save_epoch
-from ...persistence.files import OS_FILES
 from ...persistence.gathering import Gathering
 from ...persistence.origin import join
 from ...persistence.recovery import prepare_folder
@@ -53,6 +52,7 @@ from ..common.paths import bell_path, remove_socket
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import KeeperSettings
 from ..common.stats import process_stats
+from .host import Host
 from .libraries import KeptLibraries
 from .move_save import MoveSave
 from .snapshots import Snapshots
@@ -69,8 +69,8 @@ _MAPPED_BYTES: Final = 4 << 20
 class Keeper:
     """The keeper of one instance."""
 
-    def __init__(self, settings: KeeperSettings, log: Any) -> None:
-        self._settings, self._log = settings, log
+    def __init__(self, settings: KeeperSettings, log: Any, host: Host) -> None:
+        self._settings, self._log, self._host = settings, log, host
         self._folder = Path(settings.data_dir)
         self._cipher = open_cipher(settings.data_key_file)
         self._directory = Directory.open(settings.instance)
@@ -82,7 +82,7 @@ class Keeper:
         self._selector = Selector()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, NAME), settings.gid)
         self._ringer = Ringer()
-        self._snapshots = Snapshots(settings, self._region, self._cipher, log)
+        self._snapshots = Snapshots(settings, self._region, self._cipher, log, host)
         self._snapshots.on_disk_error = lambda error: self._aof.note_failed_snapshot(error) if self._aof else None
         self._is_throttling = False
         self._epoch_due = self._files_due = self._room_due = 0.0
@@ -115,9 +115,9 @@ class Keeper:
         self._layout = snapshot
         self._shards = len(snapshot.shards)
         self._reader = open_reader(snapshot)
-        prepare_folder(self._folder)
+        prepare_folder(self._folder, self._host.files)
         self._snapshots.open()
-        self._libraries = KeptLibraries(self._settings, self._cipher, self._log, self._log_libraries)
+        self._libraries = KeptLibraries(self._settings, self._host.files, self._cipher, self._log, self._log_libraries)
         folder, name = self._settings.folder, self._settings.instance
         self._worker_bells = [str(bell_path(folder, name, f"w{shard}")) for shard in range(self._shards)]
         self._rung_at = [-1] * self._shards
@@ -134,7 +134,7 @@ class Keeper:
 
             self._archive = KeeperArchive(self._settings, self._log, self._has_saved_keys)
             self._snapshots.may_retire = self._archive.may_retire
-        self._tailers = Tailers(snapshot, self._reader)
+        self._tailers = Tailers(snapshot, self._reader, self._host.clock)
         if starts is None or not self._tailers.open(starts):
             self._has_gap = starts is not None or self._region.state == State.BASING or self._snapshots.is_recovering
             self._rebase("the files on disk do not match the data in memory")
@@ -147,7 +147,7 @@ class Keeper:
     def _open_aof(self, policy: str) -> Appender:
         self._gathering = Gathering() if policy == "always" else None
         self._aof = Appender(
-            OS_FILES,
+            self._host.files,
             self._folder,
             self._region,
             self._shards,
@@ -158,6 +158,7 @@ class Keeper:
             cipher=self._cipher,
             log=self._log,
             made_durable=self._ring_workers,
+            pool=self._host.sync_pool,
         )
         return self._aof
 
@@ -174,8 +175,8 @@ class Keeper:
             self._finish()
         if self._aof is not None and self._aof.takes:
             self._catch_up()
-        self._libraries.keep(time.monotonic())
-        self._keep_epoch(time.monotonic())
+        self._libraries.keep(self._host.clock())
+        self._keep_epoch(self._host.clock())
         if self._aof is not None:
             self._aof.end()
         cause = self._unsaved() if is_last else ""
@@ -208,8 +209,8 @@ class Keeper:
     def _finish(self) -> None:
         """The workers have ended: go on until the disk has everything, or does not take it."""
         self._follow_syncs()
-        self._libraries.keep(time.monotonic())
-        self._check_files(time.monotonic())
+        self._libraries.keep(self._host.clock())
+        self._check_files(self._host.clock())
         snapshots = self._snapshots
         purpose = snapshots.purpose if snapshots.job is not None else Purpose.STOP
         if self._aof is None:
@@ -220,16 +221,16 @@ class Keeper:
                 snapshots.close()
                 snapshots.is_owed = True
         failed_max = self._region.word(Word.SNAPSHOTS_FAILED) + KEEPER_STOP_FAILED_SNAPSHOTS_MAX
-        self._snapshots.retry_at, idle_since = 0.0, time.monotonic()
+        self._snapshots.retry_at, idle_since = 0.0, self._host.clock()
         while self._unsaved() and self._region.word(Word.SNAPSHOTS_FAILED) < failed_max:
-            if self._snapshots.is_owed and self._snapshots.may_start(time.monotonic()):
+            if self._snapshots.is_owed and self._snapshots.may_start(self._host.clock()):
                 self._begin_snapshot("the instance is stopping", purpose)
             # A slow fsync within this turn is not idle time.
-            idle_s = time.monotonic() - idle_since
+            idle_s = self._host.clock() - idle_since
             if busy := self._turn():
                 self._region.increment(Word.STOP_PROGRESS)
             if busy or self._snapshots.job is not None:
-                idle_since = time.monotonic()
+                idle_since = self._host.clock()
             elif idle_s > KEEPER_STOP_IDLE_S:
                 return
             self._selector.run(0 if busy else 1)
@@ -251,7 +252,7 @@ class Keeper:
 
     def _turn(self) -> bool:
         """One look at everything; True if there is more to do at once."""
-        now = time.monotonic()
+        now = self._host.clock()
         before = self._snapshots.times.records
         if self._gathering is not None:
             self._gathering.wait(self._tailers.lag_bytes)
@@ -304,8 +305,8 @@ class Keeper:
             return
         self._log.error("files were deleted from the data directory; saving all data again")
         with contextlib.suppress(OSError):
-            prepare_folder(self._folder)
-            join(OS_FILES, self._folder, self._region)
+            prepare_folder(self._folder, self._host.files)
+            join(self._host.files, self._folder, self._region)
         self._has_gap = True
         self._rebase("files were deleted")
 
@@ -339,7 +340,7 @@ class Keeper:
         found = self._replication()
         if found.get("role") == "primary" and found["epoch"] != self._epoch:
             with contextlib.suppress(OSError):
-                save_epoch(OS_FILES, self._folder, found["epoch"])
+                save_epoch(self._host.files, self._folder, found["epoch"])
                 self._epoch = found["epoch"]
 
     def _drain(self) -> bool:
@@ -434,7 +435,7 @@ class Keeper:
         """Begin the append-only file anew, with a snapshot that it leads on from."""
         assert self._aof is not None
         self._follow_syncs()
-        self._snapshots.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
+        self._snapshots.retry_at = self._host.clock() + PERSISTENCE_RETRY_MS / 1000
         self._snapshots.drop("the append-only file is restarting")
         self._tailers.open({})
         if self._syncs.is_running:
@@ -521,7 +522,7 @@ class Keeper:
             return self._aof.is_based and all(self._region.row(shard, Row.DURABLE) >= end for shard, end in enumerate(move.ends))
         if self._snapshots.last_number > move.snapshot_before:
             return True
-        if self._snapshots.may_start(time.monotonic()):
+        if self._snapshots.may_start(self._host.clock()):
             self._begin_snapshot("slots are moving to this node")
         return False
 
@@ -625,7 +626,7 @@ def main(settings: KeeperSettings, stop: StopFlag, log: Any) -> int:
     """Keep until SIGTERM; returns the exit code."""
     keep_memory(_KEPT_BYTES, _MAPPED_BYTES)
     try:
-        keeper = Keeper(settings, log)
+        keeper = Keeper(settings, log, Host())
         if not keeper.start(stop):
             return exit_codes.STOPPED
     except (ShmcacheError, _engine.EngineError, OSError) as error:

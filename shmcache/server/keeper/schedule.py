@@ -1,6 +1,6 @@
 """When the keeper makes the next snapshot by itself: after a time, after so many writes, or after both (Redis' save points). No I/O."""
 
-import time
+from collections.abc import Callable
 from math import inf
 
 from ...limits import SNAPSHOT_LATE_S
@@ -10,13 +10,14 @@ from ..common.settings import KeeperSettings
 class SnapshotTimes:
     """Of one instance. `records`: writes since the latest snapshot was begun; all times are monotonic seconds."""
 
-    def __init__(self, settings: KeeperSettings) -> None:
+    def __init__(self, settings: KeeperSettings, clock: Callable[[], float]) -> None:
+        self._clock = clock
         self._every_s: float = settings.snapshot_every_ms / 1000 or inf
         self._after_writes: float = settings.snapshot_after_writes or inf
         self.save_points: list[list[int]] = list(settings.save_points)
         """[seconds, writes]: due when that much of both has come since the latest one."""
         self.records = 0
-        self._begun_at = self._before = time.monotonic()
+        self._begun_at = self._before = self._clock()
         self._missed = 0
         self._not_before = 0.0
         self._has_failed = self._is_stopped = False
@@ -39,7 +40,7 @@ class SnapshotTimes:
     def begun(self) -> None:
         """For whatever reason."""
         self._before, self._missed = self._begun_at, self.records
-        self._begun_at, self.records = time.monotonic(), 0
+        self._begun_at, self.records = self._clock(), 0
 
     def is_overdue(self, now: float) -> bool:
         """Whether the latest one failed, or it has been time for one for a while."""
@@ -47,7 +48,7 @@ class SnapshotTimes:
 
     def made(self) -> None:
         self._has_failed = False
-        self._next = time.monotonic() + self._every_s
+        self._next = self._clock() + self._every_s
 
     def failed(self, retry_at: float) -> None:
         """It is tried again then, if it is due: as if it had not been begun."""

@@ -10,7 +10,6 @@ from ... import _engine
 from ...errors import DamagedFile, ShmcacheError
 from ...limits import PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
-from ...persistence.files import OS_FILES
 from ...persistence.point_in_time import RECOVERING, note_recovery, unfinished_recovery_ms
 from ...persistence.retention import MayRemove, retire, trim_log
 from ...persistence.snapshot_job import SnapshotJob
@@ -32,6 +31,7 @@ from ...protocol.shm.streams import stream_threads
 from ..common.progress import LoggedProgress
 from ..common.settings import KeeperSettings
 from .compaction import Compaction
+from .host import Host
 from .schedule import SnapshotTimes
 
 
@@ -45,11 +45,11 @@ class Snapshots:
     """At most one runs at a time. The keeper decides when one starts, since it must fit the AOF."""
 
     def __init__(
-        self, settings: KeeperSettings, region: PersistenceRegion, cipher: Cipher | None, log: Any
+        self, settings: KeeperSettings, region: PersistenceRegion, cipher: Cipher | None, log: Any, host: Host
     ) -> None:
         self._settings, self._region, self._cipher, self._log = settings, region, cipher, log
-        self._folder = Path(settings.data_dir)
-        self.times = SnapshotTimes(settings)
+        self._folder, self._host = Path(settings.data_dir), host
+        self.times = SnapshotTimes(settings, host.clock)
         self.job: SnapshotJob | None = None
         self.last: Manifest | None = None
         self.is_owed = False
@@ -68,7 +68,7 @@ class Snapshots:
 
     def open(self) -> None:
         """Find the newest snapshot on disk. Raises DamagedFile, OSError."""
-        for name in remove_unfinished(self._folder):
+        for name in remove_unfinished(self._folder, self._host.files):
             self._log.warning("removing an incomplete snapshot left by a crash", snapshot=name)
         numbers = snapshot_numbers(self._folder)
         self.last = read_manifest(self._folder, numbers[-1]) if numbers else None
@@ -88,9 +88,9 @@ class Snapshots:
         if not self.is_recovering:
             self._region.store(Word.RECOVERED_TO_MS, 0)
             if (self._folder / RECOVERING).exists():
-                OS_FILES.unlink(self._folder / RECOVERING)
+                self._host.files.unlink(self._folder / RECOVERING)
         elif (until_ms := self._region.word(Word.RECOVERED_TO_MS)) != unfinished_recovery_ms(self._folder):
-            note_recovery(OS_FILES, self._folder, until_ms)
+            note_recovery(self._host.files, self._folder, until_ms)
 
     def _has_lineage(self) -> bool:
         return self.last is not None and self.last.lineage == self._region.word(Word.LINEAGE)
@@ -131,13 +131,14 @@ class Snapshots:
         }
         try:
             level = self._settings.snapshot_level
-            writer = SnapshotWriter(OS_FILES, self._folder, number, level=level, cipher=self._cipher)
+            writer = SnapshotWriter(self._host.files, self._folder, number, level=level, cipher=self._cipher)
         except OSError as error:
             self.on_disk_error(error)
             return self.failed(str(error))
         logs = [record.log_name for record in directory.shards]
         walk = Walk(writer, reader, len(logs), lambda shard: _pacing_tailer(logs[shard]), fields)
-        self.job = SnapshotJob(walk, min(stream_threads(len(logs)), writer.threads_max))
+        threads = min(stream_threads(len(logs)), writer.threads_max)
+        self.job = SnapshotJob(walk, threads, self._host.start_thread)
         self._on_finished = on_finished
         self._progress = LoggedProgress("snapshot", self._log, self._publish_progress)
         self._progress.note(0, 1000)
@@ -175,7 +176,7 @@ class Snapshots:
         try:
             self._note_recovery()
             self._first_needed_segment = retire(
-                OS_FILES, self._folder, self._settings.snapshot_keep, self.may_retire
+                self._host.files, self._folder, self._settings.snapshot_keep, self.may_retire
             )
         except (OSError, DamagedFile) as error:
             self._log.warning("old snapshots and logs could not be removed", reason=str(error))
@@ -184,7 +185,7 @@ class Snapshots:
     def trim_log(self) -> None:
         """Remove the segments that only waited for their upload."""
         try:
-            trim_log(OS_FILES, self._folder, self._first_needed_segment, self.may_retire)
+            trim_log(self._host.files, self._folder, self._first_needed_segment, self.may_retire)
         except OSError as error:
             self._log.warning("old logs could not be removed", reason=str(error))
 
@@ -200,9 +201,9 @@ class Snapshots:
         self._region.store_text(Text.SNAPSHOT_ERROR, reason)
         self._region.increment(Word.SNAPSHOTS_FAILED)
         self._log.error("snapshot failed", reason=reason)
-        self.retry_at = time.monotonic() + PERSISTENCE_RETRY_MS / 1000
+        self.retry_at = self._host.clock() + PERSISTENCE_RETRY_MS / 1000
         self.times.failed(self.retry_at)
-        self.compaction.note_failure(time.monotonic())
+        self.compaction.note_failure(self._host.clock())
         self._answer(ShmcacheError(f"snapshot failed: {reason}"))
 
     def _answer(self, result: Any) -> None:
@@ -235,7 +236,7 @@ class Snapshots:
             "compactions": self._compactions,
             "rewrite_percentage": self.compaction.percentage,
             "rewrite_min_bytes": self.compaction.min_bytes,
-            "snapshot_overdue": self.times.is_overdue(time.monotonic()),
+            "snapshot_overdue": self.times.is_overdue(self._host.clock()),
             "save_points": self.times.save_points,
             "snapshot_every_ms": self._settings.snapshot_every_ms,
             "snapshot_after_writes": self._settings.snapshot_after_writes,

@@ -1,6 +1,6 @@
 """The keeper's tailers: reading all write logs in whole rounds, and back-pressure on their writers."""
 
-import time
+from collections.abc import Callable
 from typing import Final
 
 from ... import _engine
@@ -30,7 +30,10 @@ class Overrun(Exception):
 
 
 class Tailers:
-    def __init__(self, directory: DirectorySnapshot, reader: _engine.Reader) -> None:
+    def __init__(
+        self, directory: DirectorySnapshot, reader: _engine.Reader, clock: Callable[[], float]
+    ) -> None:
+        self._clock = clock
         self._names, self._reader = [record.log_name for record in directory.shards], reader
         self._tailers: list[_engine.LogTailer] = []
         self._paced_bytes = 0
@@ -48,7 +51,7 @@ class Tailers:
         share = max(AOF_SHARD_LAG_BYTES_MIN, AOF_LAG_BYTES_MAX // len(self._names))
         self._lag_bytes_max = self._bound_bytes = min(share, self._tailers[0].ring_bytes // 2)
         self._paced_bytes = 0
-        self._sampled_at, self._sampled_ends = time.monotonic(), self.ends()
+        self._sampled_at, self._sampled_ends = self._clock(), self.ends()
         self._paused_positions = [tailer.position for tailer in self._tailers]
         rounds = Rounds(self._reader, self._tailers, self._read, is_whole=bool(starts))
         self._rounds = WholeRounds(rounds, list(self._paused_positions), ROUND_BYTES_MAX)
@@ -65,7 +68,7 @@ class Tailers:
     def next_round(self) -> Frames:
         """Empty if there is none yet. Raises Overrun."""
         frames = self._rounds.next()
-        if (now := time.monotonic()) >= self._sampled_at + AOF_LAG_S_MAX:
+        if (now := self._clock()) >= self._sampled_at + AOF_LAG_S_MAX:
             self._adapt_lag(now)
         return frames
 
@@ -115,7 +118,7 @@ class Tailers:
             return 0
         for tailer in self._tailers:
             tailer.cancel_wait()
-        now, positions = time.monotonic(), list(self.positions)
+        now, positions = self._clock(), list(self.positions)
         grown = max(1, *(at - before for at, before in zip(positions, self._paused_positions, strict=True)))
         pause_ms = (now - self._paused_at) * 1000 * self._lag_bytes_max / 4 / grown
         self._paused_at, self._paused_positions = now, positions
