@@ -14,6 +14,7 @@ _PACKAGES = {
     "etcdctl": "etcd-client",
     "go": "golang-go",
     "ip": "iproute2",
+    "mkfs.ext4": "e2fsprogs",
     "nft": "nftables",
     "nsenter": "util-linux",
     "php-config": "php-dev",

@@ -1,4 +1,4 @@
-"""A file system of its own, small, for what happens when the disk is full: a tmpfs in a temporary folder."""
+"""Small file systems of a test's own: a tmpfs that it can fill, or ext4 on a loop device."""
 
 import contextlib
 import os
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.support.owners import is_alive, own_mark, root_or_skip
-from tests.support.programs import program_or_skip
+from tests.support.programs import program_or_skip, skip_for_lack
 
 _NAME = "shmc-disk-"
 _CHUNK_BYTES = 65_536
@@ -40,15 +40,31 @@ class SmallDisk:
         self._filler.unlink(missing_ok=True)
 
 
+def small_disk(size_bytes: int = 4 << 20) -> contextlib.AbstractContextManager[SmallDisk]:
+    return _mounted("tmpfs", f"size={size_bytes},mode=0700", "tmpfs")
+
+
+def new_ext4_image(path: Path) -> Path:
+    path.write_bytes(b"")
+    _run(program_or_skip("mkfs.ext4"), "-q", "-E", "lazy_itable_init=0", str(path), "16M")
+    return path
+
+
+def ext4_disk(image: Path) -> contextlib.AbstractContextManager[SmallDisk]:
+    """No timer commits the journal during a test, so an idle disk's image can be copied."""
+    if not os.access("/dev/loop-control", os.W_OK):
+        skip_for_lack("root and loop devices, for an ext4 file system")
+    return _mounted("ext4", "loop,commit=600", str(image))
+
+
 @contextlib.contextmanager
-def small_disk(size_bytes: int = 4 << 20) -> Iterator[SmallDisk]:
+def _mounted(kind: str, options: str, source: str) -> Iterator[SmallDisk]:
     """Mounted; unmounted at the end even if files are still open there."""
     root_or_skip("file systems of a test's own")
     mount = program_or_skip("mount")
     sweep()
-    with tempfile.TemporaryDirectory(prefix=_NAME) as folder:
-        source = f"{_NAME}{own_mark()}"
-        _run(mount, "-t", "tmpfs", "-o", f"size={size_bytes},mode=0700", source, folder)
+    with tempfile.TemporaryDirectory(prefix=f"{_NAME}{own_mark()}-") as folder:
+        _run(mount, "-t", kind, "-o", options, source, folder)
         try:
             yield SmallDisk(Path(folder))
         finally:
@@ -59,8 +75,9 @@ def sweep() -> list[str]:
     """Unmount and remove what a killed test left; returns the folders."""
     left = []
     for line in Path("/proc/self/mounts").read_text().splitlines():
-        source, folder, *_ = line.split()
-        if source.startswith(_NAME) and not is_alive(source.removeprefix(_NAME)):
+        folder = line.split()[1]
+        name = Path(folder).name
+        if name.startswith(_NAME) and not is_alive(name.removeprefix(_NAME).partition("-")[0]):
             _unmount(folder)
             with contextlib.suppress(OSError):
                 Path(folder).rmdir()
