@@ -20,7 +20,7 @@ from ..protocol.shm.rounds import Frames
 from .blocks import BlockWriter, Cipher
 from .files import Files
 from .libraries import log_change
-from .recovery import NOWHERE, Restore, close_open_segments, find_restore
+from .recovery import NOWHERE, Restore, close_open_segments, find_restore, sync_names
 from .segments import Scan, SegmentMeta, SegmentWriter, is_suspect, mark_suspect, segment_numbers
 from .snapshots import read_manifest, snapshot_folder, snapshot_numbers
 
@@ -86,6 +86,7 @@ class Appender:
             # The keeper before this one knew that what is on the disk leads nowhere.
             return None
         try:
+            sync_names(self._files, self._folder)
             scan = close_open_segments(self._files, self._folder, self._cipher, self._log)
             restore = find_restore(self._folder, cipher=self._cipher)
         except (DamagedFile, ConfigError) as error:

@@ -67,6 +67,12 @@ def prepare_folder(folder: Path, files: Files = OS_FILES) -> None:
         files.sync_folder(path.parent)
 
 
+def sync_names(files: Files, folder: Path) -> None:
+    """A killed keeper may have renamed a file without syncing its directory. Raises OSError."""
+    for path in (folder, folder / LOG_FOLDER, folder / SNAPSHOT_FOLDER):
+        files.sync_folder(path)
+
+
 def close_open_segments(files: Files, folder: Path, cipher: Cipher | None, log: Any) -> Scan | None:
     """Make whole what a crash left open of the append-only file; returns what is in its last segment. Raises DamagedFile, OSError.
 
@@ -255,7 +261,7 @@ def expected_keys(restore: Restore, shard: int, shards: int, slots: bytes) -> in
     return round(sum(part.keys * shares.get(part.shard, 0) for part in snapshot.shards))
 
 
-@lru_cache(maxsize=4)
+@lru_cache(maxsize=32)
 def _shares(written: SlotTable, table: SlotTable, shard: int) -> dict[int, float]:
     """The shards of `written` that have slots of this shard of `table`, and which part of their slots these are."""
     if written == table:

@@ -21,7 +21,7 @@ from shmcache.server.keeper.process import Keeper
 from tests.support.disk_lives import FAULTS, Life
 from tests.support.durability_oracle import BrokenPromise
 from tests.support.tiers import scaled
-from tests.support.torn_disk import Picture, TornDisk, materialise
+from tests.support.torn_disk import Killed, Operation, Picture, TornDisk, materialise
 
 _POLICIES = ("always", "everysec", "no", "off")
 
@@ -147,6 +147,34 @@ def test_cuts_after_a_fault_at_each_step(
         print("fault at step", step)
         if not interrupt(base, policy, event, fault, step):
             break
+
+
+def kill_before_sync_of(life: Life, directory: str) -> None:
+    def kill_once(operation: Operation) -> Killed | None:
+        if (operation.name, operation.path.name) != ("sync_folder", directory):
+            return None
+        life.fault = lambda _: None
+        return Killed()
+
+    life.fault = kill_once
+
+
+def test_a_segment_does_not_follow_one_whose_name_is_not_synced(base: Path) -> None:
+    with new_life(base, "always") as life:
+        kill_before_sync_of(life, "log")
+        life.keeper.restart()
+        cut_everywhere(life, 40, since=len(life.disk.record) - 1)
+
+
+def test_a_cold_start_does_not_rely_on_a_snapshot_whose_name_is_not_synced(base: Path) -> None:
+    with new_life(base, "always", on_warm_data=True) as killed, pytest.raises(Killed):
+        kill_before_sync_of(killed, "snapshots")
+        for _ in range(20):
+            killed.keeper.turn(thread_steps=0)
+            killed.keeper.step_threads()
+    with closing(Life(killed.folder, 1, "always", 2, disk=killed.disk)) as life:
+        writes(life)
+        cut_everywhere(life, 0, since=len(life.disk.record))
 
 
 @pytest.mark.slow

@@ -220,8 +220,12 @@ class Life:
         policy_of_keys: str = "noeviction",
         memory_bytes: int = _MEMORY_BYTES,
         spans: bool = False,
+        disk: TornDisk | None = None,
     ) -> None:
-        """`on_warm_data`: memory has data, and the directory is empty. `spans`: cross-shard transactions."""
+        """`on_warm_data`: memory has data, and the directory is empty. `spans`: cross-shard transactions.
+
+        `disk`: that of a life which has ended without a power cut.
+        """
         self.folder, self.policy, self.rng = folder, policy, random.Random(seed)
         self.has_spans, self._tokens, self._full_syncs = spans, 0, 0
         self._is_syncing = False
@@ -230,7 +234,8 @@ class Life:
         self._acknowledged = [0] * shards
         self._random_faults = Faults(self.rng, fault_share)
         self.fault: Fault = self._random_faults
-        self.disk, self.log, self.oracle = TornDisk(folder, self._before_operation), NoLog(), Oracle()
+        self.disk, self.log, self.oracle = disk or TornDisk(folder), NoLog(), Oracle()
+        self.disk.fault = self._before_operation
         name = f"t{secrets.token_hex(5)}"
         with ExitStack() as held:
             held.callback(remove_objects, name)

@@ -11,6 +11,7 @@ from ...errors import DamagedFile, ShmcacheError
 from ...limits import PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
 from ...persistence.point_in_time import RECOVERING, note_recovery, unfinished_recovery_ms
+from ...persistence.recovery import sync_names
 from ...persistence.retention import MayRemove, retire, trim_log
 from ...persistence.snapshot_job import SnapshotJob
 from ...persistence.snapshots import (
@@ -74,6 +75,11 @@ class Snapshots:
         self.last = read_manifest(self._folder, numbers[-1]) if numbers else None
         self._region.store(Word.SNAPSHOTTING, 0)
         self.is_owed = self.is_recovering
+        try:
+            sync_names(self._host.files, self._folder)
+        except OSError as error:
+            self._log.error("cannot sync the data directory", reason=str(error))
+            self.is_owed = True
         self._note_recovery()
         self.compaction.note_snapshot(self.last, 0, None)
 
