@@ -73,6 +73,16 @@ def writes(life: Life) -> None:
     life.settle()
 
 
+def transaction(life: Life) -> None:
+    """The keeper and a snapshot run between the commits of its parts."""
+    life.save()
+    life.keeper.turn(thread_steps=2)
+    life.prepare_span(0)
+    for shard in range(2):
+        life.commit_span(shard)
+        life.wait()
+
+
 def save(life: Life) -> None:
     life.write()
     life.save()
@@ -92,11 +102,14 @@ def full_sync(life: Life) -> None:
 
 
 def stop(life: Life) -> None:
+    """No periodic sync is due for the second write."""
+    life.write()
+    life.keeper.turn()
     life.write()
     life.stop_and_start()
 
 
-_EVENTS = (writes, save, compaction, full_sync, stop)
+_EVENTS = (writes, transaction, save, compaction, full_sync, stop)
 
 
 @pytest.mark.parametrize(
@@ -255,11 +268,6 @@ def _ends_its_files_apart(rule: pytest.MonkeyPatch) -> None:
 def test_a_forgotten_rule_of_rounds_is_detected(base, monkeypatch, forget) -> None:
     forget(monkeypatch)
     with new_life(base, "off" if forget is _ends_its_files_apart else "always") as life:
-        life.save()
-        life.keeper.turn(thread_steps=2)
-        life.prepare_span(0)
-        for shard in range(2):
-            life.commit_span(shard)
-            life.wait()
+        transaction(life)
         with pytest.raises(BrokenPromise, match="there in part"):
             cut_everywhere(life, 10)

@@ -390,7 +390,7 @@ class Life:
                 self.keeper.turn(rng.choice((0.01, 0.3, 1.1)), rng.choice((0, 1, 2, 8)))
 
     def prepare_span(self, number: int) -> None:
-        """A transaction over all shards, up to its decision: all keys of that number get the same new value."""
+        """Prepare a transaction that gives one new value to a key in each shard."""
         owners = self.shards.owners
         self._tokens += 1
         for shard, owner in enumerate(owners):
