@@ -1,6 +1,8 @@
 """`shmcache replicas | replicate | promote | demote | switchover | verify`: one instance among others."""
 
 import json
+import sys
+import time
 from typing import Annotated, Any
 
 import typer
@@ -56,8 +58,14 @@ def as_text(found: dict[str, Any]) -> str:
             f"  replica {shown(replica['name'])}  {state}  behind {replica['lag_ms']} ms, "
             f"{replica['lag_records']} records, {format_size(replica['lag_bytes'])}  {shown(replica['router'])}"
         )
+    lines += [f"  {split_line(split)}" for split in found.get("splits", ())]
     lines += [f"  {progress_line(progress)}" for progress in found.get("progress", ())]
     return "\n".join(lines)
+
+
+def split_line(split: dict[str, Any]) -> str:
+    when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(split["time_ms"] / 1000))
+    return f"split   from its former {split['was']} {shown(split['instance'])} at {when}, by REPLICAOF NO ONE"
 
 
 def replicate(primary: Address, name: Instance = "default", timeout: Timeout = 30.0) -> None:
@@ -68,10 +76,15 @@ def replicate(primary: Address, name: Instance = "default", timeout: Timeout = 3
 def promote(
     name: Instance = "default",
     timeout: Timeout = 10.0,
-    accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Also during a full sync, when the replica's data are incomplete.")] = False,
+    accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Also if the replica's data are incomplete: before its first sync, or during a full sync.")] = False,
 ) -> None:
     """Promote a replica to primary (failover). The former primary becomes its replica once it is reachable."""
+    from shmcache.protocol.shm.full_syncs import NEVER_SYNCED
+
+    before = relay_call(name, "replicas", timeout=timeout)
     print(as_text(relay_call(name, "promote", {"needs_complete": not accept_loss}, timeout)))
+    if before.get("never_synced"):
+        print(f"shmcache: warning: {NEVER_SYNCED}", file=sys.stderr)
 
 
 def demote(primary: Address, name: Instance = "default", timeout: Timeout = 10.0) -> None:

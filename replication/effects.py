@@ -71,9 +71,11 @@ class Store(NamedTuple):
     completeness: Completeness
     offered_epoch: int
     successor: int
+    upstream_history: int
 
     def write(self, region: ReplicationRegion) -> None:
         region.store_identity(self.identity, self.completeness)
+        region.store(Word.UPSTREAM_HISTORY, self.upstream_history)
         region.store(Word.SUCCESSOR, self.successor)
         region.store(Word.OFFERED_EPOCH, self.offered_epoch)
 

@@ -44,6 +44,7 @@ class Followers:
         names = hello.replica, hello.name, hello.router
         if not self._acks.hello(*names, route, now, hello.log, is_read_replica=hello.read_replica):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
+        node.splits.remove(hello.router or hello.name)
         node.logs.whole = any(one.log < RECORDS_VERSION for one in self._acks.followers.values())
         # A replica that repeats the handshake begins its copies again.
         self._copies.forget(hello.replica)

@@ -270,6 +270,17 @@ class Promote(Message, call="promote"):
     needs_complete: bool | None = None
     epoch: U32 = 0
     libraries: Text | None = None
+    detaches: bool | None = None
+    """REPLICAOF NO ONE: an upstream that answers keeps its role."""
+
+
+class Detach(Message, call="detach"):
+    """To the upstream of such a replica. Any reply shows that it runs, also an earlier release's refusal."""
+
+    replica: Text
+    instance: Text
+    """As in `Split`."""
+    patience_ms: U32
 
 
 class SwitchTo(Message, call="switchover"):

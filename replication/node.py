@@ -1,6 +1,8 @@
 """This instance, as the roles, the links and the slot moves share it."""
 
+from shmcache.errors import InstanceNotFound
 from shmcache.protocol.shm.cluster import Memory
+from shmcache.protocol.shm.persistence import PersistenceRegion
 from shmcache.protocol.shm.replication import ReplicationRegion
 
 from .acks import Acknowledgements
@@ -12,7 +14,7 @@ from .receiving.applying import Applier, Batch
 from .receiving.arrivals import Arrivals
 from .settings import RelayOptions
 from .shipping import OwnLogs, Publisher
-from .state import Promotion, State
+from .state import Promotion, Splits, State
 
 
 class Node:
@@ -29,6 +31,7 @@ class Node:
         self.acks = Acknowledgements(region, logs.shards, settings.replicas, settings.lag_bytes_max)
         self.libraries = Libraries(store, self.state.replica_id, context.log)
         self.arrivals = Arrivals(region, context)
+        self.splits = Splits(context)
         self.pool = CopyPool(context, compress=settings.compress)
         self.backlog = Backlog() if settings.in_cluster else None
         self.memory = logs.cluster.memory() if logs.cluster else Memory()
@@ -44,6 +47,18 @@ class Node:
     def heads(self) -> dict[int, int]:
         """The ends of the own logs."""
         return self.publisher.log_ends()
+
+    @property
+    def has_never_synced(self) -> bool:
+        """Whether this is an empty replica that has not reached its primary since it started empty."""
+        return not (self.state.is_primary or self.state.upstream_history or any(self.logs.keys()))
+
+    def persistence(self) -> PersistenceRegion | None:
+        """None without a data directory. A client's command can add one at any time."""
+        try:
+            return PersistenceRegion.open(self.name)
+        except InstanceNotFound:
+            return None
 
     def tell_workers(self) -> Batch:
         state = self.state

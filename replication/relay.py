@@ -96,7 +96,9 @@ class Relay:
 
     def _store_identity(self) -> None:
         state = self._state
-        store = Store(state.identity(), state.completeness, state.offered_epoch, state.successor)
+        store = Store(
+            state.identity(), state.completeness, state.offered_epoch, state.successor, state.upstream_history
+        )
         if store != self._stored:
             self._stored, effects = store, self._context.effects
             # Only the former identity shows which writes were lost, so those are saved first.
@@ -252,6 +254,10 @@ class Relay:
                 if not node.acks.forget(replica):
                     raise ConfigError(f"no replica {replica!r} is known")
                 self._context.emit(Answer(caller))
+            case messages.Detach(replica, instance):
+                node.acks.forget(replica)
+                node.splits.add(instance, "replica")
+                return {}
             case _ if self.steering is not None:
                 return self.steering.on_call(caller, call)
             case messages.GetLibraries(known):
@@ -260,7 +266,7 @@ class Relay:
                 roles.demote(caller, primary)
             case messages.Promote():
                 roles.admit()
-                roles.promote(caller, messages.Promote(call.needs_complete))
+                roles.promote(caller, messages.Promote(call.needs_complete, detaches=call.detaches))
             case messages.SwitchTo(to):
                 roles.switch_to(caller, to)
             case messages.Confirm():

@@ -9,8 +9,15 @@ from typing import NamedTuple
 from zlib import crc32
 
 from shmcache.errors import ConfigError, LimitExceeded, ResponseError
-from shmcache.limits import FENCE_RETRY_S, PEERS_MAX, ROLE_CHANGE_WAIT_S, ROLE_CHANGES_MAX, SWITCHOVER_S_MAX
-from shmcache.protocol.shm.full_syncs import INCOMPLETE
+from shmcache.limits import (
+    DETACH_TIMEOUT_MS,
+    FENCE_RETRY_S,
+    PEERS_MAX,
+    ROLE_CHANGE_WAIT_S,
+    ROLE_CHANGES_MAX,
+    SWITCHOVER_S_MAX,
+)
+from shmcache.protocol.shm.full_syncs import INCOMPLETE, NEVER_SYNCED
 from shmcache.protocol.shm.names import check_address
 from shmcache.protocol.shm.replication import Completeness
 from shmcache.protocol.wire.membership import Orders
@@ -18,7 +25,7 @@ from shmcache.protocol.wire.membership import Orders
 from . import lineage
 from .effects import Answer, Caller, Future, Notify, Ready
 from .fencing import Fencing
-from .messages import Ancestors, Confirm, Confirmed, Fence, Fenced, LibraryData, Promote, Promoted
+from .messages import Ancestors, Confirm, Confirmed, Detach, Fence, Fenced, LibraryData, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
 from .receiving.link import Link
@@ -104,6 +111,8 @@ class Roles:
         while self._replies and (self._replies[0][1].is_done or now >= self._replies[0][2]):
             self._reply(self._replies.pop(0)[0])
         match role := self._state.role:
+            case Promotion(detach=Future(is_done=False)):
+                pass
             case Promotion() if self._node.told.is_done or now >= role.until:
                 self._continue_promotion(role)
             case Replica() if role.upstream in self.links:
@@ -266,9 +275,8 @@ class Roles:
     def promote(self, caller: Caller | str, call: Promote) -> None:
         """Outside a cluster. Raises ConfigError."""
         state = self._state
-        if call.needs_complete and state.is_syncing:
-            advice = "promote another replica, or add --accept-loss"
-            raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: {advice}")
+        if call.needs_complete:
+            self._check_complete()
         if self.check and isinstance(self.check.origin, Caller):
             self._context.emit(Answer(self.check.origin, ConfigError("the instance was promoted meanwhile")))
             self.check = None
@@ -284,11 +292,25 @@ class Roles:
                 self.reply_when_told(caller)
             case Promotion():
                 role.callers.append(caller)
+                role.detach = role.detach if call.detaches else None
             case Replica():
                 until = self._context.now + ROLE_CHANGE_WAIT_S
-                self._begin_promotion(Promotion(role, call.epoch or state.epoch + 1, until, [caller]))
+                promotion = Promotion(role, call.epoch or state.epoch + 1, until, [caller])
+                self._begin_promotion(promotion)
+                if call.detaches and role.upstream:
+                    name = self._node.settings.announce or self._node.name
+                    detach = Detach(state.replica_id, name, DETACH_TIMEOUT_MS)
+                    promotion.detach = self._context.ask(role.upstream, detach, object)
         if isinstance(caller, Caller) and state.successor == _word_of(state.replica_id):
             self._outrank_former_primary()
+
+    def _check_complete(self) -> None:
+        """A cache without a data directory must recover without an operator. Raises ConfigError."""
+        advice = "promote another replica, or add --accept-loss"
+        if self._state.is_syncing:
+            raise ConfigError(f"{INCOMPLETE}, and they would replace the former primary's: {advice}")
+        if self._node.has_never_synced and self._node.persistence() is not None:
+            raise ConfigError(f"{NEVER_SYNCED}: start the primary, {advice}")
 
     def _outrank_former_primary(self) -> None:
         """It may have overruled its switchover to this instance, and died. This promotion must last."""
@@ -326,13 +348,20 @@ class Roles:
             return
         if state.is_syncing:
             self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")
+        # In a cluster the lease has fenced the former primary.
+        fence = "" if in_cluster or promotion.is_split else state.upstream
+        if promotion.is_split:
+            # With an unchanged epoch, either side can follow the other again.
+            promotion.epoch, state.fences = state.epoch, []
+            node.splits.add(state.upstream, "primary")
+        elif fence and node.has_never_synced:
+            self._log.warning(NEVER_SYNCED)
         self._drop_links()
         if state.is_primary:
             state.forget_positions()
         else:
             self._log.info("promoted", epoch=promotion.epoch)
-        # In a cluster the lease has fenced the former primary.
-        state.take_over(promotion.epoch, node.heads(), fence="" if in_cluster else state.upstream)
+        state.take_over(promotion.epoch, node.heads(), fence)
         self._fencing.restart()
         node.tell_workers()
         for caller in promotion.callers:

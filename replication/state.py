@@ -1,8 +1,10 @@
 """The role of an instance and the state of its data. Its stored `Identity` is derived from them."""
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from shmcache.limits import FENCES_MAX
+from shmcache.errors import CacheTimeout
+from shmcache.limits import FENCES_MAX, REPLICAS_MAX
 from shmcache.protocol.shm.replication import (
     INDIRECT,
     Completeness,
@@ -13,7 +15,8 @@ from shmcache.protocol.shm.replication import (
     new_identity,
 )
 
-from .effects import Caller
+from .context import Context
+from .effects import Caller, Future
 from .greeting import followed_directly
 from .receiving.positions import Positions
 from .receiving.walks import Walk
@@ -42,6 +45,44 @@ class Promotion:
     """Operators, or the address of the primary in a switchover."""
     emptying: Walk | None = None
     """In a cluster: deletes the data of an unfinished sync."""
+    detach: Future[object] | None = None
+    """The upstream's reply to `Detach`."""
+
+    @property
+    def is_split(self) -> bool:
+        """Whether the upstream keeps its role. A tentative replica has none of its data to take over with."""
+        if self.detach is None:
+            return False
+        is_tentative = isinstance(self.former, Replica) and self.former.is_tentative
+        return is_tentative or not isinstance(self.detach.result, CacheTimeout)
+
+
+class Split(NamedTuple):
+    instance: str
+    """The other side's address, or its name if it announces none."""
+    was: str
+    """What it was to this instance: "primary" or "replica"."""
+    time_ms: int
+
+
+class Splits:
+    """The instances that REPLICAOF NO ONE has separated from this one, until the relay restarts."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.latest: list[Split] = []
+
+    def add(self, instance: str, was: str) -> None:
+        self._context.log.warning(
+            f"REPLICAOF NO ONE has split this instance from its {was}: their data are independent now",
+            other=instance,
+        )
+        self.remove(instance)
+        self.latest = [*self.latest, Split(instance, was, self._context.unix_ms)][-REPLICAS_MAX:]
+
+    def remove(self, *instances: str) -> None:
+        """One side replicates from the other again."""
+        self.latest = [split for split in self.latest if split.instance not in instances]
 
 
 class State:
@@ -55,6 +96,7 @@ class State:
         self.endpoints = stored.relay_endpoint, stored.log_endpoint
         self._has_peers, self.offered_epoch = has_peers, region.word(Word.OFFERED_EPOCH)
         self.successor = region.word(Word.SUCCESSOR)
+        self.upstream_history = region.upstream_history() if stored.role == "replica" else 0
         self.fences = stored.fence.splitlines()
         self.completeness, self.history, self.fork = region.completeness(), stored.history, stored.fork
         self.followed = stored.followed
@@ -139,7 +181,7 @@ class State:
             self.fences = [*self.fences, address][-FENCES_MAX:]
 
     def become_primary(self) -> None:
-        self.role = Primary()
+        self.role, self.upstream_history = Primary(), 0
         self.forget_positions()
         if self.is_syncing:
             self.completeness = Completeness.MIXED

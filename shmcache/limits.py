@@ -546,6 +546,8 @@ FENCES_MAX: Final = 16
 """Unreachable former primaries that an instance still tries to fence. It forgets the oldest."""
 FENCE_RETRY_S: Final = 1.0
 """Between two attempts to tell a former primary of its successor."""
+DETACH_TIMEOUT_MS: Final = 2_000
+"""REPLICAOF NO ONE treats a primary as failed if it does not answer in this time. Well below RESP_TIMEOUT_S."""
 ROLE_CHANGE_WAIT_S: Final = 2.0
 """Maximum time that each step of a role change waits for the workers."""
 ROLE_CHANGES_MAX: Final = 64

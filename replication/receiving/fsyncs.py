@@ -4,12 +4,10 @@ The disk's positions are those of the own logs, which mix the upstream's shards.
 positions that a link has applied with the ends of the own logs, and is reported when the disk has those ends.
 """
 
-import contextlib
 from collections import deque
 from math import inf
 from typing import NamedTuple
 
-from shmcache.errors import InstanceNotFound
 from shmcache.limits import ACK_PAUSE_MS_MAX, FSYNC_CHECKPOINTS_MAX, FSYNC_POLL_MS, REVIEW_MS, SYNC_MS
 from shmcache.protocol.shm.persistence import PersistenceRegion, Row, State, Word
 
@@ -42,8 +40,7 @@ class Fsyncs:
         """At `due_at`. Returns what to acknowledge. A report may be lost, so the latest is repeated."""
         if self._region is None:
             # CONFIG SET can start an append-only file at any time.
-            with contextlib.suppress(InstanceNotFound):
-                self._region = PersistenceRegion.open(self._node.name)
+            self._region = self._node.persistence()
         region, on_disk, is_copying = self._region, [], self._positions.is_copying
         self._earliest, self.due_at = now + ACK_PAUSE_MS_MAX / 1000, inf
         if region is not None and region.state != State.OFF:

@@ -138,7 +138,9 @@ class Link:
                 state.add_fence(address)
         self._failures, self._earlier_copies = 0, self.copies
         self._stage = self.latest = Stream(node, self.remote, welcome)
+        node.splits.remove(self.remote.address, welcome.router or welcome.instance)
         if not state.merges:
+            state.upstream_history = welcome.history
             node.arrivals.follow(welcome, self.latest.positions)
             if welcome.epoch != state.epoch:
                 state.epoch = welcome.epoch

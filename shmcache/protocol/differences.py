@@ -290,7 +290,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "REPLICAOF, SLAVEOF",
         "The address is the `--listen` address of another shmcache instance, not a Redis port. "
-        "The command is refused inside MULTI, and in a cluster.",
+        "The command is refused inside MULTI, and in a cluster. If the primary does not answer within 2 s, "
+        "NO ONE is a failover: that primary becomes a replica when it returns.",
     ),
     (
         "SENTINEL",

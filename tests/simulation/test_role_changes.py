@@ -215,3 +215,52 @@ def test_a_promotion_overrules_a_confirmed_switchover(world, switches):
     assert world.data.has(primary, written)
     world.converge(primary)
     assert {node.stored.epoch for node in world.nodes.values()} == {3 + switches}
+
+
+def detach(world, node):
+    world.leaders.add(node)
+    world.call(node, "promote", detaches=True)
+
+
+def splits(node):
+    return [(split.instance, split.was) for split in node.relay.node.splits.latest]
+
+
+@pytest.mark.parametrize("follower", ["a", "b"])
+def test_replicaof_no_one_leaves_a_running_primary_alone_and_can_be_undone(world, follower):
+    a, b, _ = world.nodes.values()
+    detach(world, b)
+    world.run(4_000)
+    assert world.writers() == [a, b] and b.replica_id not in a.relay.node.acks.followers
+    assert splits(a) == [(b.address, "replica")] and splits(b) == [(a.address, "primary")]
+    leader = b if follower == "a" else a
+    world.call(world.nodes[follower], "replicate", primary=leader.address)
+    world.converge(leader)
+    assert world.writers() == [leader] and not splits(a) and not splits(b)
+
+
+def test_replicaof_no_one_at_the_end_of_a_chain_leaves_its_start_alone(world):
+    a, b, c = world.nodes.values()
+    world.call(c, "replicate", primary=b.address)
+    world.run(2_000)
+    detach(world, c)
+    world.run(4_000)
+    assert world.writers() == [a, c]
+
+
+def test_replicaof_no_one_fences_an_unreachable_primary_later(world):
+    _, b, _ = world.nodes.values()
+    world.cut(["a"], world.nodes, 4_000)
+    detach(world, b)
+    world.run(9_000)
+    assert world.writers() == [b] and not splits(b)
+
+
+def test_replicaof_no_one_does_not_fence_a_primary_that_was_never_reached(world):
+    a, b, _ = world.nodes.values()
+    detach(world, b)
+    world.cut(["a"], world.nodes, 6_000)
+    world.call(b, "replicate", primary=a.address)
+    detach(world, b)
+    world.run(9_000)
+    assert world.writers() == [a, b]

@@ -8,6 +8,9 @@ from ...errors import InstanceNotFound, Unavailable
 from .replication import Completeness, ReplicationRegion, Word
 
 INCOMPLETE: Final = "a full sync is in progress, so the data are incomplete"
+NEVER_SYNCED: Final = (
+    "this replica is empty and has never synced, so its promotion empties the former primary"
+)
 
 
 class FullSyncs:
@@ -32,6 +35,11 @@ class FullSyncs:
         if self._region is not None and (self.count, self.count % 2) != before:
             self.is_running = self._region.completeness() is Completeness.SYNCING
         return (self.count, self.is_running) != before
+
+    @property
+    def upstream_history(self) -> int:
+        """As `ReplicationRegion.upstream_history`, at this moment."""
+        return self._region.upstream_history() if self._region else 0
 
     def close(self) -> None:
         if self._region is not None:

@@ -90,6 +90,8 @@ class Word(IntEnum):
     """The epoch that a switchover has asked a replica to take. A primary with a lower one refuses writes."""
     SUCCESSOR = 25
     """1 + the CRC-32 of the id of the replica to which that offer was confirmed; 0: to none. The target stores its own."""
+    UPSTREAM_HISTORY = 26
+    """The history that a replica follows or syncs from. Stored after FULL_SYNCS, and before the data change."""
 
 
 class Completeness(Enum):
@@ -264,6 +266,10 @@ class ReplicationRegion:
     def stamp(self, shard: int) -> int:
         """Up to which stamp the writes of this shard of the primary are applied here."""
         return self._map.load(_STAMPS_AT + 8 * shard)
+
+    def upstream_history(self) -> int:
+        """0 at a primary, and at a replica that has not reached its upstream yet."""
+        return self.word(Word.UPSTREAM_HISTORY) if self.word(Word.IS_REPLICA) else 0
 
     def upstream_table(self) -> SlotTable:
         """Of the primary; without shards until the relay's handshake."""

@@ -110,6 +110,8 @@ class RelayCalls:
             "log_bytes": sum(node.heads().values()),
             "upstream": identity.upstream,
             "lacks_data": relay.lacks_data,
+            "never_synced": node.has_never_synced,
+            "splits": [split._asdict() for split in node.splits.latest],
             "paused": node.is_paused,
             "relay": identity.relay_endpoint,
             "log": identity.log_endpoint,

@@ -7,7 +7,7 @@ from typing import Any
 
 import zmq
 
-from ...errors import CacheTimeout, ConfigError, ResponseError
+from ...errors import CacheTimeout, ConfigError, ResponseError, Unavailable
 from ...limits import DNS_REPEAT_S, LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
 from ...protocol.connections.host_addresses import Unresolved
 from ...protocol.wire.control import read_reply
@@ -17,7 +17,7 @@ from ..common.network.connection import Connection, Network
 
 
 class Question:
-    """`take` gets the result or an exception, once."""
+    """`take` gets the result or an exception, once. CacheTimeout means that not even the router answered."""
 
     def __init__(self, network: Network, address: str, call: Message, take: Callable[[Any], None]) -> None:
         self._call, self._take = call, take
@@ -30,6 +30,7 @@ class Question:
         timeout_ms = getattr(call, "patience_ms", LINEAGE_MS_MAX) + LINEAGE_MS_MAX // 4
         self._until = time.monotonic() + timeout_ms / 1000
         self._retry_at = inf
+        self._at_timeout: Exception = CacheTimeout("no answer")
 
     def start(self) -> None:
         self._retry_at = inf
@@ -37,7 +38,7 @@ class Question:
 
     def tick(self, now: float) -> None:
         if now >= self._until:
-            self._end(CacheTimeout("no answer"))
+            self._end(self._at_timeout)
         elif now >= self._retry_at:
             self.start()
 
@@ -53,6 +54,7 @@ class Question:
             connection.call(call.CALL, encode(call))
 
     def _on_router(self, message: list[bytes]) -> None:
+        self._at_timeout = Unavailable("its relay does not answer")
         result = decode(Endpoints, read_reply(message))
         if isinstance(result, ResponseError) and result.code == "UNAVAILABLE":
             # Its relay is starting.

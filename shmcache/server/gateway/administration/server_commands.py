@@ -99,7 +99,7 @@ async def replicaof(client: Connection, args: list[bytes]) -> Any:
     if word(args[1]) == "NO" and word(args[2]) == "ONE":
         state = await replication_state(client)
         if state["is_replica"]:
-            await asking.call_process(gateway, "relay", "promote")
+            await asking.call_process(gateway, "relay", "promote", detaches=True)
         return "OK"
     port = integer(args[2], "Invalid master port")
     if not 0 < port < 65536:
