@@ -149,7 +149,7 @@ def _backups(name: str) -> dict[str, Any]:
     troubles = list(backup_troubles(keeper))
     if keeper.get("snapshot_overdue"):
         troubles.append(f"a snapshot is overdue: {shown(keeper['last_error']) or 'it is slow'}")
-    return {"backup_troubles": troubles} | ({"archive": keeper["archive"]} if keeper["archive"] else {})
+    return {"backup_troubles": troubles} | {field: keeper[field] for field in ("archive", "aside") if keeper.get(field)}
 
 
 def _relay(name: str) -> dict[str, Any]:
@@ -203,6 +203,7 @@ def _addresses(found: dict[str, Any]) -> list[str]:
 
 def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
+    from shmcache.observation.backups import aside_text
     from shmcache.observation.cluster_text import report
 
     from .replication import split_line
@@ -223,6 +224,7 @@ def as_text(found: dict[str, Any]) -> str:
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
         *([f"  archive {shown(archive['url'])}, {archive.get('lag_s', 0):.0f} s behind the disk"] if (archive := found.get("archive")) else []),
+        *(f"  aside   {aside_text(saved)}" for saved in found.get("aside", ())),
         *(f"  WARNING {trouble}" for trouble in found.get("backup_troubles", ())),
         *_addresses(found),
     ]

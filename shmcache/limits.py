@@ -728,6 +728,8 @@ AOF_LAG_S_MAX: Final = 0.3
 """That permitted lag is halved whenever the keeper has not caught up within this time."""
 COMPACTION_CHECK_S: Final = 0.1
 """How often the keeper compares the size of the append-only file with its limit and with the free disk space."""
+ASIDE_LATEST_SETS: Final = 2
+"""How many of the latest sets of replaced files stay in `aside/`, in addition to the largest."""
 FILES_CHECK_S: Final = 5.0
 """How often the keeper checks that the files of a cold start still exist."""
 ARCHIVE_CHECK_S_MIN: Final = 10.0

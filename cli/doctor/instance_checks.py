@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from shmcache.limits import HISTORY_STALL_S, LOOKUP_STALL_S, REPLICA_BEHIND_S
-from shmcache.observation.backups import backup_troubles
+from shmcache.observation.backups import aside_text, backup_troubles
 from shmcache.observation.demand import Demand as Demand
 
 from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
@@ -211,6 +211,17 @@ def check_backups(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
         yield Check(name, "fail", troubles, "check the disk and the archive's store; the keeper retries by itself", command_for(instance, "status"))
     elif archive := keeper.get("archive"):
         yield Check(name, "ok", f"the archive is {archive.get('lag_s', 0):.0f} s behind the disk")
+
+
+def check_aside(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
+    """An operator knows about the sets that `snapshot restore` has made, so those are no warning."""
+    name, sets = f"replaced data of {instance}", keeper.get("aside", ())
+    finding = "; ".join(map(aside_text, sets))
+    if automatic := [saved["path"] for saved in sets if saved["automatic"]]:
+        advice = "if keys are missing, serve a copy of these files with --data-dir; otherwise delete them"
+        yield Check(name, "warn", finding, advice, f"du -sh {' '.join(map(quoted, automatic))}")
+    elif sets:
+        yield Check(name, "ok", finding)
 
 
 def check_replication(instance: str, relay: Mapping[str, Any]) -> Check:

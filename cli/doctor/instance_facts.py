@@ -155,6 +155,7 @@ class Running:
         if self._keeper:
             yield checks.check_snapshot(self.name, self._keeper)
             yield from checks.check_backups(self.name, self._keeper)
+            yield from checks.check_aside(self.name, self._keeper)
         if not self._processes or not _sees_cgroups_of(self._pid):
             finding = "not visible from here: limits and disk are not checked"
             advice = "run doctor as the instance's user, in its container (podman exec)"

@@ -4,18 +4,17 @@ The order keeps every moment of it sound, should it be interrupted: first what i
 no log follows; then the log behind it goes, newest first.
 """
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from shmcache.errors import ConfigError
+from shmcache.persistence.aside.sets import unused_path
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.files import OS_FILES, write_synced
 from shmcache.persistence.libraries import NAME as LIBRARIES
-from shmcache.persistence.locking import ASIDE
 from shmcache.persistence.origin import say_restored
 from shmcache.persistence.point_in_time import RECOVERING
+from shmcache.persistence.recovery import prepare_folder
 from shmcache.persistence.segments import FOLDER as LOG
 from shmcache.persistence.segments import segment_numbers, segment_path
 from shmcache.persistence.snapshots import FOLDER as SNAPSHOTS
@@ -81,19 +80,10 @@ def prepare(folder: Path, number: int, progress: Callable[[float], None], cipher
 
 
 def _new_aside(folder: Path) -> Path:
-    """A folder for what is taken out of the data folder, with places for snapshots and for the log. Raises ConfigError, OSError."""
-    (folder / ASIDE).mkdir(mode=0o700, exist_ok=True)
-    name = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    for again in range(1_000):
-        path = folder / ASIDE / (f"{name}-{again}" if again else name)
-        if not path.exists():
-            OS_FILES.make_folder(path)
-            OS_FILES.make_folder(path / SNAPSHOTS)
-            OS_FILES.make_folder(path / LOG)
-            OS_FILES.sync_folder(path)
-            OS_FILES.sync_folder(folder / ASIDE)
-            return path
-    raise ConfigError(f"{folder / ASIDE} has too many directories for the current second; try again")
+    """A folder for what is taken out of the data folder, with places for snapshots and for the log. Raises OSError."""
+    path = unused_path(folder)
+    prepare_folder(path)
+    return path
 
 
 def _move_segment(folder: Path, number: int, aside: Path) -> None:

@@ -8,5 +8,6 @@
     appending.py walking.py snapshot_job.py   how both are written
     encryption.py             what seals the blocks
     archive.py archiving.py fetching.py   an object store: its calls, what goes there, what comes from there
+    aside/        files that other data have replaced
     recovery.py   what a start has to read, and reading it into a shard
 """

@@ -11,12 +11,12 @@ from typing import Final
 from .files import Files, replace_durably
 from .snapshots import Manifest
 
-_FILE: Final = "epoch"
+FILE: Final = "epoch"
 
 
 def save_epoch(files: Files, folder: Path, epoch: int) -> None:
     """Raises OSError."""
-    replace_durably(files, folder / _FILE, b"%d" % epoch)
+    replace_durably(files, folder / FILE, b"%d" % epoch)
 
 
 def saved_epoch(folder: Path, snapshot: Manifest | None) -> int:
@@ -25,5 +25,5 @@ def saved_epoch(folder: Path, snapshot: Manifest | None) -> int:
     if snapshot is not None and snapshot.replication.get("role") == "primary":
         epoch = int(snapshot.replication["epoch"])
     with contextlib.suppress(FileNotFoundError, ValueError):
-        epoch = max(epoch, int((folder / _FILE).read_bytes()))
+        epoch = max(epoch, int((folder / FILE).read_bytes()))
     return epoch

@@ -2,6 +2,7 @@
 what was not synced (tests/support/torn_disk.py).
 """
 
+import errno
 import os
 import shutil
 from contextlib import closing, suppress
@@ -36,6 +37,9 @@ class Files(Protocol):
         """One that is there, to be written on at its end."""
 
     def rename(self, path: Path, to: Path) -> None: ...
+
+    def link(self, path: Path, to: Path) -> None:
+        """A hard link, or a synced copy with the same modification time where the file system has none."""
 
     def unlink(self, path: Path) -> None: ...
 
@@ -86,6 +90,16 @@ class OsFiles:
 
     def rename(self, path: Path, to: Path) -> None:
         os.rename(path, to)
+
+    def link(self, path: Path, to: Path) -> None:
+        try:
+            os.link(path.resolve(), to)
+        except OSError as error:
+            if error.errno not in (errno.EPERM, errno.EXDEV, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK):
+                raise
+            with closing(self.create(to)) as copy:
+                shutil.copy2(path, to)
+                copy.sync()
 
     def unlink(self, path: Path) -> None:
         os.unlink(path)

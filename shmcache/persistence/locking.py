@@ -16,7 +16,7 @@ from .snapshots import FOLDER as SNAPSHOT_FOLDER
 
 FILE: Final = "lock"
 ASIDE: Final = "aside"
-"""Where `snapshot restore` moves newer files."""
+"""For the files that a restore or other data have replaced."""
 _CHANGED_BY_COMMANDS: Final = frozenset({FILE, ASIDE, ORIGIN_FILE, LOG_FOLDER, SNAPSHOT_FOLDER})
 _NAME_BYTES_MAX: Final = 200
 _TRIES: Final = 10

@@ -228,7 +228,7 @@ def test_cuts_in_random_lives(base: Path, policy: str, number: int) -> None:
     ],
 )
 def test_a_skipped_step_is_detected(base, monkeypatch, owner, skipped, policy, event, message) -> None:
-    monkeypatch.setattr(owner, skipped, lambda *_: None)
+    monkeypatch.setattr(owner, skipped, lambda *_, **__: None)
     with new_life(base, policy) as life, pytest.raises(BrokenPromise, match=message):
         event(life)
         cut_everywhere(life, 0)

@@ -173,6 +173,8 @@ class Disk:
             case "rename":
                 assert path.parent == argument.parent, "the model knows no rename from folder to folder"
                 self._find(path.parent).change(path.name, argument.name, self._find(path))
+            case "link":
+                self._find(argument.parent).change("", argument.name, self._find(path))
             case "unlink":
                 self._find(path.parent).change(path.name, "", None)
             case "remove_tree":
@@ -297,6 +299,10 @@ class TornDisk:
     def rename(self, path: Path, to: Path) -> None:
         with self.doing("rename", path, to):
             os.rename(path, to)
+
+    def link(self, path: Path, to: Path) -> None:
+        with self.doing("link", path, to):
+            os.link(path, to)
 
     def unlink(self, path: Path) -> None:
         with self.doing("unlink", path):

@@ -20,7 +20,7 @@ class FullSyncs:
         """`count`: the value of `Word.FULL_SYNCS` that the caller has seen."""
         self._instance, self.count = instance, count
         self._region: ReplicationRegion | None = None
-        self.is_running = False
+        self.is_running, self.upstream_history = False, 0
         """As of the latest poll."""
 
     def poll(self) -> bool:
@@ -30,16 +30,14 @@ class FullSyncs:
             with contextlib.suppress(InstanceNotFound):
                 self._region = ReplicationRegion.open(self._instance)
         before = self.count, self.is_running
+        # Read first, so that a new history is never seen without the sync that it has caused.
+        self.upstream_history = self._region.upstream_history() if self._region else 0
         self.count = self._region.word(Word.FULL_SYNCS) if self._region else 0
         # The count is odd during a sync, so the identity is read only at its two ends.
         if self._region is not None and (self.count, self.count % 2) != before:
             self.is_running = self._region.completeness() is Completeness.SYNCING
+            self.upstream_history = self._region.upstream_history()
         return (self.count, self.is_running) != before
-
-    @property
-    def upstream_history(self) -> int:
-        """As `ReplicationRegion.upstream_history`, at this moment."""
-        return self._region.upstream_history() if self._region else 0
 
     def close(self) -> None:
         if self._region is not None:

@@ -83,6 +83,8 @@ class Word(IntEnum):
     """The replication region's word of this name when the append-only file last restarted."""
     RECOVERED_TO_MS = 17
     """The time of a point-in-time recovery whose snapshot has not finished; 0: none."""
+    GUARDED_SYNCS = 18
+    """The replication region's FULL_SYNCS when the keeper last decided whether files go to `aside/`."""
     TEXT_SERIAL = 23
     """Grows by 1 before and after each change of a text."""
 

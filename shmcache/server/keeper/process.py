@@ -55,6 +55,7 @@ from ..common.stats import process_stats
 from .host import Host
 from .libraries import KeptLibraries
 from .move_save import MoveSave
+from .replacement import ReplacementGuard
 from .snapshots import Snapshots
 from .tailing import NAME, Overrun, Tailers
 
@@ -70,12 +71,14 @@ class Keeper:
     """The keeper of one instance."""
 
     def __init__(self, settings: KeeperSettings, log: Any, host: Host) -> None:
-        self._settings, self._log, self._host = settings, log, host
+        self._settings, self._log = settings, log
         self._folder = Path(settings.data_dir)
         self._cipher = open_cipher(settings.data_key_file)
         self._directory = Directory.open(settings.instance)
         self._region = PersistenceRegion.open(settings.instance, writable=True)
         self._syncs = FullSyncs(settings.instance, self._region.word(Word.FULL_SYNCS))
+        self._guard = ReplacementGuard(host.files, self._folder, self._region, log)
+        self._host = host = replace(host, files=self._guard.files)
         self._context = zmq.Context(io_threads=1)
         self._admin = self._context.socket(zmq.ROUTER)
         limit_router(self._admin, settings.message_bytes)
@@ -297,6 +300,8 @@ class Keeper:
             self._is_throttling = False
         else:
             self._is_throttling = self._snapshots.compaction.lacks_room(job.walk, self._aof.file_bytes, self._total("used_bytes"))
+        with contextlib.suppress(OSError):
+            self._is_throttling = self._is_throttling and not self._guard.files.reclaim()
 
     def _check_files(self, now: float) -> None:
         """Writes to a deleted segment succeed, so no error would show the loss."""
@@ -352,7 +357,7 @@ class Keeper:
         except Overrun as lost:
             self._overtaken(lost.shard, lost.reason)
             return True
-        self._follow_syncs()
+        self._follow_syncs(will_write=bool(frames))
         for _, frame in frames:
             self._snapshots.times.records += frame.last_seq - frame.first_seq + 1
         if frames and aof is not None and aof.takes:
@@ -367,14 +372,14 @@ class Keeper:
             goes_on = self._drain()
         return has_read
 
-    def _follow_syncs(self) -> None:
+    def _follow_syncs(self, *, will_write: bool = True) -> None:
         """Stop all writing if the logs may contain a part of a full sync. Call it after reading them, and before writing."""
-        if not self._syncs.poll():
-            return
-        self._snapshots.drop("a full sync has begun")
-        if self._aof is not None:
-            self._aof.suspend()
-        self._snapshots.retry_at = 0.0
+        if self._syncs.poll():
+            self._snapshots.drop("a full sync has begun")
+            if self._aof is not None:
+                self._aof.suspend()
+            self._snapshots.retry_at = 0.0
+        self._guard.check(self._syncs, will_write=will_write)
 
     def _overtaken(self, shard: int, reason: str) -> None:
         """Writes were faster than the disk, by more than a ring."""
@@ -605,6 +610,7 @@ class Keeper:
             "segment_bytes_max": self._settings.aof_segment_bytes,
             **self._snapshots.status(self._total("used_bytes")),
             "archive": self._archive.status() if self._archive is not None else None,
+            **self._guard.status(),
             "overtaken": self.overtaken,
             "last_error": self._snapshots.last_error or self._libraries.last_error,
             "process": process_stats(),

@@ -210,7 +210,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             try:
                 with contextlib.ExitStack() as folder:
                     _take_folder(config, plan, folder, privacy)
-                    add_region(plan, data_folder(config))
+                    add_region(plan, data_folder(config), log)
                     held.push(folder.pop_all())
             except (OSError, LayoutMismatch, NoSpace) as error:
                 raise ConfigError(f"cannot use the data directory {data_folder(config)}: {getattr(error, 'strerror', error)}; choose another with --data-dir") from None

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from ....config import Config
-from ....errors import ConfigError, InstanceNotFound, LayoutMismatch, ShmcacheError
+from ....errors import ConfigError, InstanceNotFound, LayoutMismatch, NoSpace, ShmcacheError
+from ....persistence.aside.saving import save_aside
 from ....persistence.blocks import Cipher, open_cipher
 from ....persistence.epoch import saved_epoch
 from ....persistence.files import OS_FILES
@@ -127,12 +128,14 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
     prepare_folder(folder)
     check_keys(folder, cipher)
     warm, left, trouble = (frozenset[int](), [], None) if replaces_later else _usable(plan)
-    if warm and not _belongs(plan, folder, log):
+    if warm and not _belongs(plan, left, folder, log):
         warm = frozenset()
     until_ms = config.persistence.until
     if warm and until_ms:
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
+        if not _has_region(plan.instance):
+            _save_files(folder, log)
         return Found(_fitted(config, plan, left, warm, forbidden, log, steps), is_complete=True)
     if is_fetched := _fetch(config, folder, log, steps):
         check_keys(folder, cipher)
@@ -315,7 +318,7 @@ def _usable(plan: Plan) -> tuple[frozenset[int], list[Leftover], ShmcacheError |
     return warm, found, None
 
 
-def _belongs(plan: Plan, folder: Path, log: Any) -> bool:
+def _belongs(plan: Plan, left: list[Leftover], folder: Path, log: Any) -> bool:
     """Whether what is in /dev/shm may go on as the data of this folder. Raises OSError."""
     if not snapshot_numbers(folder) and not segment_numbers(folder):
         log.warning("the data directory is empty: keeping the data in /dev/shm and saving them there", data_dir=str(folder))
@@ -326,11 +329,10 @@ def _belongs(plan: Plan, folder: Path, log: Any) -> bool:
     try:
         region = PersistenceRegion.open(plan.instance)
     except InstanceNotFound:
-        log.warning(
-            "the data in /dev/shm come from a run without a data directory: they are kept and will "
-            "overwrite those in the directory; --cold loads the directory instead",
-            data_dir=str(folder),
-        )
+        if not any(item.info["keys"] for item in left if item.info is not None):
+            log.warning("a run without a data directory has left no keys in /dev/shm: loading the directory", data_dir=str(folder))
+            return False
+        log.warning("the data in /dev/shm come from a run without a data directory, and replace those in the directory", data_dir=str(folder))
         return True
     try:
         if is_of(region, folder):
@@ -339,6 +341,21 @@ def _belongs(plan: Plan, folder: Path, log: Any) -> bool:
         region.close()
     log.warning("the data in /dev/shm do not belong to this data directory: loading the directory and discarding them", data_dir=str(folder))
     return False
+
+
+def _has_region(instance: str) -> bool:
+    """Whether the data in /dev/shm were last served with a data directory."""
+    with contextlib.suppress(FileNotFoundError), opened(persistence_name(instance)):
+        return True
+    return False
+
+
+def _save_files(folder: Path, log: Any) -> None:
+    """Before the data of a run without a data directory replace them. Raises NoSpace."""
+    try:
+        save_aside(OS_FILES, folder, "data from a run without this directory", log)
+    except OSError as error:
+        raise NoSpace(f"the data in /dev/shm would replace the files in {folder}, which cannot be kept in aside/: {error}") from None
 
 
 def _is_half_restored(instance: str) -> bool:
@@ -355,14 +372,10 @@ def _is_half_restored(instance: str) -> bool:
 
 def take_region(config: Config, plan: Plan, found: Found, log: Any) -> None:
     """Make the persistence region, or take the one that belongs to the warm data, before any worker starts."""
-    name = persistence_name(plan.instance)
-    is_known = False
-    with contextlib.suppress(FileNotFoundError):
-        if found.warm and config.persistence.data_dir:
-            with opened(name):
-                is_known = True
-        else:
-            unlink_region(name)
+    is_known = bool(found.warm and config.persistence.data_dir) and _has_region(plan.instance)
+    if not is_known:
+        with contextlib.suppress(FileNotFoundError):
+            unlink_region(persistence_name(plan.instance))
     if not config.persistence.data_dir:
         return
     region = PersistenceRegion.take(plan.instance, plan.workers, gid=plan.gid)
@@ -405,8 +418,9 @@ def sign_off(config: Config, plan: Plan, log: Any) -> None:
         region.close()
 
 
-def add_region(plan: Plan, folder: Path) -> None:
+def add_region(plan: Plan, folder: Path, log: Any) -> None:
     """Make the persistence region while workers serve: nothing on disk leads to the data. Raises NoSpace."""
+    _save_files(folder, log)
     region = PersistenceRegion.take(plan.instance, plan.workers, gid=plan.gid)
     for shard in range(plan.workers):
         region.store_row(shard, Row.BASE, NOWHERE)

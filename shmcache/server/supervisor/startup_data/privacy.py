@@ -9,6 +9,7 @@ from typing import Final
 from .... import _engine
 from ....config import Config
 from ....errors import InstanceNotFound
+from ....persistence.aside.sets import list_sets
 from ....persistence.files import OS_FILES
 from ....persistence.segments import segment_numbers
 from ....persistence.snapshots import snapshot_numbers
@@ -67,7 +68,7 @@ class Privacy:
         self._folder = folder
         if not self.is_private or not _is_guarded(folder):
             self._clear_folder()
-        elif not snapshot_numbers(folder) and not segment_numbers(folder):
+        elif not snapshot_numbers(folder) and not segment_numbers(folder) and not list_sets(folder):
             with contextlib.suppress(OSError):
                 (folder / _FILE).touch(0o600)
 

@@ -1,0 +1,105 @@
+"""Saves a data directory's files as a new set in `aside/`, before other data replace them.
+
+A set is itself a data directory. It consists of hard links, so it takes disk space only once retention has
+removed the originals. It gets its name when all of it is on disk.
+"""
+
+import contextlib
+import json
+from pathlib import Path
+from typing import Any, Final
+
+from ...errors import DamagedFile, ShmcacheError
+from .. import epoch, libraries, segments, snapshots
+from ..blocks import BlockKind
+from ..files import Files, write_synced
+from ..locking import ASIDE
+from ..origin import SLOTS_FILE, say_restored
+from ..point_in_time import RECOVERING
+from ..recovery import find_restore
+from .sets import (
+    RECORD,
+    UNFINISHED,
+    FileVersion,
+    automatic_sets,
+    delete_set,
+    file_versions,
+    surplus,
+    unused_path,
+)
+
+_SMALL_FILES: Final = (libraries.NAME, epoch.FILE, SLOTS_FILE, RECOVERING)
+"""`private` is not among them: an instance that loads a set must not trust unsigned pickles."""
+
+
+def save_aside(files: Files, directory: Path, reason: str, log: Any) -> None:
+    """Does nothing if the files have no data, or if a set has them already. Raises OSError."""
+    versions, earlier = list(file_versions(directory)), automatic_sets(directory)
+    saved = {version for one in earlier for version in file_versions(one.path)}
+    if not any(_has_data(directory, one.name) for one in versions if one not in saved):
+        if earlier:
+            # The process that made the latest set may have died before this sync.
+            files.sync_folder(directory / ASIDE)
+        return
+    record = {
+        "reason": reason,
+        "number": earlier[-1].number + 1 if earlier else 1,
+        "data_bytes": _loaded_bytes(directory, versions),
+        "file_bytes": sum(one.size for one in versions),
+    }
+    names = [one.name for one in versions] + [Path(name) for name in _SMALL_FILES]
+    path = _write_set(files, directory, names, json.dumps(record).encode())
+    log.warning("other data replace those on disk; the former files are kept", path=str(path), reason=reason)
+    for old in surplus(automatic_sets(directory)):
+        log.warning("deleting an older set of replaced files", path=str(old.path))
+        delete_set(files, old)
+
+
+def _write_set(files: Files, directory: Path, names: list[Path], record: bytes) -> Path:
+    with contextlib.suppress(FileExistsError):
+        files.make_folder(directory / ASIDE)
+    files.sync_folder(directory)
+    new = directory / ASIDE / UNFINISHED
+    folders = sorted({new / snapshots.FOLDER, new / segments.FOLDER, *(new / name.parent for name in names)})
+    files.remove_tree(new)
+    try:
+        for folder in folders:
+            files.make_folder(folder)
+        for name in names:
+            if (directory / name).is_file():
+                files.link(directory / name, new / name)
+        write_synced(files, new / RECORD, record)
+        # Loading a set is a restore, so data in /dev/shm must not win over it.
+        say_restored(files, new)
+        for folder in folders:
+            files.sync_folder(folder)
+        files.rename(new, path := unused_path(directory))
+    finally:
+        files.remove_tree(new)
+    files.sync_folder(path.parent)
+    return path
+
+
+def _has_data(directory: Path, name: Path) -> bool:
+    """A corrupt file may have some."""
+    try:
+        if name.suffix == ".snap":
+            return snapshots.read_manifest(directory, int(name.parent.name)).keys > 0
+        if name.suffix == ".aof":
+            with segments.open_segment(directory / name) as (_, blocks):
+                return any(block.head.kind != BlockKind.END for block in blocks)
+    except ShmcacheError:
+        return True
+    return False
+
+
+def _loaded_bytes(directory: Path, versions: list[FileVersion]) -> int:
+    """Older snapshots do not count: they stay in the directory after the data were emptied."""
+    try:
+        restore = find_restore(directory)
+    except DamagedFile:
+        return sum(one.size for one in versions)
+    if restore is None:
+        return 0
+    log_bytes = sum(segments.segment_path(directory, number).stat().st_size for number in restore.segments)
+    return log_bytes + (sum(shard.raw_bytes for shard in restore.snapshot.shards) if restore.snapshot else 0)

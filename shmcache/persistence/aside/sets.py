@@ -1,0 +1,110 @@
+"""The sets of files in `aside/`: listing them, and choosing which to delete."""
+
+import contextlib
+import itertools
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from ...limits import ASIDE_LATEST_SETS
+from .. import locking, segments, snapshots
+from ..files import Files
+
+RECORD: Final = "replaced.json"
+"""Only a set with this file is ever deleted automatically."""
+UNFINISHED: Final = ".unfinished"
+"""The name of a set while it is made or deleted."""
+
+
+class SavedSet(NamedTuple):
+    path: Path
+    reason: str = "snapshot restore"
+    number: int = 0
+    """Orders the automatic sets, even if the clock was set back. 0 for all others."""
+    data_bytes: int = 0
+    """What a start would load, uncompressed."""
+    file_bytes: int | None = None
+
+    @property
+    def is_automatic(self) -> bool:
+        """A set in which an operator has started an instance may have new data."""
+        return self.number > 0 and not (self.path / locking.FILE).exists()
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "path": str(self.path),
+            "reason": self.reason,
+            "bytes": self.file_bytes,
+            "automatic": self.is_automatic,
+        }
+
+
+class FileVersion(NamedTuple):
+    """Equal for a file, its hard links, and copies that keep its modification time."""
+
+    name: Path
+    """Relative to its data directory."""
+    size: int
+    modified_ns: int
+
+
+def file_versions(directory: Path) -> Iterator[FileVersion]:
+    """The finished snapshots and the AOF of a data directory or a set. Raises OSError."""
+    numbers = snapshots.snapshot_numbers(directory)
+    for parent in (directory / segments.FOLDER, *(snapshots.snapshot_folder(directory, n) for n in numbers)):
+        for path in parent.glob("*.*"):
+            # An operator can delete a snapshot or a set at any time.
+            with contextlib.suppress(FileNotFoundError):
+                status = path.stat()
+                yield FileVersion(path.relative_to(directory), status.st_size, status.st_mtime_ns)
+
+
+def list_sets(directory: Path) -> list[SavedSet]:
+    """The automatic ones come last, oldest first. Raises OSError."""
+    found = []
+    for path in (directory / locking.ASIDE).glob("[!.]*/"):
+        try:
+            record = json.loads((path / RECORD).read_bytes())
+            numbers = (int(record[name]) for name in ("number", "data_bytes", "file_bytes"))
+            found.append(SavedSet(path, str(record["reason"]), *numbers))
+        except FileNotFoundError:
+            found.append(SavedSet(path))
+        except (OSError, ValueError, KeyError, TypeError):
+            found.append(SavedSet(path, f"other data ({RECORD} cannot be read)"))
+    return sorted(found, key=lambda one: (one.number, one.path))
+
+
+def automatic_sets(directory: Path) -> list[SavedSet]:
+    """Oldest first. Raises OSError."""
+    return [one for one in list_sets(directory) if one.is_automatic]
+
+
+def unused_path(directory: Path) -> Path:
+    """For a new set."""
+    name = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    paths = (directory / locking.ASIDE / (f"{name}-{n}" if n else name) for n in itertools.count())
+    return next(path for path in paths if not path.exists())
+
+
+def deletion_order(sets: list[SavedSet]) -> list[SavedSet]:
+    """The largest goes last, because repeated empty starts must not displace the real data."""
+    largest = max(reversed(sets), key=lambda one: one.data_bytes, default=None)
+    return sorted(sets, key=lambda one: one is largest)
+
+
+def surplus(sets: list[SavedSet]) -> list[SavedSet]:
+    """All but the latest ones and the largest."""
+    return [one for one in deletion_order(sets)[:-1] if one not in sets[-ASIDE_LATEST_SETS:]]
+
+
+def delete_set(files: Files, saved: SavedSet) -> None:
+    """The rename keeps a crash from leaving a part that looks complete. A full disk may refuse it."""
+    path, hidden = saved.path, saved.path.with_name(UNFINISHED)
+    files.remove_tree(hidden)
+    with contextlib.suppress(OSError):
+        files.rename(path, hidden)
+        path = hidden
+        files.sync_folder(hidden.parent)
+    files.remove_tree(path)

@@ -1,0 +1,117 @@
+"""Which sets the real keeper makes and keeps in `aside/`, on a simulated disk."""
+
+import errno
+import itertools
+import os
+from contextlib import closing
+
+import pytest
+
+from shmcache.persistence.aside.saving import save_aside
+from shmcache.persistence.aside.sets import RECORD, list_sets
+from shmcache.persistence.files import OS_FILES
+from tests.support.disk_lives import FAULTS, Life, NoLog, Shards, read_back
+from tests.support.torn_disk import materialise
+
+
+def new_life(directory):
+    directory.mkdir()
+    return closing(Life(directory, 1, "always", 1))
+
+
+@pytest.fixture
+def life(tmp_path):
+    with new_life(tmp_path / "data") as life:
+        yield life
+
+
+def replace(life, value):
+    """Make the value durable, and then sync from another history."""
+    life.command("SET", "key", value)
+    life.settle()
+    life.full_sync()
+    life.settle()
+
+
+def value_in(directory):
+    with closing(Shards(1)) as shards:
+        read_back(directory, shards)
+        return shards.owners[0].command("GET", "key")
+
+
+def saved_values(directory):
+    return [value_in(saved.path) for saved in list_sets(directory)]
+
+
+def test_the_latest_two_sets_and_the_largest_stay(life):
+    for value in b"1", b"large" * 500, b"3", b"4", b"5":
+        replace(life, value)
+    assert saved_values(life.folder) == [b"large" * 500, b"4", b"5"]
+
+
+def test_a_full_disk_takes_the_largest_set_last_and_never_an_operators(life):
+    for value in b"large" * 500, b"2", b"3":
+        replace(life, value)
+    (list_sets(life.folder)[1].path / RECORD).unlink()
+    for _ in range(2):
+        life.save()
+        life.wait()
+    for left in [b"2", b"large" * 500], [b"2"], [b"2"]:
+        errors = [FAULTS["full"]()]
+        life.fault = lambda one, errors=errors: errors.pop() if errors and one.name == "write" else None
+        life.write()
+        life.settle()
+        assert saved_values(life.folder) == left
+
+
+def test_a_full_disk_keeps_a_set_that_takes_no_space(life):
+    life.command("SET", "key", "value")
+    life.settle()
+    save_aside(life.disk, life.folder, "a test", NoLog())
+    life.fault = lambda one: FAULTS["full"]() if one.name == "write" else None
+    life.write()
+    life.wait()
+    assert life.region.trouble and saved_values(life.folder) == [b"value"]
+
+
+def test_a_set_that_cannot_be_made_is_reported(life):
+    life.fault = lambda one: FAULTS["error"]() if one.name == "link" else None
+    replace(life, b"value")
+    assert "Input/output error" in life.keeper.real.status()["aside_error"] and not list_sets(life.folder)
+
+
+def test_without_hard_links_the_files_are_copied_once(life, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    life.command("SET", "key", "value")
+    life.stop()
+    monkeypatch.setattr(os, "link", refuse)
+    for _ in range(2):
+        save_aside(OS_FILES, life.folder, "a test", NoLog())
+    assert saved_values(life.folder) == [b"value"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["kill", "error"])
+def test_no_fault_and_power_cut_loses_the_replaced_data(tmp_path, fault):
+    """The fault hits each operation in `aside/` in turn."""
+    for step in itertools.count():
+        with new_life(tmp_path / str(step)) as life:
+            life.command("SET", "key", "value")
+            life.settle()
+            since, operations, seen = len(life.disk.record), itertools.count(-step), set()
+            life.fault = lambda one, operations=operations: (
+                FAULTS[fault]() if "/aside" in f"{one.path} {one.argument}" and not next(operations) else None
+            )
+            life.full_sync()
+            life.settle()
+            for _, disk in itertools.islice(life.disk.cuts(), since, None):
+                if (key := frozenset((picture := disk.after_cut(None)).items())) not in seen:
+                    seen.add(key)
+                    materialise(picture, cut := tmp_path / "cut")
+                    assert (saved_values(cut) or [value_in(cut)]) == [b"value"], step
+            assert saved_values(cut) == [b"value"]
+        if next(operations) <= 0:
+            break
+    assert step > 10
