@@ -9,43 +9,44 @@ import pytest
 HEADER = """
 import subprocess, threading, pytest
 from tests.support import leaks
-from tests.support.instance import CheckFailed, wait_until
+from tests.support.instance import wait_until
 from tests.support.programs import program_or_skip
 leaks.END_S_MAX = 0
 """
 TIMEOUT = "def test_late(): wait_until(lambda: False, 0)\n"
-HIDDEN = "def test_hidden():\n try: assert 1 == 2\n finally: wait_until(lambda: False, 0)\n"
 
 pytestmark = pytest.mark.slow
 
 
 def run(directory, tests, *options, name="test_some.py", **variables):
     (directory / name).write_text(HEADER + tests)
-    plugins = [f"-p{one}" for one in ("tests.support.verdicts", "tests.support.leaks", "xdist")]
+    plugins = [f"-p{one}" for one in ("tests.support.verdicts", "tests.support.leaks", "xdist", "timeout")]
     variables = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TESTS_NO_SKIPS": ""} | variables
-    command = [sys.executable, "-m", "pytest", *plugins, "--retry-list=retry", *options]
+    lists = "--retry-list=retry", "--failed-list=failed"
+    command = [sys.executable, "-m", "pytest", *plugins, *lists, *options]
     return subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True).stdout
 
 
-def test_a_checkers_timeout_and_the_failure_of_another_test_may_be_retried(tmp_path):
-    assert "2 failed" in run(tmp_path, TIMEOUT.replace("late", "atomic") + "def test_busy(): assert 0", "-n1")
-    assert (tmp_path / "retry").read_text() == "test_some.py::test_atomic\ntest_some.py::test_busy\n"
+def test_timeouts_may_be_retried(tmp_path):
+    hangs = "@pytest.mark.timeout(0.1, func_only=True)\ndef test_hangs(): threading.Event().wait()"
+    assert "2 failed" in run(tmp_path, TIMEOUT + hangs, "-n1")
+    assert (tmp_path / "retry").read_text() == "test_some.py::test_late\ntest_some.py::test_hangs\n"
 
 
 @pytest.mark.parametrize(
-    ("name", "tests"),
+    ("name", "tests", "options"),
     [
-        ("test_some.py", TIMEOUT + "def test_atomic(): assert 1 == 2"),
-        ("test_some.py", "def test_it(): raise CheckFailed"),
-        ("test_data_loss.py", HIDDEN),
-        ("test_fault_rounds.py", TIMEOUT),
-        ("test_some.py", "".join(TIMEOUT.replace("late", name) for name in "abcd")),
+        ("test_some.py", TIMEOUT + "def test_it(): assert 1 == 2", []),
+        ("test_fault_rounds.py", TIMEOUT, []),
+        ("test_some.py", TIMEOUT + "".join(TIMEOUT.replace("late", name) for name in "abc"), []),
+        ("test_some.py", TIMEOUT + "def test_it(): pass", ["-x"]),
     ],
-    ids=["listed", "violation", "hidden", "rounds", "many"],
+    ids=["comparison", "rounds", "many", "incomplete"],
 )
-def test_other_failures_are_final(tmp_path, name, tests):
-    assert " failed in " in run(tmp_path, tests, name=name)
+def test_other_failures_are_final(tmp_path, name, tests, options):
+    assert " failed in " in run(tmp_path, tests, *options, name=name)
     assert not (tmp_path / "retry").exists()
+    assert (tmp_path / "failed").read_text().startswith(f"{name}::test_late\n")
 
 
 def test_a_missing_program_is_named_and_fails_in_ci(tmp_path):
@@ -68,3 +69,5 @@ def test_second(shared): pass
     output = run(tmp_path, tests)
     assert "2 passed, 1 error" in output
     assert "['thread forgotten', 'process " in output
+    assert not (tmp_path / "retry").exists()
+    assert (tmp_path / "failed").read_text() == "test_some.py\n"

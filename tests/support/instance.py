@@ -83,14 +83,14 @@ class RunningInstance:
         self.ready_line = ""
         self.process = self.launch(**self.options)
         assert self.process.stdout is not None
-        if select.select([self.process.stdout], [], [], START_S_MAX)[0]:
+        if is_in_time := select.select([self.process.stdout], [], [], START_S_MAX)[0]:
             self.ready_line = self.process.stdout.readline().strip()
         if "ready" not in self.ready_line:
             # Its stacks go to the log: faulthandler answers SIGABRT.
             self.process.send_signal(signal.SIGABRT)
             self.process.wait(STOP_S_MAX)
             self._forget()
-            raise AssertionError(f"the server did not become ready; its log:\n{self.log()}")
+            raise (AssertionError if is_in_time else WaitTimeout)(f"the server did not become ready; its log:\n{self.log()}")
         listen = [endpoint for endpoint in self.snapshot().router_endpoints if endpoint.startswith("tcp:")]
         if listen:
             # A restart listens at the same ports again.
@@ -257,9 +257,9 @@ def instance_folder(
                 except subprocess.TimeoutExpired:
                     instance.kill()
             remove_objects(instance.name)
-        # The supervisor replaces a worker that panics, so its clients may not notice.
-        if panic := re.search(r"panicked at .*\n.*", instance.log()):
-            raise CheckFailed(panic[0])
+            # The supervisor replaces a worker that panics, so its clients may notice nothing, or only a timeout.
+            if panic := re.search(r"panicked at .*\n.*", instance.log()):
+                raise CheckFailed(panic[0])
 
 
 @contextlib.contextmanager

@@ -53,6 +53,7 @@ def _nothing_leaks(request):
     yield
     until = time.monotonic() + END_S_MAX
     while left := [text for thing, text in _running().items() if thing not in _known]:
-        assert time.monotonic() < until, f"{request.node.name} leaves behind: {left}"
+        if time.monotonic() >= until:
+            pytest.fail(f"{request.node.name} leaves behind: {left}")
         gc.collect()
         time.sleep(0.5)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 import pytest
 
 from shmcache.cli.bench.common.timing import cpu_time_ns
+from tests.support.instance import WaitTimeout
 
 NEVER_S = 600
 """A timeout beyond the test's own time limit: a call that waits for it fails the test."""
@@ -28,7 +29,7 @@ def assert_duration(call: Callable[[], object], *, at_least_s: float = 0.0, belo
         assert durations[-1] >= at_least_s, f"took {durations[-1]} s, expected at least {at_least_s} s"
         if durations[-1] < below_s:
             return
-    raise AssertionError(f"took {durations} s, expected less than {below_s} s")
+    raise WaitTimeout(f"took {durations} s, expected less than {below_s} s")
 
 
 @contextlib.contextmanager
