@@ -1,6 +1,8 @@
 """What all suites share: the `--slow` and `--long` flags, an end for tests that hang, and the programs that tests compare with."""
 
+import contextlib
 import faulthandler
+import fcntl
 import gc
 import os
 import posix
@@ -53,6 +55,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's `&`. Programs that are to hear Ctrl-C would inherit it.
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        # Under nohup. With a handler, this process still survives SIGHUP, and its programs get the default action.
+        signal.signal(signal.SIGHUP, lambda *_: None)
     with config.pluginmanager.getplugin("capturemanager").global_and_fixture_disabled():
         config.stash[_stderr] = os.dup(2)
 
@@ -109,12 +114,24 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = chosen
 
 
+@contextlib.contextmanager
+def _one_process_first() -> Iterator[None]:
+    """The other processes of pytest-xdist wait for the first one's bytecode, instead of compiling the same modules."""
+    with open(__file__) as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            fcntl.flock(lock, fcntl.LOCK_SH)
+        yield
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
     """Otherwise each full garbage collection would traverse all modules and thousands of test items."""
     gc.disable()
     try:
-        return (yield)
+        with _one_process_first():
+            return (yield)
     finally:
         gc.freeze()
         gc.enable()
