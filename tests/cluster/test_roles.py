@@ -216,8 +216,23 @@ def test_a_planned_failover_waits_for_no_promise():
     assert paused < 25
 
 
-def test_the_survivor_takes_over_when_primary_and_standby_restart_empty():
+def test_an_isolated_primary_stops_before_its_successor_writes():
+    """Each step of the simulation checks that at most one node has a lease."""
     world = settled(3)
+    standby = world.standby
+    world.cut([world.primary.name], [*world.nodes, "etcd"], 100_000)
+    world.run(4_000)
+    assert world.writers() == [standby]
+
+
+def test_planned_failovers_lose_no_acknowledged_write():
+    history(3, 0, faults=("planned", "planned", "planned", "isolate"))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_survivor_takes_over_when_primary_and_standby_restart_empty(seed):
+    """With some seeds, the survivor would also win a plain race."""
+    world = settled(3, seed)
     survivor = next(node for node in world.nodes.values() if node not in (world.primary, world.standby))
     for node in (world.primary, world.standby):
         world.kill(node, 100)

@@ -133,7 +133,7 @@ def test_the_decider_is_killed(cache, shards, instance):
     for n in (0, 1):
         assert prepare(shards[n], token, ("SET", keys[n], "x"))[0]
     instance.wait_healed(0, instance.kill_worker(0), 20)
-    assert cache.set(keys[1], "waited") is True
+    cache.append(keys[1], "waited")
     assert [cache.get(key) for key in keys] == [None, b"waited"]
     with wire(instance.snapshot().shards[0].endpoints[0]) as successor:
         assert successor.control("decide", token=token, shards=[1], options=b"")[0] is False
