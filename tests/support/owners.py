@@ -8,6 +8,8 @@ from pathlib import Path
 
 from tests.support.programs import skip_for_lack
 
+_CAP_SYS_ADMIN = 1 << 21
+
 
 def own_mark() -> str:
     """PID.START.NAMESPACE of this process; a pid alone comes back one day."""
@@ -37,3 +39,5 @@ def start_ticks(pid: int) -> int:
 def root_or_skip(what: str) -> None:
     if os.geteuid() != 0:
         skip_for_lack(f"root, for {what}")
+    if not int(re.findall(r"CapEff:\s*(\w+)", Path("/proc/self/status").read_text())[0], 16) & _CAP_SYS_ADMIN:
+        skip_for_lack(f"root with CAP_SYS_ADMIN, as in a privileged container, for {what}")
