@@ -1313,4 +1313,4 @@ AGENT_RELAY_BUSY_S_MAX: Final = 60.0
 AGENT_READY_S_MAX: Final = 5.0
 """A node that has no role after so long reports ready without one."""
 AGENT_SIGN_OFF_S: Final = 1.0
-AGENT_STOP_S_MAX: Final = SWITCHOVER_S_MAX + AGENT_SIGN_OFF_S + 2
+AGENT_STOP_S_MAX: Final = SWITCHOVER_S_MAX + 2 * AGENT_SIGN_OFF_S + 1

@@ -185,8 +185,11 @@ def forget(
     from .repairs import removal
     from .survey import take_survey
 
-    access.apply(removal(take_survey(access), node))
+    survey = take_survey(access)
+    access.apply(removal(survey, node))
     print(f"node {shown(node)} is removed from cluster {access.cluster}")
+    if any(survey.awaited(name) == node and not survey.is_outside(name) for name in survey.sets()):
+        print("its set no longer waits for it, and will lose the writes that only it has", file=sys.stderr)
 
 
 @with_access

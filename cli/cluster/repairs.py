@@ -241,6 +241,9 @@ def removal(survey: Survey, name: str) -> Change:
     if is_last:
         advice = f": run `shmcache cluster drain {node.set}` first" if len(survey.owners.ranges) > 1 else ""
         raise ConfigError(f"node {name} is the last one of set {node.set}{advice}")
+    if name == state.awaited and node.is_stopped and not state.has_standby:
+        # The next state has no stop record, so the heartbeat timeout elects one of the other nodes.
+        return _change(registry, {f"node/{name}": "", f"set/{node.set}": state.successor("forget/").text})
     for role, node_id in (("primary", state.primary), ("standby", state.standby)):
         if name_of(node_id) == name:
             raise ConfigError(

@@ -73,7 +73,8 @@ def _health(survey: Survey, inspection: Inspection, set_name: str) -> tuple[str,
         # A standby with the primary's key would hear it.
         return "unknown", survey.errors[state.primary]
     if primary is None:
-        return "no_primary", ""
+        name = survey.awaited(set_name)
+        return "no_primary", name and f"the set waits for node {name}, which stopped with the newest data"
     if not primary.lease_left_ms:
         return "no_primary", f"node {primary.node.name} has no lease"
     if error := primary.memory.write_error or inspection.errors.get(state.primary):
@@ -102,6 +103,7 @@ def _describe_set(
         "epoch": state.epoch,
         "primary": name_of(state.primary) or None,
         "standby": name_of(state.standby) or None,
+        "awaited": (health == "no_primary" and survey.awaited(name)) or None,
         "nodes": [_describe_node(survey, node, state) for node in nodes if node.set == name],
     }
 

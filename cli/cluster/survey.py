@@ -163,6 +163,11 @@ class Survey:
         """The newest."""
         return max(self.states(set_name), key=lambda state: (state.epoch, state.version))
 
+    def awaited(self, set_name: str) -> str:
+        """The name of the primary that has recorded its stop and has not returned, else empty."""
+        name = self.state(set_name).awaited
+        return "" if any(one.node.name == name for one in self.running(set_name)) else name
+
     def has_etcd_lost(self, set_name: str) -> bool:
         """Whether a node knows a state that etcd's does not succeed."""
         if self.is_outside(set_name) and not self.running(set_name):

@@ -8,6 +8,7 @@ Invariants, with messages lost, late or doubled and agents killed at any point:
 4. Without etcd, writes and renewals go on, and nothing else.
 5. After all faults end, a primary writes and has a standby.
 6. A read replica is never the primary or the standby, and no other node waits for it.
+7. While a primary that has recorded its stop is away, no timeout elects a node with older data.
 """
 
 from dataclasses import dataclass, replace
@@ -89,6 +90,21 @@ def has_left(view: View) -> bool:
     return view.id not in (view.memory.state.primary, view.memory.state.standby) and not view.memory.pending
 
 
+def owes_stop_record(view: View) -> bool:
+    """Whether this stopping primary has yet to leave its last stamp in etcd."""
+    state = view.memory.state
+    is_recorded = bool(state.awaited) and state.stop_stamp == _last_stamp(view)
+    return _is_stopping(view) and (view.memory.pending is not None or not is_recorded)
+
+
+def wants_stamp(view: View, now_us: int) -> bool:
+    """Whether the relay is to report its newest stamp. A primary's is final once its workers have paused."""
+    if not view.is_primary:
+        return now_us >= view.promise_us
+    orders, relay = view.memory.orders, view.relay
+    return _is_stopping(view) and orders.is_paused and relay is not None and relay.serial == orders.serial
+
+
 def _can_put(view: View) -> bool:
     """A put that cannot reach etcd would stay pending, and shorten the lease for nothing."""
     return view.reaches_etcd and view.memory.record_of(view.id) is not None
@@ -153,7 +169,9 @@ def _lead(view: View, now_us: int) -> bool:
     if memory.pending is not None or not _can_put(view):
         return True
     obeyed = relay if relay is not None and relay.serial == memory.orders.serial else None
-    if obeyed and memory.orders.is_paused and obeyed.is_drained:
+    if _is_stopping(view):
+        _record_stop(view, now_us)
+    elif obeyed and memory.orders.is_paused and obeyed.is_drained:
         state, cause = memory.state, "leave" if view.is_leaving or obeyed.disk_error else "request"
         _propose(view, now_us, epoch=state.epoch + 1, primary=state.standby, standby=view.id, cause=cause)
     elif wanted != memory.state.standby and (not view.candidate or (obeyed and wanted in obeyed.reached)):
@@ -161,6 +179,25 @@ def _lead(view: View, now_us: int) -> bool:
     elif _is_put_due(view, now_us):
         _propose(view, now_us)
     return True
+
+
+def _is_stopping(view: View) -> bool:
+    """The only node of a set needs no stop record, because no timeout replaces it."""
+    return view.records_stop and view.is_primary and view.memory.state.standby != ALONE
+
+
+def _last_stamp(view: View) -> int:
+    """Of a stopping primary; -1 until it is known."""
+    relay = view.relay
+    return relay.stamp if relay is not None and relay.serial == view.memory.orders.serial else -1
+
+
+def _record_stop(view: View, now_us: int) -> None:
+    """A standby takes over whatever its stamp is, so it stays the standby only if it has every write."""
+    state, stamp = view.memory.state, _last_stamp(view)
+    if view.relay is not None and stamp >= 0 and owes_stop_record(view) and not awaits_read(view, now_us):
+        standby = state.standby if view.relay.is_drained else NO_STANDBY
+        _propose(view, now_us, standby=standby, stop_stamp=stamp, stop_version=state.version + 1)
 
 
 def _watch_disk(view: View, now_us: int) -> None:
@@ -179,6 +216,9 @@ def _is_put_due(view: View, now_us: int) -> bool:
         return True
     if state.standby == NO_STANDBY and not view.memory.heartbeat_us:
         return True
+    if state.awaited:
+        # The primary has returned with its memory. The put clears its stop record.
+        return True
     peers = (view.peer(node.id) for node in view.others())
     has_doubt = any(peer.report.has_doubt and peer.report.state == state.text for peer in peers)
     return has_doubt or view.is_etcd_behind or state.failover_ms != view.failover_ms
@@ -188,7 +228,7 @@ def _orders_to_lead(view: View, now_us: int) -> Orders:
     memory = view.memory
     state, pending = memory.state, memory.pending
     possible = {state.standby, view.candidate, pending.state.standby if pending else ALONE}
-    if pending is not None and pending.state.primary != view.id:
+    if _is_stopping(view) or (pending is not None and pending.state.primary != view.id):
         is_paused = True
     else:
         is_paused = pending is None and _can_put(view) and _hands_over(view, now_us)
@@ -291,12 +331,14 @@ def _is_abandoned(view: View) -> bool:
 
 
 def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
-    """`waits`: for nodes that do not answer."""
-    own = view.report()
+    """`waits`: for nodes that do not answer. A stopped primary with newer data is awaited in any case."""
+    own, state = view.report(), view.memory.state
     for node in view.eligible_others():
         peer = view.peer(node.id)
         is_silent = now_us - peer.heard_us > view.timing.silence or peer.report.stamp < 0
         is_newer = (peer.report.stamp, peer.report.rank, view.id) > (own.stamp, own.rank, node.id)
-        if waits if is_silent else is_newer:
+        # By name, and at each election: it may return with a new id, and stop again before it leads.
+        is_awaited = node.name == state.awaited and own.stamp < state.stop_stamp
+        if (waits or is_awaited) if is_silent else is_newer:
             return False
     return own.stamp >= 0

@@ -75,6 +75,8 @@ class View:
     """When the relay last reported no disk error."""
     handover: Handover | None = None
     is_leaving: bool = False
+    records_stop: bool = False
+    """The node has an AOF, is shutting down, and no longer waits for a handover."""
     renew_at_us: int = 0
     put_at_us: int = 0
     _others: tuple[object, list[NodeRecord]] = field(init=False, default_factory=lambda: (None, []))

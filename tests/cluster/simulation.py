@@ -145,7 +145,7 @@ class Node(Instance):
         is_changing = self.report is None or self.report.serial != orders.serial
         if is_changing or view.candidate or orders.is_paused or self.world.t >= self.report_at:
             self.report_at = self.world.t + AGENT_RELAY_POLL_MS
-            self.step(Called(AGENT, GetReport(not view.is_primary and self.clock() >= view.promise_us)))
+            self.step(Called(AGENT, GetReport(roles.wants_stamp(view, self.clock()))))
 
     def do_answer(self, caller, result):
         if caller is not AGENT:
@@ -347,7 +347,7 @@ class World(Network):
             node.view.is_leaving = True
             if node.view.is_primary:
                 node.view.handover = Handover("", node.clock() + 1_000_000)
-            self.later(1_000, partial(self.restart, node, away_ms, loses=loses))
+            self.later(1_000, self.sign_off, node, away_ms, loses)
         elif loses == "nothing":
             if node.view is not None and node.view.is_leaving:
                 node.step(Stopping(is_drained=False))
@@ -358,6 +358,14 @@ class World(Network):
             self.pause(node, away_ms)
         else:
             (self.reboot if loses == "memory" else self.kill)(node, away_ms)
+
+    def sign_off(self, node, away_ms, loses):
+        """The end of a graceful stop. A primary with an AOF gets time for its stop record."""
+        if node.view is not None and self.save_ms[node.name] in (SAVE_MS["everysec"], SAVE_MS["always"]):
+            node.view.records_stop = True
+            if roles.owes_stop_record(node.view):
+                return self.later(400, partial(self.restart, node, away_ms, loses=loses))
+        self.restart(node, away_ms, loses=loses)
 
     def fault_host(self):
         self.kill(self.any_node(), self.random.choice((100, 5_000)))

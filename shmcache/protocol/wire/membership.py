@@ -64,6 +64,10 @@ class SetState(Record):
     """The primary's `failover_after`, which the heartbeat timeout scales with."""
     cause: str = ""
     """Why the epoch began: see `roles.py`. Empty for the first epoch, and if a command has forced it."""
+    stop_stamp: int = 0
+    """The stop record: the last `RelayReport.stamp` of a primary that has stopped without a handover."""
+    stop_version: int = 0
+    """The only version in which that record counts. Earlier releases copy both fields into later ones."""
     text: str = ""
     """Exactly as in etcd: puts compare it, and keep the fields that this release does not know."""
 
@@ -77,7 +81,14 @@ class SetState(Record):
         if changes.get("epoch", self.epoch) != self.epoch:
             known["cause"] = ""
         changes |= {"version": self.version + 1, "put_id": put_id}
-        return self.parse(canonical(json.loads(self.text or "{}") | known | changes))
+        kept = json.loads(self.text or "{}") | known
+        del kept["stop_stamp"], kept["stop_version"]
+        return self.parse(canonical(kept | changes))
+
+    @property
+    def awaited(self) -> str:
+        """The primary's name if it has left a stop record, else empty."""
+        return name_of(self.primary) if self.stop_version == self.version else ""
 
     @property
     def has_standby(self) -> bool:
@@ -158,7 +169,7 @@ class Orders(Record):
     """The other nodes of the set, except its read replicas."""
     read_replicas: tuple[str, ...] = ()
     is_paused: bool = False
-    """The primary refuses writes, to hand its role over."""
+    """The primary refuses writes, to hand its role over or to record its stop."""
     stamp: int = 0
     """A new primary's stamps start above this one."""
 

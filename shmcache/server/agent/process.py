@@ -12,10 +12,10 @@ from ... import _engine
 from ...cluster.etcd import Etcd
 from ...cluster.health import write_error
 from ...cluster.registry import prefix_of
-from ...cluster.roles import has_left
+from ...cluster.roles import has_left, owes_stop_record, wants_stamp
 from ...cluster.settings import EtcdSettings
 from ...cluster.view import Handover
-from ...errors import ConfigError, ResponseError, ShmcacheError
+from ...errors import ConfigError, InstanceNotFound, ResponseError, ShmcacheError
 from ...limits import (
     AGENT_ADDRESSES_S,
     AGENT_CALL_BYTES_MAX,
@@ -33,6 +33,7 @@ from ...limits import (
 from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion, Word, boot_us, known_nodes
 from ...protocol.shm.directory import Directory
+from ...protocol.shm.persistence import PersistenceRegion, State
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
 from ...protocol.wire.slot_owners import text_of
@@ -174,9 +175,8 @@ class Agent:
             if view.is_primary:
                 renewal = replace(renewal, stamp=time.time_ns() // 1_000_000 << 16)
             self._peers.send(control.request("renew", self._addressed(renewal)))
-        wants_stamp = not view.is_primary and now_us >= view.promise_us
         serial, pause_ms = memory.orders.serial + memory.move_orders.serial, self._relay_pause_ms()
-        self._relay.poll(now_us, serial, pause_ms, wants_stamp=wants_stamp)
+        self._relay.poll(now_us, serial, pause_ms, wants_stamp=wants_stamp(view, now_us))
         self._selector.run(min(pause_ms, self._idle_ms(decision.lease_until_us)))
 
     def _relay_pause_ms(self) -> int:
@@ -229,10 +229,25 @@ class Agent:
         until = time.monotonic() + SWITCHOVER_S_MAX
         while not has_left(view) and self._can_leave() and time.monotonic() < until:
             self._step()
+        view.records_stop = _has_aof(self._settings.instance)
+        until = max(until, time.monotonic() + AGENT_SIGN_OFF_S)
+        while owes_stop_record(view) and not view.memory.etcd_error and time.monotonic() < until:
+            self._step()
         node.change_record(is_stopped=True)
         until = time.monotonic() + AGENT_SIGN_OFF_S
-        while not node.is_registered and view.reaches_etcd and time.monotonic() < until:
+        while view.reaches_etcd and time.monotonic() < until:
+            # A node that stops at the same time can still hand its role to this one.
+            if node.is_registered and not owes_stop_record(view):
+                break
             self._step()
+        if owes_stop_record(view):
+            self._log.warning(
+                "cluster: this primary could not record its stop in etcd. Start it before the other nodes "
+                "of its set, or one with older data may take over",
+                reason=view.memory.etcd_error or "etcd or a process of this node did not answer in time",
+            )
+        elif view.is_primary and view.memory.state.awaited:
+            self._log.info("cluster: stopping without a handover; nodes with older data wait for this one")
 
     def _leave(self) -> None:
         view = self._view
@@ -328,6 +343,15 @@ class Agent:
             known = ", ".join(sorted(others)) or "none"
             raise ConfigError(f"set {memory.set} has no replica {name}".rstrip() + f"; its replicas: {known}")
         view.handover = Handover(others.get(name, ""), boot_us() + int(SWITCHOVER_S_MAX * 1e6))
+
+
+def _has_aof(instance: str) -> bool:
+    """CONFIG SET can switch the AOF on and off, so the options do not tell."""
+    try:
+        with contextlib.closing(PersistenceRegion.open(instance)) as region:
+            return region.state != State.OFF
+    except InstanceNotFound:
+        return False
 
 
 @process_main("agent", AgentSettings)
