@@ -16,6 +16,7 @@ import pytest
 from shmcache import _engine
 from tests.support.checkout import commit_or_skip
 from tests.support.programs import program_or_skip
+from tests.support.stopped_sets import restart_cluster_in_wrong_order
 from tests.support.wheels import BUILD_S_MAX, LOCK, ROOT, UNOPTIMISED, Environment, run, run_readme_example
 
 
@@ -71,7 +72,7 @@ def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
 @pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
-    """In an empty environment with no compiler on the path: the README's example runs, and a second process sees its values."""
+    """In an empty environment with no compiler on the path: the README's example runs, and a cluster keeps its data."""
     assert "-cp311-abi3-manylinux_2_28_" in wheel.name
     Environment(tmp_path, sys.executable).pip("install", "--only-binary=:all:", "--constraint", LOCK, wheel)
     bare = partial(run, cwd=tmp_path, PATH=str(tmp_path / "env/bin"), PYTHONPATH="")
@@ -79,6 +80,7 @@ def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
     bare("python", "-c", "import importlib.util as u; assert not u.find_spec('cli') and not u.find_spec('replication')")
     assert_has_library("env/bin/python", tmp_path)
     run_readme_example(tmp_path)
+    restart_cluster_in_wrong_order(tmp_path / "env/bin/python")
 
 
 @pytest.mark.slow
@@ -122,6 +124,7 @@ def test_pip_installs_from_a_git_url_and_from_the_sdist(source: str, tmp_path: P
     run("env/bin/pip", "install", "--no-compile", "--no-cache-dir", named, cwd=tmp_path, **UNOPTIMISED)
     assert_has_library("env/bin/python", tmp_path)
     run_readme_example(tmp_path)
+    restart_cluster_in_wrong_order(tmp_path / "env/bin/python")
 
 
 @pytest.mark.slow

@@ -65,7 +65,8 @@ def restart_cluster_in_wrong_order(python):
     """This Python's package runs three nodes. After their reboot, redis-py finds all that it has written."""
     with etcd_cluster() as etcd, set_with_aof(etcd, (1, 1, 1), resp="127.0.0.1:0") as nodes:
         for node in nodes.nodes.values():
-            node.prefix, node.environment = served_by(str(python)), {"PYTHONPATH": ""}
+            node.prefix = served_by(str(python))
+            node.environment = {"PYTHONPATH": "", "PYTHONDONTWRITEBYTECODE": ""}
 
         def connect():
             return redis.Redis("127.0.0.1", nodes.primary().resp_port, socket_timeout=SETTLE_S)
@@ -87,4 +88,4 @@ def restart_cluster_in_wrong_order(python):
         nodes.start()
         nodes.settle()
         with connect() as client:
-            assert client.mget(list(written)) == list(written.values())
+            assert client.mget(list(written)) == list(written.values()), "writes are lost"
