@@ -108,13 +108,13 @@ def test_forgetting_the_awaited_node_ends_the_wait():
 
 ORDERS = [*itertools.permutations(range(2)), *itertools.permutations(range(3))]
 LOSSES = [("nothing", "nothing"), ("nothing", "memory"), ("memory", "memory"), ("disk", "nothing")]
+ALL = [*itertools.product(ORDERS, [3_000], LOSSES), *itertools.product(ORDERS, [0], LOSSES[:3])]
+"""When all nodes stop at once, any of them may be the last primary, so all keep their disks."""
 USUAL = [((0, 1), 3_000, LOSSES[3]), ((2, 0, 1), 3_000, LOSSES[2]), ((1, 0), 0, LOSSES[1])]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("order", "gap_ms", "losses"), scaled(USUAL, list(itertools.product(ORDERS, (0, 3_000), LOSSES))), ids=str
-)
+@pytest.mark.parametrize(("order", "gap_ms", "losses"), scaled(USUAL, ALL), ids=str)
 def test_a_set_stops_under_writes_and_its_last_primary_returns_late(order, gap_ms, losses):
     """`order`: 0 is the primary and 1 the standby. `losses`: of the other nodes, and of the last primary."""
     world = settled(len(order))
