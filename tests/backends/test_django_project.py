@@ -8,7 +8,7 @@ import pytest
 
 import shmcache
 from tests.support.instance import running_instance
-from tests.support.releases import LATEST, cases, release_python
+from tests.support.releases import cases, release_python
 from tests.support.words import environment
 
 pytestmark = pytest.mark.slow
@@ -216,7 +216,7 @@ def test_delete_finds_a_model_behind_a_lazy_proxy_or_with_a_file(project):
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("release", cases(LATEST))
+@pytest.mark.parametrize("release", cases("265e0536"))
 def test_delete_removes_the_keys_of_an_earlier_release(project, release):
     stores = """label(fetch()), label(joined())
 print([label.key(one) for one in (fetch(), joined(), Category.objects.get())])"""

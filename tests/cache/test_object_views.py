@@ -270,18 +270,30 @@ def test_the_first_version_of_the_format_is_read():
 EARLIER = """
 import sys, shmcache
 cache = shmcache.Cache(sys.argv[1], prefix=sys.argv[2], pickle=[sys.argv[3].encode()])
-print(cache.get("view"), cache.get("frame")["n"].sum(), cache.get("dict")["n"].sum())
 """
 
 
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("2663ed6", "d4b18a8b", LATEST))
+@pytest.mark.parametrize("release", cases("2663ed6", "d4b18a8b", "265e0536"))
 def test_earlier_releases_miss_views_and_read_plain_values(signed, instance, prefix, release):
     signed.set("view", columns(), view=True)
     signed.set_many({"frame": pd.DataFrame(columns()), "dict": columns()})
-    printed = output(release_python(release), EARLIER, instance.url, prefix, KEYS[0].decode())
+    program = EARLIER + (
+        'print(cache.get("view"), cache.get("frame")["n"].sum(), cache.get("dict")["n"].sum())'
+    )
+    printed = output(release_python(release), program, instance.url, prefix, KEYS[0].decode())
     assert printed.split() == ["None", *[str(block(0).sum())] * 2]
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.needs_server
+@pytest.mark.parametrize("release", cases(LATEST))
+def test_the_latest_release_reads_views(signed, instance, prefix, release):
+    signed.set("view", columns(), view=True)
+    program = EARLIER + 'print(cache.view("view")["n"].sum())'
+    printed = output(release_python(release), program, instance.url, prefix, KEYS[0].decode())
+    assert printed.strip() == str(block(0).sum())
 
 
 def test_a_polars_subset_is_stored_without_its_source():

@@ -20,7 +20,7 @@ def patch(client):
     client.eval(text, 1, "b")
 
 
-@pytest.mark.parametrize("release", cases("d4b18a8b", LATEST))
+@pytest.mark.parametrize("release", cases("d4b18a8b", "265e0536", LATEST))
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release):
     old = served_by(release_python(release))

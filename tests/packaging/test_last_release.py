@@ -80,7 +80,7 @@ def test_a_program_prints_what_it_printed_with_each_release():
         assert [output(sys.executable, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
 
 
-@pytest.mark.parametrize("release", cases(LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", LATEST))
 def test_a_redis_client_with_library_reader_1_reads_shared_memory(release: str):
     program = """
 import sys, shmcache.redis

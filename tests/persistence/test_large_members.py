@@ -14,7 +14,7 @@ from tests.support import words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import running_instance, wait_until
 from tests.support.real_redis import real_redis
-from tests.support.releases import LATEST, RELEASES, cases, output, release_python, served_by
+from tests.support.releases import RELEASES, cases, output, release_python, served_by
 from tests.support.sharded import sharded_cluster
 from tests.support.tiers import scaled
 
@@ -143,8 +143,9 @@ def test_a_local_client_of_an_earlier_release_finds_them(release):
         assert output(release_python(release), program, node.url) == "b'1' [1.0]\n1 b'0' 3\n"
 
 
-def test_servers_of_the_latest_release_refuse_them(tmp_path):
-    old = served_by(release_python(LATEST))
+@pytest.mark.older_release
+def test_servers_of_an_earlier_release_refuse_them(tmp_path):
+    old = served_by(release_python("265e0536"))
     with primary(data_dir=tmp_path, aof="everysec", ephemeral=False) as node:
         with replica(node, prefix=old) as copy:
             execute(node, "SADD", "set", LONG)

@@ -1,4 +1,4 @@
-"""Upgrades from the latest release and back, as upgrade.md says, with a comparison of all data."""
+"""Upgrades from an earlier release and back, as upgrade.md says, with a comparison of all data."""
 
 import pytest
 
@@ -8,15 +8,15 @@ from tests.procedures.data import WAIT_S, fill, state
 from tests.replication.pairs import wait_equal
 from tests.support import words
 from tests.support.instance import instance_folder
-from tests.support.releases import LATEST, release_python, served_by
+from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.wheels import BUILD_S_MAX
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(BUILD_S_MAX)]
+pytestmark = [pytest.mark.parametrize("release", cases("265e0536", LATEST)), pytest.mark.timeout(BUILD_S_MAX)]
 
 
 @pytest.mark.parametrize("kind", ["replica", "peers"])
-def test_two_instances_are_upgraded_in_turn(kind):
-    options = {"prefix": served_by(release_python(LATEST)), "ephemeral": False}
+def test_two_instances_are_upgraded_in_turn(kind, release):
+    options = {"prefix": served_by(release_python(release)), "ephemeral": False}
     with instance_folder(**options) as first, instance_folder(**options) as second:
         if kind == "peers":
             first.start(node=1, peers=second.options["listen"])
@@ -33,7 +33,7 @@ def test_two_instances_are_upgraded_in_turn(kind):
         assert not words.shmcache("verify", second.name, "--against", first.tcp).returncode
 
 
-def test_a_downgrade_with_a_data_directory(tmp_path):
+def test_a_downgrade_with_a_data_directory(tmp_path, release):
     with instance_folder(data_dir=tmp_path, aof="everysec", ephemeral=False) as node:
         fill(node.start())
         with shmcache.connect(node.url, timeout=WAIT_S) as client:
@@ -43,7 +43,7 @@ def test_a_downgrade_with_a_data_directory(tmp_path):
         assert node.stop() == 0
         assert not words.shmcache("snapshot", "save", node.start(layout=1).name).returncode
         del node.options["layout"]
-        node.prefix = served_by(release_python(LATEST))
+        node.prefix = served_by(release_python(release))
         for is_cold in (False, True):
             assert node.stop() == 0
             assert state(node.start(cold=is_cold)) == expected

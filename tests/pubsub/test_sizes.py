@@ -198,7 +198,7 @@ def test_many_subscriptions_reach_an_upstream_and_end_with_their_connection(uppe
 
 
 @pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases(LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", LATEST))
 def test_earlier_clients_send_and_receive_large_messages(upper, release):
     program = """if True:
         import shmcache, sys
@@ -212,7 +212,7 @@ def test_earlier_clients_send_and_receive_large_messages(upper, release):
 
 
 @pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases("d4b18a8b", LATEST))
+@pytest.mark.parametrize("release", cases("d4b18a8b", "265e0536"))
 @pytest.mark.parametrize("earlier_is_upstream", [True, False])
 def test_the_limit_of_an_earlier_hub_applies_while_it_is_linked(release, earlier_is_upstream):
     def accepts(size):
@@ -237,7 +237,7 @@ def test_the_limit_of_an_earlier_hub_applies_while_it_is_linked(release, earlier
         wait_until(lambda: hub_stats(above)["topics"] == 1, WAIT_S)
         client.publish("mixed", bytes(MB))
         assert receives(subscriber, bytes(MB))
-        if release == LATEST:
+        if release == "265e0536":
             # A third hub has not learned of the limit yet. Its message must not break the link.
             hub_call(ours, "forward", messages=[[b"c", b"mixed", bytes(4 * MB), 7, 1, 1, 0]])
             wait_until(lambda: "too large for its release" in ours.log(), WAIT_S)

@@ -15,7 +15,7 @@ from shmcache.client.transport import loop_wire
 from shmcache.errors import CacheTimeout, Unavailable
 from tests.security.conftest import router_figures
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import RELEASES, cases, release_python, served_by
+from tests.support.releases import EARLY_RELEASES, cases, release_python, served_by
 from tests.support.signals import stopped
 from tests.support.tiers import scaled
 from tests.support.valve import Valve
@@ -202,7 +202,7 @@ def test_asyncio_replaces_a_silent_connection_but_waits_for_a_slow_worker(site, 
         asyncio.run(run(valve))
 
 
-@pytest.mark.parametrize("release", cases(*RELEASES))
+@pytest.mark.parametrize("release", cases(*EARLY_RELEASES, "d4b18a8b", "265e0536"))
 @both_clients
 def test_a_router_of_an_earlier_release_refuses_a_bundle_and_the_client_goes_on(release, module):
     """As after a downgrade, the client still takes the router for one of this release."""

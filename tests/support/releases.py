@@ -16,8 +16,8 @@ from tests.support.wheels import UNOPTIMISED, run
 
 EARLY_RELEASES = ("fa4f0f5", "2663ed6")
 """They have region layout 1, and no clusters."""
-LATEST = "265e0536"
-RELEASES = (*EARLY_RELEASES, "d4b18a8b", LATEST)
+LATEST = "6a60c3d3"
+RELEASES = (*EARLY_RELEASES, "d4b18a8b", "265e0536", LATEST)
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag
 
