@@ -63,6 +63,14 @@ def test_files_are_finished():
     assert not [(file, mark) for file, text in texts.items() for mark in UNFINISHED if mark in text]
 
 
+def test_nothing_advises_installing_this_project_by_name():
+    """It is not on PyPI, so its name could fetch a stranger's package. Name a path, or the missing package itself."""
+    installer = r"\b(?:(?:pip[3x]?|uv|uv tool|poetry|pdm|pipenv) (?:install|add)|uvx|pipx run) (?:[^\s`;&#]+ )*?"
+    advice = re.compile(rf"""{installer}['"]?shmcache(?![\w/-]|\.\w)|shmcache\[[\w,]+\]""")
+    files = [file for file in project_files() if not file.startswith("tests/") and (ROOT / file).is_file()]
+    assert not [(file, found) for file in files for found in advice.findall((ROOT / file).read_text(errors="replace"))]
+
+
 def test_ruff_finds_nothing():
     """With the rules of pyproject.toml, tests and scripts included."""
     found = subprocess.run([sys.executable, "-m", "ruff", "check", "--no-cache", "--output-format", "concise", "."], cwd=ROOT, capture_output=True, text=True, check=False)

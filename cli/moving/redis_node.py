@@ -14,7 +14,7 @@ from .loading import ImportFailed
 try:
     import redis as redis
 except ImportError:
-    raise ConfigError("importing from Redis requires redis-py: pip install 'shmcache[redis]'") from None
+    raise ConfigError("importing from Redis requires redis-py: pip install redis") from None
 
 _PASSWORD: Final = "REDISCLI_AUTH"
 LENGTH_COMMANDS: Final = {

@@ -51,7 +51,7 @@ def run(chosen: list[str], settings: Settings) -> list[Row]:
     if not wanted:
         return []
     if importlib.util.find_spec("redis") is None:
-        return [missing(", ".join(GROUPS), "", "redis-py is not installed (pip install 'shmcache[bench]')")]
+        return [missing(", ".join(GROUPS), "", "redis-py is not installed (pip install 'redis[hiredis]<8')")]
     from redis import RedisError
 
     with contextlib.ExitStack() as running:

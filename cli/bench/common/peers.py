@@ -11,13 +11,16 @@ from typing import Any, ClassVar, Final
 from .launcher import PeerMissing, Process, free_port, program
 
 _RUN_S_MAX: Final = 300
+_REQUIREMENTS: Final = {"redis": "'redis[hiredis]<8'"}
+"""As in the `bench` extra: another parser or other defaults would change the comparisons."""
 
 
 def library(module: str, title: str) -> Any:
     try:
         return importlib.import_module(module)
     except ImportError:
-        raise PeerMissing(f"{title} is not installed (pip install 'shmcache[bench]')") from None
+        requirement = _REQUIREMENTS.get(module, module)
+        raise PeerMissing(f"{title} is not installed (pip install {requirement})") from None
 
 
 class _Peer(Process):

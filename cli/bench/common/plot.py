@@ -30,7 +30,7 @@ _STYLE: Final[dict[Any, Any]] = {
 def require_matplotlib() -> None:
     """Fails before a benchmark has spent minutes on results that cannot be drawn."""
     if importlib.util.find_spec("matplotlib") is None:
-        raise typer.BadParameter("plots need matplotlib: pip install 'shmcache[bench]'")
+        raise typer.BadParameter("plots need matplotlib: pip install matplotlib")
 
 
 def _checked(path: Path | None) -> Path | None:
