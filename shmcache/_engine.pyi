@@ -4,6 +4,12 @@ The engine knows nothing of sockets, processes, file names or topology: it is ha
 file descriptors of shared memory objects and maps them. All times are unix milliseconds,
 all sizes bytes, unless a name says otherwise. Keys are `bytes` of 0..=MAX_KEY_BYTES, values `bytes` of
 0..=MAX_VALUE_BYTES. A `str` key or value is its UTF-8 encoding; an `int` its decimal digits.
+
+Memory safety depends on three rules that the engine cannot check:
+
+* A descriptor stays open during the call. If the engine takes it over, or a callback returns it, Python no longer uses or closes it.
+* A socket's address is pyzmq's `underlying`. The socket stays open while the engine has it, and one thread uses it at a time.
+* No other thread writes to a buffer's memory during the call.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -1564,7 +1570,7 @@ def join_buffers(parts: Sequence[Any]) -> bytes:
     """As `b"".join`, in huge pages. The parts are contiguous buffers of unsigned bytes."""
 
 def checksum_buffers(parts: Sequence[Any]) -> int:
-    """The CRC-32C of such parts."""
+    """The CRC-32C of such parts. It releases the GIL only if all are read-only."""
 
 def unpack_value(data: bytes, makers: dict[int, Callable[..., Any]], other: Callable[[bytes], Any]) -> Any:
     """The reverse of `pack_value`. Raises ValueError, or what a callback raises.

@@ -86,7 +86,7 @@ impl PySegmentCursor {
             let wanted_from = wanted.get(&shard).copied();
             (shard, Track { position, wanted_from })
         };
-        let file = borrow_fd(fd)?.try_clone_to_owned()?.into();
+        let file = borrow_fd(&fd)?.try_clone_to_owned()?.into();
         Ok(PySegmentCursor {
             cursor: SegmentCursor::new(file, file_id, offset, starts.into_iter().map(track).collect())?,
             buffer: Vec::new(),

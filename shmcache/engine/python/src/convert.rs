@@ -75,8 +75,11 @@ pub fn drain_into_bytes<'py>(py: Python<'py>, buffer: &mut Vec<u8>) -> PyResult<
     Ok(bytes)
 }
 
-/// The bytes of a buffer that the caller does not change meanwhile, such as a received message.
-pub fn buffer_bytes(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
+/// The bytes of a contiguous buffer.
+///
+/// # Safety
+/// Nothing writes to the buffer's memory while the result is in use.
+pub unsafe fn buffer_bytes(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
     if !buffer.is_c_contiguous() {
         return Err(PyTypeError::new_err("the buffer is not contiguous"));
     }
@@ -113,8 +116,8 @@ pub fn join_into_bytes<'py>(py: Python<'py>, pairs: &[[&[u8]; 2]]) -> PyResult<V
     Ok(objects)
 }
 
-/// A descriptor that the caller keeps open during the call.
-pub fn borrow_fd<'a>(fd: i32) -> PyResult<BorrowedFd<'a>> {
+/// A descriptor that the caller keeps open during the call. The result borrows the argument, so it cannot outlive the call.
+pub fn borrow_fd(&fd: &i32) -> PyResult<BorrowedFd<'_>> {
     // SAFETY: fcntl only asks whether the number is an open descriptor.
     if fd < 0 || unsafe { libc::fcntl(fd, libc::F_GETFD) } < 0 {
         return Err(EngineError::new_err(format!("{fd} is not an open file descriptor")));
@@ -123,15 +126,21 @@ pub fn borrow_fd<'a>(fd: i32) -> PyResult<BorrowedFd<'a>> {
     Ok(unsafe { BorrowedFd::borrow_raw(fd) })
 }
 
-/// A descriptor that the caller has given away.
-pub fn owned_fd(fd: i32) -> OwnedFd {
-    // SAFETY: Python detached it from its object for this.
+/// A descriptor that Python has given away.
+///
+/// # Safety
+/// `fd` is open, and nothing else uses or closes it afterwards.
+pub unsafe fn owned_fd(fd: i32) -> OwnedFd {
+    // SAFETY: as the caller promises.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// A socket by pyzmq's `underlying`, which Python does not use or close until the engine has given it back.
-pub fn zmq_socket(address: usize) -> PyResult<protocol::zmq::Socket> {
-    // SAFETY: the caller's promise, which `_engine.pyi` states.
+/// A socket that Python lends to the engine.
+///
+/// # Safety
+/// `address` is pyzmq's `Socket.underlying`. The socket stays open while the result is in use, and one thread uses it at a time.
+pub unsafe fn zmq_socket(address: usize) -> PyResult<protocol::zmq::Socket> {
+    // SAFETY: as the caller promises.
     unsafe { protocol::zmq::Socket::at(address) }.ok_or_else(|| EngineError::new_err("libzmq is not loaded"))
 }
 
@@ -164,7 +173,7 @@ pub fn slot_bitmap(bytes: &[u8]) -> PyResult<&[u8; SLOT_COUNT / 8]> {
 
 /// Map a cluster region.
 pub fn served_slots(fd: i32) -> PyResult<shm::served::ServedSlots> {
-    shm::served::ServedSlots::map(borrow_fd(fd)?).map_err(|error| EngineError::new_err(error.to_string()))
+    shm::served::ServedSlots::map(borrow_fd(&fd)?).map_err(|error| EngineError::new_err(error.to_string()))
 }
 
 /// Builds the Python objects of one reply.

@@ -80,14 +80,18 @@ impl PyHubCore {
     fn listen(&mut self, listener_fd: RawFd, outer_fd: RawFd) -> PyResult<()> {
         Ok(self
             .0
-            .listen(borrow_fd(listener_fd)?.try_clone_to_owned()?.into(), outer_fd)?)
+            .listen(borrow_fd(&listener_fd)?.try_clone_to_owned()?.into(), outer_fd)?)
     }
 
+    #[allow(unsafe_code)]
     fn add_sides(&mut self, sides: Vec<(usize, usize)>, unchecked_frame_bytes: usize, unchecked_bytes: usize) -> PyResult<()> {
         (self.0.remote.unchecked_frame_bytes, self.0.remote.unchecked_bytes) = (unchecked_frame_bytes, unchecked_bytes);
-        sides
-            .into_iter()
-            .try_for_each(|(control, out)| Ok(self.0.add_side(zmq_socket(control)?, zmq_socket(out)?)?))
+        for (control, out) in sides {
+            // SAFETY: Python lends both sockets, as `_engine.pyi` requires.
+            let (control, out) = unsafe { (zmq_socket(control)?, zmq_socket(out)?) };
+            self.0.add_side(control, out)?;
+        }
+        Ok(())
     }
 
     fn take_requests<'py>(&mut self, py: Python<'py>) -> Vec<(u8, Vec<Bound<'py, PyBytes>>)> {

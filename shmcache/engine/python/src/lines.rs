@@ -52,7 +52,7 @@ fn io(error: std::io::Error) -> PyErr {
 
 #[pyfunction]
 fn format_line(memory_fd: i32) -> PyResult<()> {
-    lines::format(borrow_fd(memory_fd)?).map_err(io)
+    lines::format(borrow_fd(&memory_fd)?).map_err(io)
 }
 
 #[pyfunction]
@@ -118,20 +118,23 @@ impl PyLine {
 impl PyLine {
     #[new]
     fn new(memory_fd: i32, bell_fd: i32, frame_bytes_max: usize) -> PyResult<PyLine> {
-        let bell = borrow_fd(bell_fd)?.try_clone_to_owned().map_err(io)?;
-        let line = Line::client(borrow_fd(memory_fd)?, bell, frame_bytes_max).map_err(io)?;
+        let bell = borrow_fd(&bell_fd)?.try_clone_to_owned().map_err(io)?;
+        let line = Line::client(borrow_fd(&memory_fd)?, bell, frame_bytes_max).map_err(io)?;
         Ok(PyLine::of(Link::Line(line)))
     }
 
     #[staticmethod]
     fn of_connection(fd: i32, frame_bytes_max: usize, came: &[u8]) -> PyResult<PyLine> {
-        let connection = borrow_fd(fd)?.try_clone_to_owned().map_err(io)?;
+        let connection = borrow_fd(&fd)?.try_clone_to_owned().map_err(io)?;
         Ok(PyLine::of(Link::Wire(Wire::new(connection, frame_bytes_max, came))))
     }
 
     #[staticmethod]
+    #[allow(unsafe_code)]
     fn of_dealer(address: usize, owner: Py<PyAny>, silence_s_max: f64) -> PyResult<PyLine> {
-        let mut line = PyLine::of(Link::Dealer(Dealer::new(zmq_socket(address)?, (silence_s_max * 1e6) as u64)));
+        // SAFETY: Python lends the socket, as `_engine.pyi` requires, and the line keeps its owner alive.
+        let socket = unsafe { zmq_socket(address) }?;
+        let mut line = PyLine::of(Link::Dealer(Dealer::new(socket, (silence_s_max * 1e6) as u64)));
         line.owner = Some(owner);
         Ok(line)
     }
@@ -221,9 +224,11 @@ struct PySocketGuard(Bell);
 #[pymethods]
 impl PySocketGuard {
     #[new]
+    #[allow(unsafe_code)]
     fn new(fd: i32) -> PyResult<PySocketGuard> {
-        borrow_fd(fd)?;
-        Ok(PySocketGuard(Bell::of_client(owned_fd(fd))))
+        borrow_fd(&fd)?;
+        // SAFETY: Python gives the descriptor away, as `_engine.pyi` requires.
+        Ok(PySocketGuard(Bell::of_client(unsafe { owned_fd(fd) })))
     }
 
     #[getter]
@@ -342,9 +347,9 @@ impl PyLines {
         } else {
             frame_bytes_max
         };
-        let bell = borrow_fd(bell_fd)?.try_clone_to_owned().map_err(io)?;
+        let bell = borrow_fd(&bell_fd)?.try_clone_to_owned().map_err(io)?;
         let fd = bell.as_raw_fd();
-        let line = Line::owner(borrow_fd(memory_fd)?, bell, frame_bytes_max).map_err(io)?;
+        let line = Line::owner(borrow_fd(&memory_fd)?, bell, frame_bytes_max).map_err(io)?;
         self.last += 1;
         let number = self.last | if is_shared { SHARED_LINE } else { 0 };
         self.lines.add(number, line);
@@ -434,12 +439,12 @@ impl PyLines {
     }
 
     fn set_doorbell(&mut self, fd: i32) -> PyResult<()> {
-        self.doorbell = Some((fd, borrow_fd(fd)?.try_clone_to_owned().map_err(io)?));
+        self.doorbell = Some((fd, borrow_fd(&fd)?.try_clone_to_owned().map_err(io)?));
         Ok(())
     }
 
     fn set_claim_bell(&mut self, fd: i32) -> PyResult<()> {
-        self.claim_bell = Some((fd, borrow_fd(fd)?.try_clone_to_owned().map_err(io)?));
+        self.claim_bell = Some((fd, borrow_fd(&fd)?.try_clone_to_owned().map_err(io)?));
         Ok(())
     }
 
@@ -471,7 +476,7 @@ impl PyLines {
         epoll_fd: i32,
         wait_ms: u32,
     ) -> PyResult<(Vec<Passed<'py>>, u32, Vec<i32>)> {
-        let bells = borrow_fd(epoll_fd)?;
+        let bells = borrow_fd(&epoll_fd)?;
         let mode = match mode {
             ANSWERS => Mode::Answers,
             HELD => Mode::Held,

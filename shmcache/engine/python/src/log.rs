@@ -71,7 +71,7 @@ impl PyLogTailer {
     #[new]
     #[pyo3(signature = (log_fd, name, position = None))]
     fn new(log_fd: i32, name: &str, position: Option<u64>) -> PyResult<PyLogTailer> {
-        let tailer = LogTailer::register(borrow_fd(log_fd)?, name, position).map_err(errors::tail)?;
+        let tailer = LogTailer::register(borrow_fd(&log_fd)?, name, position).map_err(errors::tail)?;
         Ok(PyLogTailer {
             tailer: Some(tailer),
             buffer: Vec::new(),
@@ -215,8 +215,10 @@ fn needs_of(records: &[u8]) -> PyResult<Needs> {
 }
 
 #[pyfunction]
+#[allow(unsafe_code)]
 fn slice_checksum(py: Python, data: PyBuffer<u8>) -> PyResult<u32> {
-    let data = buffer_bytes(&data)?;
+    // SAFETY: the relay does not change a message's buffer, as `_engine.pyi` requires.
+    let data = unsafe { buffer_bytes(&data) }?;
     Ok(py.detach(|| crc32c::crc32c(data)))
 }
 
@@ -348,9 +350,11 @@ impl PyRecordSplitter {
         PyList::new(py, parts.iter().map(|part| PyBytes::new(py, part)))
     }
 
+    #[allow(unsafe_code)]
     fn steps<'py>(&self, py: Python<'py>, records: PyBuffer<u8>, head: &[u8], max_bytes: usize) -> PyResult<Steps<'py>> {
         const BIN_32: u8 = 0xc6;
-        let data = buffer_bytes(&records)?;
+        // SAFETY: the relay does not change a message's buffer, as `_engine.pyi` requires.
+        let data = unsafe { buffer_bytes(&records) }?;
         let (shares, dropped) = py.detach(|| (steps::divide(data, &self.slots, self.shards), moved::dropped_slots(data)));
         let (shares, mut found) = (shares.map_err(damaged)?, Vec::new());
         py.detach(|| {
@@ -373,7 +377,7 @@ struct PyWatchedLog(WatchedLog);
 impl PyWatchedLog {
     #[new]
     fn new(log_fd: i32) -> PyResult<PyWatchedLog> {
-        Ok(PyWatchedLog(WatchedLog::open(borrow_fd(log_fd)?)?))
+        Ok(PyWatchedLog(WatchedLog::open(borrow_fd(&log_fd)?)?))
     }
 
     fn laggard(&mut self) -> Option<String> {

@@ -39,7 +39,7 @@ impl PyPages {
     #[new]
     #[pyo3(signature = (fd, *, writable = false))]
     fn new(fd: i32, writable: bool) -> PyResult<PyPages> {
-        let pages = Pages::map(borrow_fd(fd)?, writable).map_err(|error| EngineError::new_err(error.to_string()))?;
+        let pages = Pages::map(borrow_fd(&fd)?, writable).map_err(|error| EngineError::new_err(error.to_string()))?;
         Ok(PyPages(Arc::new(pages)))
     }
 

@@ -32,7 +32,7 @@ fn failed(error: impl ToString) -> PyErr {
 }
 
 fn copy_of(fd: i32) -> PyResult<OwnedFd> {
-    borrow_fd(fd)?.try_clone_to_owned().map_err(failed)
+    borrow_fd(&fd)?.try_clone_to_owned().map_err(failed)
 }
 
 #[pyclass(name = "TlsContext", module = "shmcache._engine", frozen)]
@@ -300,7 +300,7 @@ impl PyPort {
     }
 
     fn set_logs(&self, py: Python, logs: Vec<i32>, disk_path: PathBuf) -> PyResult<()> {
-        let pages = logs.iter().map(|&fd| Pages::new(borrow_fd(fd)?).map_err(failed));
+        let pages = logs.iter().map(|fd| Pages::new(borrow_fd(fd)?).map_err(failed));
         let pages: Arc<[Pages]> = pages.collect::<PyResult<_>>()?;
         let logs = Arc::new(logs.into_iter().map(copy_of).collect::<PyResult<Vec<_>>>()?);
         self.each(py, true, |io| {
@@ -325,6 +325,7 @@ impl PyPort {
     }
 
     #[allow(clippy::too_many_arguments)]
+    #[allow(unsafe_code)]
     fn add_line(
         &self,
         py: Python,
@@ -335,7 +336,8 @@ impl PyPort {
         epoch: u32,
         frame_bytes_max: usize,
     ) -> PyResult<()> {
-        let (memory, bell) = (owned_fd(memory), owned_fd(bell));
+        // SAFETY: Python gives both descriptors away, as `_engine.pyi` requires.
+        let (memory, bell) = unsafe { (owned_fd(memory), owned_fd(bell)) };
         let line = Line::peer(std::os::fd::AsFd::as_fd(&memory), bell, frame_bytes_max).map_err(failed)?;
         py.detach(|| self.threads[thread].with(false, |io| io.add_line(shard, line, epoch)))
             .map_err(failed)
@@ -530,7 +532,7 @@ impl PyPort {
 
 #[pyfunction]
 fn revoke_permits(fd: i32) -> PyResult<()> {
-    revoke(borrow_fd(fd)?).map_err(failed)
+    revoke(borrow_fd(&fd)?).map_err(failed)
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {

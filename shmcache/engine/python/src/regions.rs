@@ -17,7 +17,7 @@ use worker::owner::{figures_in, MIN_CAPACITY_BYTES};
 
 #[pyfunction]
 fn retire_region(data_fd: i32) -> PyResult<()> {
-    let fd = borrow_fd(data_fd)?;
+    let fd = borrow_fd(&data_fd)?;
     let bytes = object_bytes(fd).map_err(|error| EngineError::new_err(error.to_string()))?;
     if bytes < header::BYTES {
         return Err(errors::LayoutMismatch::new_err(format!("a data region of {bytes} bytes")));
@@ -34,7 +34,7 @@ fn retire_region(data_fd: i32) -> PyResult<()> {
 
 #[pyfunction]
 fn release_entries(data_fd: i32, hints_fd: i32, start: u64, end: u64) -> PyResult<()> {
-    let fd = borrow_fd(data_fd)?;
+    let fd = borrow_fd(&data_fd)?;
     let bytes = object_bytes(fd).map_err(|error| EngineError::new_err(error.to_string()))?;
     let map = OwnerMap::new(fd, bytes).map_err(|error| EngineError::new_err(error.to_string()))?;
     check_header(|at| map.load(at), bytes).map_err(errors::own)?;
@@ -43,7 +43,7 @@ fn release_entries(data_fd: i32, hints_fd: i32, start: u64, end: u64) -> PyResul
             "this region is not retired: its readers would meet zeros",
         ));
     }
-    let pinned = Pinned::of_retired(&map, Some(borrow_fd(hints_fd)?));
+    let pinned = Pinned::of_retired(&map, Some(borrow_fd(&hints_fd)?));
     for (at, size) in worker::heap::entry_pages(&map, start, end) {
         pinned.release_others(fd, at..at + size).map_err(|error| EngineError::new_err(error.to_string()))?;
     }
@@ -53,7 +53,7 @@ fn release_entries(data_fd: i32, hints_fd: i32, start: u64, end: u64) -> PyResul
 #[pyfunction]
 #[pyo3(signature = (fd, hints_fd = None))]
 fn give_back(fd: i32, hints_fd: Option<i32>) -> PyResult<()> {
-    let (fd, hints_fd) = (borrow_fd(fd)?, hints_fd.map(borrow_fd).transpose()?);
+    let (fd, hints_fd) = (borrow_fd(&fd)?, hints_fd.as_ref().map(borrow_fd).transpose()?);
     // Where clients count, they go on counting.
     let kept = hints::MARKS_AT;
     let freed = object_bytes(fd).and_then(|bytes| {
@@ -70,7 +70,7 @@ fn give_back(fd: i32, hints_fd: Option<i32>) -> PyResult<()> {
 
 #[pyfunction]
 fn region_info(py: Python<'_>, data_fd: i32) -> PyResult<Bound<'_, PyDict>> {
-    let fd = borrow_fd(data_fd)?;
+    let fd = borrow_fd(&data_fd)?;
     let bytes = object_bytes(fd).map_err(|error| EngineError::new_err(error.to_string()))?;
     if bytes < header::BYTES {
         return Err(errors::LayoutMismatch::new_err(format!("a data region of {bytes} bytes")));
@@ -89,7 +89,7 @@ fn local_lookups(hints_fd: i32) -> PyResult<(u64, u64)> {
 
 #[pyfunction]
 fn local_clients(hints_fd: i32) -> PyResult<u64> {
-    let (fd, bytes) = (borrow_fd(hints_fd)?, map_places(hints_fd)?.bytes());
+    let (fd, bytes) = (borrow_fd(&hints_fd)?, map_places(hints_fd)?.bytes());
     Ok(shm::hints::living_clients(Some(fd), &SharedMap::fixed(fd, bytes)?))
 }
 
@@ -106,7 +106,7 @@ fn release_blocker(hints_fd: i32) -> PyResult<Option<(&'static str, u32, u64)>> 
 
 /// The hints without their marks, read-only.
 fn map_places(hints_fd: i32) -> PyResult<ReaderMap> {
-    let fd = borrow_fd(hints_fd)?;
+    let fd = borrow_fd(&hints_fd)?;
     let bytes = object_bytes(fd).map_err(|error| EngineError::new_err(error.to_string()))?;
     if bytes < MARKS_AT {
         return Err(errors::LayoutMismatch::new_err(format!("a hints region of {bytes} bytes")));

@@ -114,6 +114,7 @@ impl PyRouter {
 impl PyRouter {
     #[new]
     #[pyo3(signature = (sockets, shards, /, **limits))]
+    #[allow(unsafe_code)]
     fn new<'py>(
         py: Python<'py>,
         sockets: Vec<(usize, usize)>,
@@ -136,7 +137,8 @@ impl PyRouter {
         let shared = Arc::new(Shared::new(shards, limits).map_err(failed)?);
         let start = |thread: usize| {
             let own = sockets.iter().enumerate().filter(|(_, socket)| socket.0 == thread);
-            let own = own.map(|(number, socket)| Ok((u8::try_from(number).map_err(failed)?, zmq_socket(socket.1)?)));
+            // SAFETY: Python lends the sockets, as `_engine.pyi` requires, and each goes to one thread.
+            let own = own.map(|(number, socket)| Ok((u8::try_from(number).map_err(failed)?, unsafe { zmq_socket(socket.1) }?)));
             Thread::start(shared.clone(), thread, own.collect::<PyResult<_>>()?).map_err(failed)
         };
         Ok(PyRouter {
@@ -199,8 +201,11 @@ impl PyRouter {
         self.each(py, false, |state| state.routing.expire_view());
     }
 
+    #[allow(unsafe_code)]
     fn add_line(&self, py: Python, thread: usize, shard: usize, memory: i32, bell: i32, frame_bytes_max: usize) -> PyResult<()> {
-        let (memory, bell, shard) = (owned_fd(memory), owned_fd(bell), self.checked_shard(shard)?);
+        // SAFETY: Python gives both descriptors away, as `_engine.pyi` requires.
+        let (memory, bell) = unsafe { (owned_fd(memory), owned_fd(bell)) };
+        let shard = self.checked_shard(shard)?;
         let line = Line::peer(memory.as_fd(), bell, frame_bytes_max).map_err(failed)?;
         let thread = self.threads.get(thread).ok_or_else(|| failed("no such thread"))?;
         py.detach(|| thread.with(true, |state| state.add_line(shard, line)))

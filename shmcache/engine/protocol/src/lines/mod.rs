@@ -3,6 +3,7 @@
 //! A line is one client's, with one shard: two rings in shared memory (`ring.rs`, layout in `layout/line.rs`) and a bell, which is rung only for
 //! a side that sleeps. Both sides look for a while before they sleep, as long as that has paid lately (`patience.rs`): then a request and
 //! its reply cost no system call. The owner serves all its lines in one loop (`serving.rs`).
+#![allow(unsafe_code)]
 
 mod bell;
 pub mod buffers;
@@ -150,10 +151,12 @@ impl Line {
         let mut put = 0;
         if let Some(room) = room.checked_sub(PREFIX_BYTES) {
             // The room is whole words, so only the end of the payload is padded.
-            self.writer.put(&self.map, &prefix);
+            // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
+            unsafe { self.writer.put(&self.map, &prefix) };
             for part in parts {
                 let first = &part[..part.len().min(room - put)];
-                self.writer.put(&self.map, first);
+                // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
+                unsafe { self.writer.put(&self.map, first) };
                 put += first.len();
             }
             self.publish();
@@ -179,8 +182,11 @@ impl Line {
         if bytes.is_empty() || !self.outbox.is_empty() || self.writer.room(&self.map, PREFIX_BYTES)? < PREFIX_BYTES {
             return self.send(header, bytes);
         }
-        self.writer.put(&self.map, &(bytes.len() as u64).to_le_bytes());
-        self.writer.put(&self.map, header);
+        // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
+        unsafe {
+            self.writer.put(&self.map, &(bytes.len() as u64).to_le_bytes());
+            self.writer.put(&self.map, header);
+        }
         self.publish();
         let last_word = (padded(bytes.len() as u64) - WORD) as usize;
         self.outbox.extend_from_slice(&bytes[last_word..]);
@@ -194,7 +200,8 @@ impl Line {
     fn push_owned(&mut self) -> Result<bool, Gone> {
         let Some((payload, unsent)) = &mut self.owned else { return Ok(true) };
         let room = self.writer.room(&self.map, PIECE_BYTES)?.min(PIECE_BYTES).min(unsent.len());
-        self.writer.put(&self.map, &(**payload).as_ref()[unsent.start..][..room]);
+        // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
+        unsafe { self.writer.put(&self.map, &(**payload).as_ref()[unsent.start..][..room]) };
         unsent.start += room;
         if unsent.start == unsent.end {
             self.owned = None;
@@ -222,7 +229,8 @@ impl Line {
                 break;
             }
             let end = self.outbox.len().min(self.sent + room);
-            self.writer.put(&self.map, &self.outbox[self.sent..end]);
+            // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
+            unsafe { self.writer.put(&self.map, &self.outbox[self.sent..end]) };
             self.sent = end;
             self.publish();
             if self.sent == self.outbox.len() {
@@ -288,7 +296,8 @@ impl Line {
             return Ok(None);
         }
         reserve(&mut self.inbox, ready as usize);
-        if self.reader.take(&self.map, ready, &mut self.inbox) {
+        // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
+        if unsafe { self.reader.take(&self.map, ready, &mut self.inbox) } {
             self.bell.ring();
         }
         self.parse()

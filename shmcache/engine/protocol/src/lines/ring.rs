@@ -8,6 +8,7 @@
 //! ```
 //! Each side keeps its own position to itself and believes the other's only within the bounds: a client that writes nonsense there gets
 //! nonsense, or is cut off. Who finds nothing, or no room, may sleep as `log/waiting.rs` says, where the head, or the tail, is what it waits for.
+#![allow(unsafe_code)]
 
 use shm::layout::line::{DATA_WAITED, HEAD, SPACE_WAITED, TAIL};
 use shm::layout::{padded, WORD};
@@ -75,13 +76,18 @@ impl Writer {
     }
 
     /// Write behind the head. The caller has seen the room.
+    ///
+    /// # Safety
+    /// No other thread accesses this ring's data through `map` during the call.
     #[inline]
-    pub fn put(&mut self, map: &SharedMap, data: &[u8]) {
+    pub unsafe fn put(&mut self, map: &SharedMap, data: &[u8]) {
         let place = self.place.at(self.head);
         let (first, rest) = data.split_at(data.len().min((self.place.data + self.place.bytes - place) as usize));
-        map.write_exclusive(place, first);
+        // SAFETY: as the caller promises.
+        unsafe { map.write_exclusive(place, first) };
         if !rest.is_empty() {
-            map.write_exclusive(self.place.data, rest);
+            // SAFETY: as the caller promises.
+            unsafe { map.write_exclusive(self.place.data, rest) };
         }
         self.head += data.len() as u64;
     }
@@ -130,13 +136,18 @@ impl Reader {
     }
 
     /// Append so many bytes, which are ready, to `into`. True: the writer sleeps for want of room, and is to be woken.
+    ///
+    /// # Safety
+    /// No other thread accesses this ring's data through `map` during the call.
     #[inline]
-    pub fn take(&mut self, map: &SharedMap, bytes: u64, into: &mut Vec<u8>) -> bool {
+    pub unsafe fn take(&mut self, map: &SharedMap, bytes: u64, into: &mut Vec<u8>) -> bool {
         let place = self.place.at(self.tail);
         let first = bytes.min(self.place.data + self.place.bytes - place);
-        map.append_exclusive(place, first, into);
+        // SAFETY: as the caller promises.
+        unsafe { map.append_exclusive(place, first, into) };
         if first < bytes {
-            map.append_exclusive(self.place.data, bytes - first, into);
+            // SAFETY: as the caller promises.
+            unsafe { map.append_exclusive(self.place.data, bytes - first, into) };
         }
         self.tail += bytes;
         publish(map.word(self.place.control + TAIL), self.tail); // [F]

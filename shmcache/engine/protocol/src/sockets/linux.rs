@@ -71,7 +71,7 @@ pub struct Epoll(OwnedFd);
 impl Epoll {
     pub fn new() -> io::Result<Epoll> {
         // SAFETY: the call takes no pointer; what it returns belongs to nobody else.
-        Ok(Epoll(owned(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?))
+        Ok(Epoll(unsafe { owned(libc::epoll_create1(libc::EPOLL_CLOEXEC)) }?))
     }
 
     pub fn add(&self, fd: &impl AsRawFd, token: u64) -> io::Result<()> {
@@ -98,11 +98,13 @@ impl Epoll {
     }
 }
 
-fn owned(fd: RawFd) -> io::Result<OwnedFd> {
+/// # Safety
+/// `fd` is negative, or an open descriptor that has no other owner.
+unsafe fn owned(fd: RawFd) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: it was made by the caller just now.
+    // SAFETY: as the caller promises.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -112,7 +114,8 @@ pub fn accept(listener: &OwnedFd) -> io::Result<Option<(OwnedFd, Option<SocketAd
     loop {
         // SAFETY: `with_address` lends room for the address and its size.
         let (fd, peer) = with_address(|address, size| unsafe { libc::accept4(listener.as_raw_fd(), address, size, flags) });
-        match owned(fd) {
+        // SAFETY: `accept4` has returned a new descriptor, or -1.
+        match unsafe { owned(fd) } {
             Ok(socket) => return Ok(Some((socket, peer))),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted) => {}
@@ -147,9 +150,9 @@ pub struct Alarm(OwnedFd);
 impl Alarm {
     pub fn new() -> io::Result<Alarm> {
         // SAFETY: as in `Epoll::new`.
-        Ok(Alarm(owned(unsafe {
-            libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK)
-        })?))
+        Ok(Alarm(unsafe {
+            owned(libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK))
+        }?))
     }
 
     pub fn ring(&self) {

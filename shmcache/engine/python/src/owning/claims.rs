@@ -10,7 +10,7 @@ use std::path::PathBuf;
 #[pyfunction]
 fn join_board(owner: &mut PyOwner, fd: i32, bells: Vec<PathBuf>, stays_awake: bool) -> PyResult<()> {
     let (owner, workers) = (owner.parts()?.0, bells.len() as u16);
-    let words = SharedMap::new(borrow_fd(fd)?, ROW_BYTES * u64::from(workers))?;
+    let words = SharedMap::new(borrow_fd(&fd)?, ROW_BYTES * u64::from(workers))?;
     owner.join_board(Board::join(words, owner.own_shard(), workers), bells, stays_awake);
     Ok(())
 }

@@ -16,7 +16,7 @@ struct PyDecisions {
 impl PyDecisions {
     #[new]
     fn new(data_fd: i32) -> PyResult<PyDecisions> {
-        let decisions = Decisions::open(borrow_fd(data_fd)?).map_err(|error| EngineError::new_err(error.to_string()))?;
+        let decisions = Decisions::open(borrow_fd(&data_fd)?).map_err(|error| EngineError::new_err(error.to_string()))?;
         Ok(PyDecisions { decisions })
     }
 
@@ -30,7 +30,7 @@ impl PyDecisions {
     }
 
     fn final_outcome(&self, token: u64, shard: u64, log_fd: i32) -> PyResult<bool> {
-        let log = map_log(borrow_fd(log_fd)?).map_err(|error| EngineError::new_err(format!("the log: {error:?}")))?;
+        let log = map_log(borrow_fd(&log_fd)?).map_err(|error| EngineError::new_err(format!("the log: {error:?}")))?;
         Ok(self.decisions.final_outcome(token, shard, &log))
     }
 }

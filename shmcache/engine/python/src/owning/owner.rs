@@ -150,7 +150,7 @@ impl PyOwner {
             policy,
         };
         let mut owner =
-            Owner::create(borrow_fd(data_fd)?, borrow_fd(hints_fd)?, borrow_fd(log_fd)?, &options).map_err(errors::own)?;
+            Owner::create(borrow_fd(&data_fd)?, borrow_fd(&hints_fd)?, borrow_fd(&log_fd)?, &options).map_err(errors::own)?;
         if short_headers {
             owner.use_short_headers();
         }
@@ -160,7 +160,7 @@ impl PyOwner {
     #[staticmethod]
     #[pyo3(signature = (data_fd, hints_fd, log_fd, commit_prepared = false))]
     fn attach(data_fd: i32, hints_fd: i32, log_fd: i32, commit_prepared: bool) -> PyResult<PyOwner> {
-        let (data, hints, log) = (borrow_fd(data_fd)?, borrow_fd(hints_fd)?, borrow_fd(log_fd)?);
+        let (data, hints, log) = (borrow_fd(&data_fd)?, borrow_fd(&hints_fd)?, borrow_fd(&log_fd)?);
         // Attaching checks what it costs little to check. What damage still trips over is found by an assertion: nothing that outlives the
         // panic was changed but the region, and that is refused.
         let owner = std::panic::catch_unwind(|| Owner::attach_deciding(data, hints, log, commit_prepared))
@@ -400,7 +400,7 @@ impl PyOwner {
     }
 
     fn signal_shortage(&mut self, eventfd: i32) -> PyResult<()> {
-        self.get()?.signal_shortage(borrow_fd(eventfd)?.try_clone_to_owned()?.into());
+        self.get()?.signal_shortage(borrow_fd(&eventfd)?.try_clone_to_owned()?.into());
         Ok(())
     }
 

@@ -17,11 +17,12 @@ pub struct PyWorkers {
 }
 
 impl Workers for PyWorkers {
+    #[allow(unsafe_code)]
     fn open(&mut self, shard: u16) -> Option<Line> {
         Python::attach(|py| {
             let (memory, bell): (i32, i32) = self.open.call1(py, (shard,)).ok()?.extract::<Option<_>>(py).ok()??;
-            // This call owns both descriptors from here on.
-            let (memory, bell) = (owned_fd(memory), owned_fd(bell));
+            // SAFETY: Python gives both descriptors away, as `_engine.pyi` requires.
+            let (memory, bell) = unsafe { (owned_fd(memory), owned_fd(bell)) };
             Line::peer(memory.as_fd(), bell, self.frame_bytes_max).ok()
         })
     }
@@ -36,9 +37,11 @@ impl Workers for PyWorkers {
         Python::attach(ask).unwrap_or(true)
     }
 
+    #[allow(unsafe_code)]
     fn watch_log(&mut self, shard: u16) -> Option<WatchedLog> {
         let open = self.open_log.as_ref()?;
         let fd: i32 = Python::attach(|py| open.call1(py, (shard,)).ok()?.extract(py).ok())?;
-        WatchedLog::open(owned_fd(fd).as_fd()).ok()
+        // SAFETY: Python gives the descriptor away, as `_engine.pyi` requires.
+        WatchedLog::open(unsafe { owned_fd(fd) }.as_fd()).ok()
     }
 }

@@ -183,7 +183,7 @@ impl PyReader {
         let served = cluster_fd.map(served_slots).transpose()?;
         let open = |pair: PyResult<Bound<PyAny>>| {
             let (data, hints) = pair?.extract()?;
-            let mut shard = ShardReader::open(borrow_fd(data)?, borrow_fd(hints)?).map_err(errors::own)?;
+            let mut shard = ShardReader::open(borrow_fd(&data)?, borrow_fd(&hints)?).map_err(errors::own)?;
             served.iter().for_each(|served| shard.set_served(served.clone()));
             // Commands hold the GIL, except in the threads of the Redis port (`port.rs`).
             shard.set_serial(true);

@@ -28,7 +28,7 @@ impl PySampler {
 impl PySampler {
     #[new]
     fn new(data_fd: i32, hints_fd: i32) -> PyResult<PySampler> {
-        let shard = ShardReader::observe(borrow_fd(data_fd)?, borrow_fd(hints_fd)?).map_err(errors::own)?;
+        let shard = ShardReader::observe(borrow_fd(&data_fd)?, borrow_fd(&hints_fd)?).map_err(errors::own)?;
         Ok(PySampler { shard, positions: [None; 2] })
     }
 

@@ -27,7 +27,7 @@ impl PySummaries {
     }
 
     fn add_shard(&mut self, log_fd: i32) -> PyResult<()> {
-        let fd = borrow_fd(log_fd)?;
+        let fd = borrow_fd(&log_fd)?;
         if object_bytes(fd)? < log::RING_AT {
             return Err(std::io::Error::other("the log is not formatted yet").into());
         }

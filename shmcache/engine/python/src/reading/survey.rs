@@ -96,7 +96,7 @@ impl PySurvey {
 
 #[pyfunction]
 fn attached_clients(hints_fd: i32) -> PyResult<Vec<(u64, u64, u64, u64)>> {
-    let fd = borrow_fd(hints_fd)?;
+    let fd = borrow_fd(&hints_fd)?;
     Ok(Hints::attach(fd, 0).map_err(EngineError::new_err)?.attached(fd))
 }
 

@@ -53,11 +53,9 @@ impl PyValueFile {
     fn fill(&mut self, room: &mut Room) -> PyResult<()> {
         let shard = self.reader.get().shard_of(&self.name);
         for step in room.chunks_mut(STEP_BYTES) {
-            // SAFETY: `ReaderMap::read` only writes to the slice.
-            let step = unsafe { std::slice::from_raw_parts_mut(step.as_mut_ptr().cast(), step.len()) };
             let found = shard.reread(shard.hash(&self.name), &self.name, |map, glimpse| {
                 let at = glimpse.offset.at() + glimpse.meta.value_at() + self.position as u64;
-                (Version::of(map, glimpse) == self.version).then(|| map.read(at, step))
+                (Version::of(map, glimpse) == self.version).then(|| map.fill(at, step))
             });
             if found != Ok(Some(Some(()))) {
                 return Err(EngineError::new_err("the value changed while it was being read"));
@@ -83,7 +81,8 @@ impl PyValueFile {
 
     fn readinto(&mut self, buffer: PyBuffer<u8>) -> PyResult<usize> {
         let length = self.left().min(buffer.len_bytes());
-        with_room(&buffer, |room| self.fill(&mut room[..length]))?.map(|()| length)
+        // SAFETY: `fill` stores only initialised bytes, keeps the GIL, and runs no Python code.
+        unsafe { with_room(&buffer, |room| self.fill(&mut room[..length])) }?.map(|()| length)
     }
 
     fn readline(&self) -> PyResult<()> {

@@ -34,14 +34,17 @@ pub unsafe fn filled_bytes(
     fill(room).map(|()| bytes)
 }
 
-/// Lends the memory of a writable buffer. `fill` must not run Python code.
-pub fn with_room<T>(buffer: &PyBuffer<u8>, fill: impl FnOnce(&mut Room) -> T) -> PyResult<T> {
+/// Lends the memory of a writable buffer.
+///
+/// # Safety
+/// `fill` stores only initialised bytes. Nothing else accesses the buffer meanwhile, so `fill` must not run Python code.
+pub unsafe fn with_room<T>(buffer: &PyBuffer<u8>, fill: impl FnOnce(&mut Room) -> T) -> PyResult<T> {
     if buffer.readonly() || !buffer.is_c_contiguous() {
         return Err(PyTypeError::new_err("the buffer is read-only or not contiguous"));
     }
     let room: &mut Room = match buffer.len_bytes() {
         0 => &mut [],
-        // SAFETY: the exporter keeps these bytes in place, and the GIL keeps other threads away.
+        // SAFETY: the exporter keeps these bytes in place, and the caller promises exclusive access.
         length => unsafe { std::slice::from_raw_parts_mut(buffer.buf_ptr().cast(), length) },
     };
     prefer_huge_pages(room);
@@ -63,13 +66,19 @@ pub fn joined<'py>(py: Python<'py>, parts: &[&[u8]]) -> PyResult<Bound<'py, PyBy
 
 #[pyfunction]
 fn join_buffers(py: Python<'_>, parts: Vec<PyBuffer<u8>>) -> PyResult<Bound<'_, PyBytes>> {
-    joined(py, &parts.iter().map(buffer_bytes).collect::<PyResult<Vec<_>>>()?)
+    // SAFETY: the GIL is held and no Python code runs. `_engine.pyi` forbids writes by native threads.
+    let parts = parts.iter().map(|part| unsafe { buffer_bytes(part) });
+    joined(py, &parts.collect::<PyResult<Vec<_>>>()?)
 }
 
 #[pyfunction]
 fn checksum_buffers(py: Python<'_>, parts: Vec<PyBuffer<u8>>) -> PyResult<u32> {
-    let parts = parts.iter().map(buffer_bytes).collect::<PyResult<Vec<_>>>()?;
-    Ok(py.detach(|| parts.iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part))))
+    let is_read_only = parts.iter().all(|part| part.readonly());
+    // SAFETY: the GIL keeps Python's threads from writing to a writable part. `_engine.pyi` forbids all other writes.
+    let parts = parts.iter().map(|part| unsafe { buffer_bytes(part) });
+    let parts = parts.collect::<PyResult<Vec<_>>>()?;
+    let checksum = || parts.iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part));
+    Ok(if is_read_only { py.detach(checksum) } else { checksum() })
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {

@@ -34,6 +34,7 @@ use crate::layout::{padded, EXTENT_BYTES, WORD};
 use crate::sync::Ordering;
 use crate::system::{self, Advice};
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicU8};
 
@@ -148,7 +149,8 @@ impl Mapping {
         assert!(at.is_multiple_of(WORD));
         let mut words = [0; COUNT];
         for (number, word) in words.iter_mut().enumerate() {
-            *word = self.word_unchecked(at + number as u64 * WORD).load(Ordering::Relaxed);
+            // SAFETY: the word is aligned, and in the range checked above.
+            *word = unsafe { self.word_unchecked(at + number as u64 * WORD) }.load(Ordering::Relaxed);
         }
         words
     }
@@ -161,11 +163,18 @@ impl Mapping {
     }
 
     /// Copy `out.len()` bytes that begin at `at`, in aligned words, relaxed.
+    #[inline(always)]
+    fn copy_out(&self, at: u64, out: &mut [u8]) {
+        // SAFETY: both types have the same layout, and `fill` stores only initialised bytes.
+        self.fill(at, unsafe { &mut *(std::ptr::from_mut(out) as *mut [MaybeUninit<u8>]) });
+    }
+
+    /// As `copy_out`. It initialises all of `out`.
     #[inline]
-    fn copy_out(&self, mut at: u64, mut out: &mut [u8]) {
+    fn fill(&self, mut at: u64, mut out: &mut [MaybeUninit<u8>]) {
         let skipped = at % WORD;
         if skipped != 0 && !out.is_empty() {
-            let head = (self.word(at - skipped).load(Ordering::Relaxed) >> (skipped * 8)).to_le_bytes();
+            let head = word_bytes(self.word(at - skipped).load(Ordering::Relaxed) >> (skipped * 8));
             match out.first_chunk_mut() {
                 // The next word overwrites the excess.
                 Some(first) => *first = head,
@@ -176,18 +185,20 @@ impl Mapping {
         }
         self.check(at, padded(out.len() as u64));
         // SAFETY: the source is in bounds, and `out` is no part of the mapping.
-        let moved = unsafe { move_block(self.base.add(at as usize), out.as_mut_ptr(), out.len()) };
+        let moved = unsafe { move_block(self.base.add(at as usize), out.as_mut_ptr().cast(), out.len()) };
         let mut words = out[moved..].chunks_exact_mut(8);
         let mut place = at + moved as u64;
         for chunk in &mut words {
             // An array: the compiler does not see by itself that a chunk's copy is one move.
-            let chunk: &mut [u8; 8] = chunk.try_into().expect("eight bytes");
-            *chunk = self.word_unchecked(place).load(Ordering::Relaxed).to_le_bytes();
+            let chunk: &mut [_; 8] = chunk.try_into().expect("eight bytes");
+            // SAFETY: the word is aligned, and in the range checked above.
+            *chunk = word_bytes(unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed));
             place += WORD;
         }
         let rest = words.into_remainder();
         if !rest.is_empty() {
-            let last = self.word_unchecked(place).load(Ordering::Relaxed).to_le_bytes();
+            // SAFETY: the word is aligned, and in the range checked above.
+            let last = word_bytes(unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed));
             rest.copy_from_slice(&last[..rest.len()]);
         }
     }
@@ -214,37 +225,42 @@ impl Mapping {
         let mut place = at + moved as u64;
         for chunk in &mut words {
             let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
-            self.word_unchecked(place).store(word, Ordering::Relaxed);
+            // SAFETY: the word is aligned, and in the range checked above.
+            unsafe { self.word_unchecked(place) }.store(word, Ordering::Relaxed);
             place += WORD;
         }
         if !words.remainder().is_empty() {
-            self.word_unchecked(place).store(tail_word(data), Ordering::Relaxed);
+            // SAFETY: the word is aligned, and in the range checked above.
+            unsafe { self.word_unchecked(place) }.store(tail_word(data), Ordering::Relaxed);
         }
     }
 
     /// True if the bytes at the aligned `at` are `data` (relaxed words: a race makes it wrong, validation catches it).
     #[inline]
     fn equals(&self, at: u64, data: &[u8]) -> bool {
-        debug_assert!(at.is_multiple_of(WORD));
+        assert!(at.is_multiple_of(WORD));
         self.check(at, padded(data.len() as u64));
         let mut words = data.chunks_exact(8);
         let mut place = at;
         for chunk in &mut words {
             let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
-            if self.word_unchecked(place).load(Ordering::Relaxed) != word {
+            // SAFETY: the word is aligned, and in the range checked above.
+            if unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed) != word {
                 return false;
             }
             place += WORD;
         }
         let rest = words.remainder().len() as u64;
-        rest == 0 || low_bytes(self.word_unchecked(place).load(Ordering::Relaxed), rest) == tail_word(data)
+        // SAFETY: the word is aligned, and in the range checked above.
+        rest == 0 || low_bytes(unsafe { self.word_unchecked(place) }.load(Ordering::Relaxed), rest) == tail_word(data)
     }
 
-    /// For the loops above, which have checked the whole range.
+    /// # Safety
+    /// `at` is a multiple of `WORD`, and the word lies within the mapping.
     #[inline(always)]
-    fn word_unchecked(&self, at: u64) -> &AtomicU64 {
+    unsafe fn word_unchecked(&self, at: u64) -> &AtomicU64 {
         debug_assert!(at.is_multiple_of(WORD) && at + WORD <= self.bytes);
-        // SAFETY: the callers checked [at, at + 8) to be in bounds, and begin at aligned places.
+        // SAFETY: as in `word`, whose checks the caller has made.
         unsafe { &*self.base.add(at as usize).cast::<AtomicU64>() }
     }
 
@@ -284,6 +300,13 @@ unsafe fn move_block(from: *const u8, to: *mut u8, bytes: usize) -> usize {
 #[inline(never)]
 fn outside(at: u64, bytes: u64, region_bytes: u64) -> ! {
     panic!("access outside the region: {at}+{bytes} of {region_bytes}")
+}
+
+/// The little-endian bytes of a word.
+#[inline(always)]
+fn word_bytes(word: u64) -> [MaybeUninit<u8>; 8] {
+    // SAFETY: any eight bytes are a value of the result's type.
+    unsafe { std::mem::transmute(word.to_le()) }
 }
 
 /// The first `count` bytes of a word, at most seven.

@@ -131,9 +131,11 @@ impl OwnerMap {
     pub fn copy(&mut self, from: u64, to: u64, bytes: u64) {
         self.mapping.check(from, bytes);
         self.mapping.check(to, bytes);
+        assert!((from | to | bytes).is_multiple_of(WORD));
         for at in (0..bytes).step_by(WORD as usize) {
-            let word = self.mapping.word_unchecked(from + at).load(Ordering::Relaxed);
-            self.mapping.word_unchecked(to + at).store(word, Ordering::Relaxed);
+            // SAFETY: both words are aligned, and in the ranges checked above.
+            let (source, target) = unsafe { (self.mapping.word_unchecked(from + at), self.mapping.word_unchecked(to + at)) };
+            target.store(source.load(Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 

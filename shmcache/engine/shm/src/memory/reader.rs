@@ -3,7 +3,7 @@
 use super::Mapping;
 use crate::sync::Ordering;
 use std::io;
-use std::mem::ManuallyDrop;
+use std::mem::{ManuallyDrop, MaybeUninit};
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
@@ -68,6 +68,12 @@ impl ReaderMap {
     #[inline(always)]
     pub fn read(&self, at: u64, out: &mut [u8]) {
         self.mapping.copy_out(at, out);
+    }
+
+    /// As `read`. It initialises all of `out`.
+    #[inline(always)]
+    pub fn fill(&self, at: u64, out: &mut [MaybeUninit<u8>]) {
+        self.mapping.fill(at, out);
     }
 
     #[inline(always)]

@@ -98,9 +98,8 @@ impl SharedMap {
         self.mapping.check(at, COUNT as u64 * WORD);
         assert!(at.is_multiple_of(WORD));
         for (number, value) in (0..).zip(values) {
-            self.mapping
-                .word_unchecked(at + number * WORD)
-                .store(value, Ordering::Relaxed);
+            // SAFETY: the word is aligned, and in the range checked above.
+            unsafe { self.mapping.word_unchecked(at + number * WORD) }.store(value, Ordering::Relaxed);
         }
     }
 
@@ -128,19 +127,25 @@ impl SharedMap {
         self.mapping.copy_out(at, out);
     }
 
-    /// As `write`, in one block copy. The caller has the range to itself, as the writer of a line's ring has its room.
+    /// As `write`, in one block copy.
+    ///
+    /// # Safety
+    /// No other thread accesses the range through this mapping during the call.
     #[inline]
-    pub fn write_exclusive(&self, at: u64, data: &[u8]) {
+    pub unsafe fn write_exclusive(&self, at: u64, data: &[u8]) {
         let (words, tail) = data.split_at(data.len() & !(WORD as usize - 1));
         self.mapping.check(at, words.len() as u64);
-        // SAFETY: in bounds, and `data` is no part of the mapping, which lends no slices. No thread accesses the range meanwhile.
+        // SAFETY: in bounds, and `data` is no part of the mapping, which lends no slices. The caller excludes other threads.
         unsafe { std::ptr::copy_nonoverlapping(words.as_ptr(), self.mapping.base.add(at as usize), words.len()) };
         self.mapping.copy_in(at + words.len() as u64, tail);
     }
 
     /// Append bytes that the caller has to itself. A process that writes them meanwhile only garbles the copy.
+    ///
+    /// # Safety
+    /// No other thread writes to the range through this mapping during the call.
     #[inline]
-    pub fn append_exclusive(&self, at: u64, bytes: u64, out: &mut Vec<u8>) {
+    pub unsafe fn append_exclusive(&self, at: u64, bytes: u64, out: &mut Vec<u8>) {
         self.mapping.check(at, bytes);
         out.reserve(bytes as usize);
         // SAFETY: the source is in bounds, and the copy initializes the reserved bytes before the length covers them.
