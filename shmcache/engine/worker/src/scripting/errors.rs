@@ -32,11 +32,12 @@ pub fn describe_error(lua: &Lua) -> i32 {
     let text = match lua.kind(1) {
         Type::Table => {
             lua.get(1, "err");
-            String::from_utf8_lossy(lua.string(2).unwrap_or(b"ERR unknown error")).into_owned()
+            lua.copy_string(2).unwrap_or_else(|| "ERR unknown error".into())
         }
         Type::Boolean => format!("ERR {}", lua.truth(1) != 0),
         _ => {
-            let mut text = String::from_utf8_lossy(lua.text(1).unwrap_or(lua.kind_name(1).as_bytes())).into_owned();
+            lua.make_string(1);
+            let mut text = lua.copy_string(1).unwrap_or_else(|| lua.kind_name(1).into());
             if let Some(rest) = text.strip_prefix(&ENTRY_NAME[1..]).and_then(|rest| rest.strip_prefix(":1:")) {
                 text = format!("{}:{line}:{rest}", source.trim_start_matches(['@', '=']));
             }
@@ -44,10 +45,10 @@ pub fn describe_error(lua: &Lua) -> i32 {
             lua.push_slot(Slot::Names);
             lua.push_frame(1).inspect(|_| lua.raw_get(2));
             let name = lua
-                .string(3)
-                .filter(|&name| text.contains("bad argument #") && name != b"error" && name != b"assert");
+                .copy_string(3)
+                .filter(|name| text.contains("bad argument #") && name != "error" && name != "assert");
             if let (Some(name), [before, _, after]) = (name, &text.splitn(3, '\'').collect::<Vec<_>>()[..]) {
-                text = format!("{before}'{}'{after}", String::from_utf8_lossy(name));
+                text = format!("{before}'{name}'{after}");
             }
             format!("ERR {text}")
         }

@@ -1,4 +1,5 @@
 //! Runs the code of a function library, which registers its functions.
+#![allow(unsafe_code)]
 
 use super::lua::{Lua, Type};
 use super::runtime::{enter, Interrupted, Program, Runtime};
@@ -49,7 +50,7 @@ pub fn register(lua: &Lua) -> i32 {
         while lua.next(1) {
             lua.pop(1);
             require(
-                fields.iter().any(|field| lua.string(2) == Some(field.as_bytes())),
+                fields.iter().any(|field| lua.equals(2, field)),
                 "unknown argument given to redis.register_function",
             );
         }
@@ -78,12 +79,13 @@ pub fn register(lua: &Lua) -> i32 {
     let mut flags = Vec::new();
     lua.push_nil();
     while lua.kind(5) == Type::Table && lua.next(5) {
-        let flag = FLAG_NAMES.into_iter().find(|flag| lua.string(-1) == Some(flag.as_bytes()));
+        let flag = FLAG_NAMES.into_iter().find(|flag| lua.equals(-1, flag));
         let flag = flag.unwrap_or_else(|| lua.fail("unknown flag given"));
         flags.extend((!flags.contains(&flag)).then_some(flag));
         lua.pop(1);
     }
-    let (name, description) = (lua.check_text(2), lua.string(4).unwrap_or_default());
+    // SAFETY: the first five values stay on the stack.
+    let (name, description) = unsafe { (lua.check_text(2), lua.string(4).unwrap_or_default()) };
     require(shebang::is_name(name), BAD_NAME);
     let mut registered = context.registered.borrow_mut();
     let registered = registered.get_or_insert_default();
@@ -122,7 +124,10 @@ pub fn register(lua: &Lua) -> i32 {
 pub fn run(runtime: &mut Runtime, code: &[u8]) -> Result<Vec<Function>, Fail> {
     let ran = runtime.with(None, |lua| {
         if !sandbox::compile(lua, code, b"@user_function", Slot::LibraryEnvironment) {
-            return Err(Fail::err(format!("Error compiling function: {}", lossy(lua.check_text(-1)))));
+            return Err(Fail::err(format!(
+                "Error compiling function: {}",
+                lua.copy_string(-1).unwrap_or_default()
+            )));
         }
         lua.push_slot(Slot::LibraryRedis);
         for (name, _) in redis::RUNTIME_FUNCTIONS {

@@ -1,11 +1,11 @@
-//! The Lua C API as far as scripts need it, and the only unsafe code of `scripting`.
+//! The Lua C API as far as scripts need it.
 //!
 //! A `Lua` exists only inside a protected call, so every method may raise a Lua error. LuaJIT raises errors with the system's
 //! unwinder (`build.rs`), which runs the destructors of the Rust frames in between. A Rust panic that reaches Lua aborts the
 //! process. Pushing a value grows the stack as needed.
 //!
-//! Callers keep two rules that types do not check: raw access needs a table at the index, and a string must stay on the
-//! stack while its bytes are in use.
+//! The methods that borrow a string are `unsafe`, because Lua may free it once it has left the stack. LuaJIT also trusts that
+//! an index is valid, and that raw access finds a table. Types do not check that; builds with debug assertions do.
 #![allow(unsafe_code)]
 
 use super::calls::Session;
@@ -61,6 +61,7 @@ extern "C-unwind" {
     fn lua_sethook(state: State, hook: unsafe extern "C-unwind" fn(State, *mut Activation), mask: c_int, count: c_int) -> c_int;
     fn lua_getstack(state: State, level: c_int, found: *mut Activation) -> c_int;
     fn lua_getinfo(state: State, what: *const c_char, found: *mut Activation) -> c_int;
+    fn lua_settop(state: State, top: c_int);
     fn lua_type(state: State, at: c_int) -> c_int;
     fn lua_tolstring(state: State, at: c_int, length: *mut usize) -> *const u8;
     fn luaL_checklstring(state: State, at: c_int, length: *mut usize) -> *const u8;
@@ -75,15 +76,19 @@ extern "C-unwind" {
     fn lua_error(state: State) -> !;
 }
 
-/// Declares C functions that take only numbers, each with a method that calls it.
+/// Declares C functions that take only numbers, each with a method that calls it. A precondition follows `where`.
 macro_rules! methods {
-    ($($(#[$doc:meta])* $method:ident = $function:ident($($name:ident: $kind:ty),*) $(-> $result:ty)?;)*) => {
+    ($(
+        $(#[$doc:meta])* $method:ident = $function:ident($($name:ident: $kind:ty),*) $(-> $result:ty)?
+        $(where $($check:ident($value:expr)),+)?;
+    )*) => {
         extern "C-unwind" { $(fn $function(state: State, $($name: $kind),*) $(-> $result)?;)* }
         impl Lua {$(
             $(#[$doc])*
             #[inline]
             pub fn $method(&self, $($name: $kind),*) $(-> $result)? {
-                // SAFETY: the state is live and inside a protected call.
+                $($(debug_assert!(self.$check($value));)+)?
+                // SAFETY: the state is live and inside a protected call, and the caller meets the precondition.
                 unsafe { $function(self.0, $($name),*) }
             }
         )*}
@@ -92,19 +97,18 @@ macro_rules! methods {
 
 methods! {
     top = lua_gettop() -> i32;
-    set_top = lua_settop(top: i32);
-    push_copy = lua_pushvalue(at: i32);
-    insert = lua_insert(at: i32);
-    replace = lua_replace(at: i32);
+    push_copy = lua_pushvalue(at: i32) where exists(at);
+    insert = lua_insert(at: i32) where exists(at);
+    replace = lua_replace(at: i32) where exists(at), holds(1);
     has_room = lua_checkstack(values: i32) -> i32;
     push_nil = lua_pushnil();
     push_number = lua_pushnumber(number: f64);
     push_truth = lua_pushboolean(truth: i32);
     new_table = lua_createtable(elements: i32, fields: i32);
-    number = lua_tonumber(at: i32) -> f64;
-    truth = lua_toboolean(at: i32) -> i32;
-    length = lua_objlen(at: i32) -> usize;
-    is_less = lua_lessthan(left: i32, right: i32) -> i32;
+    number = lua_tonumber(at: i32) -> f64 where is_index(at);
+    truth = lua_toboolean(at: i32) -> i32 where is_index(at);
+    length = lua_objlen(at: i32) -> usize where is_index(at);
+    is_less = lua_lessthan(left: i32, right: i32) -> i32 where exists(left), exists(right);
     check_number = luaL_checknumber(at: i32) -> f64;
     optional_number = luaL_optnumber(at: i32, default: f64) -> f64;
     /// C's conversion, as in Lua 5.1: beyond 64 bits the result depends on the CPU. Lua's `int` arguments are this `as i32`.
@@ -113,23 +117,48 @@ methods! {
     check_any = luaL_checkany(at: i32);
     check_kind = luaL_checktype(at: i32, kind: i32);
     /// Replaces the key on top by its value, with metamethods.
-    index = lua_gettable(table: i32);
-    raw_get = lua_rawget(table: i32);
-    raw_set = lua_rawset(table: i32);
-    get_at = lua_rawgeti(table: i32, position: i32);
-    set_at = lua_rawseti(table: i32, position: i32);
-    raw_next = lua_next(table: i32) -> i32;
-    push_metatable = lua_getmetatable(at: i32) -> i32;
-    set_metatable = lua_setmetatable(at: i32) -> i32;
-    set_environment = lua_setfenv(at: i32) -> i32;
-    concat = lua_concat(values: i32);
+    index = lua_gettable(table: i32) where exists(table), holds(1);
+    raw_get = lua_rawget(table: i32) where is_table(table), holds(1);
+    raw_set = lua_rawset(table: i32) where is_table(table), holds(2);
+    get_at = lua_rawgeti(table: i32, position: i32) where is_table(table);
+    set_at = lua_rawseti(table: i32, position: i32) where is_table(table), holds(1);
+    raw_next = lua_next(table: i32) -> i32 where is_table(table), holds(1);
+    push_metatable = lua_getmetatable(at: i32) -> i32 where is_index(at);
+    set_metatable = lua_setmetatable(at: i32) -> i32 where is_table(at), is_table_or_nil(-1);
+    set_environment = lua_setfenv(at: i32) -> i32 where exists(at), is_table(-1);
+    concat = lua_concat(values: i32) where holds(values);
     push_position = luaL_where(level: i32);
-    call = lua_call(arguments: i32, results: i32);
+    call = lua_call(arguments: i32, results: i32) where holds(arguments + 1);
     /// Returns 0 on success.
-    try_call = lua_pcall(arguments: i32, results: i32, handler: i32) -> i32;
+    try_call = lua_pcall(arguments: i32, results: i32, handler: i32) -> i32 where holds(arguments + 1);
     can_yield = lua_isyieldable() -> i32;
-    yield_values = lua_yield(values: i32) -> i32;
+    yield_values = lua_yield(values: i32) -> i32 where holds(values);
     collect = lua_gc(what: i32, data: i32) -> i32;
+}
+
+/// The preconditions of the C API.
+impl Lua {
+    #[inline]
+    fn holds(&self, values: i32) -> bool {
+        0 <= values && values <= self.top()
+    }
+
+    /// An index above the top is valid, and has no value.
+    fn is_index(&self, at: i32) -> bool {
+        at > 0 || at <= REGISTRY || at < 0 && self.holds(-at)
+    }
+
+    fn exists(&self, at: i32) -> bool {
+        self.kind(at) != Type::None
+    }
+
+    fn is_table(&self, at: i32) -> bool {
+        self.kind(at) == Type::Table
+    }
+
+    fn is_table_or_nil(&self, at: i32) -> bool {
+        matches!(self.kind(at), Type::Table | Type::Nil)
+    }
 }
 
 /// What callbacks find through the allocator's data pointer.
@@ -253,7 +282,7 @@ impl Vm {
         shared.bytes_max.set(usize::MAX);
         shared.session.set(null_mut());
         result.ok_or_else(|| {
-            let text = String::from_utf8_lossy(lua.string(-1).unwrap_or(b"unknown error")).into_owned();
+            let text = lua.copy_string(-1).unwrap_or_else(|| "unknown error".into());
             lua.set_top(2);
             text
         })
@@ -316,6 +345,7 @@ impl Lua {
     #[inline]
     pub fn kind(&self, at: i32) -> Type {
         use Type::*;
+        debug_assert!(self.is_index(at));
         // SAFETY: the state is live.
         let code = unsafe { lua_type(self.0, at) };
         *[None, Nil, Boolean, Null, Number, String, Table, Function]
@@ -335,8 +365,11 @@ impl Lua {
     }
 
     /// The bytes of a string. A number becomes a string in its place on the stack.
+    ///
+    /// # Safety
+    /// `at` is a valid index, and the string stays on the stack or in its upvalue while the result is in use.
     #[inline]
-    pub fn text(&self, at: i32) -> Option<&[u8]> {
+    pub unsafe fn text(&self, at: i32) -> Option<&[u8]> {
         let mut length = 0;
         // SAFETY: Lua does not move strings, and the caller keeps this one on the stack.
         unsafe {
@@ -346,12 +379,39 @@ impl Lua {
     }
 
     /// As `text`, but None for a number.
+    ///
+    /// # Safety
+    /// As for `text`.
     #[inline]
-    pub fn string(&self, at: i32) -> Option<&[u8]> {
-        (self.kind(at) == Type::String).then(|| self.text(at))?
+    pub unsafe fn string(&self, at: i32) -> Option<&[u8]> {
+        // SAFETY: as the caller promises.
+        (self.kind(at) == Type::String).then(|| unsafe { self.text(at) })?
     }
 
-    pub fn check_text(&self, at: i32) -> &[u8] {
+    /// A copy of a string, with invalid UTF-8 replaced. None for other types.
+    pub fn copy_string(&self, at: i32) -> Option<String> {
+        // SAFETY: the stack does not change during the copy.
+        unsafe { self.string(at) }.map(|text| String::from_utf8_lossy(text).into_owned())
+    }
+
+    /// Whether the value is this string.
+    pub fn equals(&self, at: i32, text: &str) -> bool {
+        // SAFETY: the stack does not change during the comparison.
+        Some(text.as_bytes()) == unsafe { self.string(at) }
+    }
+
+    /// Turns a number into a string in its place on the stack. Returns whether the value is a string now.
+    #[inline]
+    pub fn make_string(&self, at: i32) -> bool {
+        // SAFETY: the bytes are not used.
+        unsafe { self.text(at) }.is_some()
+    }
+
+    /// As `text`, but raises an error for other types.
+    ///
+    /// # Safety
+    /// As for `text`.
+    pub unsafe fn check_text(&self, at: i32) -> &[u8] {
         let mut length = 0;
         // SAFETY: as in `text`; the call returns only with a string.
         unsafe { std::slice::from_raw_parts(luaL_checklstring(self.0, at, &mut length), length) }
@@ -437,7 +497,15 @@ impl Lua {
 
     #[inline]
     pub fn pop(&self, values: i32) {
-        self.set_top(-1 - values);
+        self.set_top(self.top() - values);
+    }
+
+    /// Drops values or adds nils, until the stack has so many.
+    #[inline]
+    pub fn set_top(&self, top: i32) {
+        assert!(top >= 0, "the Lua stack has too few values");
+        // SAFETY: the top stays within the running function's frame, which Lua grows as needed.
+        unsafe { lua_settop(self.0, top) }
     }
 
     /// Advances a traversal. `table` must not be relative to the top.

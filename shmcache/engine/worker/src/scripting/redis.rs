@@ -1,4 +1,5 @@
 //! The `redis` table.
+#![allow(unsafe_code)]
 
 use super::limits::LOG_LINE_BYTES_MAX;
 use super::lua::{write_number, Lua, Native, Type};
@@ -46,7 +47,8 @@ const FUNCTIONS: &[(&str, Native)] = &[
         if lua.top() != 1 {
             lua.fail("wrong number of arguments");
         }
-        let text = lua.text(1).unwrap_or_default();
+        // SAFETY: the argument stays on the stack.
+        let text = unsafe { lua.text(1) }.unwrap_or_default();
         lua.spend(text.len() / 16);
         lua.push(super::cache::sha_of(text));
         1
@@ -81,7 +83,10 @@ fn push_truth(lua: &Lua, truth: bool) -> i32 {
 }
 
 /// The arguments as the words of a command. Numbers become strings in place.
-fn words(lua: &Lua) -> Result<SmallVec<[&[u8]; 8]>, String> {
+///
+/// # Safety
+/// The arguments stay on the stack while the result is in use.
+unsafe fn words(lua: &Lua) -> Result<SmallVec<[&[u8]; 8]>, String> {
     let (mut words, mut bytes) = (SmallVec::new(), 0);
     for at in 1..=lua.top() {
         match lua.kind(at) {
@@ -99,7 +104,8 @@ fn words(lua: &Lua) -> Result<SmallVec<[&[u8]; 8]>, String> {
             }
             _ => return Err("Lua redis lib command arguments must be strings or integers".into()),
         }
-        let word = lua.check_text(at);
+        // SAFETY: this loop replaces only later arguments, and the caller keeps them all.
+        let word = unsafe { lua.check_text(at) };
         bytes += word.len();
         words.push(word);
     }
@@ -114,7 +120,8 @@ fn words(lua: &Lua) -> Result<SmallVec<[&[u8]; 8]>, String> {
 
 /// Runs a command and pushes its reply. False if that is an error.
 fn call(lua: &Lua) -> bool {
-    let args = match words(lua) {
+    // SAFETY: the arguments stay on the stack.
+    let args = match unsafe { words(lua) } {
         Ok(args) => args,
         Err(problem) => {
             lua.push(format!("ERR {problem}"));
@@ -146,7 +153,8 @@ fn call(lua: &Lua) -> bool {
 }
 
 fn check_command(lua: &Lua) -> i32 {
-    let args = words(lua).unwrap_or_else(|problem| lua.fail(&problem));
+    // SAFETY: the arguments stay on the stack.
+    let args = unsafe { words(lua) }.unwrap_or_else(|problem| lua.fail(&problem));
     if !is_command(&args) {
         lua.fail("Invalid command passed to redis.acl_check_cmd()");
     }
@@ -177,7 +185,8 @@ fn has_one_string(lua: &Lua) -> bool {
 
 fn error_reply(lua: &Lua) -> i32 {
     if has_one_string(lua) {
-        let text = lua.check_text(1);
+        // SAFETY: the text is copied before `wrap_in` changes the stack.
+        let text = unsafe { lua.check_text(1) };
         let text = text.strip_prefix(b"-").unwrap_or(text);
         let end = text
             .iter()
@@ -201,7 +210,8 @@ fn log(lua: &Lua) -> i32 {
     // A log line cannot be taken back.
     lua.confirm_guesses();
     let parts = (2..=lua.top())
-        .filter_map(|at| lua.text(at))
+        // SAFETY: the arguments stay on the stack.
+        .filter_map(|at| unsafe { lua.text(at) })
         .flat_map(|part| b" ".iter().chain(part));
     let line: Vec<u8> = parts.skip(1).take(LOG_LINE_BYTES_MAX).copied().collect();
     lua.context().settings.host.log(lua.number(1) as u8, "script", &lossy(&line));

@@ -7,7 +7,7 @@ use super::lua::{Lua, Vm, NO_MEMORY};
 use super::sandbox::Slot;
 use super::shebang::Flags;
 use super::timer::Timer;
-use super::{errors, lossy, sandbox, values, Failure, Settings};
+use super::{errors, sandbox, values, Failure, Settings};
 use protocol::keys::script_keys;
 use protocol::{Args, Fail};
 use std::cell::{Cell, RefCell};
@@ -175,7 +175,7 @@ impl Runtime {
             if !sandbox::compile(lua, text, b"@user_script", Slot::Environment) {
                 return Err(Fail::err(format!(
                     "Error compiling script (new function): {}",
-                    lossy(lua.check_text(-1))
+                    lua.copy_string(-1).unwrap_or_default()
                 )));
             }
             if number == 1 {

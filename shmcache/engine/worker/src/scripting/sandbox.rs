@@ -1,6 +1,7 @@
 //! The globals that scripts see.
 //!
 //! Scripts reach each library through an empty proxy table that refuses writes. LuaJIT's own globals stay out of reach.
+#![allow(unsafe_code)]
 
 use super::lua::{upvalue, Lua, Native, Type, ALL_RESULTS, GLOBALS, REGISTRY};
 use super::stdlib::{cjson, cmsgpack, strings, structs};
@@ -134,7 +135,8 @@ fn push_shallow_copy(lua: &Lua, table: i32) {
 pub fn refuse_missing(lua: &Lua) {
     lua.new_table(0, 1);
     lua.define(&[("__index", |lua| {
-        let name = lua.text(2).unwrap_or(lua.kind_name(2).as_bytes());
+        // SAFETY: the argument stays on the stack.
+        let name = unsafe { lua.text(2) }.unwrap_or(lua.kind_name(2).as_bytes());
         lua.raise([b"Script attempted to access nonexistent global variable '", name, b"'"].concat())
     })]);
     lua.set_metatable(-2);
@@ -271,7 +273,7 @@ const BASE: &[(&str, Native)] = &[
     ("tostring", |lua| {
         lua.check_any(1);
         lua.set_top(1);
-        if lua.text(1).is_none() {
+        if !lua.make_string(1) {
             lua.push_copy(upvalue(1));
             lua.insert(1);
             lua.call(1, 1);
@@ -279,7 +281,7 @@ const BASE: &[(&str, Native)] = &[
         1
     }),
     ("collectgarbage", |lua| {
-        if lua.string(1) != Some(b"count") {
+        if !lua.equals(1, "count") {
             lua.set_top(0);
         }
         timed(lua)
@@ -314,8 +316,9 @@ const BASE: &[(&str, Native)] = &[
         1
     }),
     ("loadstring", |lua| {
-        let text = lua.check_text(1);
-        load_chunk(lua, text, lua.text(2).unwrap_or(text))
+        // SAFETY: the arguments stay on the stack.
+        let (text, name) = unsafe { (lua.check_text(1), lua.text(2)) };
+        load_chunk(lua, text, name.unwrap_or(text))
     }),
     ("load", |lua| {
         lua.check(1, Type::Function);
@@ -324,8 +327,10 @@ const BASE: &[(&str, Native)] = &[
         loop {
             lua.push_copy(1);
             lua.call(0, 1);
-            match lua.text(3) {
-                None | Some([]) => return load_chunk(lua, &text.bytes, lua.text(2).unwrap_or(b"=(load)")),
+            // SAFETY: the string is copied before it is popped.
+            match unsafe { lua.text(3) } {
+                // SAFETY: the argument stays on the stack.
+                None | Some([]) => return load_chunk(lua, &text.bytes, unsafe { lua.text(2) }.unwrap_or(b"=(load)")),
                 Some(piece) => text.add(piece),
             }
             lua.pop(1);

@@ -1,4 +1,5 @@
 //! Conversion between replies, which are MessagePack, and Lua values.
+#![allow(unsafe_code)]
 
 use super::limits::{RESULT_DEPTH_MAX, RESULT_VALUES_MAX};
 use super::lua::{read_number, Lua, Type};
@@ -52,7 +53,8 @@ fn push_array(lua: &Lua, data: &mut &[u8], length: usize, shape: Option<&Reply>)
             shape.element(
                 at,
                 if at % 2 == 1 {
-                    lua.string(-1).unwrap_or_default()
+                    // SAFETY: `element` only compares the name, and does not change the stack.
+                    unsafe { lua.string(-1) }.unwrap_or_default()
                 } else {
                     b""
                 },
@@ -142,7 +144,8 @@ impl Writer<'_> {
             return Err("reached lua stack limit: a result can have 100 levels");
         }
         match lua.kind(top) {
-            Type::String => self.out.bytes(lua.check_text(top)),
+            // SAFETY: the string is copied before it is popped.
+            Type::String => self.out.bytes(unsafe { lua.check_text(top) }),
             // Like C's conversion on x86, which Redis uses.
             Type::Number => self.out.int(
                 Some(lua.number(top))
@@ -169,9 +172,11 @@ impl Writer<'_> {
             lua.get(table, name) == kind
         };
         if has("err", Type::String) {
-            write_error(self.out, &lossy(lua.check_text(field)), depth == 1);
+            // SAFETY: the string is copied before it is popped.
+            write_error(self.out, &lossy(unsafe { lua.check_text(field) }), depth == 1);
         } else if has("ok", Type::String) {
-            let status = lossy(lua.check_text(field));
+            // SAFETY: the string is copied before it is popped.
+            let status = lossy(unsafe { lua.check_text(field) });
             self.out.status(&if status.contains(['\r', '\n']) {
                 status.replace(['\r', '\n'], " ").into()
             } else {
@@ -209,7 +214,8 @@ impl Writer<'_> {
         } else if has("big_number", Type::String)
             || has("verbatim_string", Type::Table) && lua.get(field, "string") == Type::String
         {
-            self.out.bytes(lua.check_text(-1));
+            // SAFETY: the string is copied before it is popped.
+            self.out.bytes(unsafe { lua.check_text(-1) });
         } else {
             let is_present = |&position: &i32| {
                 lua.set_top(table);

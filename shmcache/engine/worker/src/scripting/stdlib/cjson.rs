@@ -1,4 +1,5 @@
 //! The cjson library, with the behaviour and messages of lua-cjson 2.1 as Redis ships it.
+#![allow(unsafe_code)]
 
 use crate::scripting::limits::NESTING_MAX;
 use crate::scripting::lua::{read_number, upvalue, write_number, Lua, Native, Type};
@@ -88,7 +89,8 @@ fn configure(lua: &Lua, settings: &[Setting]) -> i32 {
                     .unwrap_or_else(|| lua.bad_argument(1, &format!("expected integer between {low} and {high}"))),
                 None if lua.kind(at) == Type::Boolean => lua.truth(at).into(),
                 None => {
-                    let word = String::from_utf8_lossy(lua.check_text(at));
+                    // SAFETY: the argument stays on the stack.
+                    let word = String::from_utf8_lossy(unsafe { lua.check_text(at) });
                     let value = SWITCH[..2 + usize::from(matches!(which, EncodeInvalid))]
                         .iter()
                         .position(|&known| known == word);
@@ -183,7 +185,8 @@ fn write_value(lua: &Lua, out: &mut Vec<u8>, depth: usize) {
     lua.spend(1);
     lua.check_size(out.len());
     match lua.kind(-1) {
-        Type::String => write_string(lua, out, lua.check_text(-1)),
+        // SAFETY: the string is copied before it is popped.
+        Type::String => write_string(lua, out, unsafe { lua.check_text(-1) }),
         Type::Number => write_float(lua, out, -1),
         Type::Boolean => out.extend(if lua.truth(-1) != 0 { "true" } else { "false" }.bytes()),
         Type::Nil | Type::Null => out.extend(b"null"),
@@ -215,7 +218,8 @@ fn write_table(lua: &Lua, out: &mut Vec<u8>, depth: usize) {
         lua.push_nil();
         while lua.next(table) {
             match lua.kind(-2) {
-                Type::String => write_string(lua, out, lua.check_text(-2)),
+                // SAFETY: the string is copied before it is popped.
+                Type::String => write_string(lua, out, unsafe { lua.check_text(-2) }),
                 Type::Number => {
                     out.push(b'"');
                     write_float(lua, out, -2);
@@ -234,7 +238,8 @@ fn write_table(lua: &Lua, out: &mut Vec<u8>, depth: usize) {
 
 fn decode(lua: &Lua) -> i32 {
     check_one_argument(lua);
-    let text = lua.check_text(1);
+    // SAFETY: the parser pops only what it has pushed, so the argument stays on the stack.
+    let text = unsafe { lua.check_text(1) };
     if text.len() >= 2 && text[..2].contains(&0) {
         lua.raise("JSON parser does not support UTF-16 or UTF-32");
     }

@@ -1,4 +1,5 @@
 //! The cmsgpack library, with the behaviour of lua-cmsgpack 0.4, and a reader of MessagePack items.
+#![allow(unsafe_code)]
 
 use super::cjson::array_shape;
 use crate::scripting::limits::NESTING_MAX;
@@ -108,7 +109,8 @@ fn write_value(lua: &Lua, out: &mut Vec<u8>, depth: usize) {
     let top = lua.top();
     match lua.kind(top) {
         Type::String => {
-            let text = lua.check_text(top);
+            // SAFETY: the string is copied before it is popped.
+            let text = unsafe { lua.check_text(top) };
             lua.spend(text.len() / 256);
             encode::write_str_len(out, text.len() as u32).expect("a Vec takes everything");
             out.extend_from_slice(text);
@@ -144,7 +146,8 @@ fn write_value(lua: &Lua, out: &mut Vec<u8>, depth: usize) {
 
 /// Pushes the next offset, or -1 at the end, and then up to `limit` values. If both are 0, it returns all values and no offset.
 fn unpack(lua: &Lua, limit: isize, offset: isize) -> i32 {
-    let text = lua.check_text(1);
+    // SAFETY: the first argument stays on the stack.
+    let text = unsafe { lua.check_text(1) };
     if offset < 0 || limit < 0 {
         lua.raise(format!(
             "Invalid request to unpack with offset of {offset} and limit of {}.",

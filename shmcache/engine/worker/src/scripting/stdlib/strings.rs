@@ -1,5 +1,6 @@
 //! The string functions that replace LuaJIT's. The hook cannot interrupt its search, so find, match, gmatch and gsub use
 //! `patterns.rs`. Its sub and byte take positions of only 32 bits.
+#![allow(unsafe_code)]
 
 use super::patterns::{self, Capture, Pattern, Search};
 use crate::scripting::lua::{upvalue, Lua, Native, Type};
@@ -12,7 +13,9 @@ pub const FUNCTIONS: &[(&str, Native)] = &[
     ("gfind", gmatch),
     ("gsub", gsub),
     ("sub", |lua| {
-        lua.push(slice(lua.check_text(1), lua.check_integer(2), lua.optional_integer(3, -1)));
+        // SAFETY: the argument stays on the stack.
+        let text = unsafe { lua.check_text(1) };
+        lua.push(slice(text, lua.check_integer(2), lua.optional_integer(3, -1)));
         1
     }),
     ("byte", byte),
@@ -29,7 +32,8 @@ fn slice(text: &[u8], first: isize, last: isize) -> &[u8] {
 }
 
 fn byte(lua: &Lua) -> i32 {
-    let (text, first) = (lua.check_text(1), lua.optional_integer(2, 1));
+    // SAFETY: the argument stays on the stack.
+    let (text, first) = (unsafe { lua.check_text(1) }, lua.optional_integer(2, 1));
     let bytes = slice(text, first, lua.optional_integer(3, first));
     let count = i32::try_from(bytes.len()).unwrap_or(i32::MAX);
     if lua.has_room(count) == 0 {
@@ -63,7 +67,8 @@ fn push_captures(lua: &Lua, text: &[u8], search: &Search, whole: Option<Range<us
 }
 
 fn find(lua: &Lua, gives_range: bool) -> i32 {
-    let (text, pattern) = (lua.check_text(1), lua.check_text(2));
+    // SAFETY: the arguments stay on the stack.
+    let (text, pattern) = unsafe { (lua.check_text(1), lua.check_text(2)) };
     let start = position_in(text, lua.optional_integer(3, 1))
         .saturating_sub(1)
         .min(text.len());
@@ -95,11 +100,13 @@ fn after(range: &Range<usize>) -> usize {
 }
 
 fn gmatch(lua: &Lua) -> i32 {
-    let _ = (lua.check_text(1), lua.check_text(2));
+    // SAFETY: the arguments stay on the stack.
+    let _ = unsafe { (lua.check_text(1), lua.check_text(2)) };
     lua.set_top(2);
     lua.push_number(0.0);
     let step = |lua: &Lua| {
-        let (text, pattern) = (lua.check_text(upvalue(1)), compile(lua, lua.check_text(upvalue(2)), false));
+        // SAFETY: these two upvalues are never replaced.
+        let (text, pattern) = unsafe { (lua.check_text(upvalue(1)), compile(lua, lua.check_text(upvalue(2)), false)) };
         let spend = |steps| lua.spend(steps);
         let mut search = Search::new(&pattern, text, &spend);
         search.find(lua.number(upvalue(3)) as usize).map_or(0, |range| {
@@ -113,8 +120,10 @@ fn gmatch(lua: &Lua) -> i32 {
 }
 
 fn gsub(lua: &Lua) -> i32 {
-    let (text, pattern) = (lua.check_text(1), compile(lua, lua.check_text(2), true));
-    let template = lua.text(3);
+    // SAFETY: the first three arguments stay on the stack, and a callback cannot reach this frame.
+    let (text, pattern) = unsafe { (lua.check_text(1), compile(lua, lua.check_text(2), true)) };
+    // SAFETY: as above.
+    let template = unsafe { lua.text(3) };
     if template.is_none() && !matches!(lua.kind(3), Type::Table | Type::Function) {
         lua.bad_argument(3, "string/function/table expected");
     }
@@ -136,7 +145,8 @@ fn gsub(lua: &Lua) -> i32 {
                 lua.set_top(below + 2);
                 lua.index(3);
             }
-            match lua.text(-1) {
+            // SAFETY: the string is copied before it is popped.
+            match unsafe { lua.text(-1) } {
                 Some(value) => out.add(value),
                 None if lua.truth(-1) == 0 => out.add(&text[range]),
                 None => lua.raise(format!("invalid replacement value (a {})", lua.kind_name(-1))),

@@ -1,4 +1,5 @@
 //! The struct library, with the behaviour of Roberto Ierusalimschy's version 0.2 as Redis ships it.
+#![allow(unsafe_code)]
 
 use crate::scripting::lua::{Lua, Type};
 
@@ -20,10 +21,13 @@ struct Format<'a> {
 }
 
 impl Format<'_> {
-    fn of(lua: &Lua) -> Format<'_> {
+    /// # Safety
+    /// The first argument stays on the stack while the result is in use.
+    unsafe fn of(lua: &Lua) -> Format<'_> {
         Format {
             lua,
-            rest: lua.check_text(1),
+            // SAFETY: as the caller promises.
+            rest: unsafe { lua.check_text(1) },
             is_big_endian: false,
             alignment: 1,
         }
@@ -88,7 +92,8 @@ impl Format<'_> {
 }
 
 fn pack(lua: &Lua) -> i32 {
-    let (mut format, mut out, mut at) = (Format::of(lua), Vec::new(), 1);
+    // SAFETY: the argument stays on the stack.
+    let (mut format, mut out, mut at) = (unsafe { Format::of(lua) }, Vec::new(), 1);
     while let Some((letter, size, start)) = format.field(out.len()) {
         lua.check_size(start);
         out.resize(start, 0);
@@ -96,7 +101,8 @@ fn pack(lua: &Lua) -> i32 {
         let bits = match letter {
             b'x' => 0,
             b's' | b'c' => {
-                let text = lua.check_text(at);
+                // SAFETY: the argument stays on the stack.
+                let text = unsafe { lua.check_text(at) };
                 let text = if size == 0 { Some(text) } else { text.get(..size) };
                 out.extend_from_slice(text.unwrap_or_else(|| lua.bad_argument(at, "string too short")));
                 out.extend((letter == b's').then_some(0));
@@ -118,7 +124,8 @@ fn pack(lua: &Lua) -> i32 {
 }
 
 fn unpack(lua: &Lua) -> i32 {
-    let (mut format, data) = (Format::of(lua), lua.check_text(2));
+    // SAFETY: both strings stay on the stack, because the loop pops only numbers.
+    let (mut format, data) = unsafe { (Format::of(lua), lua.check_text(2)) };
     let mut end = match lua.optional_integer(3, 1) {
         0 => lua.bad_argument(3, "offset must be 1 or greater"),
         ..0 => lua.bad_argument(2, TOO_SHORT),
@@ -165,7 +172,8 @@ fn unpack(lua: &Lua) -> i32 {
 }
 
 fn size(lua: &Lua) -> i32 {
-    let (mut format, mut end) = (Format::of(lua), 0);
+    // SAFETY: the argument stays on the stack.
+    let (mut format, mut end) = (unsafe { Format::of(lua) }, 0);
     while let Some((letter, size, start)) = format.field(end) {
         match (letter, size) {
             (b's', _) => lua.bad_argument(1, "option 's' has no fixed size"),
