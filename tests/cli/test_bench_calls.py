@@ -7,6 +7,7 @@ import pytest
 
 from shmcache.cli.bench.calls.against import interval, verdict
 from tests.support import preloaded
+from tests.support.tiers import scaled
 
 
 def bench(*words):
@@ -35,6 +36,13 @@ def test_a_release_is_compared_with_another():
     ]
     assert found["rows"][-1]["work"] == "ZADD and ZREM"
     assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("durability", scaled(["memory"], ["memory", "aof", "ack"]))
+def test_pipelines_are_compared_with_another_release(durability):
+    rows = bench("against", sys.executable, "--pairs", "2", "--pipelines", durability)["rows"]
+    assert {"SET (port)", "HSET and LPUSH (shm)"} <= {row["work"] for row in rows if row["ratio"] > 0}
 
 
 def test_the_interval_narrows_with_more_pairs():

@@ -12,8 +12,10 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 from collections import defaultdict
 from collections.abc import Iterator
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -35,6 +37,12 @@ _STUDENT_T: Final = {1: 12.71, 2: 4.30, 3: 3.18, 4: 2.78, 5: 2.57, 7: 2.36, 10: 
 """The 97.5 % quantile by degrees of freedom. Between two entries the wider one is used."""
 
 
+class Durability(StrEnum):
+    MEMORY = "memory"
+    AOF = "aof"
+    ACK = "ack"
+
+
 def against(
     python: Annotated[
         Path, typer.Argument(help="Python interpreter with the other release.", exists=True, dir_okay=False)
@@ -48,6 +56,13 @@ def against(
     seconds: Annotated[
         float, typer.Option("--seconds", help="Seconds per call, release and pair.", min=0.001, max=60)
     ] = 0.25,
+    pipelines: Annotated[
+        Durability | None,
+        typer.Option(
+            "--pipelines",
+            help="Compare pipelines on four workers instead: in memory, with `--aof always` or `--ack 1`.",
+        ),
+    ] = None,
     as_json: Json = False,
     plot: Plot = None,
 ) -> None:
@@ -55,7 +70,7 @@ def against(
     # Not resolved: a virtual environment's Python is a symbolic link.
     other = str(python.absolute())
     with on_cores(sorted(os.sched_getaffinity(0))[-_CORES:]):
-        rows, about = _run(other, pairs, seconds)
+        rows, about = _run(other, pairs, seconds, pipelines)
     if not as_json:
         ours, theirs = (f"{one['package']} (Python {one['python']})" for one in about)
         print(f"{ours}\nagainst {theirs}")
@@ -110,18 +125,30 @@ class _Probe:
 
 
 @contextlib.contextmanager
-def _probe(python: str | None) -> Iterator[_Probe]:
+def _probe(python: str | None, pipelines: Durability | None) -> Iterator[_Probe]:
     """A server and a client of the release in that Python; None: of this one."""
     # Neither the working directory nor PYTHONPATH may give one release the other's code.
     path = "" if python else Path(shmcache.__path__[0]).parent
     prefix = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={path}")
     name = f"bench-{os.getpid()}-{'b' if python else 'a'}"
     python = python or sys.executable
-    with temporary.instance(prefix, python, name=name, workers=1, memory=64 << 20, pin="false"):
-        command = [*prefix, python, str(Path(__file__).with_name("against_probe.py")), f"shm://{name}"]
+    command = [*prefix, python, str(Path(__file__).with_name("against_probe.py")), f"shm://{name}"]
+    options: dict[str, Any] = {"name": name, "workers": 1, "memory": 64 << 20, "pin": "false"}
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as running:
+        if pipelines:
+            command.append(f"{directory}/resp")
+            options |= {"workers": 4, "memory": 256 << 20, "resp": f"unix://{command[-1]}"}
+        if pipelines is Durability.AOF:
+            options |= {"data_dir": f"{directory}/data", "aof": "always"}
+        if pipelines is Durability.ACK:
+            options |= {"listen": "tcp://127.0.0.1:0", "ack": 1}
+        running.enter_context(temporary.instance(prefix, python, **options))
+        if pipelines is Durability.ACK:
+            running.enter_context(temporary.replica_of(name, workers=1, memory=256 << 20, pin="false"))
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             probe = _Probe(process)
-            pin(process.pid, name)
+            if not pipelines:
+                pin(process.pid, name)
             yield probe
 
 
@@ -132,12 +159,14 @@ def pin(client_pid: int, instance: str) -> None:
     os.sched_setaffinity(client_pid, {cores[-1]})
 
 
-def _run(other: str, pairs: int, seconds: float) -> tuple[list[Row], list[dict[str, Any]]]:
+def _run(
+    other: str, pairs: int, seconds: float, pipelines: Durability | None
+) -> tuple[list[Row], list[dict[str, Any]]]:
     times: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
     for pair in range(pairs):
         with contextlib.ExitStack() as running:
             order = (other, None) if pair % 2 else (None, other)
-            probes = {python: running.enter_context(_probe(python)) for python in order}
+            probes = {python: running.enter_context(_probe(python, pipelines)) for python in order}
             ours, theirs = probes[None], probes[other]
             for call in ours.about["calls"]:
                 if call in theirs.about["calls"]:

@@ -1,15 +1,18 @@
 """The client of `shmcache bench against`. It runs by its path in either release, so it uses public API only.
 
-Its argument is an instance's URL. It prints a line of JSON that describes it, then answers each input line
-"CALL SECONDS" with the median nanoseconds of one such call.
+Its arguments are an instance's URL and, to measure pipelines, the Unix socket of its Redis port. It prints a
+line of JSON that describes it, then answers each input line "CALL SECONDS" with the median nanoseconds of one
+such call.
 """
 
 import json
+import socket
 import statistics
 import sys
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from itertools import repeat
 from typing import Any
 
@@ -73,6 +76,46 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
     return found | member_batches(client)
 
 
+def pipeline_batches(url: str, path: str) -> dict[str, Callable[[], Any]]:
+    """Each batch is one or two commands per key. The port's requests are encoded beforehand."""
+    client, port = shmcache.connect(url), socket.socket(socket.AF_UNIX)
+    port.connect(path)
+
+    def by_client(commands: list[list[str]]) -> None:
+        pipe = client.pipeline()
+        for command in commands:
+            pipe.execute_command(*command)
+        pipe.execute()
+
+    def by_port(request: bytes) -> None:
+        port.sendall(request)
+        replies = b"\n"
+        while not replies.endswith(b"+PONG\r\n"):
+            replies += port.recv(1 << 16) or b"\n-closed"
+            if b"\n-" in replies:
+                raise RuntimeError(replies)
+
+    def encoded(commands: list[list[str]]) -> bytes:
+        words = ["".join(f"${len(word)}\r\n{word}\r\n" for word in one) for one in commands]
+        return "".join(f"*{len(one)}\r\n{text}" for one, text in zip(commands, words, strict=True)).encode()
+
+    def for_keys(*lines: str) -> list[list[str]]:
+        return [line.format(key).split() for key in KEYS for line in lines]
+
+    jobs = [*for_keys("HSET job:{} state new", "LPUSH jobs {}"), ["DEL", "jobs"]]
+    found: dict[str, Callable[[], Any]] = {}
+    for name, pipelines in {
+        "SET": [for_keys("SET {} value")],
+        "ZINCRBY": [for_keys("ZINCRBY scores:{} 1 member")],
+        "LPUSH and LTRIM": [for_keys("LPUSH log:{} line", "LTRIM log:{} 0 9")],
+        "HSET and LPUSH": [jobs],
+        "HSET and LPUSH, 10 jobs at a time": [jobs[at : at + 20] for at in range(0, len(jobs), 20)],
+    }.items():
+        found[f"{name} (port)"] = partial(map, by_port, [encoded([*one, ["PING"]]) for one in pipelines])
+        found[f"{name} (shm)"] = partial(map, by_client, pipelines)
+    return found
+
+
 def median_ns(batch: Callable[[], Any], seconds: float) -> float:
     clock, times = time.perf_counter_ns, list[int]()
     until = clock() + seconds * 1e9
@@ -84,7 +127,7 @@ def median_ns(batch: Callable[[], Any], seconds: float) -> float:
 
 
 def main() -> None:
-    found = batches(sys.argv[1])
+    found = pipeline_batches(*sys.argv[1:]) if sys.argv[2:] else batches(sys.argv[1])
     for batch in [*found.values()] * 3:
         deque(batch(), 0)
     about = {"calls": list(found), "package": shmcache.__path__[0], "python": sys.version.split()[0]}
