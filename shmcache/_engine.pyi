@@ -148,6 +148,9 @@ OTHERS: Final[tuple[CommandSpec, ...]]
 """What Python answers, and subcommands (`CONFIG SET`). Flags are Redis' words, and `always` (subscribers may give it, too), `at_once` (MULTI does not queue it)
 and `nomonitor`. Some commands are in `COMMANDS`, too: the gateway answers them itself."""
 
+PUSHES: Final[frozenset[str]]
+"""The names in `COMMANDS` that can serve a blocked consumer."""
+
 KEY_READ: Final[int]
 KEY_WRITE: Final[int]
 ANY_OTHER_DATABASE: Final[bytes]
@@ -169,6 +172,12 @@ def key_uses(args: Sequence[Any]) -> list[tuple[int, str, int]]:
 
 def is_repeatable(args: Sequence[Any]) -> bool:
     """Whether the command may be sent again after its reply was lost."""
+
+def push_order(commands: Sequence[Sequence[Any]], places: Sequence[int | None]) -> tuple[int, bool]:
+    """How a pipeline keeps its pushes after its earlier writes. `places`: each command's shard or replica set; None for several.
+
+    `(n, False)`: the first n commands may run in parallel, and then the rest. `(n, True)`: writes and pushes alternate in the first n.
+    """
 
 def with_prefix(prefix: bytes, args: Sequence[Any]) -> list[Any]:
     """The command with a prefix before each key and key pattern."""

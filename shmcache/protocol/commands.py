@@ -76,6 +76,8 @@ class SlotMap:
     """Whether the first shard empties or swaps databases for all shards (`SWEEP`)."""
     forwarded: bool = False
     """Whether these are the shards of a primary that writes are forwarded to."""
+    joins: bool = False
+    """Whether a shard takes batches with commands of higher shards, and executes them in order."""
 
     @property
     def tag(self) -> int:
@@ -91,12 +93,12 @@ class SlotMap:
         return len(self.slot_of)
 
     @staticmethod
-    def of(shard_of: Sequence[int], shards: int, *, reaches: bool = False, sweeps: bool = False) -> "SlotMap":
+    def of(shard_of: Sequence[int], shards: int, *, reaches: bool = False, sweeps: bool = False, joins: bool = False) -> "SlotMap":
         """A shard without slots is addressed by slot 0: no key leads there."""
         first: dict[int, int] = {}
         for slot, shard in enumerate(shard_of):
             first.setdefault(shard, slot)
-        return SlotMap(shard_of, tuple(first.get(shard, 0) for shard in range(shards)), reaches, sweeps)
+        return SlotMap(shard_of, tuple(first.get(shard, 0) for shard in range(shards)), reaches, sweeps, joins=joins)
 
 
 def lookup(name: str) -> CommandSpec:

@@ -11,8 +11,9 @@ import pytest
 import shmcache
 import shmcache.aio
 from shmcache.errors import CrossSlot, ResponseError, WatchError, WrongSet
-from tests.support.instance import running_instance
+from tests.support.instance import running_instance, wait_until
 from tests.support.sharded import sharded_cluster
+from tests.support.signals import stopped
 
 TIMEOUT_S = 30
 KEYS = [f"key{number}" for number in range(24)]
@@ -207,3 +208,14 @@ def test_views_forks_and_closed_clients_reach_all_sets(client):
     assert os.waitpid(pid, 0)[1] == 0
     client.close()
     assert view.mget(KEYS) == client.mget(KEYS) == [b"2"] * len(KEYS)
+
+
+def test_pushes_wait_for_the_writes_before_them_in_another_set(cluster, client):
+    data, marker, jobs = cluster.key_in("s1"), cluster.key_in("s0", "marker"), cluster.key_in("s0", "jobs")
+    pipe = client.pipeline().hset(data, "field", 1).set(marker, 1).lpush(jobs, 1).lpush(jobs, 2)
+    with ThreadPoolExecutor() as pool:
+        with stopped(cluster.sets["s1"].primary().worker_pid()):
+            call = pool.submit(pipe.execute)
+            wait_until(lambda: client.get(marker))
+            assert client.brpop(jobs, 0.1) is None
+        assert call.result() == [1, True, 1, 2]

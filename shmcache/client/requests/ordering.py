@@ -1,25 +1,33 @@
-"""Which commands of a pipeline may be in flight together, so that a retry keeps their order. No I/O."""
+"""Which commands of a pipeline may be in flight together, so that they keep their order. No I/O."""
 
 import contextlib
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Final
 
+from ..._engine import PUSHES, push_order
 from ...errors import CrossSlot, ResponseError
 from ...protocol.commands import (
     FLUSHES,
     READ_ONLY,
+    SCRIPTED,
     SINGLE_KEY,
+    TABLE,
     Args,
     SlotMap,
     may_reach_further,
     plan,
     slots_of_keys,
 )
-from .batches import have_one_key
-from .set_plans import concerns_all_sets, keys_of, word
+from .batches import Batch, Merge, have_one_key
+from .set_plans import Division, concerns_all_sets, keys_of, word
 
 _NO_SHARD: Final = -2
 """Differs from every shard, and from the -1 of commands within one shard."""
+_JOINABLE: Final = (
+    frozenset(name for name, spec in TABLE.items() if "all_shards" not in spec.flags) - SCRIPTED
+)
+"""Commands that a worker can execute for a higher shard."""
 
 
 def keys_used(args: Args) -> list[bytes]:
@@ -94,3 +102,57 @@ def set_runs(commands: Sequence[Args]) -> list[int]:
         elif len(keys := keys_used(args)) > 1 and len(set(slots_of_keys(keys))) > 1:
             uses.add(args)
     return [run for run in runs if run]
+
+
+def shard_push_runs(
+    commands: Sequence[Args], batches: Sequence[Batch], merges: Sequence[Merge] | None, slots: SlotMap
+) -> list[int] | None:
+    """The lengths of the runs in which no push overtakes an earlier write (`pushes.rs` has the rule).
+
+    None: the batches may be sent in parallel. A single run: its lowest shard has to execute all of it.
+    """
+    if len(batches) < 2 or not _may_need_order(commands):
+        return None
+    shards = [0] * sum(len(batch.places) for batch in batches)
+    for batch in batches:
+        for place in batch.places:
+            shards[place] = batch.shard
+    places = _by_command(shards, merges)
+    count, alternates = push_order(commands, places)
+    if not alternates:
+        return _cut_at(count, commands)
+    if not slots.joins:
+        return None
+    joinable = (at is not None and args[0] in _JOINABLE for args, at in zip(commands, places, strict=True))
+    return [len(list(run)) for _, run in groupby(joinable)]
+
+
+def set_push_runs(commands: Sequence[Args], division: Division) -> list[int] | None:
+    """The same among replica sets.
+
+    No server coordinates them. Alternating writes and pushes would need a round trip each, so they run in
+    parallel, as in Redis Cluster.
+    """
+    numbers = {name: number for number, name in enumerate(set(division.names))}
+    if len(numbers) < 2 or not _may_need_order(commands):
+        return None
+    places = _by_command(list(map(numbers.__getitem__, division.names)), division.merges)
+    count, alternates = push_order(commands, places)
+    return None if alternates else _cut_at(count, commands)
+
+
+def _may_need_order(commands: Sequence[Args]) -> bool:
+    """Spares most pipelines the look at their keys."""
+    names = {args[0] for args in commands}
+    return (len(names) > 1 and not PUSHES.isdisjoint(names)) or not SCRIPTED.isdisjoint(names)
+
+
+def _by_command(of_parts: list[int], merges: Sequence[Merge] | None) -> Sequence[int | None]:
+    """The shard or set of each command. None if it has several parts, or none."""
+    if merges is None:
+        return of_parts
+    return [of_parts[parts[0]] if len(parts) == 1 else None for _, parts in merges]
+
+
+def _cut_at(count: int, commands: Sequence[Args]) -> list[int] | None:
+    return [count, len(commands) - count] if count < len(commands) else None

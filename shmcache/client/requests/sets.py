@@ -12,7 +12,7 @@ from ..routing.routes import AnyRoute, LocalRoute
 from ..routing.set_routes import SetRoute
 from .arguments import plain
 from .calls import Network
-from .ordering import set_runs
+from .ordering import set_push_runs, set_runs
 from .set_plans import Division, concerns_all_sets, divide_by_sets, keys_of, set_of_keys
 
 
@@ -51,12 +51,14 @@ class Sets:
         """The commands by sets, or else the lengths of runs that have to be sent one after the other."""
         if len(commands) > 1 and len(runs := set_runs(commands)) > 1:
             return runs
-        return divide_by_sets(commands, self.layout.owners, self.keyless)
+        division = divide_by_sets(commands, self.layout.owners, self.keyless)
+        return set_push_runs(commands, division) or division
 
     def of_pipeline(self, commands: Sequence[Args]) -> str | None:
         """The set that can get all commands unchanged and at once, if there is one."""
-        if concerns_all_sets(commands[0]) or isinstance(division := self.divide(commands), list):
+        if concerns_all_sets(commands[0]) or len(set_runs(commands)) > 1:
             return None
+        division = divide_by_sets(commands, self.layout.owners, self.keyless)
         return division.names[0] if division.merges is None and len(set(division.names)) == 1 else None
 
     def route(self, name: str) -> AnyRoute:

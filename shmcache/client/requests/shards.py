@@ -32,7 +32,7 @@ from ..transport.lines import Rest
 from . import administration
 from .batches import Batch, Results, batch_request, batch_results, group, split
 from .options import NO_OPTIONS, RequestOptions
-from .ordering import shard_runs
+from .ordering import shard_push_runs, shard_runs
 from .retry import RULES, Planning, Refresh, Wave, held_back, in_place, only_result, run_steps
 
 _OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
@@ -86,10 +86,23 @@ class ShardPlanner:
         is_cross_slot = slots.forwarded and any(type(merge) is CrossSlot for merge, _ in merges or ())
         if is_cross_slot and (yield from self.is_outdated()):
             return [len(units)]
+        if ordered := shard_push_runs(units, batches, merges, slots):
+            return ordered if len(ordered) > 1 else self._joined(units, batches)
         return Wave(parts, self._send(batches, len(parts)), merges)
 
+    def _joined(self, commands: list[Args], batches: list[Batch]) -> Wave | list[int]:
+        """One frame for the lowest shard, or else the lengths of runs that fit into a frame."""
+        lowest = min(batches, key=lambda batch: batch.shard)
+        whole = Batch(lowest.shard, lowest.slot, commands, list(range(len(commands))))
+        if len(pieces := split(whole, batch_bytes(self.route))) > 1:
+            return [len(piece.commands) for piece in pieces]
+        return Wave(commands, self._send_frame(whole))
+
     def send_whole(self, slot: int, commands: list[Args]) -> Results:
-        request = self.request(Batch(self.slots.shard_of[slot], slot, commands, []))
+        return self._send_frame(Batch(self.slots.shard_of[slot], slot, commands, []))
+
+    def _send_frame(self, batch: Batch) -> Results:
+        request = self.request(batch)
         yield from exchange(self.route, [request], self.deadline)
         return batch_results(request)
 

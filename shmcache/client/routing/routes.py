@@ -81,7 +81,8 @@ def most_of(message_bytes: int) -> int:
 
 def _slot_map(snapshot: DirectorySnapshot) -> SlotMap:
     reaches, sweeps = all(r.reaches for r in snapshot.shards), all(r.sweeps for r in snapshot.shards)
-    return SlotMap.of(array.array("H", snapshot.slots), len(snapshot.shards), reaches=reaches, sweeps=sweeps)
+    joins = all(r.joins for r in snapshot.shards)
+    return SlotMap.of(array.array("H", snapshot.slots), len(snapshot.shards), reaches=reaches, sweeps=sweeps, joins=joins)
 
 
 def _target(record: ShardRecord) -> Target | None:
@@ -93,7 +94,7 @@ def _target(record: ShardRecord) -> Target | None:
 
 
 def _same_regions(old: DirectorySnapshot, new: DirectorySnapshot) -> bool:
-    names = [[(r.data_name, r.hints_name, r.reaches, r.sweeps) for r in snapshot.shards] for snapshot in (old, new)]
+    names = [[(r.data_name, r.hints_name, r.reaches, r.sweeps, r.joins) for r in snapshot.shards] for snapshot in (old, new)]
     return names[0] == names[1] and old.slots == new.slots
 
 

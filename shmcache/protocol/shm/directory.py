@@ -43,7 +43,8 @@ any release can retire what another one left behind.
     224    256   2 endpoints of 128
     480    4     1: its worker carries out commands over several shards
     484    4     1: its worker takes part in sweeps
-    488    24    zero
+    488    4     1: its worker takes batches with commands of higher shards
+    492    20    zero
 
     offset size  hub record, 544 bytes: the process of the pub/sub channels (docs/internals/protocol.md)
     0      4     its pid, 0 = none
@@ -118,7 +119,7 @@ _PROGRESS_AT: Final = 56
 _OFFSET_BIAS: Final = 1 << 63
 _LOCK_PAUSE_S: Final = 0.005
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
-_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sII24x")
+_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sIII20x")
 _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
 _U32: Final = struct.Struct("<I")
 _INVERTED: Final = 0xFFFFFFFF
@@ -159,6 +160,8 @@ class ShardRecord:
     """Whether its worker carries out commands whose keys lie in several shards."""
     sweeps: bool = False
     """Whether it takes part in sweeps: FLUSHALL, FLUSHDB and SWAPDB in all shards at once."""
+    joins: bool = False
+    """Whether it takes batches with commands of higher shards, and executes them in order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,6 +265,7 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
                 _pack_endpoints(record.endpoints, SHARD_ENDPOINTS_MAX),
                 record.reaches,
                 record.sweeps,
+                record.joins,
             )
         )
     endpoints = _pack_endpoints(snapshot.hub_endpoints, HUB_ENDPOINTS_MAX)
@@ -302,7 +306,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
     hub_at = _BODY.size + shards * _SHARD.size
     hub_pid, hub_count, hub_generation, hub_endpoints = _HUB.unpack_from(data, hub_at)
     for at in range(_BODY.size, hub_at, _SHARD.size):
-        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, reaches, sweeps = _SHARD.unpack_from(
+        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, reaches, sweeps, joins = _SHARD.unpack_from(
             data, at
         )
         records.append(
@@ -318,6 +322,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
                 message_bytes=message_bytes,
                 reaches=bool(reaches),
                 sweeps=bool(sweeps),
+                joins=bool(joins),
             )
         )
     return DirectorySnapshot(

@@ -39,6 +39,7 @@ def topology(
         "message_bytes": snapshot.shards[0].message_bytes,
         "reaches": all(record.reaches for record in snapshot.shards),
         "sweeps": all(record.sweeps for record in snapshot.shards),
+        "joins": all(record.joins for record in snapshot.shards),
     }
 
 
@@ -49,7 +50,8 @@ def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
     with contextlib.suppress(KeyError, TypeError, ValueError):
         slots = read_slots(answer["slots"])
         if slots.shards <= len(answer["shards"]):
-            slots = replace(slots, reaches=bool(answer.get("reaches", False)), sweeps=bool(answer.get("sweeps", False)))
+            reaches, sweeps, joins = (bool(answer.get(name)) for name in ("reaches", "sweeps", "joins"))
+            slots = replace(slots, reaches=reaches, sweeps=sweeps, joins=joins)
             return slots, int(answer["epoch"]), int(answer["clock_us"])
     raise ProtocolError("malformed topology reply")
 
@@ -75,7 +77,7 @@ def _map_of(table: SlotTable) -> SlotMap:
 
 def forwarded_slots(table: SlotTable, *, coordinates: bool) -> SlotMap:
     """The map of a primary that writes are forwarded to. `coordinates`: see `Word.UPSTREAM_COORDINATES`."""
-    return replace(_map_of(table), reaches=coordinates, sweeps=coordinates, forwarded=True)
+    return replace(_map_of(table), reaches=coordinates, sweeps=coordinates, joins=coordinates, forwarded=True)
 
 
 def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
@@ -83,7 +85,7 @@ def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
     if "write_slots" not in answer:
         return None
     coordinates = answer.get("write_coordinates") is True
-    return replace(read_slots(answer["write_slots"]), forwarded=True, reaches=coordinates, sweeps=coordinates)
+    return replace(read_slots(answer["write_slots"]), forwarded=True, reaches=coordinates, sweeps=coordinates, joins=coordinates)
 
 
 def relay_addresses(instance: str) -> dict[str, str]:

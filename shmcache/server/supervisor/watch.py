@@ -422,6 +422,7 @@ class Supervisor:
                 state="serving",
                 reaches=report.get("reaches", False),
                 sweeps=report.get("sweeps", False),
+                joins=report.get("joins", False),
                 endpoints=(endpoint, line_endpoint(endpoint)),
             )
             if all(worker.ready for worker in self._workers):

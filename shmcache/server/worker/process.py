@@ -66,7 +66,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     with board_row(owner, settings, log) as bell:
         if bell is not None:
             service.hear_claims(bell)
-        report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, moves_memory=settings.moves_memory)
+        report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, joins=True, moves_memory=settings.moves_memory)
         log.debug("worker ready", **recovery)
         service.run(stop)
     service.close()

@@ -17,6 +17,7 @@ pub mod lines;
 pub mod number;
 pub mod plan;
 pub mod prefixes;
+pub mod pushes;
 pub mod reply;
 pub mod reply_types;
 pub mod requests;

@@ -3,6 +3,7 @@
 //! A unit is what runs atomically: a command, a script or a transaction. The Redis port and the Python client share this module.
 
 use crate::keys::{Words, SET_OPTIONS};
+use crate::pushes::{Effect, Order};
 use crate::rows::Row;
 use crate::table::{Command, Spec};
 use crate::{table, Args};
@@ -131,7 +132,27 @@ const JOINING_MAX: usize = 8;
 const FOLLOWING_MAX: usize = 64;
 
 impl Wave {
-    pub fn of(reaches: impl ExactSizeIterator<Item = Reach> + Clone) -> Wave {
+    pub fn of(units: impl ExactSizeIterator<Item = (Reach, Effect)> + DoubleEndedIterator + Clone) -> Wave {
+        let reaches = units.clone().map(|unit| unit.0);
+        let wave = Wave::by_reach(reaches.clone());
+        if wave.joined.is_some() || wave.units == 1 {
+            return wave;
+        }
+        match Order::of(units.take(wave.units)) {
+            Order::Parallel(units) => Wave { units, joined: None },
+            Order::Alternating(end) => Wave::joining(reaches, if wave.units - end < FOLLOWING_MAX { wave.units } else { end }),
+        }
+    }
+
+    fn joining(reaches: impl Iterator<Item = Reach>, units: usize) -> Wave {
+        Wave {
+            units,
+            joined: Some(reaches.take(units).fold(Reach::Any, Reach::and).shard()),
+        }
+    }
+
+    /// The longest wave in which no cross-shard unit overtakes or is overtaken.
+    fn by_reach(reaches: impl ExactSizeIterator<Item = Reach> + Clone) -> Wave {
         let all = reaches.len();
         match reaches.clone().position(|reach| matches!(reach, Reach::Several(_))) {
             None => Wave {
@@ -145,11 +166,7 @@ impl Wave {
                     run = if matches!(reach, Reach::Several(_)) { 0 } else { run + 1 };
                     run == FOLLOWING_MAX
                 });
-                let units = long_run_end.map_or(all, |end| end + 1 - FOLLOWING_MAX);
-                Wave {
-                    units,
-                    joined: Some(reaches.take(units).fold(Reach::Any, Reach::and).shard()),
-                }
+                Wave::joining(reaches, long_run_end.map_or(all, |end| end + 1 - FOLLOWING_MAX))
             }
         }
     }
@@ -193,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_cross_shard_unit_never_overtakes_or_is_overtaken() {
-        let wave = |reaches: &[Reach]| Wave::of(reaches.iter().copied());
+        let wave = |reaches: &[Reach]| Wave::by_reach(reaches.iter().copied());
         assert_eq!(wave(&[One(1), One(2)]), Wave { units: 2, joined: None });
         assert_eq!(
             wave(&[One(3), Several(2), One(1)]),

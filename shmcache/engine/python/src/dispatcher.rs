@@ -176,17 +176,19 @@ impl Flight {
 }
 
 impl PyDispatcher {
-    /// Packs a command. Returns its reach, and its slot if it has one key. `is_raw`: it may end with a caller map.
+    /// Packs a command. Returns its reach, its slot if it has one key, and where its first argument is in `out`.
+    /// `is_raw`: it may end with a caller map.
     #[inline(always)]
-    fn pack(&self, out: &mut Vec<u8>, kind: Kind, args: &Bound<PyTuple>, is_raw: bool) -> PyResult<(Reach, Option<u16>)> {
+    fn pack(&self, out: &mut Vec<u8>, kind: Kind, args: &Bound<PyTuple>, is_raw: bool) -> PyResult<(Reach, Option<u16>, Range<usize>)> {
         out.array(args.len());
         out.status(args.get_borrowed_item(0)?.cast_exact::<PyString>()?.to_str()?);
         let mut rest = args.iter_borrowed().skip(1);
         if kind.has_one_key() && args.len() > 1 {
             let length = put(out, &*args.get_borrowed_item(1)?)?;
-            let (shard, slot) = self.slots.place(&out[out.len() - length..]);
+            let key = out.len() - length..out.len();
+            let (shard, slot) = self.slots.place(&out[key.clone()]);
             rest.skip(1).try_for_each(|arg| put(out, &arg).map(drop))?;
-            return Ok((Reach::One(shard), Some(slot)));
+            return Ok((Reach::One(shard), Some(slot), key));
         }
         if !self.instance.reaches {
             return detour();
@@ -197,8 +199,9 @@ impl PyDispatcher {
             Ok(caller) if is_raw && kind.spec().is_none() => put_caller(out, &caller),
             _ => put(out, &arg).map(|length| words.push(out.len() - length..out.len())),
         })?;
+        let first = words.get(1).cloned().unwrap_or_default();
         let words: SmallVec<[&[u8]; 32]> = words.into_iter().map(|word| &out[word]).collect();
-        Ok((kind.reach(&self.slots, &words), None))
+        Ok((kind.reach(&self.slots, &words), None, first))
     }
 
     /// Begins a payload of so many commands. Returns the flags of its header.
@@ -496,7 +499,7 @@ impl PyDispatcher {
         }
         let mut payload = SCRATCH.take();
         let flags = self.begin(&mut payload, kind.flags(), 1);
-        let (reach, slot) = self.pack(&mut payload, kind, args, is_raw)?;
+        let (reach, slot, _) = self.pack(&mut payload, kind, args, is_raw)?;
         let frame = Frame {
             shard: reach.shard(),
             flags,
@@ -537,9 +540,10 @@ impl PyDispatcher {
         for args in commands {
             let args = args.cast_exact::<PyTuple>().or_else(|_| detour())?;
             let (kind, start) = (kind_of(args)?, data.len());
-            let (reach, _) = self.pack(&mut data, kind, args, true)?;
+            let (reach, _, first) = self.pack(&mut data, kind, args, true)?;
             let (bytes, flags) = (start..data.len(), kind.flags());
-            units.push(Unit { bytes, reach, flags });
+            let effect = kind.effect(args.len(), &data[first]);
+            units.push(Unit { bytes, reach, effect, flags });
         }
         if let Some(engine) = &instance.embedded {
             let mut frame = Frame::joined(&units, 0..units.len(), 0);

@@ -1,13 +1,16 @@
 //! Facts about a command that depend on its arguments: its keys, its database prefixes, and whether it may be repeated.
 
 use crate::convert::bytes_of;
+use protocol::dispatch::Kind;
 use protocol::keys::{KeyRule, Words};
+use protocol::plan::Reach;
 use protocol::prefixes::{prefixed, KeysAt, MATCH_ALL};
+use protocol::pushes::{may_push, Effect, Order};
 use protocol::rows::Row;
 use protocol::table::{self, Command, Spec};
 use protocol::{acl, plan};
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList};
+use pyo3::types::{PyBytes, PyDict, PyFrozenSet, PyList};
 use shm::databases;
 
 /// A command as Python has it: a tuple or a list. A final dict names the requester, and is no argument.
@@ -68,6 +71,24 @@ fn is_repeatable(args: &Bound<PyAny>) -> bool {
     plan::is_repeatable(&PyWords(args))
 }
 
+fn effect_of(args: &Bound<PyAny>) -> Option<Effect> {
+    let (words, count) = (PyWords(args), args.len().ok()?);
+    let script = || words.word(0, |name| Kind::of(std::str::from_utf8(name).ok()?))?;
+    let kind = spec_of(args).map(Kind::Command).or_else(script)?;
+    let effect = |first: &[u8]| kind.effect(count, first);
+    Some(words.word(1, effect).unwrap_or_else(|| effect(b"")))
+}
+
+#[pyfunction]
+fn push_order(commands: Vec<Bound<PyAny>>, places: Vec<Option<u16>>) -> (usize, bool) {
+    let reaches = places.into_iter().map(|place| place.map_or(Reach::Several(0), Reach::One));
+    let effects = commands.iter().map(|args| effect_of(args).unwrap_or(Effect::None));
+    match Order::of(reaches.zip(effects).collect::<Vec<_>>().iter().copied()) {
+        Order::Parallel(count) => (count, false),
+        Order::Alternating(count) => (count, true),
+    }
+}
+
 #[pyfunction]
 fn with_prefix<'py>(prefix: &[u8], args: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyList>> {
     let (py, command) = (args.py(), spec_of(args).map(|spec| spec.command));
@@ -111,6 +132,9 @@ fn split_database(key: &[u8]) -> (usize, &[u8]) {
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    let pushes = table::COMMANDS.iter().filter(|spec| may_push(spec));
+    module.add("PUSHES", PyFrozenSet::new(module.py(), pushes.map(|spec| spec.name))?)?;
+    module.add_function(wrap_pyfunction!(push_order, module)?)?;
     module.add("KEY_READ", acl::READ)?;
     module.add("KEY_WRITE", acl::WRITE)?;
     module.add("ANY_OTHER_DATABASE", databases::ANY_OTHER)?;

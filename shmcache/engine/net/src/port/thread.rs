@@ -457,7 +457,11 @@ impl Io {
             let (header, payload) = shard.line.frame(place);
             for item in frame.items.iter().filter(|_| header[1] & fields::SCRIPTS != 0) {
                 if let Some(connection) = self.connections.get(&item.connection) {
-                    self.cx.learn(&connection.queue.units[item.unit as usize], Known::Confined);
+                    let (unit, may_push) = (
+                        &connection.queue.units[item.unit as usize],
+                        header[1] & fields::NO_PUSHES == 0,
+                    );
+                    self.cx.learn(unit, Known::Confined { may_push });
                 }
             }
             if header[1] & fields::ERROR != 0 {

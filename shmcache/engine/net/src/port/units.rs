@@ -10,6 +10,7 @@ use protocol::keys::script_keys;
 use protocol::lines::header::{ASKS_CONFINED, SCRIPTS};
 use protocol::plan::Reach;
 use protocol::prefixes::{in_database, KeysAt};
+use protocol::pushes::Effect;
 use protocol::reply::Sink;
 use protocol::reply_types::{Reply, PLAIN};
 use protocol::results::{Results, Value};
@@ -71,6 +72,7 @@ pub struct Unit {
     pub forms: Range<usize>,
     pub commands: u32,
     pub reach: Reach,
+    pub effect: Effect,
     /// With `--resp-cluster`.
     pub slots: Slots,
     pub writes: bool,
@@ -105,6 +107,7 @@ impl Queue {
             forms: self.forms.len()..0,
             commands: 0,
             reach: Reach::Any,
+            effect: Effect::None,
             slots,
             writes: false,
             scripts: 0,
@@ -284,6 +287,8 @@ impl Connection {
                 Slots::One(slot) if spec.flags & table::ALL_SHARDS == 0 => slots.of_slot(slot),
                 _ => slots.of_command(spec, args),
             }));
+            let first = args.get(1).copied().unwrap_or_default();
+            unit.effect = unit.effect.and(Effect::of_command(spec, args.len(), first, database));
             in_database(database, spec, args, |args| write_command(spec.name, &args[1..], 0, out));
             let keys = if database == 0 { KeysAt::default() } else { KeysAt::of(spec) };
             return self.queue.forms.push(Form::Reply(spec.reply_to(args), keys));
@@ -291,7 +296,14 @@ impl Connection {
         // A function's name must not stand for a script.
         unit.script = xxhash_rust::xxh3::xxh3_64_with_seed(args[1], row.name.starts_with("FCALL").into());
         let known = cx.scripts.get(&unit.script).copied();
-        unit.scripts |= SCRIPTS | if known == Some(Known::Confined) { 0 } else { ASKS_CONFINED };
+        unit.scripts |= SCRIPTS;
+        match known {
+            Some(Known::Confined { .. }) if !row.writes => {}
+            Some(Known::Confined { may_push: true }) => unit.effect = unit.effect.and(Effect::of_script(args[1])),
+            Some(Known::Confined { may_push: false }) => unit.effect = unit.effect.and(Effect::Write(None)),
+            // Its wave goes to one shard, which also keeps the order of pushes.
+            _ => unit.scripts |= ASKS_CONFINED,
+        }
         if let Some(slots) = slots {
             let reach = slots.of_keys(args[script_keys(args)].iter().copied());
             unit.reach = unit.reach.and(if known == Some(Known::Wide) {

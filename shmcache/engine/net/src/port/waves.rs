@@ -51,7 +51,7 @@ impl Failure {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Known {
     /// It can only touch its declared keys.
-    Confined,
+    Confined { may_push: bool },
     /// It has needed more shards than its keys have.
     Wide,
 }
@@ -86,7 +86,11 @@ impl Context {
         }
         // A transaction may have ended before its script ran.
         if unit.scripts != 0 && (known == Known::Wide || unit.kind == Kind::Command) {
-            self.scripts.insert(unit.script, known);
+            // A reply speaks of all scripts in its frame, so a later one may be less precise.
+            let entry = self.scripts.entry(unit.script).or_insert(known);
+            if known != (Known::Confined { may_push: true }) || *entry == Known::Wide {
+                *entry = known;
+            }
         }
     }
 
@@ -146,7 +150,7 @@ impl Connection {
         if wave.iter().any(|&at| units[at].writes) {
             self.syncs_at_write = Some(cx.waits.syncs_begun());
         }
-        let plan = Wave::of(wave.iter().map(|&at| units[at].reach));
+        let plan = Wave::of(wave.iter().map(|&at| (units[at].reach, units[at].effect)));
         let (is_direct, bytes_max) = cx
             .topology
             .as_ref()

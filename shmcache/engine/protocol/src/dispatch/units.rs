@@ -3,6 +3,7 @@
 use crate::keys::script_keys;
 use crate::lines::header::{READ_ONLY, SCRIPTS};
 use crate::plan::{Reach, SlotMap, Wave};
+use crate::pushes::Effect;
 use crate::table::Spec;
 use crate::{table, Args};
 use smallvec::SmallVec;
@@ -55,6 +56,16 @@ impl Kind {
         })
     }
 
+    /// `words`: their number, with the name. `first`: the first argument.
+    #[inline]
+    pub fn effect(self, words: usize, first: &[u8]) -> Effect {
+        match self {
+            Kind::Command(spec) => Effect::of_command(spec, words, first, 0),
+            Kind::Script { is_read_only: true } => Effect::None,
+            Kind::Script { is_read_only: false } => Effect::of_script(first),
+        }
+    }
+
     pub fn reach(self, slots: &SlotMap, args: &Args) -> Reach {
         match self {
             Kind::Command(spec) => slots.of_command(spec, args),
@@ -67,6 +78,7 @@ impl Kind {
 pub struct Unit {
     pub bytes: Range<usize>,
     pub reach: Reach,
+    pub effect: Effect,
     pub flags: u8,
 }
 
@@ -110,7 +122,11 @@ pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> (Vec<Fr
             let places = places.start..places.start + at_first.max(1);
             return (vec![Frame::joined(units, places, next[0].reach.shard())], false);
         }
-        script => Wave::of(next[..script.unwrap_or(next.len())].iter().map(|unit| unit.reach)),
+        script => Wave::of(
+            next[..script.unwrap_or(next.len())]
+                .iter()
+                .map(|unit| (unit.reach, unit.effect)),
+        ),
     };
     let places = places.start..places.start + wave.units;
     if let Some(shard) = wave.joined {
@@ -138,6 +154,7 @@ mod tests {
         let unit = |&(shard, flags)| Unit {
             bytes: 0..0,
             reach: Reach::One(shard),
+            effect: Effect::None,
             flags,
         };
         let units: Vec<Unit> = units.iter().map(unit).collect();

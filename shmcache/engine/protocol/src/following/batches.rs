@@ -5,6 +5,7 @@ use crate::dispatch::{next_wave, Unit};
 use crate::lines::header::TRANSACTION;
 use crate::plan::{Reach, SlotMap};
 use crate::prefixes::in_database;
+use crate::pushes::Effect;
 use crate::reply::Sink;
 use crate::table::Spec;
 use crate::Args;
@@ -123,6 +124,8 @@ impl Batches {
             set.units.push(Unit {
                 bytes: start..set.data.len(),
                 reach: draft.reach,
+                // Consumers use the source until the cutover.
+                effect: Effect::None,
                 flags: 0,
             });
             set.sizes.push(draft.commands);

@@ -14,6 +14,8 @@ pub const FORWARDED: u8 = 64;
 pub const SCRIPTS: u8 = 128;
 /// In a request: tell whether all its scripts can only touch their declared keys. A reply says so with SCRIPTS.
 pub const ASKS_CONFINED: u8 = 64;
+/// In a reply with SCRIPTS: none of those scripts can push (`pushes.rs`).
+pub const NO_PUSHES: u8 = 2;
 /// Those with which the engine can answer a request.
 pub const PLAIN: u8 = TRANSACTION | READ_ONLY | OPTIONS | HOST_CLOCK | SCRIPTS | ASKS_CONFINED;
 

@@ -44,6 +44,8 @@ pub struct Job<'a> {
     stopped: Option<usize>,
     /// No script so far could touch an undeclared key.
     pub is_confined: bool,
+    /// One of those scripts could push.
+    pub may_push: bool,
     /// The first command that has no result yet.
     pub(crate) next: usize,
     /// Units from these commands on may wait for room (`suspended.rs`).
@@ -84,6 +86,7 @@ impl<'a> Job<'a> {
             view_number: 0,
             stopped: None,
             is_confined: true,
+            may_push: false,
             next: 0,
             defers_from: usize::MAX,
             borrows_from: usize::MAX,
@@ -331,7 +334,7 @@ impl Owner {
     /// The one place where a command of a batch runs, in a group or not. Similar commands that follow it before `end` may run with it (`runs.rs`).
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
-        let Job { batch, flags, next, out, stopped, is_confined, .. } = job;
+        let Job { batch, flags, next, out, stopped, is_confined, may_push, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -354,10 +357,11 @@ impl Owner {
                 self.note_effects();
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
-            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false };
+            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false, may_push: true };
             let ended = self.run_scripting(&mut request, watch.latencies, out);
             *stopped = if request.was_stopped { Some(number) } else { *stopped };
             *is_confined &= request.is_confined;
+            *may_push |= request.may_push;
             return watch.skip_to(ended);
         }
         let resolved = match requester {

@@ -64,6 +64,7 @@ impl Compiled {
                 name: lossy(sha).into(),
                 is_function: false,
                 is_confined: super::confined::is_confined(code),
+                may_push: super::confined::names_push(code),
                 number: self.count,
                 flags,
             },

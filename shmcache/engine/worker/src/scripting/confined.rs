@@ -5,6 +5,7 @@
 //! `redis`, `KEYS` and those variables must occur nowhere else, so nothing can replace them.
 
 use super::tokens::{is_name_byte, tokens};
+use protocol::pushes;
 use protocol::table::{self, Command};
 use std::collections::HashSet;
 
@@ -69,6 +70,12 @@ pub fn is_confined(text: &[u8]) -> bool {
         let Some(next) = next else { return false };
         rest = next;
     }
+}
+
+/// Whether a confined script may push. Its calls have literal names.
+pub fn names_push(text: &[u8]) -> bool {
+    tokens(text)
+        .any(|token| matches!(&text[token], [b'\'' | b'"', name @ .., _] if table::find(name).is_some_and(pushes::may_push)))
 }
 
 #[cfg(test)]

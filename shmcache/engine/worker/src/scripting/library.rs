@@ -109,6 +109,7 @@ pub fn register(lua: &Lua) -> i32 {
         name: lossy(name).into(),
         is_function: true,
         is_confined: false,
+        may_push: true,
         number,
         flags: Some(Flags::of(&flags)),
     };

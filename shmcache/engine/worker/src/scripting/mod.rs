@@ -179,6 +179,7 @@ pub struct Request<'a> {
     pub was_stopped: bool,
     /// Set if it is a script that can only touch its declared keys.
     pub is_confined: bool,
+    pub may_push: bool,
 }
 
 /// One run of a script.
@@ -305,6 +306,7 @@ impl Scripts {
             _ => Some(self.program(request)?),
         };
         request.is_confined = program.as_ref().is_some_and(|program| program.is_confined);
+        request.may_push = program.as_ref().is_none_or(|program| program.may_push);
         let flags = program.as_ref().and_then(|program| program.flags);
         let rights = requester.rights.map(|packed| self.rights(packed)).transpose()?;
         let only_reads = entry.runs_script() && entry >= Entry::EvalShaRo || flags.is_some_and(|flags| flags.no_writes);

@@ -42,6 +42,8 @@ pub struct Program {
     pub is_function: bool,
     /// It can only touch its declared keys (`confined.rs`).
     pub is_confined: bool,
+    /// Meaningful only if it is confined.
+    pub may_push: bool,
     /// Its position in `Slot::Scripts` or `Slot::Functions`.
     pub number: i32,
     /// None for a script without a `#!` line.

@@ -49,8 +49,8 @@ pub struct Admitted {
     pub(super) lease: Option<u64>,
     /// The log's position before it.
     pub(super) before: u64,
-    /// Its reply says that its scripts are confined.
-    pub(super) is_confined: bool,
+    /// Its reply's answer to ASKS_CONFINED.
+    pub(super) script_flags: u8,
     pub(super) changes_libraries: bool,
 }
 
@@ -63,7 +63,7 @@ impl Admitted {
             ack,
             lease,
             before,
-            is_confined: false,
+            script_flags: 0,
             changes_libraries: false,
         }
     }
@@ -108,7 +108,7 @@ pub(super) fn conclude(
     if frame.has_lost_lease(owner) {
         return Some(refused(header, LEASE_ENDED, &[], owner));
     }
-    header[1] = if frame.is_confined { header::SCRIPTS } else { 0 };
+    header[1] = frame.script_flags;
     let may_wait = frame.header[1] & header::READ_ONLY == 0 && (frame.ack.level != 0 || rule.durable.is_some());
     let shards = if may_wait { shards } else { &[] };
     let position = owner.log_position();

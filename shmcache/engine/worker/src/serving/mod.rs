@@ -430,7 +430,9 @@ fn answer(
             let mut job = job_of(&frame, batch, owner);
             match job.as_mut().map(|job| (owner.start(job, latencies), job)) {
                 Ok((Ok(true), job)) => {
-                    frame.is_confined = job.is_confined && header[1] & header::ASKS_CONFINED != 0;
+                    if job.is_confined && header[1] & header::ASKS_CONFINED != 0 {
+                        frame.script_flags = header::SCRIPTS | if job.may_push { 0 } else { header::NO_PUSHES };
+                    }
                     Some(std::mem::take(&mut job.out))
                 }
                 Ok((Ok(false), stopped)) if stopped.lack.is_some() => {
