@@ -13,7 +13,7 @@ import shmcache
 from tests.support.instance import running_instance
 from tests.support.tiers import scaled
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(scaled(180, 900))]
 
 JOBS = scaled(600, 100_000)
 JOBS_PER_PIPELINE = [1] * 10 + [2, 3, 10, 75]
