@@ -1,4 +1,4 @@
-"""An archive that release 6a60c3d3 wrote is still restored. `tests/support/archive_fixture.py` recorded it."""
+"""An archive that release 6a60c3d3 wrote still restores. `tests/support/archive_fixture.py` recorded it."""
 
 import shutil
 from pathlib import Path
