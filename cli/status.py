@@ -152,6 +152,12 @@ def _backups(name: str) -> dict[str, Any]:
     return {"backup_troubles": troubles} | {field: keeper[field] for field in ("archive", "aside") if keeper.get(field)}
 
 
+def aside_text(saved: dict[str, Any]) -> str:
+    """`saved`: an item of `aside` in the keeper's status."""
+    size = "" if saved["bytes"] is None else f", {format_size(saved['bytes'])}"
+    return shown(f"{saved['path']}{size}, replaced by {saved['reason']}")
+
+
 def _relay(name: str) -> dict[str, Any]:
     """The relay's status, or only an `error`."""
     from .replication import relay_call
@@ -203,7 +209,6 @@ def _addresses(found: dict[str, Any]) -> list[str]:
 
 def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
-    from shmcache.observation.backups import aside_text
     from shmcache.observation.cluster_text import report
 
     from .replication import split_line

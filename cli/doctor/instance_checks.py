@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from shmcache.limits import HISTORY_STALL_S, LOOKUP_STALL_S, REPLICA_BEHIND_S
-from shmcache.observation.backups import aside_text, backup_troubles
+from shmcache.observation.backups import backup_troubles
 from shmcache.observation.demand import Demand as Demand
 
+from ..status import aside_text
 from .checks import DESCRIPTORS_ADVISED, MIB, Check, Level, command_for, quoted
 
 SHARD_BYTES_MIN: Final = 8 * MIB

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..limits import ARCHIVE_LATE_S
-from ..option_values import format_size
 from ..protocol.shown import shown
 
 
@@ -19,9 +18,3 @@ def backup_troubles(keeper: Mapping[str, Any]) -> Iterator[str]:
         yield f"uploads to the archive fail: {shown(archive['last_error'])}"
     if archive.get("lag_s", 0) > ARCHIVE_LATE_S:
         yield f"the archive is {archive['lag_s'] / 60:.0f} minutes behind the disk"
-
-
-def aside_text(saved: Mapping[str, Any]) -> str:
-    """`saved`: an item of `aside` in the keeper's status."""
-    size = "" if saved["bytes"] is None else f", {format_size(saved['bytes'])}"
-    return shown(f"{saved['path']}{size}, replaced by {saved['reason']}")
