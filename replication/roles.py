@@ -265,8 +265,9 @@ class Roles:
             self._yield_to(target.router, call.epoch)
 
     def _yield_to(self, router: str, epoch: int) -> None:
+        role = Replica(router, has_handed_over=self._state.may_be_replaced)
         self._node.is_paused, self._state.offered_epoch, self._state.successor = False, 0, 0
-        self._replicate(Replica(router))
+        self._replicate(role)
         if self._switchover is not None and self._switchover.target.router == router:
             self._end_switchover({"primary": router, "epoch": epoch})
         self._end_switchover(ConfigError(f"{router} became the primary during the switchover"))

@@ -32,6 +32,8 @@ class Replica:
     upstream: str
     is_tentative: bool = False
     """It was the primary, and is that again if the upstream turns out to follow it."""
+    has_handed_over: bool = False
+    """It has just given its role to the upstream, in a switchover."""
 
 
 @dataclass(slots=True)

@@ -20,6 +20,7 @@ from ..events import Corrupted, PeerEvent, Replied, Unreachable
 from ..greeting import Cycle, LinkError, Refusal, lost_writes
 from ..messages import Locate, Welcome
 from ..node import Node
+from ..state import Replica
 from .applying import Batch
 from .handshake import Handshake
 from .stream import Stream
@@ -131,13 +132,17 @@ class Link:
             node.context.emit(SaveLost(self.remote.address, lost))
         is_own_successor = (
             welcome.fork and welcome.fork.history == state.history and welcome.epoch > state.epoch
-        )
-        if is_own_successor and not state.merges and not node.settings.in_cluster:
+        ) and not (state.merges or node.settings.in_cluster)
+        if is_own_successor:
             # This was the middle of a chain, so only it knows the former primary.
             for address in state.followed.keys() - {INDIRECT}:
                 state.add_fence(address)
         self._failures, self._earlier_copies = 0, self.copies
         self._stage = self.latest = Stream(node, self.remote, welcome)
+        has_handed_over = isinstance(state.role, Replica) and state.role.has_handed_over
+        if is_own_successor and not (has_handed_over or state.upstream_history or state.is_syncing):
+            # A deposed primary keeps its files even without a sync: the successor may erase the data.
+            node.region.count_empty_sync()
         node.splits.remove(self.remote.address, welcome.router or welcome.instance)
         if not state.merges:
             state.upstream_history = welcome.history

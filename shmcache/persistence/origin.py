@@ -17,6 +17,7 @@ SLOTS_FILE: Final = "slots"
 """Of a cluster node: the replica set that wrote the data, and the latest slot owners."""
 _RESTORED: Final = "restored"
 _REWOUND_FILE: Final = "rewound"
+_UPSTREAM_FILE: Final = "upstream"
 
 
 def is_restored(folder: Path) -> bool:
@@ -41,6 +42,30 @@ def last_rewind_ms(folder: Path) -> int:
     return 0
 
 
+def upstream_of(folder: Path) -> int:
+    """The history that has all writes of a replica's files; 0: unknown.
+
+    It counts only with the current token, so a restore or a start of an earlier release voids it.
+    """
+    with contextlib.suppress(OSError, ValueError):
+        history, _, token = (folder / _UPSTREAM_FILE).read_text("ascii").partition(" ")
+        return int(history, 16) if token == _read(folder) else 0
+    return 0
+
+
+def note_upstream(files: Files, folder: Path, history: int) -> None:
+    """Does nothing for 0. Raises OSError."""
+    if history:
+        replace_durably(files, folder / _UPSTREAM_FILE, f"{history:016x} {_read(folder)}".encode())
+
+
+def forget_upstream(files: Files, folder: Path) -> None:
+    """Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        files.unlink(folder / _UPSTREAM_FILE)
+    files.sync_folder(folder)
+
+
 def is_of(region: PersistenceRegion, folder: Path) -> bool:
     """Whether the data that this region belongs to are the folder's. Raises OSError."""
     found = _read(folder)
@@ -51,7 +76,7 @@ def is_of(region: PersistenceRegion, folder: Path) -> bool:
 def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     """From now on they belong together. Raises OSError: then they share the folder's old token, or none."""
     # These steps need no disk space. Without them, a cold start on a full disk would disown its own data.
-    found = _read(folder)
+    found, upstream = _read(folder), upstream_of(folder)
     if found and not re.fullmatch("[0-7][0-9a-f]{15}", found):
         files.unlink(folder / FILE)
         found = ""
@@ -60,6 +85,7 @@ def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     region.store(Word.NEXT_TOKEN, token)
     replace_durably(files, folder / FILE, _text(token).encode())
     region.store(Word.TOKEN, token)
+    note_upstream(files, folder, upstream)
 
 
 def _text(token: int) -> str:

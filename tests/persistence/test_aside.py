@@ -227,18 +227,47 @@ def test_replicaof_no_one_at_a_copy_leaves_the_original_alone(tmp_path, run, rel
 
 
 @pytest.mark.slow
-def test_replicaof_no_one_replaces_a_primary_that_is_down(tmp_path):
-    with pair(durable(tmp_path / "a"), {"resp": "127.0.0.1:0", "ephemeral": False}) as (a, b):
-        fill_all(a, b)
-        b.stop()
-        expected = fill(a, "unreplicated")
-        power_off(a)
-        with redis.Redis(port=b.start().resp_port) as client:
+@pytest.mark.parametrize("needs_sync", [True, False])
+def test_replicaof_no_one_replaces_a_primary_that_is_down(tmp_path, needs_sync):
+    with pair(durable(tmp_path / "a"), {"resp": "127.0.0.1:0"}) as (a, b):
+        expected = fill_all(a, b)
+        power_off(a) if needs_sync else a.stop()
+        with redis.Redis(port=b.resp_port) as client:
             client.replicaof("NO", "ONE")
+            client.flushall()
         wait_equal(a.start(), b)
         wait_caught_up(a)
         with rescued(a) as rescue:
             assert state(rescue) == expected
+
+
+@pytest.mark.slow
+def test_a_primary_that_has_lost_a_shard_leaves_the_replicas_files_aside(tmp_path):
+    with pair({"workers": 2, "ephemeral": False}, durable(tmp_path)) as (a, b):
+        expected = fill_all(a, b)
+        wait_saved(b)
+        a.stop()
+        for path in Path("/dev/shm").glob(f"shmcache.{a.name}.1.*"):
+            path.unlink()
+        wait_equal(a.start(), b)
+        wait_caught_up(b)
+        with rescued(b) as rescue:
+            assert state(rescue) == expected
+
+
+@pytest.mark.slow
+def test_empty_memory_does_not_prevent_a_restore_from_the_archive(tmp_path):
+    url = (tmp_path / "archive").as_uri()
+    with running_instance(**durable(tmp_path / "data", archive=url)) as instance:
+        execute(instance, "SET", "key", "archived")
+        keeper_call(instance, "save")
+        wait_until(lambda: list(tmp_path.glob("archive/snapshots/*/manifest.json")), WAIT_S)
+        instance.stop()
+        shutil.rmtree(tmp_path / "data")
+        del instance.options["archive"]
+        with without_directory(instance):
+            instance.options["restore"] = url
+        assert execute(instance, "GET", "key") == b"archived"
 
 
 @pytest.mark.slow

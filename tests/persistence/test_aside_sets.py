@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from shmcache.persistence import origin
 from shmcache.persistence.aside.saving import save_aside
 from shmcache.persistence.aside.sets import RECORD, list_sets
 from shmcache.persistence.files import OS_FILES
@@ -47,6 +48,38 @@ def test_the_latest_two_sets_and_the_largest_stay(life):
     for value in b"1", b"large" * 500, b"3", b"4", b"5":
         replace(life, value)
     assert saved_values(life.folder) == [b"large" * 500, b"4", b"5"]
+
+
+def test_a_long_aof_of_few_keys_does_not_displace_the_largest_set(life):
+    replace(life, b"large" * 500)
+    for _ in range(3):
+        for _ in range(200):
+            life.write()
+        replace(life, b"small")
+    assert saved_values(life.folder) == [b"large" * 500, b"small", b"small"]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_sync_on_a_full_disk_saves_its_set_when_there_is_room(life, restarts):
+    life.command("SET", "key", "value")
+    life.settle()
+    life.fault = lambda one: FAULTS["full"]() if one.name == "make_folder" else None
+    life.full_sync()
+    life.wait()
+    life.fault = lambda _: None
+    if restarts:
+        life.keeper.restart()
+    life.settle()
+    assert saved_values(life.folder) == [b"value"] and not life.keeper.real.status()["aside_error"]
+
+
+def test_the_start_of_an_earlier_release_voids_the_noted_upstream(life):
+    origin.note_upstream(OS_FILES, life.folder, 7)
+    origin.join(OS_FILES, life.folder, life.region)
+    assert origin.upstream_of(life.folder) == 7
+    (life.folder / origin.FILE).write_text("0123456789abcdef")
+    origin.join(OS_FILES, life.folder, life.region)
+    assert not origin.upstream_of(life.folder)
 
 
 def test_a_full_disk_takes_the_largest_set_last_and_never_an_operators(life):

@@ -32,8 +32,11 @@ _SMALL_FILES: Final = (libraries.NAME, epoch.FILE, SLOTS_FILE, RECOVERING)
 """`private` is not among them: an instance that loads a set must not trust unsigned pickles."""
 
 
-def save_aside(files: Files, directory: Path, reason: str, log: Any) -> None:
-    """Does nothing if the files have no data, or if a set has them already. Raises OSError."""
+def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes: int | None = None) -> None:
+    """Does nothing if the files have no data, or if a set has them already. Raises OSError.
+
+    `used_bytes`: the size of these data in memory. The files overstate it if keys were overwritten.
+    """
     versions, earlier = list(file_versions(directory)), automatic_sets(directory)
     saved = {version for one in earlier for version in file_versions(one.path)}
     if not any(_has_data(directory, one.name) for one in versions if one not in saved):
@@ -44,7 +47,7 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any) -> None:
     record = {
         "reason": reason,
         "number": earlier[-1].number + 1 if earlier else 1,
-        "data_bytes": _loaded_bytes(directory, versions),
+        "data_bytes": _loaded_bytes(directory, versions) if used_bytes is None else used_bytes,
         "file_bytes": sum(one.size for one in versions),
     }
     names = [one.name for one in versions] + [Path(name) for name in _SMALL_FILES]

@@ -24,7 +24,7 @@ class SavedSet(NamedTuple):
     number: int = 0
     """Orders the automatic sets, even if the clock was set back. 0 for all others."""
     data_bytes: int = 0
-    """What a start would load, uncompressed."""
+    """The size of the data in memory, or else of the uncompressed files that a start would load."""
     file_bytes: int | None = None
 
     @property

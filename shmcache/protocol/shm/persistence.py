@@ -84,7 +84,7 @@ class Word(IntEnum):
     RECOVERED_TO_MS = 17
     """The time of a point-in-time recovery whose snapshot has not finished; 0: none."""
     GUARDED_SYNCS = 18
-    """The replication region's FULL_SYNCS when the keeper last decided whether files go to `aside/`."""
+    """1 + the replication region's FULL_SYNCS, up to which the keeper owes nothing to `aside/`; 0: not stored yet."""
     TEXT_SERIAL = 23
     """Grows by 1 before and after each change of a text."""
 

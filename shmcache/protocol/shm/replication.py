@@ -271,6 +271,10 @@ class ReplicationRegion:
         """0 at a primary, and at a replica that has not reached its upstream yet."""
         return self.word(Word.UPSTREAM_HISTORY) if self.word(Word.IS_REPLICA) else 0
 
+    def count_empty_sync(self) -> None:
+        """Readers of the logs then treat what follows as other data."""
+        self.store(Word.FULL_SYNCS, self.word(Word.FULL_SYNCS) + 2)
+
     def upstream_table(self) -> SlotTable:
         """Of the primary; without shards until the relay's handshake."""
         return SlotTable(self.word(Word.UPSTREAM_SHARDS), self.word(Word.UPSTREAM_IS_SPREAD) != 0)

@@ -21,6 +21,7 @@ import zmq
 from ... import _engine
 from ...errors import ProtocolError, ResponseError, ShmcacheError
 from ...limits import (
+    ASIDE_SIZE_CHECK_S,
     FILES_CHECK_S,
     KEEPER_POLL_MS,
     KEEPER_STOP_FAILED_SNAPSHOTS_MAX,
@@ -88,7 +89,7 @@ class Keeper:
         self._snapshots = Snapshots(settings, self._region, self._cipher, log, host)
         self._snapshots.on_disk_error = lambda error: self._aof.note_failed_snapshot(error) if self._aof else None
         self._is_throttling = False
-        self._epoch_due = self._files_due = self._room_due = 0.0
+        self._epoch_due = self._size_due = self._files_due = self._room_due = 0.0
         self._epoch = 1
         self._archive: KeeperArchive | None = None
         self._move: MoveSave | None = None
@@ -265,6 +266,8 @@ class Keeper:
         self._libraries.step(now)
         if now >= self._epoch_due:
             self._keep_epoch(now)
+        if now >= self._size_due:
+            self._note_size(now)
         if now >= self._files_due:
             self._check_files(now)
         if now >= self._room_due:
@@ -276,7 +279,7 @@ class Keeper:
             if not self._aof.is_based and self._snapshots.may_start(now) and not self._syncs.is_running:
                 self._rebase(self._aof.last_error or "a full sync has ended")
         if self._snapshots.job is not None:
-            self._snapshots.watch(self._snapshots.job, self._follow_syncs)
+            self._snapshots.watch(self._snapshots.job, self._before_publishing)
         elif self._late_saves:
             late, self._late_saves = self._late_saves, []
             for reply in late:
@@ -292,6 +295,15 @@ class Keeper:
             if self._archive.has_advanced():
                 self._snapshots.trim_log()
         return busy
+
+    def _note_size(self, now: float) -> None:
+        """By the time that the keeper notices a sync, memory may have other data."""
+        self._size_due, used_bytes = now + ASIDE_SIZE_CHECK_S, self._total("used_bytes")
+        self._follow_syncs(will_write=False)
+        if self._aof is None:
+            self._guard.used_bytes = None
+        elif self._aof.is_based:
+            self._guard.used_bytes = used_bytes
 
     def _check_room(self, now: float) -> None:
         """Throttle writes while the AOF could take the disk space of the running snapshot."""
@@ -381,6 +393,10 @@ class Keeper:
             self._snapshots.retry_at = 0.0
         self._guard.check(self._syncs, will_write=will_write)
 
+    def _before_publishing(self) -> None:
+        self._follow_syncs()
+        self._guard.save_if_owed()
+
     def _overtaken(self, shard: int, reason: str) -> None:
         """Writes were faster than the disk, by more than a ring."""
         seen = self._syncs.count
@@ -445,6 +461,7 @@ class Keeper:
         self._tailers.open({})
         if self._syncs.is_running:
             return self._aof.suspend()
+        self._guard.save_if_owed()
         self._log.info("restarting the append-only file with a snapshot", reason=reason)
         try:
             segment = self._aof.rebase(dict(enumerate(self._tailers.positions)))
@@ -476,6 +493,7 @@ class Keeper:
         self._snapshots.start(self._layout, self._reader, fields, purpose, partial(self._on_snapshot, is_base=is_base))
 
     def _on_snapshot(self, *, is_base: bool) -> None:
+        self._guard.settle()
         if self._aof is None:
             return
         self._snapshots.compaction.note_snapshot(self._snapshots.last, self._aof.file_bytes, self._total("used_bytes"))

@@ -1,22 +1,22 @@
 """Saves the data directory's files in `aside/` when a sync replaces them with other data.
 
-The file `upstream` names a history that has every write on this disk, apart from those in `aside/`. A sync
-from that history loses nothing. Any other sync may, also if the file is missing or corrupt.
+The directory names a history that has every write on this disk, apart from those in `aside/`. A sync from
+that history loses nothing. Any other sync may, also if that name is missing or corrupt.
 """
 
 import contextlib
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from ...persistence.aside.saving import save_aside
 from ...persistence.aside.sets import UNFINISHED, list_sets
 from ...persistence.aside.space import ReclaimingFiles
-from ...persistence.files import Files, replace_durably
+from ...persistence.files import Files
 from ...persistence.locking import ASIDE
+from ...persistence.origin import forget_upstream, note_upstream, upstream_of
 from ...protocol.shm.full_syncs import FullSyncs
 from ...protocol.shm.persistence import PersistenceRegion, Word
-
-_FILE: Final = "upstream"
 
 
 class ReplacementGuard:
@@ -24,52 +24,56 @@ class ReplacementGuard:
         self._files, self._directory, self._region, self._log = files, directory, region, log
         self.files = ReclaimingFiles(files, directory, log)
         """For all other writes of the keeper."""
-        self._history = 0
-        """As in the file; 0: none."""
-        with contextlib.suppress(OSError, ValueError):
-            self._history = int((directory / _FILE).read_bytes(), 16)
-        self._may_be_outdated = not self._history
-        """A removal of the file has failed, or a killed keeper may not have synced it."""
-        # An earlier release's keeper has stored only the second word.
-        self._syncs = max(region.word(Word.GUARDED_SYNCS), region.word(Word.FULL_SYNCS))
-        self._error = ""
+        self.used_bytes: int | None = None
+        """The memory that the data on disk take, if the keeper has seen them there."""
+        self._noted = upstream_of(directory) or None
+        """The history that the directory names. 0: none. None: its removal may not be synced."""
+        if not region.word(Word.GUARDED_SYNCS):
+            region.store(Word.GUARDED_SYNCS, 1 + region.word(Word.FULL_SYNCS))
+        self._syncs, self._history = region.word(Word.GUARDED_SYNCS) - 1, self._noted or 0
+        """As of the latest check."""
+        self._is_owed, self._error = False, ""
         files.remove_tree(directory / ASIDE / UNFINISHED)
 
     def check(self, syncs: FullSyncs, *, will_write: bool) -> None:
         """Call it after `syncs.poll()`, before anything that was read until then goes to disk."""
         history = syncs.upstream_history
-        if syncs.count != self._syncs or (syncs.is_running and history != self._history):
-            if not history or history != self._history or self._error:
-                self._save()
-            self._note(history)
-            self._syncs = syncs.count
-            self._region.store(Word.GUARDED_SYNCS, syncs.count)
-        elif history or will_write:
-            # A replica that has just started from its disk has no upstream yet, and writes nothing.
-            self._note(history)
+        has_synced = syncs.count != self._syncs or (syncs.is_running and history != self._history)
+        self._syncs, self._history = syncs.count, history
+        if has_synced:
+            self._is_owed |= not history or history != self._noted
+            self.save_if_owed()
+        # A replica that has just started from its disk has no upstream yet, and writes nothing.
+        if history or will_write:
+            self._note(0 if self._is_owed else history)
 
-    def _save(self) -> None:
-        """After a failure, the end of the sync brings a second attempt. Replication does not wait."""
-        reason = "a sync from another history"
-        try:
-            self.files.retry(lambda: save_aside(self._files, self._directory, reason, self._log))
-            self._error = ""
-        except OSError as error:
-            self._error = str(error)
-            self._log.error("cannot keep the files that a sync replaces", reason=self._error)
+    def save_if_owed(self) -> None:
+        """Replication does not wait for a failed attempt, so call it again before each step of a snapshot."""
+        if self._is_owed:
+            save = partial(save_aside, self._files, self._directory, "another primary's data", self._log)
+            try:
+                self.files.retry(lambda: save(self.used_bytes))
+            except OSError as error:
+                if str(error) != self._error:
+                    self._log.error("cannot keep the files that a sync replaces", reason=str(error))
+                self._error = str(error)
+                return
+            self._error, self.used_bytes = "", None
+        self.settle()
+
+    def settle(self) -> None:
+        """The files are saved, or a snapshot of the new data has finished and it is too late."""
+        self._is_owed = False
+        self._region.store(Word.GUARDED_SYNCS, 1 + self._syncs)
 
     def _note(self, history: int) -> None:
-        if history == self._history and not self._may_be_outdated:
-            return
-        self._history, self._may_be_outdated, path = history, True, self._directory / _FILE
-        # Removing the outdated file needs no disk space. Without a new one, a later sync only saves more.
-        with contextlib.suppress(OSError):
-            with contextlib.suppress(FileNotFoundError):
-                self._files.unlink(path)
-            self._files.sync_folder(self._directory)
-            self._may_be_outdated = False
-            if history and not self._error:
-                replace_durably(self._files, path, b"%016x" % history)
+        """Only the removal has to succeed, and it needs no disk space."""
+        if history != self._noted:
+            self._noted = None
+            with contextlib.suppress(OSError):
+                forget_upstream(self._files, self._directory)
+                self._noted = history
+                note_upstream(self._files, self._directory, history)
 
     def status(self) -> dict[str, Any]:
         sets = []

@@ -123,12 +123,15 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
                 "/dev/shm are incomplete: specify the same --data-dir again, or --cold to start empty"
             )
         is_complete = any(item.info is not None and item.info["shards"] <= len(warm) for item in left)
+        if warm and not is_complete and not config.cluster.cluster:
+            # The logs of the lost shards restart, so replicas must not take this for the same history.
+            ReplicationRegion.reshard(plan.instance, plan.workers)
         return Found(_fitted(config, plan, left, warm, forbidden, log, steps), is_complete=is_complete)
     cipher = open_cipher(config.persistence.data_key_file)
     prepare_folder(folder)
     check_keys(folder, cipher)
     warm, left, trouble = (frozenset[int](), [], None) if replaces_later else _usable(plan)
-    if warm and not _belongs(plan, left, folder, log):
+    if warm and not _belongs(config, left, folder, log):
         warm = frozenset()
     until_ms = config.persistence.until
     if warm and until_ms:
@@ -318,20 +321,22 @@ def _usable(plan: Plan) -> tuple[frozenset[int], list[Leftover], ShmcacheError |
     return warm, found, None
 
 
-def _belongs(plan: Plan, left: list[Leftover], folder: Path, log: Any) -> bool:
+def _belongs(config: Config, left: list[Leftover], folder: Path, log: Any) -> bool:
     """Whether what is in /dev/shm may go on as the data of this folder. Raises OSError."""
-    if not snapshot_numbers(folder) and not segment_numbers(folder):
+    has_files = bool(snapshot_numbers(folder) or segment_numbers(folder))
+    has_keys = any(item.info["keys"] for item in left if item.info is not None)
+    if (has_files or restore_url(config)) and not has_keys and not _has_region(config.instance.name):
+        log.warning("a run without a data directory has left no keys in /dev/shm: loading the saved data", data_dir=str(folder))
+        return False
+    if not has_files:
         log.warning("the data directory is empty: keeping the data in /dev/shm and saving them there", data_dir=str(folder))
         return True
     if is_restored(folder):
         log.warning("the data directory was restored to an earlier state: loading it and discarding the data in /dev/shm", data_dir=str(folder))
         return False
     try:
-        region = PersistenceRegion.open(plan.instance)
+        region = PersistenceRegion.open(config.instance.name)
     except InstanceNotFound:
-        if not any(item.info["keys"] for item in left if item.info is not None):
-            log.warning("a run without a data directory has left no keys in /dev/shm: loading the directory", data_dir=str(folder))
-            return False
         log.warning("the data in /dev/shm come from a run without a data directory, and replace those in the directory", data_dir=str(folder))
         return True
     try:
