@@ -6,11 +6,14 @@ A folder that was brought back from a copy has an older token, one of other data
 import contextlib
 import re
 import secrets
+import zlib
 from pathlib import Path
 from typing import Final
 
 from ..protocol.shm.persistence import PersistenceRegion, Word
 from .files import Files, replace_durably
+from .segments import segment_numbers, segment_path
+from .snapshots import MANIFEST, snapshot_folder, snapshot_numbers
 
 FILE: Final = "memory"
 SLOTS_FILE: Final = "slots"
@@ -18,6 +21,7 @@ SLOTS_FILE: Final = "slots"
 _RESTORED: Final = "restored"
 _REWOUND_FILE: Final = "rewound"
 _UPSTREAM_FILE: Final = "upstream"
+_HEAD_BYTES: Final = 4096
 
 
 def is_restored(folder: Path) -> bool:
@@ -71,6 +75,19 @@ def is_of(region: PersistenceRegion, folder: Path) -> bool:
     found = _read(folder)
     # A start that ended between file and region has left the new token in the file.
     return found in [_text(region.word(word)) for word in (Word.TOKEN, Word.NEXT_TOKEN)]
+
+
+def newest_files(folder: Path) -> int:
+    """A checksum of the newest manifest and segment header, which have random ids. 0 if they cannot be read."""
+    paths = [snapshot_folder(folder, number) / MANIFEST for number in snapshot_numbers(folder)[-1:]]
+    checksum = 0
+    try:
+        for path in paths + [segment_path(folder, number) for number in segment_numbers(folder)[-1:]]:
+            with path.open("rb") as file:
+                checksum = zlib.crc32(file.read(_HEAD_BYTES), checksum)
+    except OSError:
+        return 0
+    return 1 + checksum
 
 
 def join(files: Files, folder: Path, region: PersistenceRegion) -> None:

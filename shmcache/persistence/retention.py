@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..errors import DamagedFile
+from .aside.saving import complete_restore_sets
 from .files import Files
 from .segments import remove_segment, segment_numbers
 from .snapshots import Manifest, Purpose, detach_log, read_manifest, remove_snapshot, snapshot_numbers
@@ -57,6 +58,7 @@ def retire(files: Files, folder: Path, keep: int, may_remove: MayRemove | None =
     numbers = {one.number for one in kept.snapshots}
     for manifest in manifests:
         if manifest.number not in numbers:
+            complete_restore_sets(files, folder, manifest)
             remove_snapshot(files, folder, manifest.number)
     for manifest in kept.snapshots:
         if 0 < manifest.first_segment < kept.first_segment:

@@ -123,7 +123,7 @@ def test_files_that_memory_replaces_come_back_by_the_manuals_steps(tmp_path, run
         with rescued(instance, data_key_file=key, listen="") as rescue:
             assert not Path(f"/dev/shm/shmcache.{rescue.name}.private").exists()
             run("snapshot", "export", tmp_path / "rescued.jsonl", rescue.name)
-        run("snapshot", "import", tmp_path / "rescued.jsonl", instance.name)
+        run("snapshot", "import", tmp_path / "rescued.jsonl", instance.name, "--keep")
         assert execute(instance, "DEL", "newer") and state(instance) == expected
 
 
@@ -268,6 +268,32 @@ def test_empty_memory_does_not_prevent_a_restore_from_the_archive(tmp_path):
         with without_directory(instance):
             instance.options["restore"] = url
         assert execute(instance, "GET", "key") == b"archived"
+
+
+@pytest.mark.slow
+def test_files_that_were_moved_in_during_a_stop_are_kept(tmp_path):
+    with running_instance(**durable(tmp_path / "old")) as instance:
+        execute(instance, "SET", "key", "old")
+        instance.stop()
+        begin_cold(instance, data_dir=tmp_path / "data")
+        execute(instance, "SET", "key", "new")
+        instance.stop()
+        shutil.rmtree(tmp_path / "data/log")
+        (tmp_path / "old/log").rename(tmp_path / "data/log")
+        with rescued(instance.start()) as rescue:
+            assert execute(rescue, "GET", "key") == b"old"
+
+
+@pytest.mark.slow
+def test_the_set_of_a_restore_outlives_the_restored_snapshot(tmp_path, run):
+    with running_instance(**durable(tmp_path)) as instance:
+        execute(instance, "SET", "before", 1)
+        keeper_call(instance, "save")
+        execute(instance, "SET", "after", 2)
+        instance.stop()
+        run("snapshot", "restore", 1, "--data-dir", tmp_path)
+        with rescued(instance.start()) as rescue:
+            assert execute(rescue, "MGET", "before", "after") == [b"1", b"2"]
 
 
 @pytest.mark.slow

@@ -24,6 +24,7 @@ from .sets import (
     automatic_sets,
     delete_set,
     file_versions,
+    list_sets,
     surplus,
     unused_path,
 )
@@ -56,6 +57,26 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes:
     for old in surplus(automatic_sets(directory)):
         log.warning("deleting an older set of replaced files", path=str(old.path))
         delete_set(files, old)
+
+
+def complete_restore_sets(files: Files, directory: Path, manifest: snapshots.Manifest) -> None:
+    """Before retention deletes a snapshot. Raises OSError.
+
+    The set of a `snapshot restore` has only the manifest of the snapshot that its AOF continues. Earlier
+    links would make `cp` refuse to merge the set back.
+    """
+    source = snapshots.snapshot_folder(directory, manifest.number)
+    for saved in list_sets(directory):
+        with contextlib.suppress(ShmcacheError):
+            if (
+                not saved.number
+                and snapshots.read_manifest(saved.path, manifest.number).shards == manifest.shards
+            ):
+                target = snapshots.snapshot_folder(saved.path, manifest.number)
+                for shard in manifest.shards:
+                    with contextlib.suppress(FileExistsError, FileNotFoundError):
+                        files.link(source / shard.file, target / shard.file)
+                files.sync_folder(target)
 
 
 def _write_set(files: Files, directory: Path, names: list[Path], record: bytes) -> Path:

@@ -85,6 +85,8 @@ class Word(IntEnum):
     """The time of a point-in-time recovery whose snapshot has not finished; 0: none."""
     GUARDED_SYNCS = 18
     """1 + the replication region's FULL_SYNCS, up to which the keeper owes nothing to `aside/`; 0: not stored yet."""
+    FILES_AT_STOP = 19
+    """Identifies the newest files that a graceful stop has left; 0: there was none since the last start."""
     TEXT_SERIAL = 23
     """Grows by 1 before and after each change of a text."""
 

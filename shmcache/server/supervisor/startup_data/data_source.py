@@ -16,7 +16,7 @@ from ....persistence.files import OS_FILES
 from ....persistence.libraries import NAME as LIBRARIES
 from ....persistence.libraries import load as load_libraries
 from ....persistence.libraries import logged_changes, of_manifest, unpack
-from ....persistence.origin import is_of, is_restored, join, last_rewind_ms
+from ....persistence.origin import is_of, is_restored, join, last_rewind_ms, newest_files
 from ....persistence.point_in_time import find_restore_at, unfinished_recovery_ms
 from ....persistence.recovery import (
     FETCHING,
@@ -137,7 +137,7 @@ def find_data(config: Config, plan: Plan, log: Any, steps: Steps, forbidden: byt
     if warm and until_ms:
         raise ConfigError("until: there are data in /dev/shm: add --cold to replace them with the data of that time")
     if warm:
-        if not _has_region(plan.instance):
+        if _has_other_files(plan.instance, folder):
             _save_files(folder, log)
         return Found(_fitted(config, plan, left, warm, forbidden, log, steps), is_complete=True)
     if is_fetched := _fetch(config, folder, log, steps):
@@ -355,10 +355,17 @@ def _has_region(instance: str) -> bool:
     return False
 
 
+def _has_other_files(instance: str, folder: Path) -> bool:
+    """Whether the data in /dev/shm had no data directory, or its files were exchanged since the stop."""
+    with contextlib.suppress(InstanceNotFound):
+        return PersistenceRegion.open(instance).word(Word.FILES_AT_STOP) not in (0, newest_files(folder))
+    return True
+
+
 def _save_files(folder: Path, log: Any) -> None:
-    """Before the data of a run without a data directory replace them. Raises NoSpace."""
+    """Before the data in /dev/shm replace them. Raises NoSpace."""
     try:
-        save_aside(OS_FILES, folder, "data from a run without this directory", log)
+        save_aside(OS_FILES, folder, "other data in /dev/shm", log)
     except OSError as error:
         raise NoSpace(f"the data in /dev/shm would replace the files in {folder}, which cannot be kept in aside/: {error}") from None
 
@@ -395,6 +402,7 @@ def take_region(config: Config, plan: Plan, found: Found, log: Any) -> None:
         if until_ms := found.restore.until_ms if found.restore else unfinished_recovery_ms(Path(config.persistence.data_dir)):
             region.store(Word.RECOVERED_TO_MS, until_ms)
         region.store(Word.UNSAVED, 0)
+        region.store(Word.FILES_AT_STOP, 0)
         region.store(Word.ALWAYS, int(aof == "always"))
         region.store(Word.REFUSES, int(aof != "off" and config.persistence.aof_on_error == "refuse"))
         if aof == "off":
@@ -419,6 +427,7 @@ def sign_off(config: Config, plan: Plan, log: Any) -> None:
     """At an ordered stop: copies of the folder that were made while the instance ran are of an earlier state than what stays in /dev/shm."""
     if config.persistence.data_dir:
         region = PersistenceRegion.open(plan.instance, writable=True)
+        region.store(Word.FILES_AT_STOP, newest_files(Path(config.persistence.data_dir)))
         _join(region, Path(config.persistence.data_dir), log)
         region.close()
 
