@@ -729,7 +729,7 @@ AOF_LAG_S_MAX: Final = 0.3
 COMPACTION_CHECK_S: Final = 0.1
 """How often the keeper compares the size of the append-only file with its limit and with the free disk space."""
 ASIDE_LATEST_SETS: Final = 2
-"""How many of the latest sets of replaced files stay in `aside/`, in addition to the largest."""
+"""How many of the latest sets of replaced files stay in `aside/`, in addition to the largest and a former primary's latest."""
 ASIDE_SIZE_CHECK_S: Final = 0.5
 """How often the keeper notes the size of the data, by which those sets are compared."""
 FILES_CHECK_S: Final = 5.0

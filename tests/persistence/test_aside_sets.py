@@ -50,6 +50,17 @@ def test_the_latest_two_sets_and_the_largest_stay(life):
     assert saved_values(life.folder) == [b"large" * 500, b"4", b"5"]
 
 
+def test_a_replicas_sets_do_not_displace_a_former_primarys(life):
+    replace(life, b"own")
+    for history in range(1, 5):
+        life.command("SET", "key", b"copy" * 500 * history)
+        life.settle()
+        origin.note_upstream(OS_FILES, life.folder, history)
+        life.full_sync()
+        life.settle()
+    assert saved_values(life.folder) == [b"own", b"copy" * 1500, b"copy" * 2000]
+
+
 def test_a_long_aof_of_few_keys_does_not_displace_the_largest_set(life):
     replace(life, b"large" * 500)
     for _ in range(3):

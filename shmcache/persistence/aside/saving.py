@@ -14,7 +14,7 @@ from .. import epoch, libraries, segments, snapshots
 from ..blocks import BlockKind
 from ..files import Files, write_synced
 from ..locking import ASIDE
-from ..origin import SLOTS_FILE, say_restored
+from ..origin import SLOTS_FILE, say_restored, upstream_of
 from ..point_in_time import RECOVERING
 from ..recovery import find_restore
 from .sets import (
@@ -50,6 +50,7 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes:
         "number": earlier[-1].number + 1 if earlier else 1,
         "data_bytes": _loaded_bytes(directory, versions) if used_bytes is None else used_bytes,
         "file_bytes": sum(one.size for one in versions),
+        "has_own_writes": not upstream_of(directory),
     }
     names = [one.name for one in versions] + [Path(name) for name in _SMALL_FILES]
     path = _write_set(files, directory, names, json.dumps(record).encode())

@@ -26,6 +26,8 @@ class SavedSet(NamedTuple):
     data_bytes: int = 0
     """The size of the data in memory, or else of the uncompressed files that a start would load."""
     file_bytes: int | None = None
+    has_own_writes: bool = False
+    """The files were not merely a replica's copy."""
 
     @property
     def is_automatic(self) -> bool:
@@ -67,8 +69,9 @@ def list_sets(directory: Path) -> list[SavedSet]:
     for path in (directory / locking.ASIDE).glob("[!.]*/"):
         try:
             record = json.loads((path / RECORD).read_bytes())
-            numbers = (int(record[name]) for name in ("number", "data_bytes", "file_bytes"))
-            found.append(SavedSet(path, str(record["reason"]), *numbers))
+            sizes = int(record["data_bytes"]), int(record["file_bytes"])
+            is_own = bool(record["has_own_writes"])
+            found.append(SavedSet(path, str(record["reason"]), int(record["number"]), *sizes, is_own))
         except FileNotFoundError:
             found.append(SavedSet(path))
         except (OSError, ValueError, KeyError, TypeError):
@@ -88,15 +91,20 @@ def unused_path(directory: Path) -> Path:
     return next(path for path in paths if not path.exists())
 
 
+def _protected(sets: list[SavedSet]) -> list[SavedSet]:
+    """Each cold start of a primary makes a set at its replicas. Those must not displace the only copies."""
+    latest_own = [one for one in sets if one.has_own_writes][-1:]
+    largest = sorted(sets, key=lambda one: one.data_bytes)[-1:]
+    return [one for one in latest_own if one not in largest] + largest
+
+
 def deletion_order(sets: list[SavedSet]) -> list[SavedSet]:
-    """The largest goes last, because repeated empty starts must not displace the real data."""
-    largest = max(reversed(sets), key=lambda one: one.data_bytes, default=None)
-    return sorted(sets, key=lambda one: one is largest)
+    protected = _protected(sets)
+    return [one for one in sets if one not in protected] + protected
 
 
 def surplus(sets: list[SavedSet]) -> list[SavedSet]:
-    """All but the latest ones and the largest."""
-    return [one for one in deletion_order(sets)[:-1] if one not in sets[-ASIDE_LATEST_SETS:]]
+    return [one for one in sets[:-ASIDE_LATEST_SETS] if one not in _protected(sets)]
 
 
 def delete_set(files: Files, saved: SavedSet) -> None:
