@@ -77,10 +77,14 @@ class Following:
         node = mock.Mock(context=self.context, applier=workers or Workers(), backlog=None, heads=dict)
         node.settings = SimpleNamespace(in_cluster=False, peers=(), node=0, announce="")
         stored = SimpleNamespace(
-            identity=lambda: identity, completeness=lambda: Completeness.COMPLETE, word=lambda _: 0
+            identity=lambda: identity,
+            completeness=lambda: Completeness.COMPLETE,
+            word=lambda _: 0,
+            upstream_history=lambda: 0,
         )
         node.state = State(stored, has_peers=False)
         node.name, node.arrivals.is_chained = "no-such-instance", False
+        node.persistence.return_value = None
         self.link = Link(node, UPSTREAM, Batch())
         self.tick()
         self.answer("replication", {"relay": UPSTREAM, "log": UPSTREAM})
