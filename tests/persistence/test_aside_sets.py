@@ -11,6 +11,8 @@ from shmcache.persistence import origin
 from shmcache.persistence.aside.saving import save_aside
 from shmcache.persistence.aside.sets import RECORD, list_sets
 from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.retention import retire
+from shmcache.persistence.snapshots import snapshot_numbers
 from tests.support.disk_lives import FAULTS, Life, NoLog, Shards, read_back
 from tests.support.torn_disk import materialise
 
@@ -122,6 +124,17 @@ def test_a_set_that_cannot_be_made_is_reported(life):
     life.fault = lambda one: FAULTS["error"]() if one.name == "link" else None
     replace(life, b"value")
     assert "Input/output error" in life.keeper.real.status()["aside_error"] and not list_sets(life.folder)
+
+
+def test_a_foreign_directory_does_not_stop_retention(life):
+    (life.folder / "aside/foreign").mkdir(parents=True)
+    (life.folder / "aside/foreign/snapshots").write_text("not a directory")
+    for _ in range(3):
+        life.write()
+        life.save()
+        life.settle()
+    retire(OS_FILES, life.folder, 1)
+    assert len(snapshot_numbers(life.folder)) == 1
 
 
 def test_without_hard_links_the_files_are_copied_once(life, monkeypatch):

@@ -68,7 +68,8 @@ def complete_restore_sets(files: Files, directory: Path, manifest: snapshots.Man
     """
     source = snapshots.snapshot_folder(directory, manifest.number)
     for saved in list_sets(directory):
-        with contextlib.suppress(ShmcacheError):
+        # A directory that belongs to another user must not stop retention.
+        with contextlib.suppress(ShmcacheError, PermissionError, NotADirectoryError):
             if (
                 not saved.number
                 and snapshots.read_manifest(saved.path, manifest.number).shards == manifest.shards

@@ -347,6 +347,8 @@ class Keeper:
         return sum(self._reader.shard_info(shard)[name] for shard in range(self._shards))
 
     def _log_libraries(self, data: bytes) -> None:
+        # They may have come with a sync that began after this turn's check.
+        self._follow_syncs(will_write=False)
         self._snapshots.times.records += 1
         if self._aof is not None:
             self._aof.append_libraries(data)
