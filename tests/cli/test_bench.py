@@ -59,5 +59,7 @@ def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
     assert all(row["value"] > 0 for row in rows)
     assert {row["peer"] for row in rows} >= {"diskcache", "dogpile.cache, Redis", "Django, Redis", "functools.lru_cache", "shm://"}
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}
-    assert [row["peer"] for row in rows if "Pydantic" in row["work"]] == ["diskcache"] * 2
-    assert sum(row["peer"] == "Redis, pickle" for row in rows) == 17 and sum(row["unit"] == "copies" for row in rows) == 3
+    assert [row["peer"] for row in rows if "Pydantic" in row["work"]] == ["diskcache", "warp_cache", "Redis, pickle"] * 3
+    assert [row["peer"] for row in rows if row["work"] == "Django, whole request"] == ["django-redis", "diskcache", "LocMemCache"]
+    assert sum(row["work"].startswith("rate limit") and row["peer"] == "Redis" for row in rows) == 6
+    assert sum(row["peer"] == "Redis, pickle" for row in rows) == 27 and sum(row["unit"] == "copies" for row in rows) == 3

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import importlib
 import os
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -19,11 +20,11 @@ from ..common import temporary
 from ..common.launcher import PeerMissing, free_port
 from ..common.peers import redis_server
 from ..common.results import Row, missing
-from ..common.turns import Calls, in_turns
-from . import in_process, large_values, models, near
+from ..common.turns import Call, Calls, busy_and_idle, in_turns
+from . import in_process, large_values, memoized, near
 from .crowds import GetOrCompute, at_once, stampede, succession
+from .models import TEXT
 
-TEXT = "x" * 100
 OURS, DISKCACHE, DOGPILE, DJANGO = "shmcache", "diskcache", "dogpile.cache, Redis", "Django, Redis"
 DOGPILE_LOCK_S = 2
 """Its lock outlives a killed loader by this time, and must be longer than any load."""
@@ -39,29 +40,33 @@ class _Peers:
     def __init__(self, running: contextlib.ExitStack) -> None:
         self.absent: list[Row] = []
         self.computes: dict[str, GetOrCompute] = {}
-        self.memoized: dict[str, Any] = {"functools.lru_cache": functools.lru_cache(_load)}
+        self.decorators: dict[str, memoized.Decorator] = {}
+        self.redis_url = ""
         self.redis: Any = None
         self.disk: Any = None
         self.folder = running.enter_context(tempfile.TemporaryDirectory())
-        with self._optional(DISKCACHE):
+        with self.optional(DISKCACHE):
             self.disk = running.enter_context(importlib.import_module("diskcache").Cache(self.folder))
-            self.memoized[DISKCACHE] = self.disk.memoize()(_load)
-        with self._optional("Redis"):
+            self.decorators[DISKCACHE] = self.disk.memoize(expire=memoized.TTL_S)
+        with self.optional("warp_cache"):
+            self.decorators["warp_cache"] = running.enter_context(memoized.warp_cache())
+        with self.optional("Redis"):
             server = running.enter_context(redis_server())
-            self.redis, self._socket = server.client, server.path
-            with self._optional(DOGPILE):
+            self.redis, self.redis_url = server.client, f"unix://{server.path}"
+            self.decorators["Redis, pickle"] = functools.partial(memoized.with_redis, self.redis)
+            with self.optional(DOGPILE):
                 self.computes[DOGPILE] = self.dogpile(60)
-            with self._optional(DJANGO):
+            with self.optional(DJANGO):
                 backend = importlib.import_module("django.core.cache.backends.redis").RedisCache
-                self.computes[DJANGO] = backend(f"unix://{self._socket}", {}).get_or_set
+                self.computes[DJANGO] = backend(self.redis_url, {}).get_or_set
 
     def dogpile(self, lock_s: int) -> Any:
-        arguments = {"url": f"unix://{self._socket}", "distributed_lock": True, "thread_local_lock": False, "lock_timeout": lock_s}
+        arguments = {"url": self.redis_url, "distributed_lock": True, "thread_local_lock": False, "lock_timeout": lock_s}
         region = importlib.import_module("dogpile.cache").make_region()
         return region.configure("dogpile.cache.redis", arguments=arguments).get_or_create
 
     @contextlib.contextmanager
-    def _optional(self, name: str) -> Iterator[None]:
+    def optional(self, name: str) -> Iterator[None]:
         try:
             yield
         except (ImportError, PeerMissing) as reason:
@@ -86,7 +91,15 @@ def run(chosen: list[str], seconds: float, processes: int, megabytes: float = 10
         if "hit" in chosen:
             rows += _hits(local, peers, seconds)
         if "model" in chosen:
-            rows += models.run(f"shm://{name}", peers.disk, seconds)
+            with shmcache.Cache(f"shm://{name}", when_down="raise", pickle=[secrets.token_bytes(32)]) as signed:
+                rows += memoized.objects(signed, peers.decorators, seconds)
+        if "write" in chosen:
+            rows += _writes(local, peers.redis, seconds)
+        if "limits" in chosen:
+            with peers.optional("limits"):
+                from . import rate_limits
+
+                rows += rate_limits.run(f"shm://{name}", peers.redis_url, seconds)
         if "view" in chosen:
             rows += _view(local, peers, seconds)
         if "near" in chosen:
@@ -96,6 +109,12 @@ def run(chosen: list[str], seconds: float, processes: int, megabytes: float = 10
         if "large" in chosen:
             with _unstarted() as url:
                 rows += large_values.run(url, peers.disk, peers.redis, seconds, megabytes)
+        if "django" in chosen:
+            # It comes last, because `memoize` adds a configured Django's state to its keys.
+            with peers.optional("Django"):
+                from . import django_site
+
+                rows += django_site.run(f"shm://{name}", peers.redis_url, peers.folder, seconds)
         return rows + peers.absent
 
 
@@ -121,7 +140,7 @@ def _seconds_of(program: str) -> float:
 
 def _start(peers: _Peers, processes: int) -> list[Row]:
     theirs = {}
-    if DISKCACHE in peers.memoized:
+    if peers.disk is not None:
         theirs[DISKCACHE] = _seconds_of(f"import diskcache; diskcache.Cache({str(Path(peers.folder, 'new'))!r}).get('k')")
     with _unstarted() as url:
         ours = _seconds_of(f"import shmcache; shmcache.Cache({url!r}, start=True, when_down='raise').get('k')")
@@ -153,15 +172,24 @@ def _killed(local: shmcache.Cache, remote: shmcache.Cache, peers: _Peers) -> lis
 def _hits(cache: shmcache.Cache, peers: _Peers, seconds: float) -> list[Row]:
     partial = functools.partial
     theirs: Calls = {peer: partial(compute, "hit", _load) for peer, compute in peers.computes.items()}
-    memoized = {OURS: cache.memoize(600)(lambda sku, amount: TEXT), **peers.memoized}
-    tagged = partial(cache.get_or_compute, "tagged", _load, 600, tags=["t"])
-    sets: Calls = {OURS: partial(cache.set, "set", TEXT, 600), "Client.set": partial(cache.client.set, "set", TEXT, 600)}
-    return [
-        *in_turns("get_or_compute, hit", "<= 1", {OURS: partial(cache.get_or_compute, "hit", _load, 600), **theirs}, seconds),
-        *in_turns("get_or_compute, hit with a tag", "<= 1.3", {OURS: tagged}, seconds),
-        *in_turns("memoize, hit with two arguments", "<= 2", {name: partial(one, "A-7", 3) for name, one in memoized.items()}, seconds),
-        *in_turns("set with a TTL", "", sets, seconds),
-    ]
+    rows = in_turns("get_or_compute, hit", "<= 1", {OURS: partial(cache.get_or_compute, "hit", _load, 600), **theirs}, seconds)
+    return rows + memoized.small_results(cache, peers.decorators, seconds)
+
+
+def _lock_once(client: Any) -> None:
+    with client.lock("lock", 30):
+        pass
+
+
+def _writes(cache: shmcache.Cache, redis: Any, seconds: float) -> list[Row]:
+    calls: dict[str, tuple[Call, Call]] = {
+        "set with a TTL": (lambda: cache.set("set", TEXT, 600), lambda: redis.set("set", TEXT, 600)),
+        # The peer is spared its EXPIRE.
+        "incr with a TTL": (lambda: cache.incr("count", ttl=600), lambda: redis.incr("count")),
+        "lock and unlock": (lambda: _lock_once(cache), lambda: _lock_once(redis)),
+    }
+    names = [OURS] if redis is None else [OURS, "redis-py"]
+    return [row for work, pair in calls.items() for row in busy_and_idle(work, ">= 1x", dict(zip(names, pair, strict=False)), seconds)]
 
 
 def _view(cache: shmcache.Cache, peers: _Peers, seconds: float) -> list[Row]:

@@ -8,7 +8,7 @@ from ...common.options import Json
 from ..common.plot import Plot
 from ..common.results import chosen_rows, emit
 
-ROWS = ("start", "crowd", "killed", "hit", "model", "view", "near", "memory", "large")
+ROWS = ("start", "crowd", "killed", "hit", "model", "write", "limits", "view", "near", "memory", "large", "django")
 
 
 def cache(
@@ -19,7 +19,7 @@ def cache(
     plot: Plot = None,
     megabytes: Annotated[float, typer.Option("--mb", help="Size of the largest values in the row `large`.", min=0.1, max=400)] = 100,
 ) -> None:
-    """Compare shmcache.Cache with diskcache, dogpile.cache and Django: startup, hits, stampedes and views."""
+    """Compare shmcache.Cache with Redis, diskcache and other caches: startup, calls, stampedes, views and a Django request."""
     from .cache_rows import run
 
     found = run(chosen_rows(rows, ROWS), seconds, processes, megabytes)

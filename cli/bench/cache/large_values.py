@@ -1,4 +1,4 @@
-"""Large values, beside diskcache and Redis with pickle: `get`, `set`, and `memoize(view=True)`."""
+"""Large values, beside diskcache and Redis with pickle: `get`, `set`, and memoized views."""
 
 import contextlib
 import pickle
@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import numpy as np
 import psutil
@@ -34,8 +34,10 @@ def _table(kind: str, megabytes: float, floats: int = 8, times: int = 2) -> Any:
     return _TABLES[kind](columns)
 
 
-def _memoized(cache: shmcache.Cache) -> Callable[[str, float], Any]:
-    return cache.memoize(view=True, version=1)(_table)
+def _memoized(
+    cache: shmcache.Cache, view: Literal[True, "private"] = "private"
+) -> Callable[[str, float], Any]:
+    return cache.memoize(view=view, version=1)(_table)
 
 
 def run(url: str, disk: Any, redis: Any, seconds: float, megabytes: float) -> list[Row]:
@@ -81,6 +83,7 @@ def _hits(
     kind: str, megabytes: float, cache: shmcache.Cache, disk: Any, redis: Any, seconds: float
 ) -> list[Row]:
     hits: Calls = {"shmcache": partial(_memoized(cache), kind, megabytes)}
+    hits["view=True"] = partial(_memoized(cache, True), kind, megabytes)
     if disk is not None:
         hits["diskcache"] = partial(disk.memoize()(_table), kind, megabytes)
     if redis is not None:
@@ -88,7 +91,9 @@ def _hits(
         hits[_REDIS] = lambda: pickle.loads(redis.get("large"))
     for call in hits.values():
         call()
-    return in_turns(f"memoize(view=True), hit, {kind} of {megabytes:g} MB", "", hits, seconds)
+    return in_turns(
+        f'memoize(view="private"), hit, {kind} of {megabytes:g} MB', ">= 50x diskcache", hits, seconds
+    )
 
 
 def _held_copies(url: str, cache: shmcache.Cache, kind: str, megabytes: float) -> float:

@@ -39,6 +39,11 @@ def in_turns(work: str, target: str, calls: Calls, seconds: float, idle_s: float
     ] or [Row(work, own.p50_us, "us", target, **times)]  # fmt: skip
 
 
+def busy_and_idle(work: str, target: str, calls: Calls, seconds: float) -> list[Row]:
+    busy = in_turns(work, target, calls, seconds)
+    return busy + in_turns(f"{work}, after 1 ms idle", target, calls, seconds, IDLE_S)
+
+
 def _timed(call: Call, seconds: float, idle_s: float) -> Any:
     """Nanoseconds of each call, for so long."""
     import numpy as np
