@@ -348,7 +348,7 @@ class Memo:
         return CacheInfo(self.hits, self.misses)
 
 
-def _unpickled(cache: "BaseCache", function: Any, plan: _Plan, identity: tuple[str, bytes]) -> Memo:
+def _unpickled(cache: "BaseCache", function: Any, plan: _Plan, identity: tuple[Any, ...]) -> Memo:
     """A worker gets a copy of the function with each task. The copies share one cache and its connections."""
     if len(_unpickled_caches) >= MEMO_UNPICKLED_CACHES_MAX:
         _unpickled_caches.clear()
@@ -381,11 +381,11 @@ def _resolver(state: State, described: Function, plan: _Plan) -> Callable[[], Id
         first = firsts.setdefault(signature.name + described.code, first)
 
     def resolve() -> Identity:
-        fingerprint, captured, reach = described.resolve()
+        fingerprint, captured, reach, reaches_thread_local = described.resolve()
         if not first.captured and first.origin == described.origin:
             first.captured = captured
         name = signature.name if captured == first.captured else f"{signature.name}.{captured}"
-        return Identity(name, fingerprint, reach)
+        return Identity(name, fingerprint, reach, reaches_thread_local)
 
     return resolve
 

@@ -17,6 +17,7 @@ from .contents import Describer, class_name, namespace_of, wrapped_by
 from .doubles import has_test_runner
 from .identities import Numbering, claim, identify
 from .isolation import Doubles
+from .members import has_thread_local
 from .reach import Definition, Reach, reach_of
 from .sources import Namespace, file_of, is_application, is_test_module, module_name, package_of, source_of
 from .watches import Watch, cached_while_current
@@ -78,6 +79,7 @@ class Resolved(NamedTuple):
     captured: str
     """A digest that tells closures and wrappers of one function apart."""
     reach: Reach
+    reaches_thread_local: bool
 
 
 class Function:
@@ -111,6 +113,7 @@ class Function:
         self._sources = {id(namespace): source_of(namespace)}
         self._omits, self._module = tuple(omits), module_name(namespace.get("__name__"))
         self._captured: tuple[str, list[Definition]] | None = None
+        self._captures_thread_local = False
         self._describer = partial(
             Describer, self.package, root=root, root_omits=omits, opens_holders=opens_holders
         )
@@ -150,11 +153,13 @@ class Function:
                 self._project,
             ),
         )
-        return Resolved(fingerprint, digest(captured, 6), reach)
+        is_local = self._captures_thread_local or reach.has_thread_local
+        return Resolved(fingerprint, digest(captured, 6), reach, is_local)
 
     def _read_captured(self, remembers: bool) -> tuple[str, list[Definition]]:
         shallow = self._describer(reads_objects=False, reads_variables=False)
         shallow.text(self._function)
+        self._captures_thread_local = has_thread_local(shallow.objects, self.package)
         identity = identify(self._name, shallow.objects, self._numbering)
         describer = self._describer(reads_variables=False, first_seen=identity.first_seen)
         if remembers:

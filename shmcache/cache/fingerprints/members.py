@@ -5,6 +5,7 @@ miss would invalidate all results.
 """
 
 import dataclasses
+import threading
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from types import FunctionType
@@ -17,6 +18,7 @@ from .watches import Variables, attributes_of
 
 _CALLED_BY_SYNTAX: Final = frozenset({"__call__", "__getitem__", "__enter__", "__exit__"})
 _DEPTH_MAX: Final = 3
+_THREAD_LOCAL: Final = threading.local
 
 
 def _called(owner: object, names: Iterable[str]) -> Iterator[Facts]:
@@ -43,6 +45,18 @@ def tallies_of(owner: object, names: Iterable[str], package: str) -> set[str]:
         return set()
     tallied = {name for facts in _called(owner, names) for name in facts.tallied}
     return {name for name in tallied if type(attributes.get(name)) in (int, float, list, deque)}
+
+
+def has_thread_local(values: Iterable[Any], package: str) -> bool:
+    """Whether one is a `threading.local`, or an application's class or object with one as an attribute."""
+    for value in values:
+        kind, parts = value if issubclass(type(value), type) else type(value), [value]
+        if class_name(kind) in NAMESPACES or is_application(namespace_of(kind), package):
+            parts += [one for owner in (value, kind) for one in list((attributes_of(owner) or {}).values())]
+        # gevent replaces the class, before or after this module is imported.
+        if any(issubclass(type(part), (_THREAD_LOCAL, threading.local)) for part in parts):
+            return True
+    return False
 
 
 class Members:

@@ -15,7 +15,7 @@ from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
 from .django_state import SETTINGS_MODULE, is_settings, read_settings
 from .doubles import is_mock
-from .members import Members, stored_by_methods, tallies_of
+from .members import Members, has_thread_local, stored_by_methods, tallies_of
 from .sources import (
     Namespace,
     Source,
@@ -113,6 +113,9 @@ class Reach:
             self.is_reusable = False
         self.digest = digest("\n".join(sorted(self._parts)))
         self.values = digest("\n".join(sorted(self._values))) if self._values else ""
+        named = [variables.get(name) for variables, name in self.places]
+        reached = *named, *self._describer.objects, *self._describer.definitions
+        self.has_thread_local = has_thread_local(reached, package)
         del self._describer, self._parts, self._values, self._visited, self._pending, self._settled
         del self._objects
 

@@ -19,6 +19,7 @@ class Identity(NamedTuple):
     fingerprint: bytes
     reach: Reach | None = None
     """None in a copy from another process, whose fingerprint is fixed."""
+    reaches_thread_local: bool = False
 
 
 class _Prepared(NamedTuple):
@@ -73,12 +74,20 @@ class Tracker:
         reach = (self._prepared or self._current()).identity.reach
         return reach is not None and bool(reach.values)
 
-    def fixed(self) -> tuple[str, bytes]:
-        """The name and the fingerprint for a copy of the function."""
+    @property
+    def reaches_thread_local(self) -> bool:
+        """Whether the function can read a `threading.local`, which is empty in any other thread."""
+        return (self._prepared or self._current()).identity.reaches_thread_local
+
+    def fixed(self) -> tuple[Any, ...]:
+        """The fields of the `Identity` for a copy of the function."""
         self.locator()
         salt = self._salt((), {})
-        name, fingerprint, _ = self._current().identity
-        return (f"{name}.{salt}", fingerprint_of(salt, fingerprint)) if salt else (name, fingerprint)
+        name, fingerprint, _, is_local = self._current().identity
+        if salt:
+            name, fingerprint = f"{name}.{salt}", fingerprint_of(salt, fingerprint)
+        # Earlier releases accept only the short form.
+        return (name, fingerprint, None, True) if is_local else (name, fingerprint)
 
     def frozen_locator(self, args: Any, kwargs: Any) -> Locator | None:
         """One that notices only changes of the arguments. None if the call can reach a test double."""
@@ -100,7 +109,7 @@ class Tracker:
 
     def _current(self) -> _Prepared:
         if (prepared := self._prepared) is None or not prepared.watch.is_current():
-            name, fingerprint, reach = identity = self._resolve()
+            name, fingerprint, reach, _ = identity = self._resolve()
             watch = Watch() if reach is None else reach.bindings if self._doubles else reach.variables
             prepared = self._prepared = _Prepared(identity, self._locator_of(name, fingerprint), watch)
         return prepared
