@@ -1,5 +1,6 @@
-"""A cache's own threads. They are daemons, start when there is work, and end when there is none."""
+"""A cache's own threads. They are daemons, start when there is work, and end soon after it."""
 
+import atexit
 import contextlib
 import math
 import os
@@ -14,8 +15,9 @@ from typing import Any, Final
 
 from .._engine import is_interrupt
 from ..errors import ShmcacheError, Unavailable
-from ..limits import RENEWAL_BURST_COUNT, RENEWAL_BURST_GAP_S, RENEWAL_RETRY_S
+from ..limits import RENEWAL_IDLE_S, RENEWAL_RETRY_S
 from ..protocol.clock import real_seconds
+from ..protocol.connections.plain_sockets import is_monkey_patched
 
 Command = tuple[Any, ...]
 _THREAD_END_S: Final = 1.0
@@ -78,8 +80,8 @@ class Renewal:
 class Renewals:
     """One thread sends them all, for asyncio too: a busy event loop loses no lock.
 
-    The thread ends with the last renewal, because `os.fork` warns about threads since Python 3.12. Starting it costs more than
-    a lock does, so during a burst it waits RENEWAL_BURST_GAP_S for the next renewal, or until the process forks.
+    Starting or waking the thread costs more than a lock does. It therefore stays for RENEWAL_IDLE_S after the last renewal,
+    and never sleeps longer than that. A fork ends an idle thread, because `os.fork` warns about threads since Python 3.12.
     """
 
     def __init__(self, send: Callable[[Sequence[Command]], Sequence[Any]]) -> None:
@@ -93,23 +95,24 @@ class Renewals:
         """The kernel's id of the last thread that has ended."""
         self._wakes_at = 0.0
         self._is_sending = False
-        self._burst, self._idle_since = 0, -math.inf
+        self._may_stay, self._stays_until = True, 0.0
         _all_renewals.add(weakref.ref(self, _all_renewals.discard))
 
     def add(self, renewal: Renewal, *, is_due: bool = False) -> None:
         with self._lock:
             now = real_seconds()
-            if not self._due:
-                self._burst = self._burst + 1 if now - self._idle_since < RENEWAL_BURST_GAP_S else 0
             due = self._due[renewal] = now if is_due else now + renewal.every_s
             if self._thread is None:
                 self._start()
             elif due < self._wakes_at:
                 self._changed.notify_all()
+                self._wakes_at = due
 
     def _start(self) -> None:
         thread: threading.Thread = threading.Thread(target=lambda: self._work(thread), name="shmcache renewals", daemon=True)
         self._thread, self._wakes_at, self._is_sending = thread, 0.0, False
+        # A greenlet stops for good with the thread that runs it.
+        self._may_stay = not is_monkey_patched() or threading.get_native_id() == os.getpid()
         try:
             thread.start()
         except BaseException as error:
@@ -126,25 +129,21 @@ class Renewals:
     def remove(self, renewal: Renewal) -> None:
         with self._lock:
             self._due.pop(renewal, None)
-            if self._due:
-                return
-            self._idle_since = real_seconds()
-            if self._burst >= RENEWAL_BURST_COUNT:
-                if self._wakes_at > self._idle_since + RENEWAL_BURST_GAP_S:
-                    self._changed.notify_all()
-                return
-        self.end_idle_thread()
+            self._stays_until = real_seconds() + RENEWAL_IDLE_S
+        if not self._may_stay:
+            self.end_idle_thread()
 
-    def end_idle_thread(self) -> None:
+    def end_idle_thread(self, *, waits: bool = True) -> None:
         """End the thread if nothing is to be renewed. Waits for its end unless it is sending, which may take a timeout."""
         with self._lock:
             thread, is_sending = self._thread, self._is_sending
+            self._stays_until = 0.0
             if self._due or thread is None:
                 return
             self._changed.notify_all()
             self._thread = None
             self._ended = None if is_sending else thread.native_id
-        if not is_sending and thread is not threading.current_thread():
+        if waits and not is_sending and thread is not threading.current_thread():
             thread.join(_THREAD_END_S)
 
     def before_fork(self) -> None:
@@ -193,24 +192,25 @@ class Renewals:
                 self._is_sending = bool(found)
                 if found:
                     break
-                idle_until = self._idle_since + RENEWAL_BURST_GAP_S
-                if not self._due and now >= idle_until:
+                if not self._due and now >= self._stays_until:
                     self._thread, self._ended = None, threading.get_native_id()
                     break
-                # During a burst it polls, so that `remove` need not wake it each time.
-                is_burst = now < idle_until and self._burst >= RENEWAL_BURST_COUNT
-                self._wakes_at = min([idle_until if is_burst or not self._due else math.inf, *self._due.values()])
-                self._changed.wait(min(self._wakes_at - now, threading.TIMEOUT_MAX))
+                # The time that `add` has set stands even if its renewal is gone, so that the next ones need no wake-up.
+                if self._wakes_at <= now:
+                    self._wakes_at = now + RENEWAL_IDLE_S if self._due else self._stays_until
+                self._wakes_at = min([self._wakes_at, *self._due.values()])
+                self._changed.wait(self._wakes_at - now)
         return found
 
 
 _all_renewals: "set[weakref.ref[Renewals]]" = set()
 
 
-def _before_fork() -> None:
+def _end_idle_threads() -> None:
     for reference in list(_all_renewals):
         if (renewals := reference()) is not None:
             renewals.before_fork()
 
 
-os.register_at_fork(before=_before_fork, after_in_child=_all_renewals.clear)
+atexit.register(_end_idle_threads)
+os.register_at_fork(before=_end_idle_threads, after_in_child=_all_renewals.clear)

@@ -1,7 +1,6 @@
 """Locks and semaphores. A lock is a key, so it outlives a worker; a semaphore's permit is a lease."""
 
 import asyncio
-import contextlib
 import math
 import os
 import threading
@@ -52,10 +51,7 @@ class _Hold(NamedTuple):
 
 def _owner() -> object:
     """The task or thread that runs."""
-    try:
-        return asyncio.current_task()
-    except RuntimeError:
-        return threading.get_ident()
+    return asyncio.current_task() if asyncio._get_running_loop() else threading.get_ident()
 
 
 class _Guard(ABC):
@@ -81,9 +77,12 @@ class _Guard(ABC):
     async def _give_back(self, driver: Driver, hold: _Hold) -> None: ...
 
     def _own(self) -> _Hold:
-        owner, holds = _owner(), self._holds[::-1]
+        holds = self._holds[::-1]
+        if len(holds) == 1:
+            return holds[0]
         if not holds:
             raise LockError(f"{self.name!r:.80} is not held", self.name)
+        owner = _owner()
         return next((hold for hold in holds if hold.owner == owner), holds[0])
 
     def _wait_ms(self, blocking: bool, timeout: Seconds | None) -> float:
@@ -214,9 +213,10 @@ class Lock(_Guard):
         take = ("SET", self.name, holder, "NX", "PX", self._ttl_ms, "WAIT", wait_ms)
         renew = ("SET", self.name, holder, "IFEQ", holder, "PX", self._ttl_ms)
         # The key itself tells whether it was taken, also if a worker has died meanwhile.
-        may_hold = True
-        with contextlib.suppress(OutcomeUnknown):
+        try:
             may_hold = await driver.call(*take, wait_ms=wait_ms, needed=True)
+        except OutcomeUnknown:
+            may_hold = True
         if is_replicated(driver.client):
             token = await confirm_lock(driver, renew, self._ttl_ms) if may_hold else None
             if token is None and not wait_ms:

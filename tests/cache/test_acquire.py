@@ -1,6 +1,7 @@
 """`acquire` and `release`, permits with a TTL, and the renewal thread's life."""
 
 import asyncio
+import gc
 import os
 import signal
 import subprocess
@@ -12,6 +13,7 @@ import pytest
 import shmcache
 from shmcache.cache import background
 from shmcache.errors import DataError, LockError, LockLost
+from tests.support.instance import wait_until
 from tests.support.signals import suspend
 
 GUARDS = pytest.mark.parametrize(("kind", "argument"), [("lock", 60), ("semaphore", 1)])
@@ -95,25 +97,46 @@ def new_threads(before):
     return [thread for thread in threading.enumerate() if thread not in before]
 
 
-@GUARDS
-def test_the_renewal_thread_ends_with_the_last_hold(local, kind, argument):
-    before = threading.enumerate()
-    with getattr(local, kind)("outer", argument):
-        with getattr(local, kind)("inner", argument):
-            pass
-        assert len(new_threads(before)) == 1
-    assert new_threads(before) == []
+@pytest.mark.parametrize("end", ["close", "drop", "idle"])
+def test_the_idle_renewal_thread_ends(instance, prefix, monkeypatch, end):
+    monkeypatch.setattr(background, "RENEWAL_IDLE_S", 0.05 if end == "idle" else 600)
+    cache, before = shmcache.Cache(instance.url, prefix=prefix, timeout=20), threading.enumerate()
+    with cache.lock("l", 600), cache.semaphore("s", 1):
+        (thread,) = new_threads(before)
+    if end == "close":
+        cache.close()
+    elif end == "drop":
+        del cache
+        gc.collect()
+    thread.join(20)
+    assert not thread.is_alive()
+
+
+def test_a_sleeping_thread_is_woken_only_for_an_earlier_renewal(monkeypatch):
+    monkeypatch.setattr(background, "RENEWAL_IDLE_S", 600)
+    sent, wakes = threading.Event(), []
+    renewals = background.Renewals(lambda commands: sent.set() or commands)
+    wake = renewals._changed.notify_all
+    monkeypatch.setattr(renewals._changed, "notify_all", lambda: wakes.append(wake()))
+    for every_s in [1000] * 5 + [300] * 5:
+        renewals.add(renewal := background.Renewal([("PING",)], every_s))
+        renewals.remove(renewal)
+        wait_until(lambda: renewals._changed._waiters)
+    assert len(wakes) == 1
+    renewals.add(renewal := background.Renewal([("PING",)], 0.01))
+    assert sent.wait(20)
+    renewals.remove(renewal)
+    renewals.end_idle_thread()
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_a_burst_of_locks_shares_one_thread_which_a_fork_ends(local, monkeypatch):
-    monkeypatch.setattr(background, "RENEWAL_BURST_COUNT", 3, raising=False)
-    monkeypatch.setattr(background, "RENEWAL_BURST_GAP_S", 60, raising=False)
+def test_successive_locks_share_one_thread_which_a_fork_ends(local, monkeypatch):
+    monkeypatch.setattr(background, "RENEWAL_IDLE_S", 600)
     before, used = threading.enumerate(), set()
     for _ in range(20):
         with local.lock("l"):
             used.update(new_threads(before))
-    assert len(used) <= 4
+    assert len(used) == 1
     (thread,) = new_threads(before)
     if not (child := os.fork()):
         os._exit(0)

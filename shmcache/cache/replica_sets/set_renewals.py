@@ -1,6 +1,8 @@
 """Renewals with a thread for each replica set, so that a silent set does not delay those of the others."""
 
+import os
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -8,6 +10,13 @@ from ...protocol.clock import real_seconds
 from ...protocol.wire.slot_owners import SlotOwners
 from ..background import Command, Renewal, Renewals
 from .sets import SetName, key_of, set_of
+
+
+def _end_idle_threads(by_set: dict[SetName, Renewals], pid: int, *, waits: bool) -> None:
+    # In the child of a fork, a thread that no longer exists may hold their locks.
+    if pid == os.getpid():
+        for renewals in list(by_set.values()):
+            renewals.end_idle_thread(waits=waits)
 
 
 class SetRenewals:
@@ -19,6 +28,11 @@ class SetRenewals:
         self._by_set: dict[SetName, Renewals] = {}
         self._parts: dict[Renewal, dict[SetName, Renewal]] = {}
         self._lock = threading.RLock()
+        # An idle thread would keep the connections of a cache that was dropped without `close`.
+        weakref.finalize(self, _end_idle_threads, self._by_set, os.getpid(), waits=False).atexit = False
+
+    def end_idle_threads(self) -> None:
+        _end_idle_threads(self._by_set, os.getpid(), waits=True)
 
     def add(self, renewal: Renewal) -> None:
         with self._lock:
