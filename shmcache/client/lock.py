@@ -3,15 +3,18 @@
 Each operation is a generator of calls to the client. The sync lock takes their results, the asyncio lock awaits them.
 """
 
+import asyncio
+import contextlib
 import math
 import threading
 import time
 import uuid
-from collections.abc import Generator
+from collections.abc import Coroutine, Generator
 from types import SimpleNamespace, TracebackType
 from typing import Any, Final, Self
 
 from ..errors import LockError, LockNotOwnedError, NotReplicated, OutcomeUnknown, ResponseError, ShmcacheError
+from ..limits import LOCK_CANCEL_WAIT_S
 from ..protocol.clock import real_seconds
 from .requests.arguments import Key
 from .requests.blocking_commands.readiness import Readiness
@@ -20,6 +23,16 @@ _MS: Final = 1000
 
 
 Calls = Generator[Any, Any, Any]
+_tasks: set[asyncio.Task[Any]] = set()
+"""An event loop refers to its tasks only weakly. Each ends within the timeouts of its commands."""
+
+
+def _start(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    """A task that outlasts the cancellation of its caller."""
+    task = asyncio.create_task(work, name="shmcache lock")
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    return task
 
 
 class LockCore:
@@ -58,6 +71,9 @@ class LockCore:
         """After a write whose outcome is open. The token tells what became of it."""
         return self.client._route.set_epoch is not None and time.monotonic() < began + self.client.timeout
 
+    def _attempt(self, writer: Any, mine: bytes) -> Calls:
+        return self._try(writer, mine)
+
     def _try(self, writer: Any, mine: bytes) -> Calls:
         """One attempt to take the lock."""
         expiry = None if self.timeout is None else max(1, int(self.timeout * _MS))
@@ -88,8 +104,9 @@ class LockCore:
         readiness = None
         writer = yield from self._writer()
         while True:
-            if (yield from self._try(writer, mine)):
-                self.local.token = mine
+            if (yield from self._attempt(writer, mine)):
+                # A new object, by which `_forget` tells two holders with the same `token` apart.
+                self.local.token = bytes(memoryview(mine))
                 return True
             left = until - real_seconds()
             if not (self.blocking if blocking is None else blocking) or left <= 0:
@@ -131,10 +148,18 @@ class LockCore:
                 raise done
             return True
 
-    def _release(self) -> Calls:
+    def _release(self, token: bytes | None) -> Calls:
+        """If its outcome is unknown, the token stays, so that the caller can release again."""
         try:
-            yield from self._change("DEL")
-        finally:
+            yield from self._change("DEL", token=token)
+        except LockNotOwnedError:
+            self._forget(token)
+            raise
+        self._forget(token)
+
+    def _forget(self, token: bytes | None) -> None:
+        """Another task or thread that shares this object may have acquired it since the deletion."""
+        if self.local.token is token:
             self.local.token = None
 
     def _extend(self, additional_time: float, replace_ttl: bool) -> Calls:
@@ -178,7 +203,7 @@ class Lock(LockCore):
 
         Raise LockError if it is not held, or LockNotOwnedError if it expired or was deleted.
         """
-        self._run(self._release())
+        self._run(self._release(self._token))
 
     def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """Add seconds to the lock's TTL, or with `replace_ttl` replace it. Raise the errors of `release`."""
@@ -212,6 +237,31 @@ class Lock(LockCore):
 class AsyncLock(LockCore):
     """A `Lock` of the asyncio client. All its methods are awaited."""
 
+    _abandoned: bytes | None = None
+    """The token of the last release that was cancelled."""
+
+    def _attempt(self, writer: Any, mine: bytes) -> Calls:
+        return (yield self._shielded_try(writer, mine))
+
+    async def _shielded_try(self, writer: Any, mine: bytes) -> bool:
+        attempt = _start(self._run(self._try(writer, mine)))
+        try:
+            return bool(await asyncio.shield(attempt))
+        except asyncio.CancelledError:
+            await self._abandon(mine, attempt)
+            raise
+
+    async def _abandon(self, token: bytes, attempt: asyncio.Task[Any] | None = None) -> None:
+        """Free the lock of a cancelled caller, after the reply to its attempt: a deletion could overtake that."""
+
+        async def free() -> None:
+            with contextlib.suppress(ShmcacheError):
+                if attempt is None or await attempt:
+                    await self._run(self._change("DEL", token=token))
+
+        # The caller may close the client or the event loop next.
+        await asyncio.wait([_start(free())], timeout=LOCK_CANCEL_WAIT_S)
+
     async def _run(self, calls: Calls) -> Any:
         try:
             call = next(calls)
@@ -232,8 +282,18 @@ class AsyncLock(LockCore):
         return bool(await self._run(self._acquire(sleep, blocking, blocking_timeout, token)))
 
     async def release(self) -> None:
-        """As `Lock.release`."""
-        await self._run(self._release())
+        """As `Lock.release`. If it is cancelled, the lock is still released."""
+        token = self._token
+        try:
+            await self._run(self._release(token))
+        except LockNotOwnedError:
+            if token is not self._abandoned:
+                raise
+        except asyncio.CancelledError:
+            if token is not None:
+                self._abandoned = token
+                await self._abandon(token)
+            raise
 
     async def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
         """As `Lock.extend`."""
