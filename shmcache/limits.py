@@ -1071,10 +1071,10 @@ REFRESHES_MAX: Final = 1_000
 """Keys that wait for a refresh in one cache object; further stale values stay as they are."""
 REFRESH_REST_MS: Final = 100
 """A process does not ask again for so long while another one refreshes a key."""
-RENEWAL_BURST_COUNT: Final = 50
-"""After so many renewals in quick succession the renewal thread waits for the next one. Otherwise it ends with the last one."""
-RENEWAL_BURST_GAP_S: Final = 0.01
-"""The longest pause within such a burst, and how long the idle thread waits."""
+RENEWAL_IDLE_S: Final = 2.0
+"""The renewal thread stays so long after the last lock, permit or lease has ended."""
+LOCK_CANCEL_WAIT_S: Final = 0.5
+"""A cancelled call of an asyncio `Client.lock` waits so long for its key's deletion, which then goes on in a task."""
 PERMIT_CLUSTER_MS: Final = 2_000
 """LEASE_REMOTE_MS for a permit of an instance with replicas, where a renewal may pass two routers."""
 RENEWAL_RETRY_S: Final = 0.1

@@ -219,6 +219,7 @@ class State:
 
     def close(self) -> None:
         wait_for_refreshes(self)
+        self.renewals.end_idle_threads()
         self.closings += 1
         self.outage.end()
         if self.near:
