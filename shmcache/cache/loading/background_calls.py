@@ -7,10 +7,12 @@ from functools import partial
 from typing import Any
 
 from ..call_keys import is_plain_data
+from ..fingerprints.members import has_thread_local
 from ..fingerprints.stand_ins import is_sqlalchemy_row
 from ..fingerprints.tracking import Locator
 from ..interrupts import suppress_errors
 from ..signatures import Signature
+from .scopes import is_caller_bound
 
 
 @dataclass
@@ -26,11 +28,14 @@ class BackgroundCall:
     """Whether an argument may hold a SQLAlchemy row, which belongs to its caller's session."""
     _is_live: bool = False
 
-    def detach(self) -> Callable[[], Any] | None:
+    def detach(self, background: bool | None, reaches_thread_local: bool) -> Callable[[], Any] | None:
         """For `Rules.for_background`."""
         args, kwargs = self.args, self.kwargs
-        has_rows = self.has_rows or any(is_sqlalchemy_row(type(one)) for one in (*args, *kwargs.values()))
-        if has_rows or self.signature.borrows(args, kwargs):
+        given = (*args, *kwargs.values())
+        if background is None:
+            background = not (reaches_thread_local or is_caller_bound() or has_thread_local(given, ""))
+        has_rows = self.has_rows or any(is_sqlalchemy_row(type(one)) for one in given)
+        if not background or has_rows or self.signature.borrows(args, kwargs):
             return None
         if self.signature.key is not None and not is_plain_data((args, kwargs)):
             # An object that a pattern names, such as `self`, may be too large to copy.
