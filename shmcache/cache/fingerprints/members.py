@@ -5,6 +5,7 @@ miss would invalidate all results.
 """
 
 import dataclasses
+import sys
 import threading
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
@@ -19,6 +20,17 @@ from .watches import Variables, attributes_of
 _CALLED_BY_SYNTAX: Final = frozenset({"__call__", "__getitem__", "__enter__", "__exit__"})
 _DEPTH_MAX: Final = 3
 _THREAD_LOCAL: Final = threading.local
+_OF_ONE_CALLER: Final = (
+    ("asgiref.local", "Local"),
+    ("sqlalchemy.engine", "Connection"),
+    ("sqlalchemy.orm", "Session"),
+    ("sqlalchemy.orm", "scoped_session"),
+    ("sqlalchemy.orm", "Query"),
+    ("sqlalchemy.ext.asyncio", "AsyncConnection"),
+    ("sqlalchemy.ext.asyncio", "AsyncSession"),
+    ("sqlalchemy.ext.asyncio", "async_scoped_session"),
+)
+"""These count as thread-locals: a background refresh would share them, or open one that nobody closes."""
 
 
 def _called(owner: object, names: Iterable[str]) -> Iterator[Facts]:
@@ -49,12 +61,14 @@ def tallies_of(owner: object, names: Iterable[str], package: str) -> set[str]:
 
 def has_thread_local(values: Iterable[Any], package: str) -> bool:
     """Whether one is a `threading.local`, or an application's class or object with one as an attribute."""
+    others: list[Any] = [getattr(sys.modules.get(module), name, None) for module, name in _OF_ONE_CALLER]
+    others = [one for one in others if issubclass(type(one), type)]
     for value in values:
         kind, parts = value if issubclass(type(value), type) else type(value), [value]
         if class_name(kind) in NAMESPACES or is_application(namespace_of(kind), package):
             parts += [one for owner in (value, kind) for one in list((attributes_of(owner) or {}).values())]
         # gevent replaces the class, before or after this module is imported.
-        if any(issubclass(type(part), (_THREAD_LOCAL, threading.local)) for part in parts):
+        if any(issubclass(type(part), (_THREAD_LOCAL, threading.local, *others)) for part in parts):
             return True
     return False
 
