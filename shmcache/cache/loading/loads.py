@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -28,6 +29,8 @@ from ..store import Entry, Store
 from .flights import Outcome
 from .handover import hand_over
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
+from .scopes import own_scope, refreshes_inline
+from .spellings import spelled, values_in
 from .variants import variant_key, variant_rules
 
 Loader = Callable[[Sequence[bytes]], Awaitable[Sequence[Any]]]
@@ -65,9 +68,9 @@ def _unsigned(data: bytes, fingerprint: bytes | None) -> str:
     return text[:-17] if not fingerprint or text == _signed(text[:-17], fingerprint) else _NOT_STORED
 
 
-def _in_order(loaded: Any, arguments: Sequence[Any]) -> Sequence[Any]:
+def _in_order(loaded: Any, arguments: Sequence[Any], pattern: str) -> Sequence[Any]:
     if isinstance(loaded, Mapping):
-        return [loaded.get(argument) for argument in arguments]
+        return values_in(loaded, arguments, pattern)
     if hasattr(loaded, "keys") or isinstance(loaded, set | frozenset):
         # The order of a set or a pandas Series need not be that of the arguments.
         raise DataError(f"load_many must return a dict, or a list in the arguments' order, not a {type(loaded).__name__}")
@@ -86,6 +89,12 @@ def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
     return loader
 
 
+def _for_background(load: Callable[[], Any], rules: Rules) -> Callable[[], Any] | None:
+    if rules.for_background:
+        return rules.for_background()
+    return None if refreshes_inline(rules.background, load) else load
+
+
 async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
     """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
     loader, name = _loader_of(store, load), store.state.name(key)
@@ -95,9 +104,9 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         store.state.counts["misses"] -= 1
         key, name, rules = variant, store.state.name(variant), variant_rules(rules)
         (entry,) = await store.look([key], [store.fetcher()(key)])
-    if rules.for_background and entry.is_usable(rules.stale_ms):
-        if entry.is_usable() or (detached := rules.for_background()) is None:
-            return await _Call(store, hand_over, rules).refreshed(name, entry)
+    if rules.stale_ms and entry.is_usable(rules.stale_ms):
+        if entry.is_usable() or (detached := _for_background(load, rules)) is None:
+            return (await _Call(store, hand_over if hands_over else loader, rules).refreshed({name: entry}))[name]
         loader = _loader_of(store, detached)
     call = _Call(store, loader, rules)
     usable = call.usable({name: entry})
@@ -134,21 +143,26 @@ async def compute_many(
             raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
         store = type(store)(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
-    by_name = {store.state.name(key): argument for key, argument in zip(keys, wanted, strict=True)}
-    if len(by_name) < len(wanted) or pattern in keys:
+    name_of = dict(zip(wanted, map(store.state.name, keys), strict=True))
+    by_name, keys = {name: argument for argument, name in name_of.items()}, list(dict.fromkeys(keys))
+    if pattern in keys or (len(keys) < len(wanted) and any(spelled(one) != spelled(by_name[name_of[one]]) for one in wanted)):
         raise DataError(f"the pattern {pattern!r:.80} gives several arguments the same key")
 
     async def loader(names: Sequence[bytes]) -> Sequence[Any]:
         missing = [by_name[name] for name in names]
-        return _in_order(await store.driver.result(load_many(missing.copy())), missing)
+        return _in_order(await store.driver.result(load_many(missing.copy())), missing, pattern)
 
     entries = dict(zip(by_name, await store.look(keys, list(map(store.fetcher(), keys))), strict=True))
-    values = _Call(store, loader, rules).usable(entries)
+    if rules.stale_ms and (all(map(Entry.is_usable, entries.values())) or refreshes_inline(rules.background, load_many)):
+        rules = replace(rules, background=False)
+        values = await _Call(store, loader, rules).refreshed({name: one for name, one in entries.items() if one.is_usable(rules.stale_ms)})
+    else:
+        values = _Call(store, loader, rules).usable(entries)
     missing = [(name, entry) for name, entry in entries.items() if name not in values]
     # More leases at once would push each other, and those of other callers, out of the server's table.
     for at in range(0, len(missing), CACHE_BATCH_KEYS):
         await _Call(store, loader, rules).many(dict(missing[at : at + CACHE_BATCH_KEYS]), values)
-    return {argument: values[name] for name, argument in by_name.items()}
+    return {argument: values[name] for argument, name in name_of.items()}
 
 
 class _Call:
@@ -170,32 +184,35 @@ class _Call:
         values = {name: entry.value for name, entry in entries.items() if entry.is_usable(self._rules.stale_ms)}
         stale = [name for name in values if not entries[name].is_usable()]
         self._state.counts["stale"] += len(stale)
+        if self._rules.background is False:
+            return values
         if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
             _Call(self._store, self._loader, self._rules)._refresh(claimed)
         return values
 
-    async def refreshed(self, name: bytes, entry: Entry) -> Any:
-        """The new value if this caller gets the lease of a stale one. Other callers do not wait."""
-        if entry.is_usable():
-            return entry.value
+    async def refreshed(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
+        """Their values, which are new where this caller gets the lease of a stale one. Other callers do not wait."""
+        stale = [name for name, entry in entries.items() if not entry.is_usable()]
         loaded: dict[bytes, Any] = {}
-        if self._state.refreshes.claim(name):
+        if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
             try:
                 with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-                    loaded = await self._load_free(leases, {name: entry}, is_refresh=True)
+                    loaded = await self._load_free(leases, claimed, is_refresh=True)
             except Exception as error:
                 if is_interrupt(error):
                     raise
                 self._state.warn("a refresh failed; the stale value is kept", error)
             finally:
-                self._state.refreshes.release(name, 0 if loaded else REFRESH_REST_MS / 1000)
-        self._state.counts["stale"] += not loaded
-        return loaded.get(name, entry.value)
+                for name in claimed:
+                    self._state.refreshes.release(name, 0 if name in loaded else REFRESH_REST_MS / 1000)
+        self._state.counts["stale"] += len(stale) - len(loaded)
+        return {name: entry.value for name, entry in entries.items()} | loaded
 
     def _refresh(self, entries: Mapping[bytes, Entry]) -> None:
         self._is_background = True
         refreshes, loaded = self._state.refreshes, {}
         until = time.monotonic() + self._rules.load_timeout_ms / 1000
+        scope = own_scope(self._driver)
 
         async def attempt(leases: Leases) -> None:
             loaded.update(await self._load_free(leases, entries, is_refresh=True))
@@ -203,8 +220,9 @@ class _Call:
         async def job() -> None:
             _loading.set(())
             try:
-                with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-                    await self._driver.persist(partial(attempt, leases), until)
+                async with scope:
+                    with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                        await self._driver.persist(partial(attempt, leases), until)
             except Exception as error:
                 self._state.warn("a background refresh failed; the stale value is kept", error)
 
