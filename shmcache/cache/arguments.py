@@ -39,6 +39,7 @@ Tags = Iterable[Key]
 
 class LoadOptions(TypedDict, total=False):
     stale: Seconds
+    background: bool | None
     none_ttl: Ttl
     tags: Tags
     load_timeout: Seconds
@@ -134,6 +135,8 @@ class Rules:
     times_out: bool = True
     """After twice `load_timeout_ms` a waiter gets CacheTimeout. False: it loads for itself."""
     is_view: bool = False
+    background: bool | None = None
+    """Whether a stale value is refreshed in the background. None: where `loading/scopes.py` finds that safe."""
 
     def _restore(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
@@ -144,6 +147,8 @@ class Rules:
         """Raises DataError."""
         if unknown := options.keys() - LoadOptions.__optional_keys__:
             raise DataError(f"unknown option {min(unknown)}; the options are {', '.join(LoadOptions.__annotations__)}")
+        if (background := options.get("background")) is not None and type(background) is not bool:
+            raise DataError(f"background must be True, False or None, not {background!r:.40}")
         return cls(
             life_ms,
             ttl_ms(options.get("none_ttl", DEFAULT), life_ms, "none_ttl"),
@@ -151,6 +156,7 @@ class Rules:
             tag_keys(options.get("tags", ()), prefix),
             milliseconds(options.get("load_timeout", LOAD_TIMEOUT_S), "load_timeout", 0.001, LOAD_TIMEOUT_S_MAX),
             times_out="load_timeout" in options,
+            background=background,
             is_view=bool(options.get("view")),
         )
 

@@ -84,7 +84,7 @@ class BaseCache:
     ) -> Any:
         """Decorate a function or coroutine function to cache its results (docs/guides/memoize.md).
 
-        The decorated function has the methods of `Memoized`. `ttl`, `stale`, `none_ttl`, `load_timeout`
+        The decorated function has the methods of `Memoized`. `ttl`, `stale`, `background`, `none_ttl`, `load_timeout`
         and `view` are those of `get_or_compute`. A `ttl` that is a function of the result must be passed by keyword.
 
         * `key`: a pattern over the parameters, such as "price:{sku}", or a function of the same arguments.

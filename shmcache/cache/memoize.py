@@ -280,9 +280,8 @@ class Memo:
             call = BackgroundCall(
                 self._function, signature, self.locate, location, args, kwargs, self._lazy.has_rows
             )
-            rules = replace(
-                rules, for_background=call.detach, may_store=partial(call.may_store, rules.may_store)
-            )
+            detach = partial(call.detach, rules.background, self._tracker.reaches_thread_local)
+            rules = replace(rules, for_background=detach, may_store=partial(call.may_store, rules.may_store))
         # Other fingerprints are expected if values or models count, and no other function has a default key.
         warns = shared_key(key) == key and (
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
