@@ -9,6 +9,7 @@ from typing import Any, Final
 from ..._engine import ValueFile, is_interrupt, join_buffers
 from ...errors import DataError
 from ...limits import CACHE_CHECKED_TYPES_MAX
+from .reducers import dump_plain
 
 BLANK_SEAL: Final = bytes(32)
 _PIECE_BYTES: Final = 64 << 10
@@ -25,7 +26,7 @@ class _Parts(list[Any]):
 
 def dump(value: object) -> list[Any]:
     """A pickle in parts. Large buffers are not copied."""
-    pickle.dump(value, parts := _Parts(), 5)
+    dump_plain(value, parts := _Parts())
     return parts if len(parts) == 1 else [pickle.PickleBuffer(part).raw() for part in parts]
 
 

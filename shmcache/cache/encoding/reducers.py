@@ -3,9 +3,11 @@
 Stored pickles name this module and its `load_` functions, so they must keep their names and parameters.
 """
 
+import copyreg
+import sys
 from collections.abc import Callable
 from importlib.util import find_spec
-from pickle import PickleBuffer
+from pickle import PickleBuffer, Pickler
 from typing import Any, Final
 
 from ..._engine import is_interrupt
@@ -39,7 +41,23 @@ def _array(array: Any) -> Reduced:
     if array.dtype.hasobject or array.dtype.kind not in "biufcmMSUV" or not array.nbytes:
         return None
     order = "F" if array.flags.fnc else "C"
-    return load_array, (PickleBuffer(array.ravel(order).view("u1")), array.dtype, array.shape, order)
+    # Pickle would mark a read-only buffer as such for every reader.
+    flat = array.ravel(order) if array.flags.writeable else array.flatten(order)
+    return load_array, (PickleBuffer(flat.view("u1")), array.dtype, array.shape, order)
+
+
+def _plain_array(array: Any) -> Any:
+    """A read-only array that owns its memory is no view: the program has frozen it, and it stays so."""
+    is_borrowed = not array.flags.writeable and not array.flags.owndata
+    return (array.copy("K") if is_borrowed else array).__reduce_ex__(5)
+
+
+def dump_plain(value: object, file: Any) -> None:
+    """As `pickle.dump`, but the arrays of a read-only view are writable when they are loaded."""
+    pickler = Pickler(file, 5)
+    if array_type := getattr(sys.modules.get("numpy"), "ndarray", None):
+        pickler.dispatch_table = {array_type: _plain_array, **copyreg.dispatch_table}
+    pickler.dump(value)
 
 
 def _arrow_buffer(buffer: Any) -> Reduced:
