@@ -5,6 +5,7 @@ pub mod collections;
 pub mod curve;
 pub mod fetcher;
 pub mod near;
+pub mod private_views;
 pub mod reader;
 pub mod samples;
 pub mod stream;

@@ -1,6 +1,7 @@
 //! `View`: a pinned value as a read-only buffer.
 #![allow(unsafe_code)]
 
+use super::private_views::PyPrivateView;
 use super::reader::PyReader;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -13,6 +14,9 @@ use shm::pins::viewer::Viewer;
 use shm::pins::Pin;
 use shm::reader::ShardReader;
 use std::ffi::c_int;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -21,12 +25,14 @@ use std::sync::{Arc, Mutex};
 pub struct Viewers {
     pub reader: Py<PyReader>,
     shards: Vec<Mutex<Viewer>>,
+    data_paths: Vec<PathBuf>,
 }
 
 impl Viewers {
-    pub fn new(reader: Py<PyReader>, hints_paths: Vec<PathBuf>) -> Arc<Viewers> {
+    pub fn new(reader: Py<PyReader>, region_paths: Vec<(PathBuf, PathBuf)>) -> Arc<Viewers> {
+        let (data_paths, hints_paths): (Vec<_>, Vec<_>) = region_paths.into_iter().unzip();
         let shards = hints_paths.into_iter().map(Viewer::new).map(Mutex::new).collect();
-        Arc::new(Viewers { reader, shards })
+        Arc::new(Viewers { reader, shards, data_paths })
     }
 
     /// During a lookup: the view may be read once that is found valid. None: the value has to be copied.
@@ -38,6 +44,7 @@ impl Viewers {
             viewers: self.clone(),
             shard,
             place,
+            at: at as usize,
             address: map.address(at, bytes),
             bytes: bytes as usize,
         })
@@ -49,6 +56,8 @@ pub struct PyView {
     viewers: Arc<Viewers>,
     shard: usize,
     place: usize,
+    /// In the data region.
+    at: usize,
     address: usize,
     bytes: usize,
 }
@@ -57,6 +66,7 @@ impl PyView {
     /// Without its first bytes.
     pub fn skip(mut self, bytes: usize) -> PyView {
         assert!(bytes <= self.bytes);
+        self.at += bytes;
         self.address += bytes;
         self.bytes -= bytes;
         self
@@ -73,6 +83,16 @@ impl Drop for PyView {
 
 #[pymethods]
 impl PyView {
+    /// The region is opened for each mapping, so that neither a cache nor a view keeps a descriptor.
+    fn map_private(slf: &Bound<Self>, count_max: usize) -> io::Result<PyPrivateView> {
+        let view = slf.get();
+        let region = File::open(&view.viewers.data_paths[view.shard])?;
+        if region.metadata()?.ino() != view.viewers.reader.get().shards[view.shard].inodes[0] {
+            return Err(io::Error::other("the shard has a new region"));
+        }
+        PyPrivateView::map(&region, view.at, view.bytes, slf.clone().unbind(), count_max)
+    }
+
     /// SAFETY: called by Python, with a `view` to fill in.
     unsafe fn __getbuffer__(slf: Bound<Self>, view: *mut ffi::Py_buffer, flags: c_int) -> PyResult<()> {
         let &PyView { address, bytes, .. } = slf.get();
