@@ -1735,12 +1735,12 @@ class Fetcher:
     def __init__(self, prefix: bytes, unpack: Callable[[bytes], Any], missing: object, unsure: object) -> None:
         """`unpack` makes a value of a msgpack payload."""
     def attached(
-        self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], hints_paths: list[str]
+        self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], region_paths: list[tuple[str, str]]
     ) -> Fetcher:
         """One that reads there, and shares `hits`. `decode(name, stored)` makes arrays, tables and pickles,
         and `decode(name, start, file)` any large value.
 
-        For views: `table_in(buffer)` makes a table, and `hints_paths` has the file with the pins of each shard.
+        For views: `table_in(buffer)` makes a table, and `region_paths` has the data and hints files of each shard.
         """
     def fetch(self, key: object, /) -> Any:
         """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`."""
@@ -1749,6 +1749,10 @@ class Fetcher:
     def view(self, key: object, /) -> Any:
         """As `fetch`: a read-only array, table or memoryview, pinned or copied. A value that is not current is `missing`."""
     def pin(self, key: object, fingerprint: bytes | None, /) -> Any:
-        """`missing`, `unsure`, or: the stored bytes as a memoryview, their stamp, and whether `fetch_matching` would hit."""
+        """`missing`, `unsure`, or: the stored bytes as a memoryview, their stamp, and whether `fetch_matching` would hit.
+
+        The memoryview's `obj` is `bytes` for a copy. Otherwise its `map_private(count_max)` returns a copy-on-write
+        buffer that keeps the pin, or raises OSError, also if the process has `count_max` of them.
+        """
     @property
     def hits(self) -> int: ...

@@ -53,7 +53,7 @@ def _log(level: int, text: str) -> None:
 
 def _no_space(error: Exception) -> NoSpace:
     return NoSpace(
-        f"cannot create a memory:// cache: {error}. It needs about 8 file descriptors (`ulimit -n`), and "
+        f"cannot create a memory:// cache: {error}. It needs about 9 file descriptors (`ulimit -n`), and "
         "address space for SHMCACHE_MEMORY"
     )
 
@@ -69,7 +69,7 @@ class Shard:
 
     def __init__(self, hub: _engine.EmbeddedHub) -> None:
         memory_bytes, policy = _limits()
-        self._readers: dict[bool, tuple[_engine.Reader, str]] = {}
+        self._readers: dict[bool, tuple[_engine.Reader, tuple[str, str]]] = {}
         self.clock_serial = 0
         """Of the reading that its clock shows."""
         try:
@@ -92,16 +92,17 @@ class Shard:
         weakref.finalize(self, os.close, fd := anonymous_region()).atexit = False
         return fd
 
-    def reader(self, decode: bool) -> tuple[_engine.Reader, str]:
-        """A reader, and the path of the hints region, by which its views pin their values. Raises NoSpace."""
+    def reader(self, decode: bool) -> tuple[_engine.Reader, tuple[str, str]]:
+        """A reader, and the paths of the data and hints regions for its views. Raises NoSpace."""
         if decode not in self._readers:
             try:
                 reader = _engine.Reader([(self._data, self._hints)], SLOT_TABLE, decode, None)
                 # A view keeps only its reader alive.
-                weakref.finalize(reader, os.close, fd := os.dup(self._hints)).atexit = False
+                weakref.finalize(reader, os.close, data := os.dup(self._data)).atexit = False
+                weakref.finalize(reader, os.close, hints := os.dup(self._hints)).atexit = False
             except (OSError, _engine.EngineError) as error:
                 raise _no_space(error) from error
-            self._readers.setdefault(decode, (reader, f"/dev/fd/{fd}"))
+            self._readers.setdefault(decode, (reader, (f"/dev/fd/{data}", f"/dev/fd/{hints}")))
         return self._readers[decode]
 
     def retire(self) -> None:

@@ -55,9 +55,9 @@ class MemoryRoute(LocalRoute):
             self._attachment = None
         while (attachment := self._attachment) is None:
             shard = self.memory.shard()
-            reader, hints = shard.reader(self._decode)
+            reader, paths = shard.reader(self._decode)
             attachment = Attachment(
-                _Unchanging(), _SNAPSHOT, 0, reader, _SLOTS, (_TARGET,), SET, (hints,), shard.engine
+                _Unchanging(), _SNAPSHOT, 0, reader, _SLOTS, (_TARGET,), SET, (paths,), shard.engine
             )
             self._attachment, self.known = attachment, _SLOTS
             if shard is not self.memory.shard():

@@ -64,8 +64,8 @@ class Attachment:
     """By shard; None while it has no worker."""
     mark: bytes
     """A live view of the private mark."""
-    hints_paths: tuple[str, ...]
-    """By shard; views pin their values there."""
+    region_paths: tuple[tuple[str, str], ...]
+    """By shard: the data, which private views map, and the hints, where views pin their values."""
     engine: Embedded | None = None
     """On `memory://`."""
 
@@ -257,8 +257,8 @@ class LocalRoute:
         self, directory: Directory, snapshot: DirectorySnapshot, version: int, reader: Reader, slots: SlotMap, mark: bytes
     ) -> Attachment:
         targets = tuple(map(_target, snapshot.shards))
-        hints_paths = tuple(f"/dev/shm{shard.hints_name}" for shard in snapshot.shards)
-        new = Attachment(directory, snapshot, version, reader, slots, targets, mark, hints_paths)
+        region_paths = tuple((f"/dev/shm{shard.data_name}", f"/dev/shm{shard.hints_name}") for shard in snapshot.shards)
+        new = Attachment(directory, snapshot, version, reader, slots, targets, mark, region_paths)
         self.epoch = snapshot.epoch
         self.clock.ahead_us = directory.clock_lead().monotonic_us
         self.message_bytes = most_of(snapshot.shards[0].message_bytes)

@@ -287,8 +287,8 @@ impl PyFetcher {
         }
     }
 
-    fn attached(&self, reader: Py<PyReader>, decode: Py<PyAny>, table_in: Py<PyAny>, hints_paths: Vec<PathBuf>) -> PyFetcher {
-        let viewers = Viewers::new(reader, hints_paths);
+    fn attached(&self, reader: Py<PyReader>, decode: Py<PyAny>, table_in: Py<PyAny>, region_paths: Vec<(PathBuf, PathBuf)>) -> PyFetcher {
+        let viewers = Viewers::new(reader, region_paths);
         PyFetcher {
             cache: self.cache.clone(),
             attached: Some(Attached { viewers, decode, table_in }),
