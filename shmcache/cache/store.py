@@ -60,6 +60,8 @@ class Entry(NamedTuple):
 
 class Store:
     writes_views = False
+    flight_suffix = b""
+    """Callers join a load of their process only if their stores agree in this."""
 
     def __init__(self, driver: Driver, fingerprint: bytes | None = None, *, warns: bool = True, reuse: Reuse | None = None) -> None:
         """`fingerprint` is written with each value. A value with another fingerprint is read as missing,
@@ -80,6 +82,10 @@ class Store:
 
     def result(self, name: bytes, value: Any, stamp: object = None) -> Any:
         """What the caller of a load gets. `stamp`: the reply to its FILL."""
+        return value
+
+    def take(self, value: Any) -> Any:
+        """What each caller gets of a `result` that several callers may have waited for."""
         return value
 
     def _decode(self, name: bytes, data: Any, stamp: int) -> Any:

@@ -268,14 +268,14 @@ class _Call:
     async def one(self, name: bytes, entry: Entry) -> Any:
         if self._state.is_disabled or self._is_nested(name):
             return (await self._load_alone([name], stores=False))[name].value
-        flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"")
+        flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"") + self._store.flight_suffix
         while not entry.is_usable():
             flight, leads = flights.enter(flight_name)
             if leads:
                 outcome = Outcome()
                 try:
                     outcome = await self._lead(name, entry)
-                    return outcome.value
+                    return self._store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
                 finally:
                     flights.remove(flight_name, flight)
                     flight.set_result(outcome._replace(failure=self._failure))
@@ -288,7 +288,7 @@ class _Call:
             if outcome.failure:
                 raise outcome.failure.exception()
             if self._began <= outcome.valid_at:
-                return outcome.value
+                return self._store.take(outcome.value)
             (entry,) = await self._store.read_or_miss([name])
         return entry.value
 
