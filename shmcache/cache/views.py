@@ -1,19 +1,23 @@
-"""Zero-copy reads: `view=True`, and the cases of `Cache.view` that `Fetcher.view` leaves to Python."""
+"""Zero-copy reads: the option `view`, and the cases of `Cache.view` that `Fetcher.view` leaves to Python."""
 
+import os
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from .._engine import is_interrupt
 from ..errors import DataError
-from .arguments import Key
+from ..limits import PRIVATE_VIEW_BYTES_MIN, PRIVATE_VIEWS_MAX
+from .arguments import Key, View, checked_view
 from .encoding import objects
-from .encoding.values import NotViewable
+from .encoding.values import Codec, NotViewable
 from .outages.outage import UNREACHED
 from .replica_sets.sets import are_local
 from .state import MISSING, UNSURE
 from .store import Store
 
+_MALLOC_ALIGNMENT: Final = 16
 _NOTED_COPY_BYTES: Final = 1 << 20
 _COPIED: Final = (
     "a view is a private copy, because over a quarter of its shard or too many values are viewed: "
@@ -43,11 +47,20 @@ class ViewStore(Store):
         found: Any = self._pinned(name) if type(stamp) is int else None
         is_own = isinstance(found, tuple) and found[1] == stamp
         view = self._or_default(name, found[0], found[1], MISSING) if is_own else MISSING
-        return objects.read_only(value) if view is MISSING else view
+        return self._unpinned(value) if view is MISSING else view
+
+    def _unpinned(self, value: Any) -> Any:
+        """For the result of a load that is not in this host's shared memory."""
+        return objects.read_only(value)
+
+    def _source(self, name: bytes, data: Any) -> tuple[Codec, Any]:
+        """The buffer that the value's arrays will use, and the codec for it."""
+        self._note_copy(name, data)
+        return self.state.codec, data
 
     def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
-        self._note_copy(name, data)
-        return self.state.codec.decode_in_place(name, data, stamp)
+        codec, buffer = self._source(name, data)
+        return codec.decode_in_place(name, buffer, stamp)
 
     def _note_copy(self, name: bytes, data: bytes | memoryview) -> None:
         if len(data) >= _NOTED_COPY_BYTES and isinstance(data, memoryview) and type(data.obj) is bytes:
@@ -84,13 +97,50 @@ class ViewStore(Store):
         return [found[name] for name in names]
 
 
+def _writable_copy(data: bytes | memoryview) -> memoryview:
+    """As in shared memory, the value's end is aligned, and with it each array."""
+    padding = -len(data) % _MALLOC_ALIGNMENT
+    return memoryview(bytearray().join((bytes(padding), data)))[padding:]
+
+
+class _PrivateViewStore(ViewStore):
+    """Each caller gets writable arrays in a buffer of its own: a copy-on-write mapping, or else a copy."""
+
+    # Other callers may change the very object that their load has returned.
+    flight_suffix = os.urandom(16)
+
+    def take(self, value: Any) -> Any:
+        return objects.private_copy(value)
+
+    _unpinned = take
+
+    def _source(self, name: bytes, data: Any) -> tuple[Codec, Any]:
+        codec = self.state.codec
+        if not isinstance(data, memoryview):
+            # Bytes from the network are verified each time: a new codec remembers no verified versions.
+            return replace(codec), _writable_copy(data)
+        if len(data) >= PRIVATE_VIEW_BYTES_MIN:
+            self._note_copy(name, data)
+            pinned: Any = data.obj
+            try:
+                if type(pinned) is not bytes:
+                    return codec, memoryview(pinned.map_private(PRIVATE_VIEWS_MAX))
+            except (OSError, MemoryError) as error:
+                if is_interrupt(error):
+                    raise
+                # Neither the error nor the log record may keep this frame, and with it the pin.
+                reason = str(error.with_traceback(None))
+                self.state.warn("a private view is a copy, because it cannot be mapped", (name, reason))
+        return codec, _writable_copy(data)
+
+
 class _StrictViewStore(ViewStore):
     """For `Cache.view`: text and bytes are memoryviews, and other values were stored with `view=True`."""
 
     def _decode(self, name: bytes, data: Any, stamp: int) -> Any:
-        self._note_copy(name, data)
+        codec, buffer = self._source(name, data)
         try:
-            return self.state.codec.view(name, data, stamp)
+            return codec.view(name, buffer, stamp)
         except NotViewable:
             return NotViewable
 
@@ -98,8 +148,17 @@ class _StrictViewStore(ViewStore):
         """Its values are not those of `get`."""
 
 
-def store_for(store: Store, view: bool | None) -> Store:
-    return ViewStore(store.driver, store.fingerprint) if view else store
+class _StrictPrivateViewStore(_StrictViewStore, _PrivateViewStore):
+    """For `Cache.view(private=True)`."""
+
+
+def view_store_type(view: View) -> type[ViewStore]:
+    """Raises DataError."""
+    return _PrivateViewStore if checked_view(view) == "private" else ViewStore
+
+
+def store_for(store: Store, view: View | None) -> Store:
+    return view_store_type(view)(store.driver, store.fingerprint) if view else store
 
 
 async def complete_view(store: Store, key: Key, value: Any) -> Any:
@@ -107,8 +166,17 @@ async def complete_view(store: Store, key: Key, value: Any) -> Any:
     if value is MISSING:
         store.state.counts["misses"] += 1
         return None
-    strict = _StrictViewStore(store.driver)
-    (entry,) = await strict.look([key], [strict.fetch_matching(key)])
+    return await _strict_view(_StrictViewStore(store.driver), key)
+
+
+async def private_view(store: Store, key: Key, private: object) -> Any:
+    if private is not True:
+        raise DataError(f"private must be True or False, not {private!r:.40}")
+    return await _strict_view(_StrictPrivateViewStore(store.driver), key)
+
+
+async def _strict_view(store: _StrictViewStore, key: Key) -> Any:
+    (entry,) = await store.look([key], [store.fetch_matching(key)])
     if not entry.is_usable():
         return None
     if entry.value is NotViewable:

@@ -6,15 +6,17 @@ The pickle and each buffer are padded to 64 bytes. A large entry ends at a page'
 The first byte is no pickle opcode, so earlier releases miss such a value.
 """
 
+import copy
 import io
 import pickle
 import struct
 import sys
 from typing import Any, Final
 
-from ..._engine import checksum_buffers, is_interrupt
+from ..._engine import checksum_buffers, is_interrupt, join_buffers
+from ...errors import DataError
 from ...limits import VIEW_BUFFERS_MAX
-from . import reducers
+from . import pickles, reducers
 
 MAGIC: Final = b"\xffVW\x01"
 _HEAD: Final = struct.Struct("<4sIQ")
@@ -67,7 +69,7 @@ def dump(value: object) -> list[Any]:
         if is_interrupt(error):
             raise
         # A class needs writable arrays to restore its state.
-        sections = [memoryview(pickle.dumps(value, 5))]
+        sections = [memoryview(join_buffers(pickles.dump(value)))]
         try:
             _load(sections)
         except Exception as again:
@@ -82,7 +84,7 @@ def dump(value: object) -> list[Any]:
 
 def check(payload: memoryview) -> None:
     """Raises ValueError."""
-    if checksum_buffers([payload[_CHECKED_FROM:]]) != _HEAD.unpack_from(payload)[1]:
+    if checksum_buffers([payload[_CHECKED_FROM:].toreadonly()]) != _HEAD.unpack_from(payload)[1]:
         raise ValueError("the value's checksum is wrong")
 
 
@@ -102,6 +104,24 @@ def load(payload: memoryview, *, copies: bool) -> Any:
 
         sections[1:] = [numpy.frombuffer(section, "u1").copy() for section in sections[1:]]
     return _load(sections)
+
+
+def private_copy(value: Any) -> Any:
+    """A writable copy that shares nothing with the value. Raises DataError."""
+    if type(value) is memoryview:
+        return bytes(value)
+    try:
+        return _load(list(map(bytearray, _sections(value))))
+    except Exception as error:
+        if is_interrupt(error):
+            raise
+    try:
+        # A load may return what pickle cannot name, such as an object of a local class.
+        return copy.deepcopy(value)
+    except Exception as error:
+        if is_interrupt(error):
+            raise
+        raise DataError(f'view="private" cannot copy a {type(value).__qualname__}: {error}') from error
 
 
 def read_only(value: Any) -> Any:
