@@ -974,6 +974,10 @@ CACHE_TUPLE_DEPTH_MAX: Final = 512
 """Nesting of tuples in a value that is stored without pickle."""
 VIEW_BUFFERS_MAX: Final = 65_536
 """Arrays of one value that a view shares. Further ones are copied."""
+PRIVATE_VIEW_BYTES_MIN: Final = 4 << 20
+"""A smaller value is copied, which is faster than a mapping and its page faults."""
+PRIVATE_VIEWS_MAX: Final = 4096
+"""In one process; further ones are copies. Each takes up to 3 of the 65,530 mappings that Linux allows by default."""
 VIEW_VERIFIED_KEYS_MAX: Final = 65_536
 """Keys whose signature or checksum a cache remembers as verified."""
 CACHE_CHECKED_TYPES_MAX: Final = 1_024

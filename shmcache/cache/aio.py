@@ -15,7 +15,7 @@ from .holds import AsyncLock, AsyncSemaphore
 from .listing import key_scan, next_keys, remaining_ttl
 from .loading.loads import compute, compute_many
 from .state import MISSING, UNSURE
-from .views import ViewStore, complete_view, store_for
+from .views import complete_view, private_view, store_for, view_store_type
 
 _Value = TypeVar("_Value")
 _Argument = TypeVar("_Argument")
@@ -47,9 +47,9 @@ class Cache(BaseCache):
             return default
         return await self._loops.get(key, default) if value is UNSURE else value
 
-    async def view(self, key: Key) -> Any:
-        """Return a zero-copy, read-only view of the value. See `shmcache.Cache.view`."""
-        value = self._state.view(key)
+    async def view(self, key: Key, *, private: bool = False) -> Any:
+        """Return a zero-copy value: read-only, or copy-on-write if `private`. See `shmcache.Cache.view`."""
+        value = await private_view(self._loops, key, private) if private else self._state.view(key)
         if is_turn_over():
             await end_turn()
         return await complete_view(self._loops, key, value) if value is MISSING or value is UNSURE else value
@@ -73,7 +73,7 @@ class Cache(BaseCache):
         self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value:
         """Return the value, or load it with stampede protection. See `shmcache.Cache.get_or_compute`."""
-        value: _Value = ViewStore(self._loops.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
+        value: _Value = view_store_type(how["view"])(self._loops.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
         if value is MISSING or value is UNSURE:
             value = await compute(store_for(self._loops, how.get("view")), key, value, load, self._state.rules(ttl, how))
         if is_turn_over():

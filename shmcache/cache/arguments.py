@@ -7,7 +7,7 @@ from datetime import timedelta
 from enum import Enum
 from functools import partial
 from numbers import Integral, Real
-from typing import Any, Final, TypedDict, TypeVar
+from typing import Any, Final, Literal, TypedDict, TypeVar
 from uuid import UUID
 
 from .._engine import MAX_KEY_BYTES
@@ -35,6 +35,7 @@ Ttl = Seconds | Default | None
 TtlOf = Callable[[_Value], Ttl]
 """Takes the result of a load."""
 Tags = Iterable[Key]
+View = bool | Literal["private"]
 
 
 class LoadOptions(TypedDict, total=False):
@@ -43,7 +44,7 @@ class LoadOptions(TypedDict, total=False):
     none_ttl: Ttl
     tags: Tags
     load_timeout: Seconds
-    view: bool
+    view: View
 
 
 def key_bytes(key: object, prefix: bytes = b"") -> bytes:
@@ -84,6 +85,13 @@ def ttl_ms(ttl: Ttl, default: int | None, what: str = "ttl") -> int | None:
     if ttl is DEFAULT:
         return default
     return None if ttl is None or ttl == math.inf else milliseconds(ttl, what)
+
+
+def checked_view(view: object) -> View:
+    """Raises DataError."""
+    if view and view not in (True, "private"):
+        raise DataError(f'view must be False, True or "private", not {view!r:.40}')
+    return "private" if view == "private" else bool(view)
 
 
 def expiry(life_ms: int | None) -> tuple[Any, ...]:
@@ -134,7 +142,7 @@ class Rules:
     """Gives each value its TTL in milliseconds. `ttl_ms` is then 0."""
     times_out: bool = True
     """After twice `load_timeout_ms` a waiter gets CacheTimeout. False: it loads for itself."""
-    is_view: bool = False
+    view: View = False
     background: bool | None = None
     """Whether a stale value is refreshed in the background. None: where `loading/scopes.py` finds that safe."""
 
@@ -156,8 +164,8 @@ class Rules:
             tag_keys(options.get("tags", ()), prefix),
             milliseconds(options.get("load_timeout", LOAD_TIMEOUT_S), "load_timeout", 0.001, LOAD_TIMEOUT_S_MAX),
             times_out="load_timeout" in options,
+            view=checked_view(options.get("view")),
             background=background,
-            is_view=bool(options.get("view")),
         )
 
     @classmethod
@@ -171,6 +179,10 @@ class Rules:
         if self.ttl_of:
             return self.ttl_of(value)
         return self.none_ttl_ms if value is None else self.ttl_ms
+
+    @property
+    def is_view(self) -> bool:
+        return bool(self.view)
 
     @property
     def longest_ms(self) -> int | None:

@@ -38,7 +38,7 @@ from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
 from .store import Store
-from .views import ViewStore
+from .views import view_store_type
 
 if TYPE_CHECKING:
     from .base import BaseCache
@@ -200,8 +200,8 @@ class Memo:
         # All results have this tag: `cache_clear` is one deletion, and reaches loads that are under way.
         self._own_tag = digest(signature.key if isinstance(signature.key, str) else signature.name, 6)
         self.state = cache._state
-        self._store_type = ViewStore if plan.rules.is_view else Store
-        self.source = ViewStore(self._driver) if plan.rules.is_view else self.state
+        self._store_type = view_store_type(plan.rules.view) if plan.rules.is_view else Store
+        self.source = view_store_type(plan.rules.view)(self._driver) if plan.rules.is_view else self.state
         self.accepted = Accepted(self.state)
         self.hits = self.misses = 0
         self.locate: Locator = self._locate_first

@@ -17,7 +17,7 @@ from .loading.loads import compute, compute_many
 from .memoize import Decorator, Memoized, MemoizeOptions, Parameters, Result
 from .signatures import KeyOption
 from .state import MISSING, UNSURE
-from .views import ViewStore, complete_view, store_for
+from .views import complete_view, private_view, store_for, view_store_type
 
 _Value = TypeVar("_Value")
 _Argument = TypeVar("_Argument")
@@ -56,12 +56,14 @@ class Cache(BaseCache):
             return default
         return run(self._threads.get(key, default)) if value is UNSURE else value
 
-    def view(self, key: Key) -> Any:
-        """Return a zero-copy, read-only value (docs/guides/views.md).
+    def view(self, key: Key, *, private: bool = False) -> Any:
+        """Return a zero-copy value: read-only, or copy-on-write if `private` (docs/guides/views.md).
 
         It is an ndarray, a `pyarrow.Table`, a memoryview, or an object that was stored with `view=True`.
         Return None if the value is missing or stale. Raise DataError for any other value.
         """
+        if private:
+            return run(private_view(self._threads, key, private))
         value = self._state.view(key)
         return run(complete_view(self._threads, key, value)) if value is MISSING or value is UNSURE else value
 
@@ -81,12 +83,13 @@ class Cache(BaseCache):
         * `none_ttl`: the TTL of a None result; `ttl` by default.
         * `tags`: see `delete_tag`.
         * `load_timeout`: seconds after which the next waiter loads too; 30 by default.
-        * `view`: the result's arrays are read-only and zero-copy (docs/guides/views.md).
+        * `view`: the result's arrays are zero-copy: copy-on-write with "private", read-only with True
+          (docs/guides/views.md).
 
         After twice that time a waiter loads for itself, or gets CacheTimeout if `load_timeout` was given. If the
         load raises, waiters get a LoadFailed that is also an instance of the original class, if that can be rebuilt.
         """
-        value: _Value = ViewStore(self._threads.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
+        value: _Value = view_store_type(how["view"])(self._threads.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
         if value is MISSING or value is UNSURE:
             value = run(compute(store_for(self._threads, how.get("view")), key, value, load, self._state.rules(ttl, how)))
         return value
