@@ -1008,6 +1008,8 @@ FINGERPRINT_CACHE_ENTRIES: Final = 4_096
 """Code objects, classes and function names of which a process remembers what it has computed."""
 FINGERPRINT_SOURCES_MAX: Final = 256
 """Parsed source files that a process keeps."""
+FINGERPRINT_IMPORTS_MAX: Final = 65_536
+"""Modules whose time of import a process notes. A further one counts as imported when the process started."""
 FINGERPRINT_DEFINITIONS_MAX: Final = 1_000
 """A fingerprint covers the code of so many functions and classes, the nearest first."""
 FINGERPRINT_DEPTH_MAX: Final = 40
