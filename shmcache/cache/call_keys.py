@@ -29,7 +29,7 @@ from ..errors import DataError
 from ..limits import FINGERPRINT_CACHE_ENTRIES
 from .encoding import packing
 from .fingerprints.bytecode import digest, facts_of
-from .fingerprints.contents import Describer, is_native, namespace_of
+from .fingerprints.contents import Describer, is_native, is_pandas, namespace_of, reduced_without_cache
 from .fingerprints.django_state import MODELS_MODULE, is_lazy_model, is_lazy_text, split_model
 from .fingerprints.functions import definition_digest
 from .fingerprints.identities import identify
@@ -151,7 +151,15 @@ class _KeyPickler(pickle.Pickler):
         return None
 
 
-class _ModelPickler(_KeyPickler):
+class _FramePickler(_KeyPickler):
+    """Leaves out the properties that pandas has cached. Programs without pandas do not pay for this step."""
+
+    def reducer_override(self, value: Any) -> Any:
+        kind: type = type(value)
+        return reduced_without_cache(value, 5) if is_pandas(kind) else NotImplemented
+
+
+class _ModelPickler(_FramePickler):
     """Leaves out what a Django model holds besides its fields."""
 
     base: type
@@ -159,8 +167,9 @@ class _ModelPickler(_KeyPickler):
     omitted: list[object]
 
     def reducer_override(self, value: Any) -> Any:
-        if not issubclass(type(value), self.base):
-            return NotImplemented
+        kind: type = type(value)
+        if not issubclass(kind, self.base):
+            return super().reducer_override(value) if is_pandas(kind) else NotImplemented
         self.lazy.has_models = True
         reduced, rest = split_model(value)
         if rest:
@@ -297,7 +306,7 @@ class Speller:
             pickler: Any = _ModelPickler(file, 5)
             pickler.base, pickler.lazy, pickler.omitted = base, lazy, omitted
         else:
-            pickler = _KeyPickler(file, 5)
+            pickler = (_FramePickler if "pandas" in sys.modules else _KeyPickler)(file, 5)
         pickler.speller, pickler.details = self, details
         pickler.dump(value)
         content = file.getvalue()
@@ -326,7 +335,7 @@ class Speller:
         return " ".join(parts)
 
 
-class _SharedPickler(_KeyPickler):
+class _SharedPickler(_FramePickler):
     """Its pickles are never loaded."""
 
     def persistent_id(self, value: Any) -> str | None:
@@ -338,7 +347,7 @@ class _SharedPickler(_KeyPickler):
     def reducer_override(self, value: Any) -> Any:
         stand_in = self.speller.class_of(type(value)).stand_in
         if stand_in is None or not stand_in.is_state:
-            return NotImplemented
+            return super().reducer_override(value)
         # As a state, it may refer back to the object.
         return tuple, (type(value),), stand_in.of(value)
 

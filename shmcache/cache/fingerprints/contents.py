@@ -88,6 +88,11 @@ def methods_of(kind: type) -> Iterator[tuple[str, Any]]:
             yield name, member
 
 
+@lru_cache(FINGERPRINT_CACHE_ENTRIES)
+def is_pandas(kind: type) -> bool:
+    return not issubclass(kind, type) and str(kind.__module__).partition(".")[0] == "pandas"
+
+
 def _without_pandas_cache(state: Any) -> Any:
     """The pickled state of a pandas array includes `_cache`, which fills as the array is read."""
     if type(state) is tuple:
@@ -95,6 +100,16 @@ def _without_pandas_cache(state: Any) -> Any:
         parts = map(_without_pandas_cache, state)
         return tuple(part for part in parts if type(part) is not dict or part)
     return {key: item for key, item in state.items() if key != "_cache"} if type(state) is dict else state
+
+
+def reduced_without_cache(value: Any, protocol: int) -> Any:
+    """What pickle would store for an object."""
+    reduce: Any = copyreg.dispatch_table.get(type(value))
+    reduced = reduce(value) if reduce else value.__reduce_ex__(protocol)
+    if is_pandas(type(value)) and type(reduced) is tuple and len(reduced) > 2:
+        state = _without_pandas_cache(reduced[2])
+        return *reduced[:2], None if type(state) is dict and not state else state, *reduced[3:]
+    return reduced
 
 
 @dataclasses.dataclass(eq=False)
@@ -317,12 +332,9 @@ class Describer:
             if hasattr(kind, "nbytes") and self._bytes + value.nbytes > FINGERPRINT_BYTES_MAX:
                 self.is_oversized = True
                 raise _Opaque
-            reduce: Any = copyreg.dispatch_table.get(kind)
-            reduced = reduce(value) if reduce else value.__reduce_ex__(4)
+            reduced = reduced_without_cache(value, 4)
             if isinstance(reduced, str):
                 return [*state, reduced]
-            if str(kind.__module__).startswith("pandas.") and len(reduced) > 2:
-                reduced = *reduced[:2], _without_pandas_cache(reduced[2]), *reduced[3:]
             return [*state, *reduced[:3], *(list(items or ()) for items in reduced[3:5])]
         if state == [None] and not dataclasses.is_dataclass(kind):
             self.opaque.append(value)
