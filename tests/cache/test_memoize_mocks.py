@@ -305,3 +305,21 @@ def test_the_running_application_does_not_get_a_mock_s_result(shop, tmp_path):
         shop.price("c")
     assert (shop.price("b"), shop.price.cache_info().hits) == (shop.price.__wrapped__("b"), 1)
     assert "fake" not in output("print(shop.price('c'))")
+
+
+@pytest.mark.slow
+def test_a_patch_is_found_without_reference_counts():
+    """As in a free-threaded build, where an object adds nothing to the count of its class."""
+    program = """
+import os, sys, shmcache
+from unittest import mock
+cache = shmcache.Cache("memory://")
+sys.modules["shmcache.cache.fingerprints.doubles"]._COUNTS_INSTANCES = False
+sys.getrefcount = lambda one, real=sys.getrefcount: 1 if isinstance(one, type) else real(one)
+user = cache.memoize(lambda number: os.getuid())
+user(0), user(1)
+with mock.patch("os.getuid", lambda: -1):
+    assert user(2) == -1
+assert user(2) == os.getuid()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)

@@ -11,4 +11,6 @@ identities  numbers that tell apart objects whose contents do not
 django_state  Django's settings, and what a model holds besides its fields
 bytecode    facts about a code object
 sources     facts about a module's source file
+imports     when a module was imported, and whether its file has changed since
+literals    compares a global variable that derives from literals with its statements
 """

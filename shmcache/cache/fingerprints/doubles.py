@@ -15,6 +15,8 @@ _MOCK_MODULES: Final = ("unittest.mock", "mock.mock")
 _MONKEYPATCH_MODULE: Final = "_pytest.monkeypatch"
 _CLASSES: Final = ("NonCallableMock", "_patch", "_patch_dict")
 _YOUNG_GENERATIONS: Final = (0, 1)
+_COUNTS_INSTANCES: Final = "t" not in sys.abiflags
+"""In a free-threaded build, the reference count of a class leaves out its objects, even with the GIL on."""
 EVERYTHING: Final = object()
 """The name of a patch that any code may notice."""
 
@@ -52,7 +54,7 @@ class _Instances:
         found = [one for reference in self._known if (one := reference()) is not None]
         if not self._is_all(found):
             # A search of the whole heap takes tens of milliseconds.
-            for generation in _YOUNG_GENERATIONS:
+            for generation in _YOUNG_GENERATIONS if _COUNTS_INSTANCES else ():
                 found = self._among(found + gc.get_objects(generation))
             if not self._is_all(found):
                 found = self._among(gc.get_referrers(self._kind))
@@ -61,7 +63,7 @@ class _Instances:
         return found
 
     def _is_all(self, found: list[Any]) -> bool:
-        return sys.getrefcount(self._kind) - len(found) == self._other_references
+        return _COUNTS_INSTANCES and sys.getrefcount(self._kind) - len(found) == self._other_references
 
     def _among(self, objects: list[Any]) -> list[Any]:
         return list({id(one): one for one in objects if type(one) is self._kind}.values())
@@ -92,10 +94,12 @@ class _Usage:
         self._kinds: list[type] = []
         self._references = self._modules = -1
 
-    def is_used(self) -> bool:
-        """Whether this process runs tests, or has had a mock or a patcher."""
+    def is_used(self, may_search: bool = False) -> bool:
+        """Whether this process runs tests, or has had a mock or a patcher. `may_search`: this is no hit."""
         if self._is_used:
             return True
+        if may_search and not _COUNTS_INSTANCES:
+            self._modules = -1
         if self._modules == len(sys.modules) and self._references == sum(map(sys.getrefcount, self._kinds)):
             return False
         self._modules = len(sys.modules)

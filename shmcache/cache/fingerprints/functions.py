@@ -138,6 +138,7 @@ class Function:
             self._captured = self._read_captured(remembers)
         captured, definitions = self._captured
         reach = reach_of(definitions, self.package, self._sources, self._omits)
+        self._sources = reach.sources
         code = self.code + reach.digest if self._version is None else f"version {self._version}{reach.values}"
         fingerprint = fingerprint_of(repr((self._name, code, captured, self._project)))
         _log.debug(

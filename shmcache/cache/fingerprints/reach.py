@@ -3,9 +3,11 @@
 import ast
 import contextlib
 import importlib.util
+import logging
+import math
 import os
 import sys
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
@@ -15,8 +17,11 @@ from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
 from .django_state import SETTINGS_MODULE, is_settings, read_settings
 from .doubles import is_mock
+from .imports import RELOADING, imports, is_registered, resolve_lazy
+from .literals import Literal, is_counter, literal_of, may_vary, plain_text
 from .members import Members, has_thread_local, stored_by_methods, tallies_of
 from .sources import (
+    Index,
     Namespace,
     Source,
     cell_with,
@@ -34,6 +39,7 @@ from .watches import ABSENT, Variables, Watch, follow_cells, on_expiry, steps_of
 
 Definition = FunctionType | type
 _CONTAINERS: Final = (tuple, list, dict, set, frozenset)
+_log = logging.getLogger("shmcache")
 
 
 def _is_code(value: object) -> bool:
@@ -85,7 +91,13 @@ class Reach:
         """Those of the modules and objects that it names."""
         self.is_reusable = True
         """False if the contents of a mutable object count."""
-        self._package, self._sources, self._omits = package, sources, omits
+        self._package, self.sources, self._omits = package, sources, omits
+        self._modules: dict[int, Namespace] = {}
+        self._oldest_ns = math.inf
+        """The first import of a module whose statements stand for a value."""
+        self._inputs: list[Callable[[], None]] = []
+        """They add conditions and their inputs. These come last, and their location does not count."""
+        self._has_location = True
         self._describer = Describer(package, reads_objects=False, reads_variables=False)
         self._parts: set[str] = set()
         self._values: set[str] = set()
@@ -106,6 +118,7 @@ class Reach:
         """Keeps their addresses, by which the result is cached, from being reused."""
         try:
             self._walk(roots)
+            self._add_reloads()
             self._watch_members()
             self._add_settings()
         except RecursionError:
@@ -117,25 +130,32 @@ class Reach:
         reached = *named, *self._describer.objects, *self._describer.definitions
         self.has_thread_local = has_thread_local(reached, package)
         del self._describer, self._parts, self._values, self._visited, self._pending, self._settled
-        del self._objects
+        del self._objects, self._inputs
 
     def _walk(self, roots: Sequence[Definition]) -> None:
         queue, count = self._describer.definitions, 0
         queue += roots
-        while (has_next := count < min(len(queue), FINGERPRINT_DEFINITIONS_MAX)) or self._pending:
-            if not has_next:
+        while True:
+            if count < min(len(queue), FINGERPRINT_DEFINITIONS_MAX):
+                definition, count = queue[count], count + 1
+                if isinstance(definition, FunctionType):
+                    self._add_function(definition)
+                else:
+                    self._add_class(definition)
+            elif self._pending:
                 self._add_variable(*self._pending.pop())
-                continue
-            definition, count = queue[count], count + 1
-            if isinstance(definition, FunctionType):
-                self._add_function(definition)
+            elif self._inputs:
+                self._has_location = False
+                self._inputs.pop()()
             else:
-                self._add_class(definition)
+                return
 
     def _source(self, namespace: Namespace) -> Source | None:
-        if id(namespace) not in self._sources:
-            self._sources[id(namespace)] = source_of(namespace)
-        return self._sources[id(namespace)]
+        if (address := id(namespace)) not in self._modules:
+            self._modules[address], known = namespace, self.sources.get(address)
+            if known is None or (is_registered(namespace) and known.moments != imports.moments(namespace)):
+                self.sources[address] = source_of(namespace)
+        return self.sources[address]
 
     def _add_function(self, function: FunctionType) -> None:
         code, namespace = function.__code__, function.__globals__
@@ -146,6 +166,11 @@ class Reach:
         self._consulted |= {(id(namespace), name) for name in facts.consulted}
         self._unpacked |= {(id(namespace), name) for name in facts.unpacked}
         self._assigned |= {(id(namespace), path) for path in facts.assigned}
+        defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
+        if any(type(one) in (list, dict, set) for one in defaults) and (source := self._source(namespace)):
+            name = code.co_qualname
+            self._rely_on(namespace, source)
+            self._add_inputs(namespace, _label(namespace, name), source.index.inputs.get(name, []))
         for path in facts.paths:
             self._add_global(namespace, path, path[0] in facts.rebound | facts.modified)
 
@@ -153,6 +178,8 @@ class Reach:
         namespace, label = namespace_of(kind), self._describer.text(kind)
         self._parts.add(f"{label}:{self._describer.text((kind.__bases__, *methods_of(kind)))}")
         if source := self._source(namespace):
+            self._rely_on(namespace, source)
+            self._add_inputs(namespace, label, source.index.inputs.get(kind.__qualname__, []))
             for body in source.index.classes.get(kind.__qualname__, ()):
                 self._add_statements(namespace, label, body)
 
@@ -170,6 +197,7 @@ class Reach:
 
     def _add_global(self, namespace: Namespace, path: Path, is_written: bool = False) -> None:
         """`is_written`: the function that reads the variable also changes it."""
+        resolve_lazy(namespace, path)
         name, value = path[0], namespace.get(path[0], ABSENT)
         is_module, is_own = (
             issubclass(type(value), ModuleType),
@@ -183,7 +211,8 @@ class Reach:
         label = _label(namespace, name)
         if name == "__file__" and (file := file_of(namespace)):
             # The code may read files next to it, which differ from one directory to another.
-            self._parts.add(os.path.realpath(file))
+            if self._has_location:
+                self._parts.add(os.path.realpath(file))
         elif is_mock(value):
             self.bindings.add(namespace, name)
         elif is_module:
@@ -213,19 +242,90 @@ class Reach:
         return len(self._settled) > count
 
     def _add_from_source(self, namespace: Namespace, source: Source, name: str, label: str) -> None:
-        index, is_code = source.index, _is_code(namespace.get(name))
-        assignments = index.assignments.get(name, [])
+        index, value = source.index, namespace.get(name, ABSENT)
+        assignments, is_code = index.assignments.get(name, []), _is_code(value)
         self._add_statements(namespace, label, assignments + ([] if is_code else index.changes.get(name, [])))
-        if name in index.variables:
-            return
-        if not is_code and name in index.imports:
-            module, original = index.imports[name]
-            with contextlib.suppress(ImportError, KeyError):
-                origin: Any = sys.modules[importlib.util.resolve_name(module, namespace.get("__package__"))]
-                if is_application(vars(origin), self._package):
-                    self._add_global(vars(origin), (original,))
-        elif is_code or all(map(_is_literal, assignments)):
+        is_defined = (is_code or value is ABSENT) and not assignments
+        is_imported = not is_code and self._add_imports(namespace, index, name)
+        is_live = is_code or (not is_imported and all(map(_is_literal, assignments)))
+        is_live &= name not in index.variables
+        if not (is_defined or is_program(namespace)):
+            # The variable of a loop may hold a host name.
+            is_live &= bool(assignments) or name not in index.targets
+            if not (is_live and type(value) in SCALARS):
+                stars = index.influences.get("*", []) if is_imported and name not in index.imports else []
+                self._add_inputs(namespace, label, index.influences.get(name, []) + stars)
+            if literal := None if is_code or is_imported else literal_of(namespace, index, name):
+                return self._add_literal(namespace, source, name, literal, is_live)
+        if is_live:
             self._add_value(namespace, name, label)
+        if not is_defined and not (is_live and type(value) in SCALARS):
+            self._rely_on(namespace, source)
+
+    def _add_imports(self, namespace: Namespace, index: Index, name: str) -> bool:
+        """Follows the variable into the modules that it may come from. False if it is not imported."""
+        named, value = index.imports.get(name, []), namespace.get(name, ABSENT)
+        is_imported = bool(named)
+        for module, original in named + index.imports.get("*", []):
+            with contextlib.suppress(ImportError, KeyError):
+                origin = vars(sys.modules[importlib.util.resolve_name(module, namespace.get("__package__"))])
+                if not is_application(origin, self._package):
+                    continue
+                if original != "*":
+                    # The module of a branch that was not taken is loaded only in some processes.
+                    is_taken = len(named) == 1 or origin.get(original) is value or name in index.assignments
+                    if name not in index.variables and (is_taken or origin["__name__"] in imports.repeated):
+                        self._add_global(origin, (original,))
+                elif name in origin and not is_program(namespace):
+                    is_imported |= name not in index.assignments or type(value) not in SCALARS
+                    if type(value) in SCALARS:
+                        self._add_global(origin, (name,))
+                    else:
+                        self._inputs.append(partial(self._add_global, origin, (name,)))
+        return is_imported
+
+    def _add_inputs(self, namespace: Namespace, label: str, statements: list[ast.stmt]) -> None:
+        if statements and not is_program(namespace):
+            self._inputs.append(partial(self._add_statements, namespace, f"{label}:inputs", statements))
+
+    def _add_literal(
+        self, namespace: Namespace, source: Source, name: str, literal: Literal, is_live: bool
+    ) -> None:
+        """The statements stand for the value that they give, so only another live value adds anything."""
+        value, label = namespace.get(name), _label(namespace, name)
+        if is_live and type(value) in SCALARS:
+            has_grown = type(value) in (int, float) and value != literal.value and not source.doubt
+            if has_grown and is_counter(name, namespace, self._package):
+                self._parts.add(f"{label}={self._describer.text(literal.value)}")
+            else:
+                self._add_value(namespace, name, label)
+            return
+        if is_live:
+            self._add_value(namespace, name, label)
+        text = plain_text(value)
+        if text is None or text != plain_text(literal.value):
+            if text is None or may_vary(literal, namespace, source.index, self._package):
+                self._rely_on(namespace, source)
+            else:
+                self._parts.add(f"{label} is {text}")
+
+    def _rely_on(self, namespace: Namespace, source: Source) -> None:
+        """Only the module's statements tell what one of its values is."""
+        if source.doubt:
+            _log.debug("shmcache: %s may have changed since it was imported", file_of(namespace))
+            self._parts.add(f"imported {source.doubt}")
+        if source.moments and is_registered(namespace) and not is_program(namespace):
+            self._oldest_ns = min(self._oldest_ns, source.moments[-1].time_ns)
+
+    def _add_reloads(self) -> None:
+        """A module keeps what it has derived from the former version of a reloaded one."""
+        for namespace in self._modules.values():
+            name, source = str(namespace.get("__name__")), self.sources[id(namespace)]
+            if name in RELOADING:
+                self._watch(RELOADING, name)
+                self._parts.add(os.urandom(16).hex())
+            elif source and name in imports.repeated and source.changed_ns > self._oldest_ns:
+                self._parts.add(f"reloaded {source.moments[0].mark}")
 
     def _add_settings(self) -> None:
         """By name, which also covers `getattr(settings, "VAT", 0)` and an import inside a function."""

@@ -5,24 +5,29 @@ A global variable of an imported module counts by the statements that set it, no
 """
 
 import ast
+import contextlib
 import os
 import sys
+import traceback
 import warnings
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
+from types import CodeType
 from typing import Any, Final
 
 from ...limits import FINGERPRINT_SOURCES_MAX
 from .bytecode import Path
+from .imports import Moment, imports
 
 Namespace = Mapping[str, Any]
 """A module's global variables."""
 
 _STANDARD_LIBRARY: Final = os.path.dirname(os.__file__) + os.sep
-_PARSED_AS: Final = "<shmcache fingerprint>"
+PARSED_AS: Final = "<shmcache fingerprint>"
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
+_BLOCKS: Final = (ast.If, ast.For, ast.While, ast.With, ast.Try, ast.Match)
 
 
 def module_name(name: object) -> str:
@@ -106,13 +111,32 @@ def _root(node: ast.expr) -> str:
     return node.id if isinstance(node, ast.Name) else ""
 
 
+def _affected(node: ast.AST, functions: Mapping[str, ast.AST]) -> Iterator[str]:
+    """The variables that a module-level statement may set or change."""
+    match node:
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef() | ast.Lambda() | ast.comprehension():
+            return
+        case ast.Name() | ast.Attribute() | ast.Subscript() if not isinstance(node.ctx, ast.Load):
+            yield _root(node)
+        case ast.alias():
+            yield node.asname or node.name
+        case ast.Expr(value=ast.Call() as call):
+            yield from map(_root, (call.func, *call.args, *(keyword.value for keyword in call.keywords)))
+            while isinstance(call.func, ast.Attribute) and isinstance(call.func.value, ast.Call):
+                yield _root((call := call.func.value).func)
+            for statement in getattr(functions.get(_root(call.func)), "body", ()):
+                yield from _affected(statement, {})
+    for child in ast.iter_child_nodes(node):
+        yield from _affected(child, functions)
+
+
 @dataclass
 class Index:
     assignments: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
     changes: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
     """Statements such as `USERS[1] = "ann"` and `USERS.update(more)`."""
-    imports: dict[str, tuple[str, str]] = field(default_factory=dict)
-    """For `from module import name`: the module, with leading dots if it is relative, and the name there."""
+    imports: defaultdict[str, list[tuple[str, str]]] = field(default_factory=lambda: defaultdict(list))
+    """For each `from module import name`: the module, with any leading dots, and the name there, or `*`."""
     classes: defaultdict[str, list[list[ast.stmt]]] = field(default_factory=lambda: defaultdict(list))
     """By qualified name: the assignments in each definition of the class."""
     variables: set[str] = field(default_factory=set)
@@ -121,6 +145,23 @@ class Index:
     """For `with connect(url) as name`: the expression."""
     targets: set[str] = field(default_factory=set)
     """Names that an assignment, a loop or a `with` sets."""
+    influences: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
+    """The other statements that decide a value: a whole `if`, loop, `with` or `try`, and `fill(TABLE)`."""
+    inputs: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
+    """By qualified name: the conditions and loops in a class, and the default arguments of a function."""
+
+    def add_influences(self, body: list[ast.stmt]) -> None:
+        """After `add` has seen all statements."""
+        functions = {one.name: one for one in body if isinstance(one, _FUNCTIONS)}
+        for statement in body:
+            match statement:
+                case ast.Import() | ast.ImportFrom():
+                    continue
+                case ast.If(test=test, orelse=[]) if ast.unparse(test) == "__name__ == '__main__'":
+                    continue
+            for name in set(_affected(statement, functions)):
+                if statement not in self.assignments.get(name, []) + self.changes.get(name, []):
+                    self.influences[name].append(statement)
 
     def add(self, statement: ast.stmt) -> None:
         match statement:
@@ -132,7 +173,8 @@ class Index:
                 self.changes[_root(method)].append(statement)
             case ast.ImportFrom(module=module, names=names, level=level):
                 origin = "." * level + (module or "")
-                self.imports |= {alias.asname or alias.name: (origin, alias.name) for alias in names}
+                for alias in names:
+                    self.imports[alias.asname or alias.name].append((origin, alias.name))
             case ast.With(items=items):
                 for item in items:
                     if isinstance(item.optional_vars, ast.Name):
@@ -142,6 +184,11 @@ class Index:
                 self.targets |= {node.id for node in ast.walk(target) if isinstance(node, ast.Name)}
             case ast.ClassDef():
                 self._add_class(statement, statement.name)
+            case ast.FunctionDef() | ast.AsyncFunctionDef():
+                self._add_defaults(statement.args, statement.name)
+
+    def _add_defaults(self, arguments: ast.arguments, name: str) -> None:
+        self.inputs[name] += [ast.Expr(one) for one in (*arguments.defaults, *arguments.kw_defaults) if one]
 
     def _add_targets(self, statement: ast.stmt, targets: list[ast.expr]) -> None:
         for target in targets:
@@ -155,38 +202,64 @@ class Index:
     def _add_class(self, node: ast.ClassDef, name: str) -> None:
         body = list(_statements(node))
         self.classes[name].append([one for one in body if isinstance(one, ast.Assign | ast.AnnAssign)])
+        self.inputs[name] += [one for one in node.body if isinstance(one, _BLOCKS)]
         for nested in body:
             if isinstance(nested, ast.ClassDef):
                 self._add_class(nested, f"{name}.{nested.name}")
+            elif isinstance(nested, _FUNCTIONS):
+                self._add_defaults(nested.args, f"{name}.{nested.name}")
 
 
 class Source:
     """A module's text, which is parsed when it is first needed."""
 
-    def __init__(self, text: bytes) -> None:
-        self._text = text
+    def __init__(self, text: bytes, moments: tuple[Moment, ...] = (), changed_ns: int = 0) -> None:
+        """`moments`: see `imports.moments`. `changed_ns`: see `imports.change_time_ns`."""
+        self.text, self.moments, self.changed_ns = text, moments, changed_ns
+        self.doubt = next((one.mark for one in moments if one.time_ns < changed_ns), "")
+        """Empty if this is the text that was imported. Otherwise it stands for the unknown text."""
+
+    @cached_property
+    def trusted(self) -> "Source":
+        source = Source(self.text, self.moments, self.changed_ns)
+        source.doubt = ""
+        return source
+
+    @cached_property
+    def code(self) -> CodeType | None:
+        try:
+            return compile(self.parse(), PARSED_AS, "exec", dont_inherit=True)
+        except (SyntaxError, ValueError, RecursionError):
+            return None
+
+    def parse(self) -> ast.Module:
+        # The import has already reported these warnings.
+        warnings.filterwarnings("ignore", module=PARSED_AS)
+        try:
+            return ast.parse(self.text, PARSED_AS)
+        except (SyntaxError, ValueError, RecursionError):
+            return ast.Module([], [])
 
     @cached_property
     def index(self) -> Index:
-        index = Index()
-        # The import has already reported these warnings.
-        warnings.filterwarnings("ignore", module=_PARSED_AS)
-        try:
-            tree = ast.parse(self._text, _PARSED_AS)
-        except (SyntaxError, ValueError, RecursionError):
-            return index
+        index, tree = Index(), self.parse()
         for statement in _statements(tree):
             index.add(statement)
-        if b"global" in self._text:
+        with contextlib.suppress(RecursionError):
+            index.add_influences(tree.body)
+        if b"global" in self.text:
             declarations = (node for node in ast.walk(tree) if isinstance(node, ast.Global))
             index.variables = {name for node in declarations for name in node.names}
+        if b":=" in self.text:
+            tests = (one.test for one in _statements(tree) if isinstance(one, ast.If | ast.While))
+            index.targets.update(*(_affected(test, {}) for test in tests))
         return index
 
 
 @lru_cache(FINGERPRINT_SOURCES_MAX)
-def _read(path: str, _modified_ns: int, _size: int) -> Source:
+def _read(path: str, moments: tuple[Moment, ...], *_status: int) -> Source:
     with open(path, "rb") as file:
-        return Source(file.read())
+        return Source(file.read(), moments, imports.change_time_ns(path))
 
 
 @lru_cache(1)
@@ -210,6 +283,13 @@ def cell_with(namespace: Namespace, name: str) -> Source | None:
     return None
 
 
+def _is_running(source: Source, namespace: Namespace) -> bool:
+    """Whether a thread is executing this very text as the module's body."""
+    frames = (frame for top in sys._current_frames().values() for frame, _ in traceback.walk_stack(top))
+    bodies = (one.f_code for one in frames if one.f_globals is namespace and one.f_code.co_name == "<module>")
+    return any(code == source.code for code in bodies)
+
+
 def source_of(namespace: Namespace) -> Source | None:
     """None for a notebook, for `exec`, and for a module whose file cannot be read."""
     if (path := file_of(namespace)) is None:
@@ -217,6 +297,7 @@ def source_of(namespace: Namespace) -> Source | None:
         return _command() if is_command and namespace is vars(sys.modules["__main__"]) else None
     try:
         status = os.stat(path)
-        return _read(path, status.st_mtime_ns, status.st_size)
+        source = _read(path, imports.moments(namespace), status.st_ino, status.st_ctime_ns, status.st_size)
     except OSError:
         return None
+    return source.trusted if source.doubt and _is_running(source, namespace) else source

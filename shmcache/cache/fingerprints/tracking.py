@@ -7,7 +7,7 @@ from .doubles import has_mock_library, may_have_doubles
 from .functions import fingerprint_of
 from .isolation import Doubles
 from .reach import Reach
-from .watches import Watch
+from .watches import Watch, reloads
 
 Locator = Callable[..., tuple[str, bytes]]
 """Takes the function's arguments, and returns the key and the fingerprint of the call."""
@@ -27,6 +27,7 @@ class _Prepared(NamedTuple):
     locate: Locator
     watch: Watch
     """The other fields are valid while it is current."""
+    reloads: int
 
 
 class Tracker:
@@ -48,7 +49,7 @@ class Tracker:
 
     def needs_new_locator(self) -> bool:
         """Whether the process has begun to use mocks since the last `locator`."""
-        return self._doubles is None and self._find_doubles is not None and may_have_doubles()
+        return self._doubles is None and self._find_doubles is not None and may_have_doubles(may_search=True)
 
     def locator(self) -> Locator:
         """The quickest one that notices all changes that count."""
@@ -94,24 +95,25 @@ class Tracker:
         return None if self._prepared is None or self._salt(args, kwargs) else self._prepared.locate
 
     def guard(self, args: Any, kwargs: Any) -> Callable[[bool], bool] | None:
-        """For `Rules.may_store`: a patch may begin during a load, and a script goes on during a refresh."""
-        prepared = self._prepared
-        if prepared is None or not (self._doubles or prepared.watch.bindings):
+        """For `Rules.may_store`: a patch or reload may begin during a load, and a script goes on meanwhile."""
+        if (prepared := self._prepared) is None:
             return None
-        salt, fingerprint = self._salt(args, kwargs), prepared.identity.fingerprint
+        salt, fingerprint = self._doubles and self._salt(args, kwargs), prepared.identity.fingerprint
 
         def may_store(is_background: bool) -> bool:
-            if not salt and self._salt(args, kwargs):
+            if self._doubles and not salt and self._salt(args, kwargs):
                 return False
-            return not is_background or self._current().identity.fingerprint == fingerprint
+            may_differ = is_background or prepared.reloads != reloads.count
+            return not may_differ or self._current().identity.fingerprint == fingerprint
 
         return may_store
 
     def _current(self) -> _Prepared:
-        if (prepared := self._prepared) is None or not prepared.watch.is_current():
+        prepared, count = self._prepared, reloads.count
+        if prepared is None or prepared.reloads != count or not prepared.watch.is_current():
             name, fingerprint, reach, _ = identity = self._resolve()
             watch = Watch() if reach is None else reach.bindings if self._doubles else reach.variables
-            prepared = self._prepared = _Prepared(identity, self._locator_of(name, fingerprint), watch)
+            prepared = self._prepared = _Prepared(identity, self._locator_of(name, fingerprint), watch, count)
         return prepared
 
     def _salt(self, args: Any, kwargs: Any) -> str:

@@ -75,6 +75,27 @@ def expire_all() -> None:
         clear()
 
 
+class _Reloads:
+    """Most hits check no watch, so a reload has to notify each memoized function."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._listeners: set[weakref.WeakMethod[Callable[[], None]]] = set()
+
+    def listen(self, method: Callable[[], None]) -> None:
+        self._listeners.add(weakref.WeakMethod(method, self._listeners.discard))
+
+    def announce(self) -> None:
+        self.count += 1
+        expire_all()
+        for reference in list(self._listeners):
+            if method := reference():
+                method()
+
+
+reloads: Final = _Reloads()
+
+
 def follow_cells() -> None:
     """In IPython and Jupyter, let all watches expire before each cell."""
     with contextlib.suppress(AttributeError):

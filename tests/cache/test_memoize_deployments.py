@@ -1,0 +1,271 @@
+"""A fingerprint describes the code that is running, and all workers that run this code share results."""
+
+import importlib
+import os
+import subprocess
+import sys
+import threading
+import time
+import types
+from pathlib import Path
+
+import pandas as pd
+import pytest
+
+from shmcache.cache.fingerprints.functions import Function
+from tests.support.instance import running_instance
+from tests.support.markdown import named_files
+
+FUNCTION = "\n@cache.memoize\ndef rate():\n    return {}\n"
+EDITS = {
+    "literal": "VAT = {'de': @}",
+    "derived": "BASE = [@]\nVAT = {name: BASE[0] for name in ['de']}",
+    "computed": "import json\nVAT = json.loads('{\"de\": @}')",
+    "flag": "LOW = @ == 7\nif LOW:\n VAT = {'de': 7}\nelse:\n VAT = {'de': 19}",
+    "condition": "VAT = {'de': 19}\nif @ < 10:\n VAT['de'] = 7",
+    "rows": "ROWS = [('de', @), ('fr', 1)]\nVAT = {}\nfor name, rate in ROWS:\n VAT[name] = rate",
+    "break": "VAT = {'de': 0}\nwhile True:\n VAT['de'] += 1\n if VAT['de'] == @: break",
+    "with": "import io\nPATH = '@'\nwith io.StringIO(PATH) as file:\n VAT = {'de': int(file.read())}",
+    "try": "try:\n 1 / (@ - 7)\n VAT = {'de': 19}\nexcept ZeroDivisionError:\n VAT = {'de': 7}",
+    "match": "match @:\n case 7: VAT = {'de': 7}\n case _: VAT = {'de': 19}",
+    "argument": "VAT = {}\ndef fill(table): table['de'] = @\nfill(VAT)",
+    "setup": "def setup():\n global VAT\n VAT = {'de': @}\nsetup()",
+    "class": "class Tax:\n if @ < 10: rate = 7\n else: rate = 19\nVAT = {'de': Tax.rate}",
+    "default": "BASE = [@]\ndef first(rows=BASE): return rows[0]\nVAT = {'de': first()}",
+}
+IMPORTS = {"from taxes import *": "VAT", "from taxes import VAT": "VAT", "import taxes": "taxes.VAT"}
+
+
+@pytest.fixture(scope="module")
+def instance():
+    with running_instance(workers=1) as found:
+        yield found
+
+
+class Project:
+    def __init__(self, root):
+        self.root = root
+
+    def write(self, **modules):
+        # A file's time lags by up to one tick of the kernel.
+        probe, now_ns = self.root / "probe", time.time_ns()
+        while probe.touch() or probe.stat().st_ctime_ns <= now_ns:
+            time.sleep(0.001)
+        for name, text in modules.items():
+            (self.root / f"{name}.py").write_text(text)
+
+    def stop(self):
+        for path in self.root.glob("*.py"):
+            sys.modules.pop(path.stem, None)
+
+    def start(self):
+        """Imports all modules again, as a new process would."""
+        self.stop()
+        importlib.invalidate_caches()
+        return importlib.import_module("prices")
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch, local):
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.syspath_prepend(tmp_path / "current")
+    monkeypatch.setitem(sys.modules, "caches", types.SimpleNamespace(cache=local))
+    (tmp_path / "first").mkdir()
+    (tmp_path / "current").symlink_to("first")
+    yield (found := Project(tmp_path / "current"))
+    found.stop()
+
+
+def prices(header, expression="VAT['de']"):
+    return f"from caches import cache\n{header}{FUNCTION.format(expression)}"
+
+
+def taxes(edit, rate):
+    return EDITS[edit].replace("@", str(rate))
+
+
+@pytest.mark.parametrize("edit", EDITS)
+def test_an_edit_between_runs_misses(project, edit):
+    for header, name in IMPORTS.items():
+        for rate in (19, 7):
+            project.write(taxes=taxes(edit, rate), prices=prices(header, f"{name}['de']"))
+            assert project.start().rate() == rate
+        again = project.start().rate
+        assert (again(), again.cache_info().hits) == (7, 1)
+
+
+@pytest.mark.parametrize("change", ["taxes.VAT['de'] = @", "taxes.VAT = {'de': @}", "taxes.VAT.update(de=@)"])
+def test_another_module_may_override_a_literal(project, change):
+    project.write(taxes="VAT = {'de': 0}", prices=prices("import taxes, overrides", "taxes.VAT['de']"))
+    for rate in (19, 7):
+        project.write(overrides="import taxes\n" + change.replace("@", str(rate)))
+        assert project.start().rate() == rate
+
+
+@pytest.mark.parametrize("edit", EDITS)
+def test_a_first_call_after_the_files_have_changed_stores_nothing_for_the_new_code(project, edit):
+    project.write(taxes=taxes(edit, 19), prices=prices("from taxes import VAT"))
+    old = project.start()
+    project.write(taxes=taxes(edit, 7))
+    assert (old.rate(), old.rate(), old.rate.cache_info().hits) == (19, 19, 1)
+    assert project.start().rate() == 7
+
+
+@pytest.mark.parametrize(
+    "switch", [Path.symlink_to, lambda path, new: new.rename(path)], ids=["link", "rename"]
+)
+def test_a_path_may_switch_to_a_release_with_older_files(project, tmp_path, switch):
+    (tmp_path / "second").mkdir()
+    for release, rate in ((Project(tmp_path / "second"), 7), (project, 19)):
+        release.write(taxes=taxes("computed", rate), prices=prices("from taxes import VAT"))
+    old = project.start()
+    project.write()
+    project.root.unlink()
+    switch(project.root, tmp_path / "second")
+    assert (old.rate(), project.start().rate()) == (19, 7)
+
+
+@pytest.mark.parametrize(
+    ("expression", "reloaded"), [("taxes.VAT['de']", 7), ("taxes.get()", 7), ("VAT['de']", 19)]
+)
+def test_a_reload_is_noticed(project, expression, reloaded):
+    text = EDITS["computed"] + "\ndef get(): return @"
+    project.write(
+        taxes=text.replace("@", "19"), prices=prices("import taxes\nfrom taxes import VAT", expression)
+    )
+    running = project.start()
+    assert running.rate() == 19
+    project.write(taxes=text.replace("@", "7"))
+    importlib.reload(running.taxes)
+    assert (running.rate(), project.start().rate()) == (reloaded, 7)
+
+
+def run(folder, program, *arguments, **variables):
+    command = sys.executable, "-B", "-c", program, *arguments
+    return subprocess.check_output(
+        command, cwd=folder, env=os.environ | variables, text=True, timeout=150
+    ).split()
+
+
+WORKER = """
+import os, pathlib, sys, time
+def worker(work):
+    if not (pid := os.fork()):
+        print(work(), flush=True)
+        os._exit(0)
+    assert os.waitpid(pid, 0)[1] == 0
+"""
+
+
+@pytest.mark.slow
+def test_files_may_change_before_shmcache_is_imported(instance, prefix, tmp_path):
+    """A master has preloaded the old code. Its workers share with each other, but not with the new code."""
+    caches = f"import shmcache\ncache = shmcache.Cache({instance.url!r}, prefix={prefix!r}, timeout=60)"
+    application = prices("import os, taxes", "f'{taxes.VAT[\"de\"]} {os.getpid()}'")
+    Project(tmp_path).write(taxes=taxes("computed", 19), caches=caches, prices=application)
+    old = """
+import taxes
+time.sleep(0.05)
+pathlib.Path("taxes.py").write_text(sys.argv[1])
+for _ in range(2):
+    worker(lambda: __import__("prices").rate())
+print(__import__("prices").rate())
+"""
+    new = """
+import importlib, prices
+print(prices.rate())
+pathlib.Path("taxes.py").write_text("VAT = {'de': 5}")
+importlib.reload(prices.taxes)
+print(prices.rate())
+"""
+    words = run(tmp_path, WORKER + old, taxes("computed", 7)) + run(tmp_path, WORKER + new)
+    assert words[::2] == ["19", "19", "19", "7", "5"] and words[1] == words[3]
+
+
+STATE = """
+import collections, os, socket, time, uuid
+STARTED, PID, HOST, ID = time.time(), os.getpid(), socket.gethostname(), uuid.uuid4().hex
+COUNT = 0
+REQUESTS = 0
+TABLE = {}
+PASSED = {}
+NESTED = {"seen": []}
+ALIASED = []
+INFO = {"pid": None}
+LAZY = collections.defaultdict(list)
+PEERS = {}
+for peer in [HOST]:
+    PEERS[peer] = 1
+if host := socket.gethostname():
+    NAMES = [host]
+with open(__file__) as file:
+    SIZE = len(file.read())
+
+def count():
+    global COUNT
+    COUNT += PID
+    TABLE[ID] = LAZY[ID]
+"""
+MIDDLEWARE = """
+import operator, state
+from state import ALIASED as other
+state.INFO["pid"] = state.PID
+
+def request():
+    state.count()
+    state.REQUESTS += state.PID
+    operator.setitem(state.PASSED, state.ID, 1)
+    seen = state.NESTED["seen"]
+    seen.append(state.ID)
+    other.append(state.ID)
+"""
+SERVE = """
+import asyncio, socket, fastapi, sqlalchemy.ext.asyncio, shmcache.aio
+async def serve():
+    socket.gethostname = lambda: f"host{os.getpid()}"
+    import middleware, shop
+    if sys.argv[1] == "busy":
+        middleware.request()
+    async with shop.lifespan(shop.app), shop.AsyncSession(shop.app.state.engine) as session:
+        await shop.find_product("A-7", session), await shop.find_cheapest(3, session)
+    return shop.find_product.cache_info().misses + shop.find_cheapest.cache_info().misses
+for _ in range(4):
+    worker(lambda: asyncio.run(serve()))
+"""
+
+
+@pytest.mark.slow
+def test_eight_workers_on_two_paths_share_results(instance, tmp_path):
+    shop = named_files(Path(__file__).parents[2] / "docs/guides/fastapi.md")["shop.py"]
+    reads = "STARTED, PID, HOST, ID, state.COUNT, state.REQUESTS, TABLE, PASSED, NESTED, ALIASED, INFO, LAZY"
+    assert shop.count("    row") == 2
+    shop = shop.replace("    row", f"    repr([{reads}, PEERS, NAMES, SIZE])\n    row")
+    shop = "import state\nfrom state import *\n" + shop.replace("none_ttl=10", "none_ttl=600")
+    shop = shop.replace('prefix="shop:"', 'prefix="shop:", timeout=60')
+    misses = []
+    for host in ("idle", "busy"):
+        (folder := tmp_path / host).mkdir()
+        Project(folder).write(shop=shop, state=STATE, middleware=MIDDLEWARE)
+        misses += run(folder, WORKER + SERVE, host, SHMCACHE_URL=instance.url, SHMCACHE_PICKLE_KEY="k" * 32)
+    assert misses == ["2"] + ["0"] * 7
+
+
+def test_a_frame_has_one_key_whatever_pandas_has_cached(local):
+    def load(start="2020"):
+        days = pd.date_range(start, periods=2)
+        return pd.DataFrame({"day": days, "month": days.to_period("M"), "n": pd.array([1, None])}, days)
+
+    key, used = local.memoize(lambda frame: 1).key, load()
+    repr(used), used.describe(), used[used.day > "2020"]
+    assert key(load()) == key(used) == key(used.copy()) != key(load("2021"))
+    used.index.freq = None
+    assert key(used) != key(load())
+
+
+def test_a_thread_local_is_found(project):
+    project.write(taxes="import threading\nlocal = threading.local()\nclass Holder: own = threading.local()")
+    for expression, is_found in (("taxes.local.x", True), ("taxes.Holder().own", True), ("taxes.x", False)):
+        project.write(prices=prices("import taxes", expression))
+        assert Function(project.start().rate, has_project=False).resolve().reaches_thread_local is is_found
+    captured = threading.local()
+    assert Function(lambda: captured.x, has_project=False).resolve().reaches_thread_local
