@@ -29,6 +29,7 @@ from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
 from .fingerprints.isolation import Doubles, private_key, shared_key
 from .fingerprints.tracking import Identity, Locator, Tracker
+from .fingerprints.watches import reloads
 from .loading.background_calls import BackgroundCall
 from .loading.handover import Handover
 from .loading.lazy_arguments import LazyArguments
@@ -205,6 +206,7 @@ class Memo:
         self.accepted = Accepted(self.state)
         self.hits = self.misses = 0
         self.locate: Locator = self._locate_first
+        reloads.listen(self._forget_locator)
         self.is_outdated: Callable[[], bool] | None = None
         """If it is set, each call asks it before `locate`. A wrapper around `locate` would be slower."""
         if self.state.memory is not None:
@@ -221,6 +223,9 @@ class Memo:
 
     def renew_locator(self) -> None:
         self.locate, self.is_outdated = self._tracker.locator(), self._tracker.probe()
+
+    def _forget_locator(self) -> None:
+        self.locate = self._locate_first
 
     def _locate_first(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
         self.renew_locator()
