@@ -26,13 +26,13 @@ jobs:
         with:
           # The last one is the default.
           python-version: |
-            3.14
+            3.15
             3.11
       - run: packaging/wheels
       - name: Try the wheel outside the checkout
         working-directory: ${{ runner.temp }}
         run: |
-          for version in 3.11 3.14; do
+          for version in 3.11 3.15; do
             "python$version" -m venv "env$version"
             "env$version/bin/pip" install "$GITHUB_WORKSPACE"/dist/*.whl
             "env$version/bin/python" "$GITHUB_WORKSPACE/tests/packaging/in_process.py"

@@ -2,7 +2,10 @@
 
 import gc
 import os
+import sys
+import tempfile
 import time
+from pathlib import Path
 
 import shmcache
 
@@ -56,7 +59,32 @@ def use_descriptors():
     assert len(os.listdir("/dev/fd")) == before
 
 
+def use_lazy_imports():
+    """An edit behind a `lazy import` is a miss, and a second run of the same code is a hit."""
+    forms = {
+        "lazy from shop.rates import get": "get()",
+        "lazy from shop.rates import VAT": "VAT[0]",
+        "lazy from shop import rates": "rates.get()",
+        "lazy import shop.rates": "shop.rates.get()",
+    }
+    sys.dont_write_bytecode = True
+    with shmcache.Cache("memory://") as cache, tempfile.TemporaryDirectory() as folder:
+        sys.path.insert(0, folder)
+        Path(folder, "shop").mkdir()
+        Path(folder, "shop/__init__.py").touch()
+        for statement, expression in forms.items():
+            Path(folder, "prices.py").write_text(f"{statement}\ndef price(): return {expression}")
+            for rate, hits in ((19, 0), (7, 0), (7, 1)):
+                Path(folder, "shop/rates.py").write_text(f"VAT = [{rate}]\ndef get(): return {rate}")
+                for name in ("prices", "shop", "shop.rates"):
+                    sys.modules.pop(name, None)
+                price = cache.memoize(__import__("prices").price)
+                assert (price(), price.cache_info().hits) == (rate, hits), statement
+
+
 if __name__ == "__main__":
     use_client()
     use_descriptors()
     use_views()
+    if sys.version_info >= (3, 15):
+        use_lazy_imports()

@@ -16,7 +16,8 @@ from tests.support.programs import find_program, skip_for_lack
 from tests.support.wheels import BUILD_S_MAX, LOCK, ROOT, Environment, run, run_readme_example
 
 SUITE_S_MAX = 3600
-LATER_PYTHONS = "3.12", "3.13", "3.14"
+BETWEEN_OTHERS = pytest.mark.long("endurance: it repeats what the versions before and after it run")
+LATER_PYTHONS = "3.12", pytest.param("3.13", marks=BETWEEN_OTHERS), "3.14", "3.15"
 LATER_REDIS_PY = "redis==8.2.1"
 """The lock file has redis-py 7."""
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
