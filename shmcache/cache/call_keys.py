@@ -168,7 +168,7 @@ class _ModelPickler(_FramePickler):
 
     def reducer_override(self, value: Any) -> Any:
         kind: type = type(value)
-        if not issubclass(kind, self.base):
+        if not issubclass(type(value), self.base):
             return super().reducer_override(value) if is_pandas(kind) else NotImplemented
         self.lazy.has_models = True
         reduced, rest = split_model(value)
