@@ -94,6 +94,13 @@ def test_an_edit_between_runs_misses(project, edit):
         assert (again(), again.cache_info().hits) == (7, 1)
 
 
+def test_a_scalar_behind_a_star_import_counts_by_its_value(project, monkeypatch):
+    project.write(taxes="import os\nVAT = os.environ['VAT']", prices=prices("from taxes import *", "VAT"))
+    for rate in ("19", "7"):
+        monkeypatch.setenv("VAT", rate)
+        assert project.start().rate() == rate
+
+
 @pytest.mark.parametrize("change", ["taxes.VAT['de'] = @", "taxes.VAT = {'de': @}", "taxes.VAT.update(de=@)"])
 def test_another_module_may_override_a_literal(project, change):
     project.write(taxes="VAT = {'de': 0}", prices=prices("import taxes, overrides", "taxes.VAT['de']"))
@@ -240,7 +247,8 @@ def test_eight_workers_on_two_paths_share_results(instance, tmp_path):
     reads = "STARTED, PID, HOST, ID, state.COUNT, state.REQUESTS, TABLE, PASSED, NESTED, ALIASED, INFO, LAZY"
     assert shop.count("    row") == 2
     shop = shop.replace("    row", f"    repr([{reads}, PEERS, NAMES, SIZE])\n    row")
-    shop = "import state\nfrom state import *\n" + shop.replace("none_ttl=10", "none_ttl=600")
+    header = "import state\nfrom state import *\nfrom state import STARTED, PID, HOST, ID\n"
+    shop = header + shop.replace("none_ttl=10", "none_ttl=600")
     shop = shop.replace('prefix="shop:"', 'prefix="shop:", timeout=60')
     misses = []
     for host in ("idle", "busy"):

@@ -277,10 +277,9 @@ class Reach:
                     if name not in index.variables and (is_taken or origin["__name__"] in imports.repeated):
                         self._add_global(origin, (original,))
                 elif name in origin and not is_program(namespace):
-                    is_imported |= name not in index.assignments or type(value) not in SCALARS
-                    if type(value) in SCALARS:
-                        self._add_global(origin, (name,))
-                    else:
+                    # A scalar counts by its value: programs rely on that for settings from the environment.
+                    is_imported |= type(value) not in SCALARS
+                    if is_imported or name in index.assignments:
                         self._inputs.append(partial(self._add_global, origin, (name,)))
         return is_imported
 
