@@ -8,14 +8,23 @@ import sys
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from functools import partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple
-from uuid import UUID
+from uuid import UUID, SafeUUID
 from zoneinfo import ZoneInfo
 
 import msgpack
 
-from ..._engine import ARRAY_CODE, TUPLE_CODE, is_interrupt, pack_value, unpack_value
+from ..._engine import (
+    ARRAY_CODE,
+    DATETIME_CODE,
+    TIME_CODE,
+    TUPLE_CODE,
+    is_interrupt,
+    pack_value,
+    unpack_value,
+)
 from . import graphs
 
 
@@ -34,6 +43,7 @@ class _Type(NamedTuple):
     code: int
     fields: Callable[[Any], Iterable[Any]]
     make: Callable[..., Any]
+    """Takes the fields. `unpack_value` itself converts those of tuples, times and datetimes."""
 
 
 class _Lent(NamedTuple):
@@ -99,8 +109,19 @@ def _clock(value: datetime | time) -> Iterable[Any]:
     return value.hour, value.minute, value.second, value.microsecond, value.tzinfo
 
 
+def _uuid(data: bytes) -> UUID:
+    """As `UUID(bytes=data)`, whose argument handling takes longer than unpickling."""
+    if type(data) is not bytes or len(data) != 16:
+        raise ValueError("a UUID has 16 bytes")
+    uuid = object.__new__(UUID)
+    object.__setattr__(uuid, "int", int.from_bytes(data))
+    object.__setattr__(uuid, "is_safe", _UNKNOWN_SAFETY)
+    return uuid
+
+
+_UNKNOWN_SAFETY: Final = SafeUUID.unknown
 _TYPES: Final[dict[Any, _Type]] = {
-    tuple: _Type(TUPLE_CODE, iter, lambda *items: items),
+    tuple: _Type(TUPLE_CODE, iter, tuple),
     set: _Type(101, iter, lambda *items: set(items)),
     frozenset: _Type(102, iter, lambda *items: frozenset(items)),
     int: _Type(
@@ -110,14 +131,10 @@ _TYPES: Final[dict[Any, _Type]] = {
     ),
     complex: _Type(104, lambda number: (number.real, number.imag), complex),
     Decimal: _Type(105, lambda number: [str(number)], Decimal),
-    UUID: _Type(106, lambda uuid: [uuid.bytes], lambda data: UUID(bytes=data)),
+    UUID: _Type(106, lambda uuid: [uuid.bytes], _uuid),
     date: _Type(107, lambda day: (day.year, day.month, day.day), date),
-    time: _Type(108, lambda at: (at.fold, *_clock(at)), lambda fold, *fields: time(*fields, fold=fold)),
-    datetime: _Type(
-        109,
-        lambda at: (at.fold, at.year, at.month, at.day, *_clock(at)),
-        lambda fold, *fields: datetime(*fields, fold=fold),
-    ),
+    time: _Type(TIME_CODE, lambda at: (at.fold, *_clock(at)), time),
+    datetime: _Type(DATETIME_CODE, lambda at: (at.fold, at.year, at.month, at.day, *_clock(at)), datetime),
     timedelta: _Type(110, lambda span: (span.days, span.seconds, span.microseconds), timedelta),
     timezone: _Type(111, lambda zone: zone.__getinitargs__(), timezone),
     ZoneInfo: _Type(112, _zone_fields, ZoneInfo),
@@ -160,7 +177,10 @@ def _fields(item: object) -> bytes | memoryview | tuple[int, tuple[Any, ...]]:
     return known.code, tuple(known.fields(item))
 
 
-def _from_built_in(item: bytes) -> Any:
+def _unpack_other(item: bytes) -> Any:
+    """What `unpack_value` leaves to Python."""
+    if item[:1] == _GRAPH_START and item[1:2] != _GRAPH_START:
+        return graphs.rebuild(unpack(item[1:]))
     return msgpack.unpackb(item, unicode_errors="surrogatepass")
 
 
@@ -183,14 +203,8 @@ def pack_graph(value: object) -> bytes:
         raise Unpackable(value) from None
 
 
-def unpack(data: bytes) -> Any:
-    """Bytes that `pack` did not make may raise any Exception, but run no code."""
-    try:
-        return unpack_value(data, _MAKERS, _from_built_in)
-    except ValueError:
-        if data[:1] != _GRAPH_START or data[1:2] == _GRAPH_START:
-            raise
-    return graphs.rebuild(unpack(data[1:]))
+unpack: Final[Callable[[bytes], Any]] = partial(unpack_value, _MAKERS, _unpack_other)
+"""Bytes that `pack` did not make may raise any Exception, but run no code."""
 
 
 def place_of(item: object, value: object) -> str:

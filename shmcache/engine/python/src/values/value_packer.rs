@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 500;
 const REPEATED_BYTES_MAX: usize = 64 << 10;
 /// Shorter strings, such as the keys of rows, are not tracked.
 const TRACKED_STRING_BYTES_MIN: usize = 32;
-const TUPLE_CODE: u8 = 100;
+pub const TUPLE_CODE: u8 = 100;
 
 enum Stop {
     NotATree,

@@ -2,15 +2,20 @@
 //! does not copy an array's bytes before numpy does.
 
 use crate::values::buffers::joined;
+use crate::values::value_packer::TUPLE_CODE;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PySlice, PyString, PyTuple};
 use rmp::Marker;
+use smallvec::SmallVec;
 
 /// As in the msgpack package, which earlier releases used.
 const DEPTH_MAX: usize = 1024;
 const KEYS: usize = 64;
 const KEYS_FROM_BYTES: usize = 256;
+const ZONES_MAX: usize = 16;
+const TIME_CODE: u8 = 108;
+const DATETIME_CODE: u8 = 109;
 const ARRAY_CODE: u8 = 113;
 
 type Found<'py> = PyResult<Bound<'py, PyAny>>;
@@ -22,6 +27,8 @@ struct Unpacker<'a, 'py> {
     other: &'a Bound<'py, PyAny>,
     /// Recent keys with their msgpack, direct-mapped. Empty for a short value.
     keys: Vec<Option<(&'a [u8], Bound<'py, PyAny>)>>,
+    /// The value's first time zones, with their msgpack.
+    zones: Vec<(&'a [u8], Bound<'py, PyAny>)>,
 }
 
 #[cold]
@@ -78,12 +85,19 @@ impl<'a, 'py> Unpacker<'a, 'py> {
     /// A list, or a type that is marked by an empty extension.
     #[inline(never)]
     fn list(&mut self, length: usize, depth: usize) -> Found<'py> {
-        let (py, mut items) = (self.data.py(), Vec::with_capacity(length.min(1024)));
+        let (py, mut items) = (self.data.py(), SmallVec::<[_; 8]>::with_capacity(length.min(1024)));
         let (code, make) = match *self.rest {
             [0xc7, 0, code, ..] if length > 0 => (code, self.makers.get_item(code)?),
             _ => (0, None),
         };
         self.take(if make.is_some() { 3 } else { 0 })?;
+        match (code, length, &make) {
+            (TIME_CODE, 7, Some(make)) | (DATETIME_CODE, 10, Some(make)) => {
+                return self.clock(make, code == DATETIME_CODE, depth)
+            }
+            (TIME_CODE | DATETIME_CODE, ..) => return Err(malformed("a time has the wrong number of fields")),
+            _ => {}
+        }
         for _ in usize::from(make.is_some())..length {
             let is_array_data = code == ARRAY_CODE && self.rest.first() == Some(&Marker::Bin32.to_u8());
             items.push(if is_array_data {
@@ -93,9 +107,55 @@ impl<'a, 'py> Unpacker<'a, 'py> {
             }?);
         }
         match make {
+            Some(_) if code == TUPLE_CODE => PyTuple::new(py, items).map(Bound::into_any),
             Some(make) => make.call1(PyTuple::new(py, items)?),
             None => PyList::new(py, items).map(Bound::into_any),
         }
+    }
+
+    #[inline]
+    fn field(&mut self, least: u32, most: u32) -> PyResult<u32> {
+        let number = rmp::decode::read_int::<u32, _>(&mut self.rest).ok();
+        number
+            .filter(|number| (least..=most).contains(number))
+            .ok_or_else(|| malformed("a time is out of range"))
+    }
+
+    /// A `datetime` or `time` from the state that its pickles have. That constructor is the fastest one in Python's
+    /// stable ABI, but checks no ranges.
+    #[inline(never)]
+    fn clock(&mut self, make: &Bound<'py, PyAny>, has_date: bool, depth: usize) -> Found<'py> {
+        let (fold, mut state) = (self.field(0, 1)? as u8, [0u8; 10]);
+        if has_date {
+            let (year, month) = (self.field(1, 9999)?, self.field(1, 12)?);
+            let days = match (month, year % 4, year % 100, year % 400) {
+                (2, 0, 1.., _) | (2, _, _, 0) => 29,
+                (2, ..) => 28,
+                (4 | 6 | 9 | 11, ..) => 30,
+                _ => 31,
+            };
+            state[..4].copy_from_slice(&[(year >> 8) as u8, year as u8, month as u8, self.field(1, days)? as u8]);
+        }
+        state[4..7].copy_from_slice(&[self.field(0, 23)? as u8, self.field(0, 59)? as u8, self.field(0, 59)? as u8]);
+        state[7..].copy_from_slice(&self.field(0, 999_999)?.to_be_bytes()[1..]);
+        // `fold` is the high bit of the month, or else of the hour.
+        let (start, fold_at) = if has_date { (0, 2) } else { (4, 4) };
+        state[fold_at] |= fold << 7;
+        make.call1((&state[start..], self.zone(depth + 1)?))
+    }
+
+    /// No msgpack value is a prefix of another, so the same start means the same zone.
+    fn zone(&mut self, depth: usize) -> Found<'py> {
+        let start = self.rest;
+        if let Some((packed, zone)) = self.zones.iter().find(|(packed, _)| start.starts_with(packed)) {
+            self.rest = &start[packed.len()..];
+            return Ok(zone.clone());
+        }
+        let zone = self.value(depth)?;
+        if self.zones.len() < ZONES_MAX {
+            self.zones.push((&start[..start.len() - self.rest.len()], zone.clone()));
+        }
+        Ok(zone)
     }
 
     #[inline(never)]
@@ -156,13 +216,17 @@ impl<'a, 'py> Unpacker<'a, 'py> {
 }
 
 #[pyfunction]
-fn unpack_value<'py>(data: &Bound<'py, PyBytes>, makers: &Bound<'py, PyDict>, other: &Bound<'py, PyAny>) -> Found<'py> {
+fn unpack_value<'py>(makers: &Bound<'py, PyDict>, other: &Bound<'py, PyAny>, data: &Bound<'py, PyBytes>) -> Found<'py> {
+    if data.as_bytes().first() == Some(&Marker::Reserved.to_u8()) {
+        return other.call1((data,));
+    }
     let mut unpacker = Unpacker {
         data,
         rest: data.as_bytes(),
         makers,
         other,
         keys: Vec::new(),
+        zones: Vec::new(),
     };
     let value = unpacker.value(0)?;
     unpacker
@@ -173,6 +237,8 @@ fn unpack_value<'py>(data: &Bound<'py, PyBytes>, makers: &Bound<'py, PyDict>, ot
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add("TIME_CODE", TIME_CODE)?;
+    module.add("DATETIME_CODE", DATETIME_CODE)?;
     module.add("ARRAY_CODE", ARRAY_CODE)?;
     module.add_function(wrap_pyfunction!(unpack_value, module)?)
 }
