@@ -3,12 +3,12 @@
 import hmac
 import pickle
 from collections.abc import Iterable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from ..._engine import ValueFile, is_interrupt, join_buffers
 from ...errors import DataError
-from ...limits import CACHE_CHECKED_TYPES_MAX
+from ...limits import CACHE_CHECKED_TYPES_MAX, PICKLE_KEYED_HMACS_MAX
 from .reducers import dump_plain
 
 BLANK_SEAL: Final = bytes(32)
@@ -45,10 +45,16 @@ def check_readable(parts: list[Any], outer: type, inner: type) -> None:
     _readable.add((outer, inner))
 
 
+@lru_cache(PICKLE_KEYED_HMACS_MAX)
+def _keyed(secret: bytes) -> hmac.HMAC:
+    return hmac.new(secret, digestmod="sha256")
+
+
 def seal(secret: bytes, name: bytes, envelope: bytes, payload: Iterable[Any]) -> bytes:
     """It covers the key's name, so that nobody can move a value; the envelope's check and seal count as zeros."""
     blank = envelope[:6] + b"\0\0" + envelope[8 : -len(BLANK_SEAL)] + BLANK_SEAL
-    digest = hmac.new(secret, len(name).to_bytes(8, "little") + name + blank, "sha256")
+    digest = _keyed(secret).copy()
+    digest.update(len(name).to_bytes(8, "little") + name + blank)
     for part in payload:
         digest.update(part)
     return digest.digest()

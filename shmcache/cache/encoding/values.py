@@ -202,18 +202,21 @@ class Codec:
             pickles.check_readable(payload, type(value), type(item))
         return payload
 
-    def decode(self, name: bytes, data: bytes, file: _engine.ValueFile | None = None) -> Any:
+    def decode(self, name: bytes, data: bytes, file: _engine.ValueFile | None = None, pickle_at: int = 0) -> Any:
         """Raises Refused, or any Exception for a payload that is corrupt or whose class is gone.
 
-        With the `file` of a large value, `data` is only its start.
+        With the `file` of a large value, `data` is only its start. `pickle_at`: the caller has parsed
+        the envelope, and a pickle starts there.
         """
+        if pickle_at:
+            payload = memoryview(data)[pickle_at:]
+            self._authenticate(name, data[:pickle_at], payload)
+            return self._copied_object(payload) if payload[0] == objects.MAGIC[0] else pickle.loads(payload)
         envelope, at = envelope_of(data)
         if file is not None:
             return self._decode_file(name, data[:at], envelope, file)
         if envelope.kind == _engine.VALUE_PICKLE:
-            payload = memoryview(data)[at:]
-            self._authenticate(name, data[:at], payload)
-            return self._copied_object(payload) if payload[0] == objects.MAGIC[0] else pickle.loads(payload)
+            return self.decode(name, data, None, at)
         if envelope.kind == _engine.VALUE_ARRAY and envelope.shape:
             return array_in(memoryview(data)[at:], envelope.shape).copy("K")
         return _decoded(envelope.kind, data, at)

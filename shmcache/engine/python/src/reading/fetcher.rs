@@ -1,6 +1,7 @@
 //! `Fetcher`: a hit of `shmcache.Cache` in one call. It finds the key, checks freshness and tags, and makes the value.
 
 use super::reader::PyReader;
+use super::receipts::PyReceipt;
 use super::value_file::{PyValueFile, Version};
 use super::views::{wrap, PyView, Viewers};
 use crate::interrupts::keep_interrupt;
@@ -12,7 +13,7 @@ use shm::envelope::{self, Envelope, Fingerprint};
 use shm::layout::Kind;
 use shm::memory::ReaderMap;
 use shm::reader::route::Route;
-use shm::reader::{ShardReader, Unread};
+use shm::reader::{Glimpse, ShardReader, Unread};
 use smallvec::SmallVec;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -56,8 +57,17 @@ fn first_bytes(map: &ReaderMap, at: u64) -> [u8; 8] {
     bytes
 }
 
+/// Copies what may be the value's envelope to `start`, and returns its length.
+#[inline(always)]
+pub fn copy_envelope(map: &ReaderMap, glimpse: Glimpse, start: &mut [u8]) -> usize {
+    let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
+    let bytes = if length < 8 { 0 } else { envelope::claimed_bytes(u64::from_le_bytes(first_bytes(map, at))).min(length) };
+    map.read(at, &mut start[..bytes]);
+    bytes
+}
+
 /// Whether a value is fresh, and all its tags still have the generations that it names.
-fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
+pub fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
     for &(key, generation) in &envelope.tags {
         let is_same = reader.shard_of(key).read(key, |map, glimpse| {
             glimpse.meta.value_bytes() == 8 && first_bytes(map, glimpse.offset.at() + glimpse.meta.value_at())[..] == generation[..]
@@ -93,8 +103,7 @@ impl<'py> InPlace<'py> {
         shard.read(name, |map, glimpse| {
             (glimpse.meta.kind_code() == Kind::String as u8).then(|| {
                 let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
-                let envelope_bytes = if length < 8 { 0 } else { envelope::claimed_bytes(u64::from_le_bytes(first_bytes(map, at))).min(length) };
-                map.read(at, &mut start[..envelope_bytes]);
+                let envelope_bytes = copy_envelope(map, glimpse, start);
                 let copy = |buffer: &mut [u8]| {
                     map.read(at, buffer);
                     Ok(())
@@ -189,8 +198,10 @@ impl PyFetcher {
                 (envelope::BYTES, _) => PyBytes::new(py, &data[at..]).into_any(),
                 (envelope::TEXT, _) => PyString::from_bytes(py, &data[at..])?.into_any(),
                 (envelope::MSGPACK, _) => self.cache.unpack.bind(py).call1((&data[at..],))?,
-                (_, Some(large)) => decode.bind(py).call1((&name[..], large))?,
-                (_, None) => decode.bind(py).call1((&name[..], data))?,
+                (kind, large) => {
+                    let stored = large.clone().unwrap_or_else(|| PyBytes::new(py, data));
+                    decode.bind(py).call1((&name[..], stored, py.None(), if kind == envelope::PICKLE { at } else { 0 }))?
+                }
             },
         };
         self.count_hit(&shard);
@@ -252,6 +263,16 @@ impl PyFetcher {
         (PyMemoryView::from(&found.buffer(py, 0)?)?, stamp, is_hit).into_bound_py_any(py).map(Some)
     }
 
+    fn find_receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &Fingerprint, known: Option<&Bound<'py, PyReceipt>>) -> Option<PyResult<Bound<'py, PyAny>>> {
+        let (viewers, mut name) = (&self.attached.as_ref()?.viewers, Name::new());
+        if let Some(known) = known {
+            self.count_hit(known.get().confirm::<true>(viewers.reader.get(), fingerprint)?.shard);
+            return Some(Ok(known.clone().into_any()));
+        }
+        self.name(key, &mut name)?;
+        Some(PyReceipt::of(viewers, &name, *fingerprint)?.into_bound_py_any(key.py()))
+    }
+
     #[inline]
     fn count_hit(&self, shard: &ShardReader) {
         shard.count(true);
@@ -305,6 +326,11 @@ impl PyFetcher {
         self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?)))
     }
 
+    #[pyo3(signature = (key, fingerprint, known, /))]
+    fn receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &[u8], known: Option<&Bound<'py, PyReceipt>>) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(key.py(), self.find_receipt(key, fingerprint.try_into()?, known).transpose())
+    }
+
     #[pyo3(signature = (key, /))]
     fn view<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         self.or_unsure(py, self.find_view(key))
@@ -323,5 +349,6 @@ impl PyFetcher {
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<PyValueFile>()?;
+    module.add_class::<PyReceipt>()?;
     module.add_class::<PyFetcher>()
 }

@@ -7,6 +7,7 @@ pub mod fetcher;
 pub mod near;
 pub mod private_views;
 pub mod reader;
+pub mod receipts;
 pub mod samples;
 pub mod stream;
 pub mod summary;
