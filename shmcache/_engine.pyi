@@ -1569,6 +1569,8 @@ VALUE_PICKLE: Final[int]
 MAX_ENVELOPE_BYTES: Final[int]
 MAX_DIMENSIONS: Final[int]
 
+TIME_CODE: Final[int]
+DATETIME_CODE: Final[int]
 TUPLE_CODE: Final[int]
 
 HUGE_BUFFER_BYTES: Final[int]
@@ -1581,11 +1583,21 @@ def join_buffers(parts: Sequence[Any]) -> bytes:
 def checksum_buffers(parts: Sequence[Any]) -> int:
     """The CRC-32C of such parts. It releases the GIL only if all are read-only."""
 
-def unpack_value(data: bytes, makers: dict[int, Callable[..., Any]], other: Callable[[bytes], Any]) -> Any:
+def unpack_value(makers: dict[int, Callable[..., Any]], other: Callable[[bytes], Any], data: bytes) -> Any:
     """The reverse of `pack_value`. Raises ValueError, or what a callback raises.
 
-    `makers` take the fields of each code. `other` takes the msgpack of an extension, or of text that is no UTF-8.
+    `makers` take the fields of each code; those of times and datetimes take the arguments of their pickles.
+    `other` takes the msgpack of an extension or of text that is no UTF-8, or all data if they start with 0xc1.
     """
+
+@final
+class Receipt:
+    """Identifies one version of a value in shared memory."""
+
+    def count_sweep(self) -> int:
+        """The number of these calls since the last hit."""
+    def is_valid(self) -> bool:
+        """Whether the key has this version, it is fresh, and its tags stand. This is no use of the key."""
 
 @final
 class ValueFile:
@@ -1737,7 +1749,7 @@ class Fetcher:
     def attached(
         self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], region_paths: list[tuple[str, str]]
     ) -> Fetcher:
-        """One that reads there, and shares `hits`. `decode(name, stored)` makes arrays, tables and pickles,
+        """One that reads there, and shares `hits`. `decode(name, stored, None, pickle_at)` makes arrays, tables and pickles,
         and `decode(name, start, file)` any large value.
 
         For views: `table_in(buffer)` makes a table, and `region_paths` has the data and hints files of each shard.
@@ -1746,6 +1758,11 @@ class Fetcher:
         """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`."""
     def fetch_matching(self, key: object, fingerprint: bytes, /) -> Any:
         """As `fetch`; `unsure` if the value has another fingerprint."""
+    def receipt(self, key: object, fingerprint: bytes, known: Receipt | None, /) -> Any:
+        """A `Receipt` of the key's present version, or `unsure`.
+
+        With the key's `known` receipt: that one, counted as a hit, if it is valid and was made for this fingerprint.
+        """
     def view(self, key: object, /) -> Any:
         """As `fetch`: a read-only array, table or memoryview, pinned or copied. A value that is not current is `missing`."""
     def pin(self, key: object, fingerprint: bytes | None, /) -> Any:

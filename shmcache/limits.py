@@ -982,6 +982,8 @@ VIEW_VERIFIED_KEYS_MAX: Final = 65_536
 """Keys whose signature or checksum a cache remembers as verified."""
 CACHE_CHECKED_TYPES_MAX: Final = 1_024
 """Types whose pickles a process remembers as readable."""
+PICKLE_KEYED_HMACS_MAX: Final = 64
+"""Signing keys for which a process keeps an initialized HMAC."""
 PICKLE_KEY_CHARACTERS_MIN: Final = 16
 """Of a key from SHMCACHE_PICKLE_KEY or its file. Any reader of a signed value can try keys offline."""
 PICKLE_KEY_FILE_BYTES_MAX: Final = 65_536
@@ -1000,6 +1002,12 @@ TTL_JITTER: Final = 0.05
 """A computed value ends earlier by up to this share of its time."""
 MEMO_ARGUMENT_CHARACTERS_MAX: Final = 200
 """Longer arguments stand in a key as their digest."""
+MEMO_KEPT_RESULTS_MAX: Final = 128
+"""Decoded results that a function with `copy=False` keeps in each process."""
+MEMO_KEPT_VIEW_SWEEP_S: Final = 1.0
+"""How often a process drops the kept views of values that were replaced, deleted or have expired."""
+MEMO_KEPT_VIEW_SWEEPS_MAX: Final = 600
+"""A kept view without a hit is dropped after so many sweeps, because its pin prevents eviction."""
 MEMO_UNPICKLED_CACHES_MAX: Final = 16
 """Cache objects that a process keeps for memoized functions that it has unpickled."""
 MEMOIZE_TAKEOVER_MS: Final = 600_000

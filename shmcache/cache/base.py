@@ -92,6 +92,7 @@ class BaseCache:
         * `ignore`: names or positions of arguments that do not affect the result.
         * `version`: results stay valid until this changes, instead of until the code changes.
         * `hash_key`: replace the arguments in the key by a digest, so that monitoring does not show them.
+        * `copy`: if false, hits return the same object while the stored result is unchanged. Do not modify it.
         """
         if len(ttl_or_function) > 1:
             raise TypeError("memoize() takes at most one positional argument: a TTL or the function")

@@ -32,6 +32,7 @@ from .fingerprints.tracking import Identity, Locator, Tracker
 from .fingerprints.watches import reloads
 from .loading.background_calls import BackgroundCall
 from .loading.handover import Handover
+from .loading.kept import KeptResults, checked_copy
 from .loading.lazy_arguments import LazyArguments
 from .loading.loads import compute, recompute
 from .loading.reuse import Accepted, Reuse, options_mask
@@ -57,6 +58,7 @@ class MemoizeOptions(LoadOptions, total=False):
     ignore: Ignored
     version: str | int | None
     hash_key: bool
+    copy: bool
 
 
 class CacheInfo(NamedTuple):
@@ -168,6 +170,7 @@ class _Plan(NamedTuple):
     """Whether other closures or wrappers may have the same name."""
     mask: int = 0
     """See `options_mask`."""
+    copies: bool = True
 
 
 def _isolated_key(state: State, key: str) -> str:
@@ -202,8 +205,9 @@ class Memo:
         self._own_tag = digest(signature.key if isinstance(signature.key, str) else signature.name, 6)
         self.state = cache._state
         self._store_type = view_store_type(plan.rules.view) if plan.rules.is_view else Store
-        self.source = view_store_type(plan.rules.view)(self._driver) if plan.rules.is_view else self.state
+        source = view_store_type(plan.rules.view)(self._driver) if plan.rules.is_view else self.state
         self.accepted = Accepted(self.state)
+        self.source = source if plan.copies else KeptResults(self.state, source, self.accepted)
         self.hits = self.misses = 0
         self.locate: Locator = self._locate_first
         reloads.listen(self._forget_locator)
@@ -344,6 +348,8 @@ class Memo:
 
     def cache_clear(self) -> Any:
         self.hits = self.misses = 0
+        if isinstance(self.source, KeptResults):
+            self.source.clear()
         return self._finish(
             Store(self._driver).delete_function_tag(tag_key(self._own_tag, self.state.prefix))
         )
@@ -400,6 +406,7 @@ def memoized(
     load_options: Any = dict(options)
     ignore, version = load_options.pop("ignore", ()), load_options.pop("version", None)
     signature = Signature.of(function, key, ignore, load_options.pop("hash_key", False))
+    copies = checked_copy(load_options.pop("copy", True), options.get("view"))
     if forgotten := signature.forgotten:
         cache._state.warn(
             f"the key of {signature.qualified_name} omits {', '.join(forgotten)}, so calls that differ only "
@@ -411,7 +418,7 @@ def memoized(
     is_plain = inspect.isfunction(function) and not function.__closure__ and not signature.is_wrapped
     rules, is_async = cache._state.rules(ttl, load_options), inspect.iscoroutinefunction(function)
     mask = options_mask(ttl, rules, tags)
-    plan = _Plan(signature, rules, tags, is_async, has_closures=key is None and not is_plain, mask=mask)
+    plan = _Plan(signature, rules, tags, is_async, key is None and not is_plain, mask, copies)
     described = _described(cache._state, function, signature, version)
     find_doubles = partial(described.doubles, omits_arguments=key is not None or bool(signature.ignored))
     memo = Memo(cache, function, plan, _resolver(cache._state, described, plan), find_doubles)

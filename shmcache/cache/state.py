@@ -100,6 +100,8 @@ class State:
     view: Callable[[Any], Any]
     pin: Callable[[Any, bytes | None], Any]
     """See `Fetcher.pin`."""
+    receipt: Callable[[Any, bytes, Any], Any]
+    """See `Fetcher.receipt`."""
     is_disabled: bool
     """Whether reads miss and values are not stored (`switch`)."""
 
@@ -148,6 +150,7 @@ class State:
         self._is_local = not address.endpoint
         self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
         self.closings = 0
+        self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
         self.plain_leases_until = 0.0
         """Until then (monotonic) the server is taken for one without the lease options KEEP and DETAIL."""
         self.near: NearCache | None = None
@@ -183,8 +186,11 @@ class State:
         self._reader: Reader | None = None
         self.codec = self._new_codec(awaits_attachment=self._is_local)
         source = self.near.table if self.near else self._detached
-        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view, self._detached.pin
+        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view, self._detached.pin, self._detached.receipt
         self._expose_readers()
+        for listener in self.on_detach.copy():
+            if (method := listener()) is not None:
+                method()
 
     def _expose_readers(self) -> None:
         """While writes are dropped, each reader has a guard. Otherwise a hit pays nothing for them."""
@@ -195,7 +201,7 @@ class State:
             if self.is_disabled:
                 readers, is_guarded = (_missing,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
-            self.fetch, self.fetch_matching, self.view, self.pin = guarded if is_guarded else readers
+            self.fetch, self.fetch_matching, self.view, self.pin, self.receipt = guarded if is_guarded else readers
 
     @property
     def is_degraded(self) -> bool:
@@ -211,7 +217,7 @@ class State:
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.region_paths))
-            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view, fetcher.pin
+            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view, fetcher.pin, fetcher.receipt
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
