@@ -14,7 +14,7 @@ def bare(sku: str, amount: int = 1) -> float:
     return 1.0
 
 
-@shmcache.cached(60, tags=["{sku}"], hash_key=True)
+@shmcache.cached(60, tags=["{sku}"], hash_key=True, copy=False)
 def timed(sku: str) -> list[int]:
     return []
 
