@@ -48,7 +48,7 @@ INSTEAD: Final[dict[str, str]] = {
             *("bless_clear", "bless_get", "bless_scan", "bless_scan_iter", "bless_set"),
             *("himport_discard", "himport_discard_all", "himport_prepare", "himport_set"),
             *("saddex", "sexpire", "sexpireat", "sexpiretime", "spersist", "spexpire", "spexpireat", "spexpiretime", "spttl", "sttl"),
-            *("bitrangeintarray", "blmovem", "bzmove", "increx", "lmovem", "sdiffcard", "sunioncard", "xcfgset", "xnack", "zmove", "zmovemember"),
+            *("bitrangeintarray", "blmovem", "bzmove", "lmovem", "sdiffcard", "sunioncard", "xcfgset", "xnack", "zmove", "zmovemember"),
         ),
         _NEWER,
     ),

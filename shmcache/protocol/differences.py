@@ -30,9 +30,14 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     ("DELIFEQ", "It is a command of Valkey. For ACLs, it also reads the key."),
     (
-        "INCRBYFLOAT",
+        "INCRBYFLOAT, INCREX",
         "Up to 10^20, the arithmetic is decimal and rounds to 17 places; Redis uses a long double. "
         "Larger results are 64-bit floats, in their shortest decimal form. Hexadecimal numbers are rejected.",
+    ),
+    (
+        "INCREX",
+        "ENEW is an extension: only a key that the command creates gets the TTL. "
+        "With ENX, so does an existing key without a TTL.",
     ),
     (
         "LCS",

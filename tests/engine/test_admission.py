@@ -14,7 +14,7 @@ from tests.support.write_commands import WRITES, setup
 
 MB = 1 << 20
 NEWER_THAN_REDIS_7_0 = {"DELEX", "HEXPIRE", "HEXPIREAT", "HGETDEL", "HGETEX", "HPERSIST", "HPEXPIRE"}
-NEWER_THAN_REDIS_7_0 |= {"DELIFEQ", "HPEXPIREAT", "HSETEX", "MSETEX", "XACKDEL", "XDELEX"}
+NEWER_THAN_REDIS_7_0 |= {"DELIFEQ", "HPEXPIREAT", "HSETEX", "INCREX", "MSETEX", "XACKDEL", "XDELEX"}
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def refused_by_redis(redis_server_program):
         def is_refused(command):
             if command[0] in NEWER_THAN_REDIS_7_0:
                 # As Redis 8.8 and Valkey 9.1 flag them.
-                return command[0] in ("HSETEX", "MSETEX")
+                return command[0] in ("HSETEX", "INCREX", "MSETEX")
             try:
                 real.client.execute_command(*command)
             except redis.ResponseError as error:

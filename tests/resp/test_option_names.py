@@ -31,7 +31,7 @@ del SYNTAX["OBJECT FREQ"], SYNTAX["CHECKSTAMP"]
 GROUPS = {spec.name: spec.group.split()[0] for spec in COMMANDS}
 NEWER_OPTIONS = set(
     """IFEQ IFNE IFDEQ IFDNE IFSTAMP WAIT KEEPREF DELREF ACKED NOVALUES NOSCORES WITHSCORE CLAIM APPEND
-    DIFF DIFF1 ANDOR ONE""".split()
+    DIFF DIFF1 ANDOR ONE ENEW""".split()
 )
 """Redis 7.0 lacks them."""
 UNEQUAL = re.compile(
@@ -41,7 +41,7 @@ UNEQUAL = re.compile(
 VALUES = {
     "count|limit|length|rank|offset|index|bit|db|increment|decrement|score|weight|frequency|bytes": ["1"],
     "start|min": ["0"],
-    "end|stop|max|threshold|token|stamp": ["5"],
+    "end|stop|max|number|threshold|token|stamp": ["5"],
     "cursor|min-idle-milliseconds": ["0"],
     "unix-seconds": ["4000000000"],
     "unix-milliseconds": ["4000000000000"],

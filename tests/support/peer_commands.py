@@ -42,6 +42,7 @@ XAUTOCLAIM $x one me|you 0 0
 DEL $h|$u|$z|$l|$x
 PEXPIRE $h|$u|$z|$l|$x 1|100000000
 SET $h|$u|$z|$l|$x %v
+INCREX $s BYINT %i [UBOUND %c] [SATURATE] PXAT 1|9999999999999 [ENX]
 RENAME {t}h|{t}u|{t}z|{t}l|{t}x {t}h|{t}u|{t}z|{t}l|{t}x
 """.strip().split("\n")
 ]

@@ -18,7 +18,7 @@ SET new v; SET new longer; SET new v EX 99; SET new v KEEPTTL; SET new v NX; SET
 SETNX new v; SETRANGE new 1 v; SINTERSTORE new set; SMOVE set new m1; SORT list ALPHA STORE new
 SUNIONSTORE new set; XADD new 1 f v; XGROUP CREATE new g 0 MKSTREAM; ZADD new 1 m; ZDIFFSTORE new 1 zset
 ZINCRBY new 1 m; ZINTERSTORE new 1 zset; ZRANGESTORE new zset 0 -1; ZUNIONSTORE new 1 zset
-MSETEX 1 new v EX 99
+MSETEX 1 new v EX 99; INCREX new; INCREX new BYFLOAT 1.5 EX 99 ENX
 """
 _CHANGING = f"""
 BLMPOP 0.01 1 list LEFT; BLPOP list 0.01; BRPOP list 0.01; BZMPOP 0.01 1 zset MIN

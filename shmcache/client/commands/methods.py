@@ -193,6 +193,21 @@ class CommandMethods(BitMethods, GeoMethods, HashMethods, ListMethods, ScriptMet
         """Increment a number and return its new value as a float."""
         return self._run(("INCRBYFLOAT", name, amount), timeout)
 
+    def increx(
+        self, name: Key, *, byfloat: float | None = None, byint: int | None = None, lbound: float | None = None, ubound: float | None = None,
+        saturate: bool = False, ex: Seconds | None = None, px: Seconds | None = None, exat: Moment | None = None, pxat: Moment | None = None,
+        persist: bool = False, enx: bool = False, timeout: Timeout = None,
+    ) -> Result[list[Any]]:  # fmt: skip
+        """Increment a number and set its TTL. Return `[value, applied increment]`: ints, or floats with `byfloat`.
+
+        A result outside `lbound` and `ubound` changes nothing, unless `saturate` stores the bound instead.
+        With `enx`, a key that has a TTL keeps it.
+        """
+        numbers = (("BYFLOAT", byfloat), ("BYINT", byint), ("LBOUND", lbound), ("UBOUND", ubound))
+        options = [word for option in numbers if option[1] is not None for word in option]
+        options += expiry_options(ex, px, exat, pxat) + flags(saturate=saturate, persist=persist, enx=enx)
+        return self._run(("INCREX", name, *options), timeout)
+
     def append(self, key: Key, value: Value, *, timeout: Timeout = None) -> Result[int]:
         """Append to a value and return its new length in bytes."""
         return self._run(("APPEND", key, value), timeout)

@@ -102,6 +102,14 @@ impl Decimal {
     pub fn plus(self, other: Decimal) -> Decimal {
         Decimal(self.0 + other.0)
     }
+
+    pub fn negated(self) -> Decimal {
+        Decimal(-self.0)
+    }
+
+    pub fn is_positive(self) -> bool {
+        self.0 > 0
+    }
 }
 
 /// Exponents beyond these have no number of 17 decimals anyway.

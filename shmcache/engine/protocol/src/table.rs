@@ -210,6 +210,7 @@ commands! {
     Incr        "INCR"         2 (1 1 1) [WRITE | FAST | DENYOOM] "none" "counter" "string" "" PLAIN "incrby" "<key>" "Add 1 to an integer and return the result.";
     Incrby      "INCRBY"       3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "counter" "string" "" PLAIN "incrby" "<key> <increment>" "Add to an integer and return the result.";
     Incrbyfloat "INCRBYFLOAT"  3 (1 1 1) [WRITE | FAST | DENYOOM] "none" "counter" "string" "" FLOAT "incrbyfloat" "<key> <increment>" "Add a floating-point number to a value and return the result.";
+    Increx      "INCREX"      -2 (1 1 1) [WRITE | FAST | DENYOOM] "none" "counter" "string" "" SCORES "incrby" "<key> [BYINT <increment> | BYFLOAT <increment>] [LBOUND <number>] [UBOUND <number>] [SATURATE] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | PERSIST] [ENX|ENEW]" "Add to a number within bounds, and set its TTL. Return the result and the applied increment.";
     Info        "INFO"        -1 () [READONLY | ALL_SHARDS] "text" "server" "server dangerous" "" PLAIN "" "[<section> ...]" "Return the server's state and counters as text.";
     Keys        "KEYS"         2 () [READONLY | LOCAL | ALL_SHARDS] "concat" "scan" "generic dangerous" "" PLAIN "" "<pattern>" "Return all keys that match a glob pattern.";
     Keystamp    "KEYSTAMP"     2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "server" "" PLAIN "" "<key>" "Return the version of a key of any type, or 0 if it is missing.";

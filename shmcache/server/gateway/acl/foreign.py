@@ -11,7 +11,7 @@ _NAMES: Final = frozenset(
     pfdebug pfselftest psync restore-asking sentinel host: post stralgo
 
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
-    arnext arop arring arscan arseek arset increx sflush trimslots
+    arnext arop arring arscan arseek arset sflush trimslots
     xcfgset xidmprecord xnack cluster|migration cluster|slot-stats cluster|syncslots
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
 

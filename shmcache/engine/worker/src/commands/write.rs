@@ -1,7 +1,7 @@
 //! Commands that change keys: strings, counters, deadlines.
 
 use super::names::{copy, move_to, rename};
-use super::strings::{assign, bitfield, bits, conditions, hyperloglog};
+use super::strings::{assign, bitfield, bits, conditions, hyperloglog, increx};
 use super::sweep::Sweep;
 use crate::owner::{Entry, Owner};
 use protocol::number::{float_arg, format_float, int_arg, Decimal};
@@ -70,6 +70,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             increment(owner, args[1], by, out)
         }
         Command::Incrbyfloat => increment_float(owner, args, out),
+        Command::Increx => increx::run(owner, args, out),
         Command::Append => {
             let entry = string_entry(owner, args[1])?;
             let end = entry.map_or(0, |entry| owner.value(&entry).len());

@@ -14,8 +14,8 @@ use reads::view::expect_string;
 use shm::events::event;
 use shm::layout::Kind;
 
-const DEL: u8 = event("del");
-const PERSIST: u8 = event("persist");
+pub(super) const DEL: u8 = event("del");
+pub(super) const PERSIST: u8 = event("persist");
 
 #[derive(Clone, Copy, PartialEq)]
 enum Condition {
@@ -27,7 +27,7 @@ enum Condition {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Unit {
+pub(super) enum Unit {
     Ex,
     Px,
     Exat,
@@ -35,7 +35,7 @@ enum Unit {
 }
 
 #[derive(Clone, Copy)]
-enum Lifetime<'a> {
+pub(super) enum Lifetime<'a> {
     /// Nothing was said.
     Unsaid,
     /// KEEPTTL or PERSIST, whichever the command has.
@@ -45,7 +45,7 @@ enum Lifetime<'a> {
 
 impl<'a> Lifetime<'a> {
     /// With a further option: `word` (KEEPTTL or PERSIST), or a unit and the number behind it. `Ok(None)` if `option` is none of them.
-    fn with(self, option: &[u8], next: Option<&&'a [u8]>, word: &str) -> Result<Option<Lifetime<'a>>, Fail> {
+    pub(super) fn with(self, option: &[u8], next: Option<&&'a [u8]>, word: &str) -> Result<Option<Lifetime<'a>>, Fail> {
         if option.eq_ignore_ascii_case(word.as_bytes()) {
             return match self {
                 Lifetime::Given(..) => Err(Fail::syntax()),
@@ -71,7 +71,7 @@ impl<'a> Lifetime<'a> {
     }
 
     /// Unix ms; None if no number was given.
-    fn deadline(self, owner: &Owner, command: &str) -> Result<Option<u64>, Fail> {
+    pub(super) fn deadline(self, owner: &Owner, command: &str) -> Result<Option<u64>, Fail> {
         let Lifetime::Given(unit, number) = self else {
             return Ok(None);
         };
