@@ -119,6 +119,7 @@ START_REPORT_BYTES_MAX: Final = 8_192
 OWN_IDLE_S: Final = 600
 OWN_MEMORY_BYTES_MAX: Final = 1 << 30
 OWN_MEMORY_BYTES_MIN: Final = 4 << 20
+RATE_LIMITS_MEMORY_BYTES_MAX: Final = 256 << 20
 
 # --- server: sockets --------------------------------------------------------------------------------
 HIGH_WATER_MESSAGES: Final = 20_000
@@ -1078,6 +1079,8 @@ LEASE_REMOTE_MS: Final = 900
 LEASE_RENEW_MS: Final = 250
 LEASE_MS_MAX: Final = 600_000
 """The longest hold and the longest wait that a server accepts."""
+INCREX_RETRY_S: Final = 60.0
+"""How long a cache counts by transactions after a server has not known INCREX."""
 LEASE_OPTIONS_RETRY_S: Final = 60.0
 """A cache tries KEEP and DETAIL again so long after a server of an earlier release refused them."""
 REFRESH_THREADS_MAX: Final = 4
