@@ -9,7 +9,7 @@ from uuid import UUID
 
 from .._engine import is_interrupt
 from ..errors import CommandFailed, DataError, OutcomeUnknown, ShmcacheError
-from ..limits import FUNCTION_TAG_S
+from ..limits import FUNCTION_TAG_S, INCREX_RETRY_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
 from .drivers import Driver, failed_at, run
@@ -396,12 +396,20 @@ class Store:
         if type(by) is not int:
             raise DataError(f"the increment must be an int, not {type(by).__name__}")
         ends = expiry(None if life_ms is None else max(life_ms, 1))
-        commands = [*([("SET", name, 0, "NX", *ends)] if ends else []), ("INCRBY", name, str(by))]
         try:
-            return int((await self.driver.batch(commands, transaction=True, needed=True))[-1])
-        except CommandFailed:
-            # The server cannot add to a number in an envelope, or beyond 64 bits.
-            pass
+            if not ends:
+                return int(await self.driver.call("INCRBY", name, str(by), needed=True))
+            if time.monotonic() < self.state.lacks_increx_until:
+                commands: list[Command] = [("SET", name, 0, "NX", *ends), ("INCRBY", name, str(by))]
+                return int((await self.driver.batch(commands, transaction=True, needed=True))[-1])
+            value, applied = await self.driver.call("INCREX", name, "BYINT", str(by), *ends, "ENEW", needed=True)
+            if applied == by:
+                return int(value)
+        except CommandFailed as error:
+            if "unknown command 'INCREX'" in error.message:
+                self.state.lacks_increx_until = time.monotonic() + INCREX_RETRY_S
+                return await self.incr(key, by, ttl)
+        # The server cannot add to a number in an envelope, or beyond 64 bits.
         while True:
             (entry,) = await self.read([name])
             is_kept = entry.is_usable()
