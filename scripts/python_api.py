@@ -147,6 +147,7 @@ def blocks() -> Iterator[str]:
         yield entry(f"### shmcache.aio.{name}", "", getattr(aio, name).__doc__)
     yield from ("## Framework backends", "The [backends guide](../guides/backends.md) shows their set-up.")
     yield from (backend_entry(module, name) for module, name in BACKENDS.items())
+    yield from (backend_entry("ratelimit", name) for name in ("Storage", "AsyncStorage"))
     yield from ("## Testing", "The [testing guide](../guides/testing.md) has the pytest fixtures.")
     yield from class_entries("shmcache.testing.Clock", testing.Clock)
     for function in (testing.isolate, testing.reset, testing.disabled, testing.temporary_server):

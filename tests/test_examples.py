@@ -94,6 +94,7 @@ def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request
     program = code_in(page, "python")
     assert program or page in WITH_TRANSCRIPTS, "each guide has an example"
     program = re.sub(r"shm://\w+", instance.url, program)
+    program = program.replace('"shm://"', repr(instance.url))
     program = re.sub(r"tcp://[\d.]+:\d+", instance.tcp, program)
     program = program.replace("port=6379", f"port={instance.resp_port}")
     if '"old-host", 6379' in program:

@@ -27,7 +27,7 @@ LAYERS = (
     {"config", "client", "replication", "persistence", "observation", "cluster"},
     {"server"},
     {"cache"},
-    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask", "redis", "library", "testing"},
+    {"aio", "Cache", "cached", "django", "dogpile", "cachelib", "flask", "ratelimit", "redis", "library", "testing"},
     {"pytest_plugin"},
     {"cli"},
 )

@@ -31,7 +31,14 @@ from ...protocol.shm.presence import is_running
 from ...protocol.shm.private_mark import CLEARED, SET, map_mark
 from ...protocol.shm.regions import check_owner, owner_of
 from ...protocol.shm.replication import ReplicationRegion, Word
-from ...protocol.shm.search import DEFAULT_INSTANCE, find_or_own, find_running, is_trusted, own_instance
+from ...protocol.shm.search import (
+    DEFAULT_INSTANCE,
+    find_or_own,
+    find_running,
+    is_trusted,
+    limits_instance,
+    own_instance,
+)
 from ...protocol.wire import frames
 from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results
@@ -191,7 +198,7 @@ class LocalRoute:
                 return self._adopt(old.directory, snapshot, version, old.reader, old.slots, old.mark)
         instance = self._find()
         directory = Directory.open(instance)
-        is_guarded = instance == own_instance() or (self._searches and self._start)
+        is_guarded = instance in (own_instance(), limits_instance()) or (self._searches and self._start)
         if is_guarded and not is_trusted(instance, directory.uid):
             check_owner(directory_name(instance), directory.uid)
         version = directory.version
@@ -204,7 +211,7 @@ class LocalRoute:
         reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
         self.layout = _local_layout(instance, self.layout) if self._as_client else None
-        if self._start and Trait.BACKGROUND in directory.traits:
+        if self._start and Trait.BACKGROUND in directory.traits and instance != limits_instance():
             warn_of_ignored_options(snapshot)
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
 

@@ -15,6 +15,11 @@ def own_instance() -> str:
     return f"u{os.geteuid()}"
 
 
+def limits_instance() -> str:
+    """The auto-started instance for rate limits (docs/guides/rate-limits.md)."""
+    return f"{own_instance()}-limits"
+
+
 def is_trusted(instance: str, uid: int | None) -> bool:
     """Whether an instance of this owner is used without being named. Anybody can make objects in /dev/shm."""
     return uid == os.geteuid() or (instance == DEFAULT_INSTANCE and uid is not None and uid <= _SYSTEM_UID_MAX)

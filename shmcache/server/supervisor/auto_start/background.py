@@ -11,10 +11,10 @@ import setproctitle
 
 from ....config import Config, format_size, load
 from ....errors import ConfigError, LayoutMismatch, NoSpace, ShmcacheError
-from ....limits import OWN_IDLE_S, OWN_MEMORY_BYTES_MAX, OWN_MEMORY_BYTES_MIN
+from ....limits import OWN_IDLE_S, OWN_MEMORY_BYTES_MAX, OWN_MEMORY_BYTES_MIN, RATE_LIMITS_MEMORY_BYTES_MAX
 from ....protocol.shm.directory import Trait, traits_of
 from ....protocol.shm.regions import check_owner, owner_of
-from ....protocol.shm.search import own_instance
+from ....protocol.shm.search import limits_instance, own_instance
 from ...common import exit_codes
 from ...common.paths import prepare_runtime_dir, runtime_dir
 from ..cgroups import allowance
@@ -36,6 +36,8 @@ def main() -> None:
     instance, starter, pid = sys.argv[1:]
     launch = Launch(instance, os.dup(2), starter, int(pid))
     try:
+        if instance == limits_instance():
+            _use_options_for_limits()
         _leave_starter()
         launch.log = _open_log(instance)
         setproctitle.setproctitle(f"shmcache {instance}: supervisor")
@@ -45,6 +47,14 @@ def main() -> None:
     except Exception as error:
         launch.fail(repr(error))
         raise
+
+
+def _use_options_for_limits() -> None:
+    """The starter's variables are meant for its cache, which has taken their ports and data directory."""
+    for name in os.environ.keys() - {"SHMCACHE_RUNTIME_DIR", "SHMCACHE_IDLE_TIMEOUT"}:
+        if name.startswith("SHMCACHE_"):
+            del os.environ[name]
+    os.environ["SHMCACHE_POLICY"] = "noeviction"
 
 
 def _leave_starter() -> None:
@@ -115,6 +125,9 @@ def _memory_here(instance: str) -> int:
     # Rounded, because the start object has taken a page.
     free = round((space.f_bavail * space.f_frsize + taken) / _MB) * _MB
     size = memory_bytes(host, free)
+    if instance == limits_instance():
+        # The cache may still grow into its half of /dev/shm.
+        return min(max(size // 2, OWN_MEMORY_BYTES_MIN), RATE_LIMITS_MEMORY_BYTES_MAX)
     if size < memory_bytes(host, host):
         print(
             f"shmcache: the cache has only {format_size(size)}, because /dev/shm has {format_size(free)} free: "

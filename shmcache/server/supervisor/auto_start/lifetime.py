@@ -7,9 +7,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from .... import _engine
+from ....errors import ShmcacheError
+from ....protocol.attach import open_reader
 from ....protocol.shm.directory import DirectoryWriter
 from ....protocol.shm.presence import count_clients, exclude_clients
 from ....protocol.shm.regions import is_current, open_region
+from ....protocol.shm.search import limits_instance
 from ...common.gather import ask_gateway
 from .launch import Launch
 
@@ -71,8 +74,18 @@ class Lifetime:
         visits = self._visits_if_unused()
         if visits != self._visits or not visits:
             self._used_at, self._visits = now, visits
+        if 0 < self._idle_s <= now - self._used_at and self._has_rate_limits():
+            self._used_at = now
         is_due = is_asked or 0 < self._idle_s <= now - self._used_at
         return bool(visits) and is_due and exclude_clients(self._regions[self._directory.current.shards[0].data_name])
+
+    def _has_rate_limits(self) -> bool:
+        """A limit per day must outlast the pauses of a program that runs once an hour."""
+        snapshot = self._directory.current
+        try:
+            return snapshot.instance == limits_instance() and bool(open_reader(snapshot).command("DBSIZE"))
+        except (OSError, ShmcacheError, _engine.EngineError):
+            return True
 
     def _visits_if_unused(self) -> list[int]:
         """Numbers that change when a client comes; none while one is there."""

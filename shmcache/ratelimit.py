@@ -1,0 +1,158 @@
+"""Importing this module adds `shm://` to the `limits` library (docs/guides/rate-limits.md).
+
+The storages are the library's own Redis storages and Lua scripts around our clients.
+"""
+
+from typing import Any, Final
+from urllib.parse import quote
+
+import limits.aio.storage
+import limits.storage
+from limits.aio.storage.redis.redispy import RedispyBridge
+
+from .cache.arguments import Seconds, milliseconds
+from .cache.fingerprints.functions import calling_project, fingerprint_of
+from .client import aio
+from .client.blocking import Client
+from .client.routing import isolation
+from .client.routing.url import MEMORY
+from .errors import CommandFailed, ConfigError, DataError, ShmcacheError
+from .limits import CACHE_BATCH_KEYS, CLIENT_TIMEOUT_S
+from .protocol.shm.search import limits_instance
+
+__all__ = ["AsyncStorage", "Storage"]
+
+_AUTOMATIC: Final = "shm://"
+
+
+def _automatic_url() -> str:
+    """SHMCACHE_URL names a cache, which evicts. It only counts where no real instance may be used."""
+    cache_url = isolation.address_of(None, starts=True) or ""
+    if cache_url.startswith(f"shm://{isolation.TEST_SERVER}"):
+        return cache_url
+    return (MEMORY if cache_url.startswith(MEMORY) else "shm://") + limits_instance()
+
+
+def _settings(
+    uri: str, key_prefix: str | None, timeout: Seconds, unknown: dict[str, object]
+) -> tuple[str, dict[str, Any]]:
+    """The start of all keys, and the arguments of a client. Raises ConfigError."""
+    if unknown:
+        raise ConfigError(
+            f"unknown storage options: {', '.join(unknown)}; there are key_prefix, timeout and wrap_exceptions"
+        )
+    if not isinstance(key_prefix, str | None):
+        raise ConfigError(f"key_prefix must be a str, not {type(key_prefix).__name__}")
+    try:
+        timeout_s = milliseconds(timeout, "timeout", 0.001) / 1000
+    except DataError as error:
+        raise ConfigError(str(error)) from None
+    url = uri.removeprefix("async+").removeprefix("shm+")
+    if url.startswith(_AUTOMATIC) and not url.removeprefix(_AUTOMATIC).strip("/"):
+        url = _automatic_url()
+        key_prefix = key_prefix or fingerprint_of(calling_project()).hex()[:12]
+    arguments = {"url": url, "timeout": timeout_s, "start": url == f"shm://{limits_instance()}"}
+    # Quoted, a prefix is no pattern, no hash tag, and not the start of another prefix.
+    return f"limits:{quote(key_prefix or '')}:", arguments
+
+
+class Storage(limits.storage.RedisStorage):
+    """A storage for `limits`, Flask-Limiter and slowapi (docs/guides/rate-limits.md).
+
+    * `uri`: `shm://` for an auto-started instance that never evicts, `shm://NAME` or `shm+tcp://HOST:PORT`.
+    * `key_prefix`: storages with the same prefix share their limits. With `shm://`, each project has its own.
+    * `timeout`: seconds for one call.
+    * `wrap_exceptions`: raise `limits.errors.StorageError` instead of a `ShmcacheError`.
+    """
+
+    STORAGE_SCHEME = ["shm", "shm+tcp"]  # noqa: RUF012
+    DEPENDENCIES = {}  # noqa: RUF012
+    base_exceptions = ShmcacheError
+
+    def __init__(
+        self,
+        uri: str = _AUTOMATIC,
+        *,
+        key_prefix: str | None = None,
+        timeout: Seconds = CLIENT_TIMEOUT_S,
+        wrap_exceptions: bool = True,
+        **unknown: object,
+    ) -> None:
+        limits.storage.Storage.__init__(self, uri, wrap_exceptions=wrap_exceptions)
+        self._prefix, arguments = _settings(uri, key_prefix, timeout, unknown)
+        self.storage: Client[bytes] = Client(**arguments)
+        self.initialize_storage(uri)
+
+    def prefixed_key(self, key: str) -> str:
+        return self._prefix + key
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        try:
+            return int(self.storage._run(_increment(self._prefix + key, expiry, amount))[0])
+        except CommandFailed:
+            # A server of an earlier release lacks INCREX.
+            return super().incr(key, expiry, amount)
+
+    def reset(self) -> int:
+        """The library's script would block all projects, and reach only one set of a cluster."""
+        cursor = count = 0
+        while True:
+            cursor, keys = self.storage.scan(cursor, self._prefix + "*", CACHE_BATCH_KEYS)
+            count += self.storage.delete(*keys) if keys else 0
+            if not cursor:
+                return count
+
+
+def _increment(name: str, expiry_s: int, amount: int) -> tuple[str | int, ...]:
+    """Without SATURATE, a cost that overflows the counter would be admitted for free."""
+    return ("INCREX", name, "BYINT", amount, "SATURATE", "EX", expiry_s, "ENX")
+
+
+class _Bridge(RedispyBridge):
+    """The overrides of `Storage`, for asyncio."""
+
+    base_exceptions = ShmcacheError
+
+    def __init__(self, prefix: str, arguments: dict[str, Any]) -> None:
+        self._prefix = prefix
+        self.storage: aio.Client[bytes] = aio.Client(**arguments)
+        self.register_scripts()
+
+    def get_connection(self, readonly: bool = False) -> Any:
+        return self.storage
+
+    def prefixed_key(self, key: str) -> str:
+        return self._prefix + key
+
+    async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        try:
+            return int((await self.storage._run(_increment(self._prefix + key, expiry, amount)))[0])
+        except CommandFailed:
+            return await super().incr(key, expiry, amount)
+
+    async def lua_reset(self) -> int:
+        cursor = count = 0
+        while True:
+            cursor, keys = await self.storage.scan(cursor, self._prefix + "*", CACHE_BATCH_KEYS)
+            count += await self.storage.delete(*keys) if keys else 0
+            if not cursor:
+                return count
+
+
+class AsyncStorage(limits.aio.storage.RedisStorage):
+    """`Storage` for `limits.aio`, with the same arguments and counters. Its addresses begin with `async+`."""
+
+    STORAGE_SCHEME = ["async+shm", "async+shm+tcp"]  # noqa: RUF012
+    DEPENDENCIES = {}  # noqa: RUF012
+
+    def __init__(
+        self,
+        uri: str = f"async+{_AUTOMATIC}",
+        *,
+        key_prefix: str | None = None,
+        timeout: Seconds = CLIENT_TIMEOUT_S,
+        wrap_exceptions: bool = True,
+        **unknown: object,
+    ) -> None:
+        limits.aio.storage.Storage.__init__(self, uri, wrap_exceptions=wrap_exceptions)
+        self.bridge = _Bridge(*_settings(uri, key_prefix, timeout, unknown))
