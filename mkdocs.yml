@@ -34,6 +34,7 @@ nav:
       - guides/memoize.md
       - guides/notebooks.md
       - guides/locks.md
+      - guides/rate-limits.md
       - guides/views.md
       - guides/near-cache.md
       - guides/auto-start.md
