@@ -7,12 +7,14 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from functools import partial
-from inspect import isawaitable, iscoroutine
+from concurrent.futures import Future
+from functools import cached_property, partial
+from inspect import isawaitable
 from itertools import count
+from types import CoroutineType
 from typing import Any, Final, TypeVar
 
-from .._engine import is_interrupt
+from .._engine import Reader, is_interrupt
 from ..client import aio
 from ..client.core import ClientCore
 from ..client.routing.exchange import Steps
@@ -25,11 +27,17 @@ from ..protocol.wire.slot_owners import SlotOwners
 from .arguments import tag_key
 from .background import Command, start_thread
 from .loading import exits
-from .loading.flights import Flight
 from .near import note_sent
 from .outages.outage import UNREACHED, Down, answering, is_outage, probe, slots_of
 from .outages.repair import repair_key, repair_overflow
-from .replica_sets.acks import client_for, depends_on_server, in_cluster, is_replicated, node_of
+from .replica_sets.acks import (
+    client_for,
+    depends_on_server,
+    in_cluster,
+    is_replicated,
+    is_standalone,
+    node_of,
+)
 from .replica_sets.sets import SetClient, SetName, key_of, owners_of, set_clients, set_of
 from .state import State, pipeline_of
 
@@ -52,6 +60,14 @@ def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
     raise AssertionError("a coroutine was suspended without an event loop")
 
 
+def plain_result(returned: Any) -> Any:
+    """Raises DataError if a load has returned a coroutine to a caller that cannot await it."""
+    if type(returned) is CoroutineType:
+        returned.close()
+        raise DataError("the load is a coroutine function: use shmcache.aio.Cache")
+    return returned
+
+
 def _execute(commands: Sequence[Command], transaction: bool, client: ClientCore) -> Any:
     return pipeline_of(client, commands, transaction).execute(raise_on_error=transaction)
 
@@ -72,6 +88,9 @@ def _checked(results: Iterable[Any]) -> list[Any]:
 
 
 class Driver(ABC):
+    _suspends = False
+    """Whether the client's results are awaitables."""
+
     def __init__(self, state: State) -> None:
         self.state = state
 
@@ -84,7 +103,7 @@ class Driver(ABC):
         """The value of what the client, or a load, has returned."""
 
     @abstractmethod
-    async def join(self, flight: Flight, seconds: float) -> None:
+    async def join(self, flight: Future[None], seconds: float) -> None:
         """Wait until it is done, or so long."""
 
     @abstractmethod
@@ -101,6 +120,15 @@ class Driver(ABC):
     def owners(self) -> SlotOwners | None:
         """None unless this driver has reached a cluster with several replica sets."""
         return owners_of(self.client)
+
+    def primary_reader(self) -> Reader | None:
+        """The reader of shared memory, if a read there sees what a write would find.
+
+        A replica lags, a cluster node may have been deposed, and a dropped write leaves an outdated value.
+        """
+        client = self.client
+        is_current = (native := client._primary) is not None and native.is_current
+        return client._values if is_current and not self.state.is_degraded else None
 
     def begin_wait(self, wait_ms: int) -> int:
         """How much of this time the next command may wait at the server."""
@@ -119,14 +147,22 @@ class Driver(ABC):
     async def batch(self, commands: Sequence[Command], *, transaction: bool = False, needed: bool = False) -> list[Any]:
         """Several commands; the first error is raised. Those of a transaction have the same key."""
         if len(commands) < 2:
-            return [await self.call(*command, needed=needed) for command in commands]
+            return [await self.call(*commands[0], needed=needed)] if commands else []
         if not transaction:
             return _checked(await self.each(commands, needed=needed))
-        _checked((await self._answered_here(commands, needed)).values())
+        if self.state.is_degraded:
+            _checked((await self._answered_here(commands, needed)).values())
         return await self._ask(partial(_execute, commands, True), commands)  # type: ignore[no-any-return]
 
     async def each(self, commands: Sequence[Command], *, needed: bool = False) -> list[Any]:
         """The result or the ShmcacheError of each command, so that a shard that is down fails only its own."""
+        if len(commands) == 1 and not self.state.is_degraded:
+            try:
+                return [await self.send(commands[0])]
+            except ShmcacheError as error:
+                if (needed or self.state.raises_when_down) and is_outage(error):
+                    raise
+                return [error]
         results: list[Any] = []
         for at in range(0, len(commands), CACHE_BATCH_KEYS):
             part = commands[at : at + CACHE_BATCH_KEYS]
@@ -158,8 +194,13 @@ class Driver(ABC):
         until = time.monotonic() + self.state.timeout
         return await self._ask(send, commands, repeats_until=until), attempts > 1
 
+    async def give_way(self) -> None:  # noqa: B027
+        """After an answer from shared memory, for which the caller may ask again at once."""
+
     async def catch_up(self) -> None:
         """Wait until each forwarding replica that answers this client's reads has all writes of its primary."""
+        if is_standalone(self.client):
+            return
         deadline = self.client._deadline(None)
         for attempt in count(1):
             try:
@@ -237,8 +278,20 @@ class Driver(ABC):
         """As `repair.Send`, whatever is down or dropped."""
         if len(commands) > 1:
             return (await self._ask(partial(_execute, commands, True), commands))[-1]
-        timeout = self.state.timeout + wait_ms / 1000
-        return await self._ask(lambda client: client.execute_command(*commands[0], timeout=timeout), commands)
+        (command,), state, client, began = commands, self.state, self.client, time.monotonic()
+        try:
+            sender = client if is_standalone(client) else await self._sender(client, commands)
+            timeout = state.timeout + wait_ms / 1000 if wait_ms else state.timeout
+            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._run(command, timeout)
+            if self._suspends:
+                result = await result
+        except UNREACHED as error:
+            await self.note_unreached(error, began, commands)
+            raise
+        finally:
+            note_sent(commands)
+        state.follow(client)
+        return result
 
     async def _pipeline(self, commands: Sequence[Command]) -> list[Any]:
         began = time.monotonic()
@@ -255,9 +308,7 @@ class Driver(ABC):
     async def _ask(self, send: Callable[[Any], Any], commands: Sequence[Command] = (), *, repeats_until: float = 0) -> Any:
         state, client, began = self.state, self.client, time.monotonic()
         try:
-            if client._route.known is None and client._sets is None and any(map(depends_on_server, commands)):
-                await self.result(client.open())  # type: ignore[attr-defined]
-            sender = client_for(client, commands)
+            sender = client if is_standalone(client) else await self._sender(client, commands)
             result = await (self._repeat(send, sender, repeats_until) if repeats_until else self.result(send(sender)))
         except UNREACHED as error:
             await self.note_unreached(error, began, commands)
@@ -266,6 +317,11 @@ class Driver(ABC):
             note_sent(commands)
         state.follow(client)
         return result
+
+    async def _sender(self, client: ClientCore, commands: Sequence[Command]) -> ClientCore:
+        if client._route.known is None and client._sets is None and any(map(depends_on_server, commands)):
+            await self.result(client.open())  # type: ignore[attr-defined]
+        return client_for(client, commands)
 
     async def _repeat(self, send: Callable[[Any], Any], client: ClientCore, until: float) -> Any:
         unknown = None
@@ -328,15 +384,12 @@ class Driver(ABC):
 class ThreadDriver(Driver):
     """It blocks, and never suspends."""
 
-    @property
+    @cached_property
     def client(self) -> ClientCore:
         return self.state.client
 
     async def result(self, returned: Any) -> Any:
-        if iscoroutine(returned):
-            returned.close()
-            raise DataError("the load is a coroutine function: use shmcache.aio.Cache")
-        return returned
+        return plain_result(returned)
 
     def begin_wait(self, wait_ms: int) -> int:
         # The client waits in native code. That would stop all greenlets, the holder and its renewals too.
@@ -345,7 +398,7 @@ class ThreadDriver(Driver):
             return 0
         return wait_ms
 
-    async def join(self, flight: Flight, seconds: float) -> None:
+    async def join(self, flight: Future[None], seconds: float) -> None:
         try:
             flight.result(seconds)
         except TimeoutError as error:
@@ -390,6 +443,8 @@ class ThreadDriver(Driver):
 
 
 class LoopDriver(Driver):
+    _suspends = True
+
     def __init__(self, state: State) -> None:
         super().__init__(state)
         self._local = threading.local()
@@ -406,7 +461,7 @@ class LoopDriver(Driver):
     async def result(self, returned: Any) -> Any:
         return await returned if isawaitable(returned) else returned
 
-    async def join(self, flight: Flight, seconds: float) -> None:
+    async def join(self, flight: Future[None], seconds: float) -> None:
         done = asyncio.wrap_future(flight)
         try:
             await asyncio.wait([done], timeout=seconds)
@@ -415,9 +470,13 @@ class LoopDriver(Driver):
 
     async def _answered_here(self, commands: Sequence[Command], needed: bool) -> dict[int, Any]:
         answers = await super()._answered_here(commands, needed)
-        if answers and self.client._channels.owes_a_turn():
-            await end_turn()
+        if answers:
+            await self.give_way()
         return answers
+
+    async def give_way(self) -> None:
+        if self.client._channels.owes_a_turn():
+            await end_turn()
 
     async def persist(self, attempt: Job, until: float) -> None:
         await exits.outlast_cancellation(attempt, until)

@@ -100,6 +100,12 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     """The dispatcher's methods, with this client's options and database. They raise Detour while there is none."""
     _call_many: Callable[[list[Any], float, bool], list[Any]]
     _dispatcher: Dispatcher | None
+    _primary: Dispatcher | None
+    """The dispatcher of a primary on this host, outside a cluster. It keeps that role while this `is_current`."""
+    _standalone: Dispatcher | None
+    """`_primary`, if neither the instance nor this client's options involve replicas."""
+    _unacknowledged: "Self | None"
+    """The view with `ack=0`. It is dropped whenever the attachment may have changed, so it keeps no old mapping."""
     _channels: Pools
     _new_channels: Callable[[Access | None], Pools]
     _new_memory_channels: Callable[[MemoryInstance], Pools]
@@ -181,6 +187,8 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
     @property
     def writes_by_line(self) -> bool:
         """Whether writes go straight to workers, which notice the end of this process."""
+        if self._primary is not None and self._primary.is_current:
+            return True
         return isinstance(self._route, LocalRoute) and self._route.writes_directly
 
     def with_options(
@@ -207,6 +215,11 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         given["read_from_replicas"] = read_from_replicas
         options = replace(self._options, **{name: value for name, value in given.items() if value is not None})
         return self._view(replace(self._session, options=options))
+
+    def _without_ack(self) -> Self:
+        if (view := self._unacknowledged) is None:
+            view = self._unacknowledged = self.with_options(ack=0)
+        return view
 
     def _without_replicas(self) -> Self:
         """The client for reads on which a write depends."""
@@ -362,11 +375,13 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         self._values, self._reader_mget = None, _not_attached
         self._reader_hget = self._reader_sismember = self._reader_zscore = _not_attached
         self._dispatcher, self._call, self._call_many = None, no_call, no_call
-        self._known_sets = None
+        self._known_sets = self._primary = self._standalone = self._unacknowledged = None
 
     def _use_dispatcher(self) -> None:
+        self._unacknowledged = None
         if self._route.layout is not None and (sets := self._sets) is not None:
             self._dispatcher, self._call, self._call_many = None, sets.call, no_call
+            self._primary = self._standalone = None
             return
         if self._known_sets is not None:
             self._leave_reader()
@@ -381,6 +396,10 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             from .requests.replica_reads import without_reads
 
             call = without_reads(call)
+        route = self._route
+        is_primary = isinstance(route, LocalRoute) and route.replica_age() is None
+        self._primary = native if is_primary else None
+        self._standalone = native if is_primary and not (route.is_replicated or self._options.ack) else None
         # One statement, so that no other thread comes between.
         self._dispatcher, self._call, self._call_many = native, call, no_call if own is None else own.run
 

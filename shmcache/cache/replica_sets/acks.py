@@ -34,9 +34,14 @@ def in_cluster(client: ClientCore) -> bool:
     return client._route.set_epoch is not None or client._sets is not None
 
 
+def is_standalone(client: ClientCore) -> bool:
+    """Whether it is known, for this version of a local directory, that no command involves replicas."""
+    return (native := client._standalone) is not None and native.is_current
+
+
 def is_replicated(client: ClientCore) -> bool:
     """Whether the primary can change, with or without a cluster. False also before the first connection."""
-    return client._route.is_replicated or in_cluster(client)
+    return not is_standalone(client) and (client._route.is_replicated or in_cluster(client))
 
 
 def node_of(client: ClientCore) -> dict[object, object]:
@@ -68,7 +73,7 @@ def depends_on_server(command: Command) -> bool:
 
 
 def without_ack(client: _Client) -> _Client:
-    return client.with_options(ack=0) if client._options.ack or is_replicated(client) else client
+    return client._without_ack() if client._options.ack or is_replicated(client) else client
 
 
 def client_for(client: _Client, commands: Sequence[Command]) -> _Client:
@@ -76,7 +81,7 @@ def client_for(client: _Client, commands: Sequence[Command]) -> _Client:
     if not commands or not (client._options.ack or is_replicated(client)):
         return client
     if all(map(_is_transient, commands)):
-        return client.with_options(ack=0)
+        return client._without_ack()
     if client._options.ack is None and in_cluster(client) and any(map(is_critical, commands)):
         # The call times out first, so a silent standby counts as an outage.
         return client.with_options(ack="standby", ack_timeout=client.timeout / _ACK_SHARE)

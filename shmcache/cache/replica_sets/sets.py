@@ -20,7 +20,7 @@ def key_of(command: Command) -> bytes | None:
 
 
 def owners_of(client: ClientCore) -> SlotOwners | None:
-    return None if (sets := client._sets) is None else sets.layout.owners
+    return None if client._route.layout is None or (sets := client._sets) is None else sets.layout.owners
 
 
 def set_of(owners: SlotOwners | None, key: bytes | None) -> SetName:
@@ -39,7 +39,7 @@ def are_local(client: ClientCore, keys: Iterable[bytes | None]) -> bool:
 
 def writes_by_line(client: ClientCore, keys: Iterable[bytes]) -> bool:
     """Whether the workers of all these keys notice the end of this process."""
-    return client.writes_by_line and _are_at_home(client, keys)
+    return client.writes_by_line and (client._route.layout is None or _are_at_home(client, keys))
 
 
 class SetClient(NamedTuple):
