@@ -1031,7 +1031,7 @@ FINGERPRINT_IDENTITIES_MAX: Final = 256
 LOAD_TIMEOUT_S: Final = 30
 LOAD_TIMEOUT_S_MAX: Final = 365 * 86_400
 FUNCTION_TAG_S: Final = 30 * 86_400
-"""The tag that all results of a memoized function share outlasts a load of this length without renewal."""
+"""The tag that all results of a memoized function share outlasts a load of half this length without renewal."""
 FUNCTION_TAG_SUFFIXES_MAX: Final = 255
 """In a sharded cluster that tag has so many further names, all of which `cache_clear` deletes. Never lower it."""
 LOAD_ERROR_BYTES_MAX: Final = 1_000

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from .._engine import is_interrupt
+from .._engine import CommandError, EngineError, is_interrupt
 from ..errors import CommandFailed, DataError, OutcomeUnknown, ShmcacheError
 from ..limits import FUNCTION_TAG_S, INCREX_RETRY_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
@@ -29,6 +29,10 @@ _OTHER_FINGERPRINT: Final = (
     "This is expected after a code change; otherwise give each function or loader its own key"
 )
 Stamped = tuple[bytes, int]
+_LASTING_MS_MIN: Final = FUNCTION_TAG_S * 1000 // 2
+"""A function's tag is written again when half of its extension is used up."""
+STORED: Final = "stored"
+DROPPED: Final = "dropped"
 
 
 class Entry(NamedTuple):
@@ -58,6 +62,9 @@ class Entry(NamedTuple):
         return self.value is not MISSING and (not until or self.now_ms() < until + stale_ms)
 
 
+NO_ENTRY: Final = Entry()
+
+
 class Store:
     writes_views = False
     flight_suffix = b""
@@ -69,7 +76,7 @@ class Store:
         """
         self._warns, self._reuse = warns, reuse
         self.driver, self.state, self.fingerprint = driver, driver.state, fingerprint
-        self._reserved = tuple(self.state.prefix + start for start in reserved.STARTS)
+        self._reserved = self.state.prefix + reserved.TAG, self.state.prefix + reserved.LOCK
 
     def _key(self, name: bytes) -> bytes:
         return name[len(self.state.prefix) :]
@@ -109,7 +116,7 @@ class Store:
             return await self._entries(names, found, tolerant=True)
         except UNREACHED as error:
             self.state.tolerate(error)
-            return [Entry()] * len(names)
+            return [NO_ENTRY] * len(names)
 
     def _tolerated(self, results: list[Any]) -> list[Any]:
         """None in place of the errors of shards that are down. Other errors are raised."""
@@ -188,9 +195,20 @@ class Store:
         return entry.value if entry.is_usable() else default
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
-        wanted = listed(keys, "keys")
-        entries = await self.look(wanted, list(map(self.fetcher(), wanted)))
-        return {key: entry.value for key, entry in zip(wanted, entries, strict=True) if entry.is_usable()}
+        fetch, unsure = self.fetcher(), []
+        found: dict[Any, Any] = {}
+        for key in (wanted := listed(keys, "keys")):
+            if (value := fetch(key)) is MISSING:
+                self.state.counts["misses"] += 1
+            elif value is UNSURE:
+                unsure.append(key)
+            else:
+                found[key] = value
+        if not unsure:
+            return found
+        entries = await self.look(unsure, [UNSURE] * len(unsure))
+        found |= {key: entry.value for key, entry in zip(unsure, entries, strict=True) if entry.is_usable()}
+        return {key: found[key] for key in wanted if key in found}
 
     # --- tags ---------------------------------------------------------------------------------------
     def outlast(self, tag: bytes, life_ms: int | None) -> Command:
@@ -204,6 +222,26 @@ class Store:
         """Those that the tags have now; a missing tag gets a new one. The tag `lasting` lives FUNCTION_TAG_S longer."""
         if not tags:
             return ()
+        if (reader := self.driver.primary_reader()) is None:
+            return await self._write_tags(tags, life_ms, lasting)
+        found, unsettled = [], []
+        needed_ms = self._with_margin(life_ms) or math.inf
+        for tag in tags:
+            try:
+                # In this order: if the TTL is that of a later generation, the value is invalid anyway.
+                generation, left_ms = reader[tag], reader.command("PTTL", tag)
+            except (EngineError, CommandError):
+                generation, left_ms = None, 0
+            outlasts = left_ms == -1 or left_ms >= (needed_ms + _LASTING_MS_MIN if tag == lasting else needed_ms)
+            if outlasts and generation and reserved.is_generation(generation):
+                found.append((tag, generation))
+            else:
+                unsettled.append(tag)
+        if unsettled:
+            found += await self._write_tags(unsettled, life_ms, lasting)
+        return found
+
+    async def _write_tags(self, tags: Sequence[bytes], life_ms: int | None, lasting: bytes | None) -> Generations:
         new = [(tag, reserved.new_generation()) for tag in tags]
         commands = [("SET", *pair, "NX", "GET", *expiry(self._with_margin(life_ms))) for pair in new]
         long_ms = None if life_ms is None else life_ms + FUNCTION_TAG_S * 1000
@@ -280,22 +318,23 @@ class Store:
         except DataError:
             return None
 
-    def set_now(self, key: Key, value: Any, ttl: Ttl) -> bool:
-        """The usual `set` of a thread, without the cost of coroutines. False if `set` has to do it."""
+    def set_now(self, key: Key, value: Any, ttl: Ttl) -> str | None:
+        """The usual `set` of a thread, without the cost of coroutines: STORED or DROPPED. None if `set` has to do it."""
         if (command := self._usual_set(key, value, ttl)) is None:
-            return False
+            return None
         client, began = self.state.client, time.monotonic()
         try:
             client._run(command)
             self.state.follow(client)
         except UNREACHED as error:
             run(self._drop_set(command, error, began))
+            return DROPPED
         finally:
             note_sent((command,))
-        return True
+        return STORED
 
     async def set_soon(self, key: Key, value: Any, ttl: Ttl) -> bool:
-        """As `set_now`, in an event loop."""
+        """As `set_now`, in an event loop. False if `set` has to do it."""
         if (command := self._usual_set(key, value, ttl)) is None:
             return False
         client, began = self.driver.client, time.monotonic()
@@ -343,6 +382,13 @@ class Store:
         self._tolerated(results)
         return [pairs[at][0] for at in failed]
 
+    def _is_taken(self, name: bytes) -> bool:
+        """Whether the primary's shared memory has a fresh value."""
+        if self.driver.primary_reader() is None or (value := self.fetcher()(self._key(name))) is MISSING or value is UNSURE:
+            return False
+        self.state.counts["hits"] -= 1
+        return True
+
     async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags, *, tolerant: bool = True) -> bool:
         """Not `tolerant`: an outage raises, whatever `when_down` says."""
         state = self.state
@@ -350,8 +396,11 @@ class Store:
         try:
             if life_ms == 0:
                 return not (await self.read([name]))[0].is_usable()
-            data = await self.encode(name, value, 0, await self.generations(keys, life_ms))
-            entry = Entry()
+            data = await self.encode(name, value, 0, await self.generations(keys, life_ms) if keys else ())
+            if self._is_taken(name):
+                await self.driver.give_way()
+                return False
+            entry = NO_ENTRY
             # A value that `get` would not return is replaced.
             while True:
                 (is_stored,), is_repeated = await self.driver.persevere([("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms))])

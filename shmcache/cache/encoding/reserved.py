@@ -35,6 +35,11 @@ def generation_of(stamp: int) -> bytes:
     return b"\xff" + hashlib.blake2b(b"%d" % stamp, digest_size=_GENERATION_BYTES - 1).digest()
 
 
+def is_generation(data: bytes) -> bool:
+    """Whether some release may have written this for a tag."""
+    return (len(data) == _GENERATION_BYTES and data[0] == 0xFF) or may_be_reserved(TAG, data)
+
+
 def new_lock_holder() -> bytes:
     return _HOLDER_START + os.urandom(9).hex().encode()
 
