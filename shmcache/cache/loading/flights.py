@@ -21,7 +21,26 @@ class Outcome(NamedTuple):
     """The load's exception."""
 
 
-Flight = Future[Outcome]
+class Flight:
+    """One load. Most have no joiner, so only joiners pay for a future."""
+
+    def __init__(self) -> None:
+        self.outcome: Outcome | None = None
+        self._joiners: list[Future[None]] = []
+
+    def join(self) -> Future[None] | None:
+        """What to wait for; None if the load has ended."""
+        ended: Future[None] = Future()
+        # `end` would fail on a future that a cancelled joiner has cancelled.
+        ended.set_running_or_notify_cancel()
+        # In the reverse order of `end`, so that one of the two sees the other.
+        self._joiners.append(ended)
+        return ended if self.outcome is None else None
+
+    def end(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+        for ended in self._joiners:
+            ended.set_result(None)
 
 
 class Flights:
@@ -30,9 +49,7 @@ class Flights:
 
     def enter(self, name: bytes) -> tuple[Flight, bool]:
         """The key's flight, and whether the caller leads it."""
-        own: Flight = Future()
-        # A joiner that is cancelled must not cancel it for the others.
-        own.set_running_or_notify_cancel()
+        own = Flight()
         flight = self._by_name.setdefault(name, own)
         return flight, flight is own
 

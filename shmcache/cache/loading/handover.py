@@ -12,14 +12,9 @@ _LOAD: Final = object()
 
 
 @types.coroutine
-def _suspend() -> Generator[object, Any, tuple[Any, BaseException | None]]:
-    outcome: tuple[Any, BaseException | None] = yield _LOAD
-    return outcome
-
-
-async def hand_over(_: Sequence[bytes]) -> list[Any]:
+def hand_over(_: Sequence[bytes]) -> Generator[object, Any, list[Any]]:
     """A loader whose value comes from the `Handover` that runs it."""
-    value, error = await _suspend()
+    value, error = yield _LOAD
     if error is not None:
         raise error
     return [value]

@@ -48,9 +48,12 @@ class Leases:
         scale = 1 + len(seen) // _KEYS_PER_RENEWAL
         hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
         # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
-        options = ["NOVALUE"] * is_direct + ([] if self._is_plain else ["KEEP", "DETAIL"])
-        commands = [("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options) for name, stamp in seen.items()]
-        self._open.update(name for name in seen if self._state.outage.error_for(name) is None)
+        options = ("NOVALUE",) * is_direct + (() if self._is_plain else ("KEEP", "DETAIL"))
+        commands, outage = [], self._state.outage
+        for name, stamp in seen.items():
+            commands.append(("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options))
+            if outage.down is None or outage.error_for(name) is None:
+                self._open.add(name)
         try:
             if wait_ms:
                 wait_ms = min(wait_ms, LEASE_MS_MAX)
@@ -59,12 +62,18 @@ class Leases:
                 results = await self._driver.each(commands)
         except ShmcacheError as error:
             results = [error] * len(seen)
-        if not self._is_plain and any(isinstance(one, CommandFailed) and "syntax error" in one.message for one in results):
-            self._is_plain, self._state.plain_leases_until = True, time.monotonic() + LEASE_OPTIONS_RETRY_S
-            return await self.ask(seen, wait_ms)
-        answers: list[Any] = [[self._refusal(one)] if isinstance(one, ShmcacheError) else one for one in results]
-        self.tokens = {name: answer[1] for name, answer in zip(seen, answers, strict=True) if answer[0] == LOAD}
-        self._open -= {name for name, answer in zip(seen, answers, strict=True) if answer[0] not in (LOAD, DOWN)}
+        answers, self.tokens = [], {}
+        for at, name in enumerate(seen):
+            if isinstance(answer := results[at], ShmcacheError):
+                if not self._is_plain and isinstance(answer, CommandFailed) and "syntax error" in answer.message:
+                    self._is_plain, self._state.plain_leases_until = True, time.monotonic() + LEASE_OPTIONS_RETRY_S
+                    return await self.ask(seen, wait_ms)
+                answer = [self._refusal(answer)]
+            if answer[0] == LOAD:
+                self.tokens[name] = answer[1]
+            elif answer[0] != DOWN:
+                self._open.discard(name)
+            answers.append(answer)
         if self.tokens and hold_ms < self._load_timeout_ms:
             renew = [
                 ("LEASE", name, self._holder, hold_ms, "RENEW", token) for name, token in self.tokens.items()
@@ -102,7 +111,9 @@ class Leases:
             results = await self._driver.each(commands)
         except ShmcacheError as error:
             results = [error] * len(commands)
-        self._open -= {command[1] for command, one in zip(commands, results, strict=True) if not isinstance(one, ShmcacheError)}
+        for at, command in enumerate(commands):
+            if not isinstance(results[at], ShmcacheError):
+                self._open.discard(command[1])
         return results
 
     def __enter__(self) -> Self:

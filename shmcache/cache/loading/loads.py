@@ -17,7 +17,6 @@ from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REF
 from ..arguments import Key, Rules, expiry, listed
 from ..background import Command, Renewal
 from ..call_keys import is_plain_data
-from ..drivers import failed_at
 from ..encoding.pickles import Unreadable
 from ..encoding.values import Generations
 from ..failures import Failure
@@ -25,7 +24,8 @@ from ..fingerprints.functions import loader_fingerprint
 from ..key_patterns import has_mask, hides_value, refuse_address
 from ..outages.outage import UNREACHED
 from ..replica_sets.sets import tag_beside
-from ..store import Entry, Store
+from ..state import MISSING
+from ..store import NO_ENTRY, Entry, Store
 from .flights import Outcome
 from .handover import hand_over
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
@@ -46,8 +46,10 @@ _loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = 
 # A pool of processes that a load has started outlives that load.
 os.register_at_fork(after_in_child=lambda: _loading.set(()))
 _log = logging.getLogger("shmcache")
-_chance = random.SystemRandom()
+_chance = random.Random()
 """Not the module's generator: a program may have seeded that."""
+os.register_at_fork(after_in_child=_chance.seed)
+_NO_OUTCOME: Final = Outcome()
 
 
 def _none_with(tags: Generations | None) -> str:
@@ -98,7 +100,11 @@ def _for_background(load: Callable[[], Any], rules: Rules) -> Callable[[], Any] 
 async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
     """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
     loader, name = _loader_of(store, load), store.state.name(key)
-    (entry,) = await store.look([key], [fetched])
+    if fetched is MISSING:
+        store.state.counts["misses"] += 1
+        entry = NO_ENTRY
+    else:
+        (entry,) = await store.look([key], [fetched])
     if entry.is_rival and (variant := await variant_key(store, str(key), entry.stamp)):
         # The second lookup counts the call.
         store.state.counts["misses"] -= 1
@@ -108,13 +114,11 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         if entry.is_usable() or (detached := _for_background(load, rules)) is None:
             return (await _Call(store, hand_over if hands_over else loader, rules).refreshed({name: entry}))[name]
         loader = _loader_of(store, detached)
-    call = _Call(store, loader, rules)
-    usable = call.usable({name: entry})
-    if not usable:
+    if entry.value is not MISSING and (usable := _Call(store, loader, rules).usable({name: entry})):
+        return usable[name]
+    if _log.isEnabledFor(logging.DEBUG):
         _log.debug("shmcache: miss of %r: %s", key, "caching is disabled" if store.state.is_disabled else entry.miss_reason)
-    if hands_over and not usable:
-        call = _Call(store, hand_over, rules)
-    return usable[name] if usable else await call.one(name, entry)
+    return await _Call(store, hand_over if hands_over else loader, rules).one(name, entry)
 
 
 async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rules) -> Any:
@@ -266,25 +270,26 @@ class _Call:
         return {name: outcome.value for name, outcome in outcomes.items()}
 
     async def one(self, name: bytes, entry: Entry) -> Any:
-        if self._state.is_disabled or self._is_nested(name):
+        if self._state.is_disabled or (_loading.get() and self._is_nested(name)):
             return (await self._load_alone([name], stores=False))[name].value
         flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"") + self._store.flight_suffix
         while not entry.is_usable():
             flight, leads = flights.enter(flight_name)
             if leads:
-                outcome = Outcome()
+                outcome = _NO_OUTCOME
                 try:
                     outcome = await self._lead(name, entry)
                     return self._store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
                 finally:
                     flights.remove(flight_name, flight)
-                    flight.set_result(outcome._replace(failure=self._failure))
+                    flight.end(outcome._replace(failure=self._failure) if self._failure else outcome)
             if not (left_ms := self._left_ms(name)):
                 return (await self._load_alone([name], stores=False))[name].value
             self._state.counts["waits"] += 1
-            await self._driver.join(flight, min(left_ms, self._rules.load_timeout_ms) / 1000)
+            if ended := flight.join():
+                await self._driver.join(ended, min(left_ms, self._rules.load_timeout_ms) / 1000)
             flights.remove(flight_name, flight)
-            outcome = flight.result() if flight.done() else Outcome()
+            outcome = flight.outcome or _NO_OUTCOME
             if outcome.failure:
                 raise outcome.failure.exception()
             if self._began <= outcome.valid_at:
@@ -295,7 +300,7 @@ class _Call:
     async def anew(self, name: bytes) -> Any:
         if self._is_nested(name):
             return (await self._load_alone([name], stores=False))[name].value
-        return (await self._lead(name, Entry(), takes_others=False)).value
+        return (await self._lead(name, NO_ENTRY, takes_others=False)).value
 
     async def _lead(self, name: bytes, entry: Entry, *, takes_others: bool = True) -> Outcome:
         """Ask the server, for all callers of this process, until there is a value."""
@@ -358,12 +363,12 @@ class _Call:
         return bool(outer)
 
     # --- loading ------------------------------------------------------------------------------------
-    async def _load(self, names: Sequence[bytes]) -> dict[bytes, Any]:
+    async def _load(self, names: Sequence[bytes]) -> Sequence[Any]:
         self._state.counts["loads"] += len(names)
         under_way, outer = set(names), _loading.get()
         _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
         try:
-            return dict(zip(names, await self._loader(names), strict=True))
+            return await self._loader(names)
         except Exception as error:
             self._failure = Failure.of(error)
             raise
@@ -389,8 +394,8 @@ class _Call:
     def _keep_tags(self, leases: Leases) -> None:
         """A tag that expires during a long load would invalidate the result."""
         rules = self._rules
-        if rules.longest_ms is not None and (tags := [tag for tag in rules.tags if tag != rules.function_tag]):
-            commands = [self._store.outlast(tag, rules.longest_ms) for tag in tags]
+        if rules.tags and rules.tags != (rules.function_tag,) and rules.longest_ms is not None:
+            commands = [self._store.outlast(tag, rules.longest_ms) for tag in rules.tags if tag != rules.function_tag]
             leases.repeat(Renewal(commands, max(rules.load_timeout_ms / 2, LEASE_RENEW_MS) / 1000))
 
     def _note_unstored(self, names: Sequence[bytes], reason: object) -> None:
@@ -433,43 +438,49 @@ class _Call:
             tags = await self._generations(names[0])
             self._keep_tags(leases)
             values = await self._load(names)
-            stored = {name: await self._stored_as(name, values[name], tags) for name in names}
+            commands: list[Command] = []
+            for at, name in enumerate(names):
+                arguments = await self._stored_as(name, values[at], tags)
+                commands.append(("FILL", name, leases.tokens[name], *arguments) if arguments else ())
         except Exception as error:
             self._failure = failure = Failure.of(error)
             text, detail = _signed(failure.described, self._store.fingerprint), failure.detail(self._state.codec, len(names))
             await leases.end([leases.leave(name, text, rest_ms, detail) for name in names])
             raise
-        ended_at = time.monotonic()
-        is_current = not all(stored.values()) and await self._store.stand(tags)
-        commands: list[Command] = []
-        for name, arguments in stored.items():
-            if arguments:
-                commands.append(("FILL", name, leases.tokens[name], *arguments))
-            elif replaces and tags is not None:
-                # The old value is known to be wrong now. Its deletion ends the lease.
-                commands.append(("DEL", name))
-            else:
-                is_none = is_current and values[name] is None
-                text = _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED
-                commands.append(leases.leave(name, text))
-        results = await leases.end(commands)
-        if failed := failed_at(results):
-            await leases.end([leases.leave(commands[at][1], _NOT_STORED) for at in failed])
-        outcomes = {}
-        for (word, name, *_), result in zip(commands, results, strict=True):
+        valid_at = began
+        if not all(commands):
+            ended_at = time.monotonic()
+            if is_current := await self._store.stand(tags):
+                valid_at = ended_at
+            for at, name in enumerate(names):
+                if commands[at]:
+                    continue
+                if replaces and tags is not None:
+                    # The old value is known to be wrong now. Its deletion ends the lease.
+                    commands[at] = ("DEL", name)
+                else:
+                    is_none = is_current and values[at] is None
+                    commands[at] = leases.leave(name, _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED)
+        outcomes, failed = {}, []
+        for at, result in enumerate(await leases.end(commands)):
+            word, name = commands[at][0], names[at]
             has_failed = isinstance(result, ShmcacheError)
             if word == "FILL" and (has_failed or result is None):
                 self._note_unstored([name], result or _VOIDED)
-            value = self._store.result(name, values[name], result if word == "FILL" else None)
-            outcomes[name] = Outcome(value)
-            if has_failed or word == "LEAVE":
-                outcomes[name] = Outcome(value, ended_at if result and is_current and not has_failed else began)
+            value = self._store.result(name, values[at], result if word == "FILL" else None)
+            if has_failed:
+                failed.append(leases.leave(name, _NOT_STORED))
+                outcomes[name] = Outcome(value, began)
+            else:
+                outcomes[name] = Outcome(value, valid_at if result else began) if word == "LEAVE" else Outcome(value)
+        if failed:
+            await leases.end(failed)
         return outcomes
 
     async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
         """Without a lease."""
         began, tags = time.monotonic(), await self._generations(names[0]) if stores else None
-        values = await self._load(names)
+        values = dict(zip(names, await self._load(names), strict=True))
         stored = {name: await self._stored_as(name, value, tags) for name, value in values.items()}
         try:
             await self._driver.batch([("SET", name, *arguments) for name, arguments in stored.items() if arguments])
