@@ -6,7 +6,7 @@ from typing import Any
 
 from cachelib import BaseCache
 
-from .cache.backend import BackendCache, namespace, pickle_errors
+from .cache.backend import BackendCache, namespace
 from .client.routing.url import Url
 from .limits import CACHE_TTL_S_MAX
 
@@ -67,7 +67,8 @@ class ShmCache(BaseCache):
         return key in self._cache
 
     def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        return bool(self.set_many({key: value}, timeout))
+        values = self._dumped({key: value})
+        return key in values and self._cache.store_one(key, values[key], self._ttl(timeout))
 
     def set_many(self, mapping: Mapping[str, Any], timeout: Timeout = None) -> list[Any]:
         values = self._dumped(mapping)
@@ -76,8 +77,7 @@ class ShmCache(BaseCache):
 
     def add(self, key: str, value: Any, timeout: Timeout = None) -> bool:
         values = self._dumped({key: value})
-        with pickle_errors():
-            return key in values and self._cache.add(key, values[key], self._ttl(timeout))
+        return key in values and self._cache.store_new(key, values[key], self._ttl(timeout))
 
     def inc(self, key: str, delta: int = 1) -> int:
         return self._cache.incr(key, delta)

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import ENVIRONMENT_VARIABLE, settings
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from .cache.backend import BackendCache, namespace, pickle_errors, seal_keys
+from .cache.backend import BackendCache, namespace, seal_keys
 from .cache.state import MISSING, UNSURE
 from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
@@ -114,6 +114,12 @@ class Cache(BaseCache):  # type: ignore[misc]
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return None if seconds is None else min(max(float(seconds), 0), CACHE_TTL_S_MAX)
 
+    def validate_key(self, key: str) -> None:
+        """Warn about a key that Memcached would refuse, as Django's backends do."""
+        # Django's own check takes longer than a hit.
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
+            super().validate_key(key)
+
     def _names(self, keys: Iterable[Any], version: int | None) -> dict[str, Any]:
         return {self.make_and_validate_key(key, version): key for key in keys}
 
@@ -126,9 +132,11 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         """Return the value or store `default`. If many callers miss at once, only one calls `default`."""
-        ttl = self.get_backend_timeout(timeout)
-        if not callable(default) or ttl == 0:
+        if not callable(default) or (ttl := self.get_backend_timeout(timeout)) == 0:
             return super().get_or_set(key, default, timeout, version)
+        # Tracers wrap `get`.
+        if (value := self.get(key, self._missing_key, version=version)) is not self._missing_key:
+            return value
         name, has_loaded = self.make_and_validate_key(key, version), False
 
         def load() -> Any:
@@ -137,7 +145,7 @@ class Cache(BaseCache):  # type: ignore[misc]
             return default()
 
         try:
-            value = self._cache.get_or_compute(name, load, ttl)
+            value = self._cache.load_missing(name, load, ttl)
         except (LoadFailed, CacheTimeout):
             if has_loaded:
                 raise
@@ -148,7 +156,7 @@ class Cache(BaseCache):  # type: ignore[misc]
         return super().get_or_set(key, default, timeout, version)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        self._cache.store({self.make_and_validate_key(key, version): value}, self.get_backend_timeout(timeout))
+        self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
 
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         """Store the values and return the keys that were not stored."""
@@ -158,20 +166,19 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """During an outage, return False, but raise for a new session: Django would try 10,000 other keys."""
-        add = self._cache.add_or_raise if _is_session(key) else self._cache.add
-        with pickle_errors():
-            return add(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
+        name, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
+        return self._cache.store_new(name, value, ttl, lambda: _is_session(key))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         return self._cache.touch(self.make_and_validate_key(key, version), self.get_backend_timeout(timeout))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        name = self.make_and_validate_key(key, version)
-        # `in` misses while caching is disabled, but counters go on.
-        if name not in self._cache and not (self._cache._state.is_disabled and self._cache.ttl(name) is not None):
+        cache, name = self._cache, self.make_and_validate_key(key, version)
+        # `get` misses while caching is disabled, but counters go on.
+        if cache.get(name, MISSING) is MISSING and not (cache._state.is_disabled and cache.ttl(name) is not None):
             raise ValueError(f"Key '{key}' not found")
         # If the counter ends just now, ttl=0 keeps it from coming back without a timeout.
-        return self._cache.incr(name, delta, ttl=0)
+        return cache.incr(name, delta, ttl=0)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._cache.delete(self.make_and_validate_key(key, version))

@@ -1,11 +1,10 @@
 """What the backends for frameworks share (docs/guides/backends.md). It imports no framework."""
 
-import contextlib
 import hashlib
 import hmac
 import os
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, cast
 from urllib.parse import quote
 
@@ -24,9 +23,10 @@ from .drivers import run
 from .fingerprints.functions import calling_project, fingerprint_of
 from .fingerprints.sources import file_of
 from .holds import Semaphore
+from .loading.loads import compute
 from .outages.outage import UNREACHED
 from .state import MISSING, UNSURE
-from .store import Store
+from .store import STORED, Store
 from .sync import Cache
 from .views import store_for
 
@@ -53,15 +53,9 @@ def namespace(framework: str, key_prefix: str | None, url: Url | None = None, ho
     return f"{framework}:{quote(key_prefix or '')}:"
 
 
-@contextlib.contextmanager
-def pickle_errors() -> Iterator[None]:
+def _pickle_error(error: DataError) -> BaseException:
     """Django and cachelib promise pickle's own exception for a value that cannot be pickled."""
-    try:
-        yield
-    except DataError as error:
-        if error.__cause__ is None:
-            raise
-        raise error.__cause__ from None
+    return error.__cause__ or error
 
 
 class BackendCache(Cache):
@@ -74,12 +68,32 @@ class BackendCache(Cache):
 
     def store(self, values: Mapping[Any, Any], ttl: Ttl) -> set[Any]:
         """`set_many`; returns the keys that were dropped because their shard is down."""
-        with pickle_errors():
+        try:
             return set(run(self._threads.set(values.items(), ttl, ())))
+        except DataError as error:
+            raise _pickle_error(error) from None
 
-    def add_or_raise(self, key: Key, value: Any, ttl: Ttl) -> bool:
-        """`add` for a caller that retries after False: an outage raises."""
-        return run(self._threads.add(key, value, ttl, (), tolerant=False))
+    def store_one(self, key: Key, value: Any, ttl: Ttl) -> bool:
+        """`set`; False if it was dropped."""
+        outcome = self._threads.set_now(key, value, ttl)
+        return outcome == STORED if outcome else not self.store({key: value}, ttl)
+
+    def store_new(self, key: Key, value: Any, ttl: Ttl, retries: Callable[[], bool] = bool) -> bool:
+        """`add`. An outage raises if the caller `retries` after False."""
+        try:
+            return run(self._threads.add(key, value, ttl, (), tolerant=False))
+        except DataError as error:
+            raise _pickle_error(error) from None
+        except UNREACHED as error:
+            if retries():
+                raise
+            self._state.tolerate(error)
+            return False
+
+    def load_missing(self, key: Key, load: Callable[[], Any], ttl: Ttl) -> Any:
+        """`get_or_compute` after `get` has missed, and has counted that."""
+        self._state.counts["misses"] -= 1
+        return run(compute(self._threads, key, MISSING, load, self._state.rules(ttl, {})))
 
     def sealed_with(self, keys: list[bytes]) -> "BackendCache":
         """A cache with the same settings, but for `pickle`."""

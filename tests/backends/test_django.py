@@ -9,7 +9,7 @@ import django
 import pytest
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import caches
+from django.core.cache import CacheKeyWarning, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.http import Http404, HttpResponse
 from django.test import Client, override_settings
@@ -171,3 +171,17 @@ def test_async_hits_let_other_tasks_run(instance):
 
     for case in [(cache.aget, "key"), (cache.aget_many, ["key"]), (cache.aget_or_set, "key", 1)]:
         asyncio.run(repeat(*case))
+
+
+def test_a_tracer_of_get_sees_get_or_set(url):
+    cache, found = Cache(url, {}), []
+    get, misses = cache.get, cache._cache.stats()["misses"]
+    cache.get = lambda *args, **kwargs: found.append(get(*args, **kwargs)) or found[-1]
+    assert [cache.get_or_set("traced", load) for load in (lambda: None, lambda: 1)] == [None, None]
+    assert (found, cache._cache.stats()["misses"]) == ([cache._missing_key, None], misses + 1)
+
+
+@pytest.mark.parametrize("key", ["a b", "a\n", "\0", "\x7f", "k" * 248], ids=range(5))
+def test_keys_that_memcached_refuses_get_djangos_warning(instance, key):
+    with pytest.warns(CacheKeyWarning):
+        Cache(instance.url, {}).get(key)
