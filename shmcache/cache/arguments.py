@@ -2,11 +2,12 @@
 
 import math
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from datetime import timedelta
 from enum import Enum
 from functools import partial
 from numbers import Integral, Real
+from operator import attrgetter
 from typing import Any, Final, Literal, TypedDict, TypeVar
 from uuid import UUID
 
@@ -66,7 +67,7 @@ def key_bytes(key: object, prefix: bytes = b"") -> bytes:
 
 def listed(items: Iterable[Any], what: str) -> list[Any]:
     """Raises DataError for one text, which would be taken letter by letter."""
-    if isinstance(items, str | bytes) or not isinstance(items, Iterable):
+    if type(items) not in (list, tuple, dict) and (isinstance(items, str | bytes) or not isinstance(items, Iterable)):
         raise DataError(f"{what} must be a list, not {type(items).__name__}: write [{items!r:.40}]")
     return list(items)
 
@@ -123,9 +124,9 @@ def _life_ms(function: TtlOf[Any], default_ms: int | None, none_ms: int | Defaul
     return ttl_ms(function(value), default_ms, "the result of the ttl function")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Rules:
-    """How a value is loaded and kept."""
+    """How a value is loaded and kept. Only a new `copy` is ever changed; a frozen class would slow every miss."""
 
     ttl_ms: int | None
     none_ttl_ms: int | None
@@ -149,6 +150,12 @@ class Rules:
     def _restore(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""
         Rules.__init__(self, *state)
+
+    def __getstate__(self) -> list[Any]:
+        return list(_values_of(self))
+
+    def copy(self) -> "Rules":
+        return Rules(*_values_of(self))
 
     @classmethod
     def of(cls, life_ms: int | None, options: LoadOptions, prefix: bytes) -> "Rules":
@@ -192,5 +199,6 @@ class Rules:
         return self.load_timeout_ms + max(self.ttl_ms, self.none_ttl_ms) + self.stale_ms
 
 
+_values_of = attrgetter(*(field.name for field in fields(Rules)))
 # In Python 3.11.2, `dataclass` replaces a `__setstate__` in the class body.
 Rules.__setstate__ = Rules._restore  # type: ignore[attr-defined]

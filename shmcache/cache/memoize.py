@@ -24,7 +24,7 @@ from ..errors import DataError, ShmcacheError
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_UNPICKLED_CACHES_MAX
 from .arguments import LoadOptions, Rules, Ttl, TtlOf, listed, tag_key, tag_keys
 from .call_keys import SharedSpeller
-from .drivers import run
+from .drivers import plain_result, run
 from .fingerprints.bytecode import digest
 from .fingerprints.functions import Function
 from .fingerprints.isolation import Doubles, private_key, shared_key
@@ -204,6 +204,8 @@ class Memo:
         # All results have this tag: `cache_clear` is one deletion, and reaches loads that are under way.
         self._own_tag = digest(signature.key if isinstance(signature.key, str) else signature.name, 6)
         self.state = cache._state
+        own = tag_key(self._own_tag, self.state.prefix)
+        self._usual_rules = replace(plan.rules, tags=(own,), function_tag=own)
         self._store_type = view_store_type(plan.rules.view) if plan.rules.is_view else Store
         source = view_store_type(plan.rules.view)(self._driver) if plan.rules.is_view else self.state
         self.accepted = Accepted(self.state)
@@ -273,12 +275,19 @@ class Memo:
         return may_store
 
     def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
-        prefix, arguments = self.state.prefix, self._bind(*args, **kwargs) if self._bind else ()
-        own = tag_key(self._own_tag, prefix)
-        tags = [own, *tag_keys([tag.format(arguments) for tag in self._tags], prefix)]
-        tags += map(self._call_tag, sorted(self._plain_keys({key}, args, kwargs) - {shared_key(key)}))
+        rules = self._usual_rules
+        tags = rules.tags
+        if self._bind:
+            arguments = self._bind(*args, **kwargs)
+            tags += tag_keys([tag.format(arguments) for tag in self._tags], self.state.prefix)
+        if self._lazy.has_stand_ins or self._tracker.name != self._plan.signature.name:
+            plain_keys = self._plain_keys({key}, args, kwargs) - {shared_key(key)}
+            tags += tuple(map(self._call_tag, sorted(plain_keys)))
         may_store = self._after_load(key, args, kwargs)
-        return replace(self._plan.rules, tags=tuple(tags), function_tag=own, may_store=may_store)
+        if may_store or len(tags) > 1:
+            rules = rules.copy()
+            rules.tags, rules.may_store = tags, may_store
+        return rules
 
     def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:
         if self._tracker.needs_new_locator():
@@ -299,9 +308,7 @@ class Memo:
         store = self._store_type(self._driver, fingerprint, warns=warns, reuse=reuse)
         return Handover(compute(store, key, fetched, load, rules, hands_over=True))
 
-    def checked(self, result: Any) -> Any:
-        """Raises DataError if a plain function has returned a coroutine."""
-        return run(self._driver.result(result))
+    checked = staticmethod(plain_result)
 
     def _finish(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         return coroutine if self._plan.is_async else run(coroutine)
