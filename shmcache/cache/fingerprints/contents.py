@@ -104,9 +104,10 @@ def _without_pandas_cache(state: Any) -> Any:
 
 def reduced_without_cache(value: Any, protocol: int) -> Any:
     """What pickle would store for an object."""
-    reduce: Any = copyreg.dispatch_table.get(type(value))
+    kind: type = type(value)
+    reduce: Any = copyreg.dispatch_table.get(kind)
     reduced = reduce(value) if reduce else value.__reduce_ex__(protocol)
-    if is_pandas(type(value)) and type(reduced) is tuple and len(reduced) > 2:
+    if is_pandas(kind) and type(reduced) is tuple and len(reduced) > 2:
         state = _without_pandas_cache(reduced[2])
         return *reduced[:2], None if type(state) is dict and not state else state, *reduced[3:]
     return reduced

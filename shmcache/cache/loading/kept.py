@@ -100,6 +100,7 @@ class _Sweeper:
     def stop_if_idle(self) -> None:
         if not _holders():
             self._timer.remove(self._tick)
+            self._timer.end_idle_thread()
             self._is_running = False
             # Another thread may have kept a view meanwhile.
             if _holders():
