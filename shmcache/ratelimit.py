@@ -1,6 +1,6 @@
 """Importing this module adds `shm://` to the `limits` library (docs/guides/rate-limits.md).
 
-The storages are the library's own Redis storages and Lua scripts around our clients.
+The storages are the library's own Redis storages around our clients.
 """
 
 from typing import Any, Final
@@ -23,6 +23,18 @@ from .protocol.shm.search import limits_instance
 __all__ = ["AsyncStorage", "Storage"]
 
 _AUTOMATIC: Final = "shm://"
+_MOVING_WINDOW_HIT: Final = b"""
+local hits, now, limit, window, cost = KEYS[1], ARGV[1], tonumber(ARGV[2]), ARGV[3], tonumber(ARGV[4])
+local displaced = cost > limit and now or redis.call('LINDEX', hits, limit - cost)
+if displaced and tonumber(displaced) >= now - window then return 0 end
+local batch, length = {}, 0
+for at = 1, math.min(cost, 1000) do batch[at] = now end
+for left = cost, 1, -1000 do length = redis.call('LPUSH', hits, unpack(batch, 1, math.min(left, 1000))) end
+if length > limit then redis.call('LTRIM', hits, 0, limit - 1) end
+redis.call('EXPIRE', hits, window)
+return 1
+"""
+"""It keeps the library's list of times, newest first, but formats no floats and trims only a full list."""
 
 
 def _automatic_url() -> str:
@@ -39,7 +51,7 @@ def _settings(
     """The start of all keys, and the arguments of a client. Raises ConfigError."""
     if unknown:
         raise ConfigError(
-            f"unknown storage options: {', '.join(unknown)}; there are key_prefix, timeout and wrap_exceptions"
+            f"unknown storage options: {', '.join(unknown)}; use key_prefix, timeout or wrap_exceptions"
         )
     if not isinstance(key_prefix, str | None):
         raise ConfigError(f"key_prefix must be a str, not {type(key_prefix).__name__}")
@@ -67,6 +79,7 @@ class Storage(limits.storage.RedisStorage):
 
     STORAGE_SCHEME = ["shm", "shm+tcp"]  # noqa: RUF012
     DEPENDENCIES = {}  # noqa: RUF012
+    SCRIPT_ACQUIRE_MOVING_WINDOW = _MOVING_WINDOW_HIT
     base_exceptions = ShmcacheError
 
     def __init__(
@@ -111,6 +124,7 @@ def _increment(name: str, expiry_s: int, amount: int) -> tuple[str | int, ...]:
 class _Bridge(RedispyBridge):
     """The overrides of `Storage`, for asyncio."""
 
+    SCRIPT_ACQUIRE_MOVING_WINDOW = _MOVING_WINDOW_HIT
     base_exceptions = ShmcacheError
 
     def __init__(self, prefix: str, arguments: dict[str, Any]) -> None:

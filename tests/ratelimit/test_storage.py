@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import random
 import runpy
 import time
 
@@ -84,6 +85,18 @@ def test_hits_do_not_prolong_a_fixed_window():
         counts.append(storage.incr("k", 3600))
         shmcache.testing.Clock(storage.storage).advance(2000)
     assert counts == [1, 2, 1]
+
+
+@pytest.mark.parametrize("limit", [0, 1, 7, 2500])
+def test_the_moving_window_acts_like_the_script_of_the_library(limit):
+    storage, pick, now = storage_from_string("shm://"), random.Random(limit), 0.5
+    client = storage.storage
+    theirs = client.register_script(limits.storage.RedisStorage.SCRIPT_ACQUIRE_MOVING_WINDOW)
+    for _ in range(60):
+        now += pick.choice([0, 300, 600])
+        args = [now, limit, 900, pick.choice([1, pick.randint(0, limit + 1)])]
+        assert bool(storage.lua_acquire_moving_window(["ours"], args)) == bool(theirs(["theirs"], args))
+        assert client.lrange("ours", 0, -1) == client.lrange("theirs", 0, -1)
 
 
 def test_each_project_has_its_own_limits(tmp_path):
