@@ -18,6 +18,7 @@ import redis
 import shmcache
 from shmcache.cli.common.connection import start_process
 from shmcache.cli.status import as_text, describe
+from shmcache.client.routing import launcher
 from shmcache.errors import DataError, InstanceNotFound, LayoutMismatch, NoSpace, StartFailed
 from shmcache.protocol.shm.directory import Directory
 from shmcache.protocol.shm.presence import count_clients, is_running
@@ -350,3 +351,10 @@ def test_clients_come_around_the_idle_end(name, url, monkeypatch):
             time.sleep(0.001)
         time.sleep(chance.choice([0, 0.005, 0.02, 0.1]))
     assert len(servers) == 8
+
+
+def test_the_server_finds_the_package_where_its_starter_did(monkeypatch):
+    """The package's own directory would not do, and its modules would shadow `limits` and `redis`."""
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    monkeypatch.setattr("site.getsitepackages", list)
+    assert Path(launcher._environment()["PYTHONPATH"], "shmcache/__init__.py").samefile(shmcache.__file__)

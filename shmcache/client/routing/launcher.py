@@ -46,7 +46,7 @@ def _python() -> str:
 
 def _environment() -> dict[str, str]:
     found = {name: value for name, value in os.environ.items() if name not in ("PYTHONINSPECT", "PYTHONWARNINGS")}
-    folder = str(Path(__file__).parents[2])
+    folder = str(Path(__file__).parents[3])
     # In PYTHONPATH, site-packages would shadow the standard library.
     if folder not in site.getsitepackages():
         found["PYTHONPATH"] = os.pathsep.join(filter(None, [folder, found.get("PYTHONPATH")]))
