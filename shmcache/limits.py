@@ -1021,6 +1021,8 @@ FINGERPRINT_IMPORTS_MAX: Final = 65_536
 """Modules whose time of import a process notes. A further one counts as imported when the process started."""
 FINGERPRINT_DEFINITIONS_MAX: Final = 1_000
 """A fingerprint covers the code of so many functions and classes, the nearest first."""
+THREAD_LOCAL_SEARCH_OBJECTS_MAX: Final = 200
+"""A refresh looks for thread-locals in so many nested objects, the nearest first. It skips a container with more items."""
 FINGERPRINT_DEPTH_MAX: Final = 40
 FINGERPRINT_OBJECTS_MAX: Final = 200_000
 """Results that depend on a value with more or more deeply nested objects are not shared between processes."""
