@@ -5,6 +5,7 @@ import contextvars
 import subprocess
 import sys
 import threading
+from dataclasses import dataclass
 
 import flask
 import pytest
@@ -110,6 +111,34 @@ def test_a_sqlalchemy_session_stays_with_its_caller(cache, cached, way):
     assert context.run(refreshed, cache, call) == "inline"
 
 
+@dataclass(slots=True)
+class Service:
+    inner: object
+
+    def load(self):
+        return place()
+
+
+@pytest.mark.parametrize(("kind", "expected"), [(orm.Session, "inline"), (int, "background")])
+def test_a_session_inside_a_service_stays_with_its_caller(cache, cached, kind, expected):
+    service = Service({"repository": Service([kind()])})
+    assert refreshed(cache, cached(lambda: service.load())) == expected
+
+
+@dataclass
+class Page:
+    def __call__(self):
+        return tenant()
+
+
+@pytest.mark.parametrize("page", [Page(), Page, tenant], ids=["object", "class", "function"])
+def test_the_code_of_an_argument_keeps_its_tenant(cache, page):
+    TENANT.name, past_ms = "acme", cache._state.now_ms() - 3_600_000
+    cache._state.now_ms = lambda: past_ms
+    render = cache.memoize(lambda one: one()() if isinstance(one, type) else one(), **STALE)
+    assert refreshed(cache, lambda: render(page)) == "acme"
+
+
 def test_a_session_of_each_task_leaks_no_connection(tmp_path, prefix):
     engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/db")
     session = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
@@ -158,11 +187,11 @@ def test_an_object_in_flasks_g_stays_with_its_request(cache, cached):
 
 
 DJANGO = """
-import asyncio, sys, time, django, shmcache
+import asyncio, sys, threading, time, asgiref, django, shmcache
 from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.conf import settings
 from django.core.cache import caches
-from django.db import connections
+from django.db import connections, router
 from django.utils import timezone, translation
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
@@ -198,6 +227,17 @@ async def request(key):
 asyncio.run(request("asgi"))
 check(False)
 async_to_sync(request)("bridged")
+check(True)
+
+class Router:
+    def db_for_read(self, model):
+        return tenant.database
+
+tenant, router.routers = threading.local(), [Router()]
+asyncio.run(request("routed"))
+check(True)
+router.routers, asgiref.__version__ = [], "3.8.1"
+asyncio.run(request("old"))
 check(True)
 """
 

@@ -5,6 +5,7 @@ miss would invalidate all results.
 """
 
 import dataclasses
+import gc
 import sys
 import threading
 from collections import deque
@@ -12,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator
 from types import FunctionType
 from typing import Any, Final
 
+from ...limits import THREAD_LOCAL_SEARCH_OBJECTS_MAX
 from .bytecode import Facts, facts_of
 from .contents import NAMESPACES, class_name, methods_of, namespace_of, wrapped_by
 from .sources import is_application
@@ -19,6 +21,7 @@ from .watches import Variables, attributes_of
 
 _CALLED_BY_SYNTAX: Final = frozenset({"__call__", "__getitem__", "__enter__", "__exit__"})
 _DEPTH_MAX: Final = 3
+_CONTAINERS: Final = frozenset(map(id, (dict, list, tuple)))
 _THREAD_LOCAL: Final = threading.local
 _OF_ONE_CALLER: Final = (
     ("asgiref.local", "Local"),
@@ -59,17 +62,34 @@ def tallies_of(owner: object, names: Iterable[str], package: str) -> set[str]:
     return {name for name in tallied if type(attributes.get(name)) in (int, float, list, deque)}
 
 
+def _parts(value: Any, package: str) -> list[Any]:
+    """The items of a container, or the attributes of an application's class or object. It runs no code of theirs."""
+    kind = value if issubclass(type(value), type) else type(value)
+    if kind is not value and id(kind) in _CONTAINERS:
+        # Unlike an iteration, this cannot fail while another thread changes the container.
+        return gc.get_referents(value) if len(value) <= THREAD_LOCAL_SEARCH_OBJECTS_MAX else []
+    if class_name(kind) not in NAMESPACES and not is_application(namespace_of(kind), package):
+        return []
+    found = list((attributes_of(value) or {}).values())
+    # The referents are the slots and the class.
+    return [*found, *(kind.__bases__ if kind is value else gc.get_referents(value))]
+
+
 def has_thread_local(values: Iterable[Any], package: str) -> bool:
-    """Whether one is a `threading.local`, or an application's class or object with one as an attribute."""
+    """Whether one is a `threading.local`, or holds one through containers and the application's objects."""
     others: list[Any] = [getattr(sys.modules.get(module), name, None) for module, name in _OF_ONE_CALLER]
-    others = [one for one in others if issubclass(type(one), type)]
-    for value in values:
-        kind, parts = value if issubclass(type(value), type) else type(value), [value]
-        if class_name(kind) in NAMESPACES or is_application(namespace_of(kind), package):
-            parts += [one for owner in (value, kind) for one in list((attributes_of(owner) or {}).values())]
-        # gevent replaces the class, before or after this module is imported.
-        if any(issubclass(type(part), (_THREAD_LOCAL, threading.local, *others)) for part in parts):
-            return True
+    # gevent replaces the class, before or after this module is imported.
+    kinds = _THREAD_LOCAL, threading.local, *(one for one in others if issubclass(type(one), type))
+    queue, seen = [list(values)], set()
+    most = len(queue[0]) + THREAD_LOCAL_SEARCH_OBJECTS_MAX
+    for parts in queue:
+        for part in parts:
+            if issubclass(type(part), kinds):
+                return True
+            # Numbers, strings and built-in classes are not tracked.
+            if len(seen) < most and gc.is_tracked(part) and id(part) not in seen:
+                seen.add(id(part))
+                queue.append(_parts(part, package))
     return False
 
 

@@ -7,12 +7,11 @@ from functools import partial
 from typing import Any
 
 from ..call_keys import is_plain_data
-from ..fingerprints.members import has_thread_local
 from ..fingerprints.stand_ins import is_sqlalchemy_row
 from ..fingerprints.tracking import Locator
 from ..interrupts import suppress_errors
 from ..signatures import Signature
-from .scopes import is_caller_bound
+from .scopes import is_caller_bound, passes_thread_local
 
 
 @dataclass
@@ -33,7 +32,9 @@ class BackgroundCall:
         args, kwargs = self.args, self.kwargs
         given = (*args, *kwargs.values())
         if background is None:
-            background = not (reaches_thread_local or is_caller_bound() or has_thread_local(given, ""))
+            background = not (
+                reaches_thread_local or is_caller_bound() or passes_thread_local(self.function, given)
+            )
         has_rows = self.has_rows or any(is_sqlalchemy_row(type(one)) for one in given)
         if not background or has_rows or self.signature.borrows(args, kwargs):
             return None

@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import contextvars
 import copy
+import re
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
+from types import FunctionType, MethodType
 from typing import Any
 
 from ...limits import FINGERPRINT_CACHE_ENTRIES
@@ -40,6 +42,17 @@ def _borrows_thread() -> bool:
     return bool(bridge and asyncio._get_running_loop() and getattr(bridge.executors, "current", None))
 
 
+def _is_django_bound() -> bool:
+    """Whether a refresh would get another language or database than its caller."""
+    if not getattr(_imported("django.conf", "settings"), "configured", False):
+        return False
+    # Earlier releases hide their `Local`s from a copy of the context, or share later changes with it.
+    if [int(part) for part in re.findall(r"\d+", _imported("asgiref", "__version__") or "")] < [3, 9, 1]:
+        return True
+    routers = getattr(_imported("django.db", "router"), "routers", ())
+    return any(_reaches_thread_local(one.db_for_read) for one in routers if hasattr(one, "db_for_read"))
+
+
 def is_caller_bound() -> bool:
     """Whether the caller's context holds something that a refresh can neither share nor copy."""
     return (
@@ -47,22 +60,35 @@ def is_caller_bound() -> bool:
         # If Flask keeps the request in the application context, a new one would hide it.
         or (given is not None and _imported("flask.globals", "_cv_request") is None)
         or _borrows_thread()
+        or _is_django_bound()
         or has_thread_local(contextvars.copy_context().values(), "")
     )
 
 
-def _reaches_thread_local(load: Callable[..., Any]) -> bool:
-    """It takes no fingerprint, which would number the loader's objects differently in each worker."""
+def _reaches_thread_local(load: Callable[..., Any], roots: Sequence[Any] | None = None) -> bool:
+    """It takes no fingerprint, which would number the loader's objects differently in each worker.
+
+    `roots`: functions and classes to search instead of `load`.
+    """
     namespace = globals_of(load)
     package = package_of(namespace)
     shallow = Describer(package, reads_objects=False, reads_variables=False)
-    shallow.text(load)
+    shallow.text(load if roots is None else tuple(roots))
     key = id(namespace), *(getattr(one, "__code__", one) for one in shallow.definitions)
     if (reaches := _reaches.get(key)) is None:
         if len(_reaches) >= FINGERPRINT_CACHE_ENTRIES:
             _reaches.clear()
         reaches = _reaches[key] = reach_of(shallow.definitions, package, {}).has_thread_local
     return reaches or has_thread_local(shallow.objects, package)
+
+
+def passes_thread_local(function: Callable[..., Any], arguments: Sequence[Any]) -> bool:
+    """Whether an argument holds one, or has code that reaches one."""
+    code = [
+        one if issubclass(type(one), type | FunctionType | MethodType) else type(one) for one in arguments
+    ]
+    package = package_of(globals_of(function))
+    return has_thread_local(arguments, package) or _reaches_thread_local(function, code)
 
 
 def refreshes_inline(background: bool | None, load: Callable[..., Any]) -> bool:
