@@ -23,6 +23,8 @@ from .protocol.shm.search import limits_instance
 __all__ = ["AsyncStorage", "Storage"]
 
 _AUTOMATIC: Final = "shm://"
+_FIXED: Final = "/fixed"
+"""The library gives a fixed and a moving window the same key, so hits would fail after a change of strategy."""
 _MOVING_WINDOW_HIT: Final = b"""
 local hits, now, limit, window, cost = KEYS[1], ARGV[1], tonumber(ARGV[2]), ARGV[3], tonumber(ARGV[4])
 local displaced = cost > limit and now or redis.call('LINDEX', hits, limit - cost)
@@ -100,11 +102,22 @@ class Storage(limits.storage.RedisStorage):
         return self._prefix + key
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        key += _FIXED
         try:
             return int(self.storage._run(_increment(self._prefix + key, expiry, amount))[0])
         except CommandFailed:
             # A server of an earlier release lacks INCREX.
             return super().incr(key, expiry, amount)
+
+    def get(self, key: str) -> int:
+        return super().get(key + _FIXED)
+
+    def get_expiry(self, key: str) -> float:
+        return super().get_expiry(key + _FIXED)
+
+    def clear(self, key: str) -> None:
+        super().clear(key)
+        super().clear(key + _FIXED)
 
     def reset(self) -> int:
         """The library's script would block all projects, and reach only one set of a cluster."""
@@ -139,10 +152,21 @@ class _Bridge(RedispyBridge):
         return self._prefix + key
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        key += _FIXED
         try:
             return int((await self.storage._run(_increment(self._prefix + key, expiry, amount)))[0])
         except CommandFailed:
             return await super().incr(key, expiry, amount)
+
+    async def get(self, key: str) -> int:
+        return await super().get(key + _FIXED)
+
+    async def get_expiry(self, key: str) -> float:
+        return await super().get_expiry(key + _FIXED)
+
+    async def clear(self, key: str) -> None:
+        await super().clear(key)
+        await super().clear(key + _FIXED)
 
     async def lua_reset(self) -> int:
         cursor = count = 0

@@ -122,3 +122,13 @@ def test_a_named_instance_is_not_started(uri):
     for options, error in (({}, StorageError), ({"wrap_exceptions": False}, InstanceNotFound)):
         with pytest.raises(error):
             asyncio.run(done(storage_from_string(uri, **options).incr("k", 1)))
+
+
+@pytest.mark.parametrize("library", [limits, limits.aio], ids=["sync", "async"])
+def test_an_application_may_change_its_strategy(library):
+    async def main():
+        storage = storage_from_string("shm://" if library is limits else "async+shm://")
+        limiters = [strategy(storage) for strategy in library.strategies.STRATEGIES.values()]
+        return [await done(limiter.hit(LIMIT, cost=3)) for limiter in limiters * 2]
+
+    assert asyncio.run(main()) == [True] * 3 + [False] * 3
