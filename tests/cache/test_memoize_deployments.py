@@ -1,5 +1,6 @@
 """A fingerprint describes the code that is running, and all workers that run this code share results."""
 
+import contextlib
 import importlib
 import os
 import subprocess
@@ -13,6 +14,7 @@ import pandas as pd
 import pytest
 
 from shmcache.cache.fingerprints.functions import Function
+from shmcache.cache.fingerprints.sources import PARSED_AS
 from tests.support.instance import running_instance
 from tests.support.markdown import named_files
 
@@ -94,10 +96,24 @@ def test_an_edit_between_runs_misses(project, edit):
         assert (again(), again.cache_info().hits) == (7, 1)
 
 
-def test_a_scalar_behind_a_star_import_counts_by_its_value(project, monkeypatch):
-    project.write(taxes="import os\nVAT = os.environ['VAT']", prices=prices("from taxes import *", "VAT"))
+@pytest.mark.parametrize(
+    ("text", "header", "expression"),
+    [
+        ("VAT = @", "from taxes import *", "VAT"),
+        ("VAT = (@,)", "from taxes import *", "VAT[0]"),
+        ("for VAT in ('19', '7'):\n if VAT == @: break", "import taxes", "taxes.VAT"),
+        ("if not (VAT := @): raise KeyError", "import taxes", "taxes.VAT"),
+        ("VAT = 0", "import taxes\ntaxes.VAT = int(@)\ndef add(): taxes.VAT += 1", "str(taxes.VAT)"),
+        ("VAT = 0", "import taxes\nvars(taxes)['VAT'] = int(@)\ndef add(x): x.VAT += 1", "str(taxes.VAT)"),
+    ],
+)
+def test_a_setting_without_an_assignment_counts_by_its_value(project, tmp_path, text, header, expression):
+    # A patched environment would count as a test double, and always miss.
+    setting = f"pathlib.Path({str(tmp_path / 'setting')!r}).read_text()"
+    text, header = ("import pathlib\n" + one.replace("@", setting) for one in (text, header))
+    project.write(taxes=text, prices=prices(header, expression))
     for rate in ("19", "7"):
-        monkeypatch.setenv("VAT", rate)
+        (tmp_path / "setting").write_text(rate)
         assert project.start().rate() == rate
 
 
@@ -147,11 +163,78 @@ def test_a_reload_is_noticed(project, expression, reloaded):
     assert (running.rate(), project.start().rate()) == (reloaded, 7)
 
 
+@pytest.mark.parametrize(
+    ("text", "header", "expression", "typo"),
+    [
+        ("class Tax: rate = @", "from taxes import Tax", "Tax.rate", ""),
+        ("def get(rows=[@]): return rows[0]", "from taxes import get", "get()", ""),
+        (EDITS["computed"], "import taxes", "taxes.VAT['de']", "typo\n"),
+    ],
+    ids=["class", "default", "failure"],
+)
+def test_what_survives_a_reload_stores_nothing_for_the_new_code(project, text, header, expression, typo):
+    project.write(taxes=text.replace("@", "19"), prices=prices(header, expression))
+    running = project.start()
+    project.write(taxes=typo + text.replace("@", "7"))
+    with contextlib.suppress(NameError):
+        importlib.reload(sys.modules["taxes"])
+    assert running.rate() == 19
+    project.write(taxes=text.replace("@", "7"))
+    assert project.start().rate() == 7
+
+
+def test_a_class_may_outlive_its_module(project):
+    project.write(taxes="class Tax: rate = 19", prices=prices("from taxes import Tax", "Tax.rate"))
+    running = project.start()
+    project.write(taxes="class Tax: rate = 7")
+    del sys.modules["taxes"]
+    importlib.import_module("taxes")
+    assert (running.rate(), project.start().rate()) == (19, 7)
+
+
+def test_a_link_behind_a_link_may_switch(project, tmp_path):
+    for name, rate in (("old", 19), ("new", 7)):
+        (tmp_path / name).mkdir()
+        Project(tmp_path / name).write(taxes=taxes("computed", rate))
+    (live := tmp_path / "live").symlink_to("old")
+    (project.root / "taxes.py").symlink_to("../live/taxes.py")
+    project.write(prices=prices("from taxes import VAT"))
+    old = project.start()
+    project.write()
+    live.unlink()
+    live.symlink_to("new")
+    assert (old.rate(), project.start().rate()) == (19, 7)
+
+
+def test_workers_share_a_table_whose_condition_reads_their_own_state(project):
+    header = "from taxes import *\nif ID:\n VAT = {'de': 7}"
+    project.write(taxes="import uuid\nID = uuid.uuid4().hex", prices=prices(header))
+    project.start().rate()
+    again = project.start().rate
+    assert (again(), again.cache_info().hits) == (7, 1)
+
+
+def test_a_long_computation_is_not_repeated(project):
+    project.write(prices=prices("TOTAL = sum(1 for _ in range(1000))", "TOTAL"))
+    rate, files = project.start().rate, []
+    sys.setprofile(lambda frame, *_: files.append(frame.f_code.co_filename))
+    try:
+        assert rate() == 1000
+    finally:
+        sys.setprofile(None)
+    assert files.count(PARSED_AS) < 1000
+
+
 def run(folder, program, *arguments, **variables):
     command = sys.executable, "-B", "-c", program, *arguments
     return subprocess.check_output(
         command, cwd=folder, env=os.environ | variables, text=True, timeout=150
     ).split()
+
+
+def test_the_first_import_may_happen_while_open_is_patched(tmp_path):
+    patch = "from unittest import mock\nwith mock.patch('builtins.open', mock.mock_open()):"
+    run(tmp_path, patch + " from shmcache import Cache")
 
 
 WORKER = """

@@ -2,11 +2,13 @@
 
 import contextlib
 import importlib
+import io
 import os
 import stat
 import sys
 import time
 import types
+from collections.abc import Iterator
 from itertools import dropwhile
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple
@@ -39,7 +41,7 @@ def _starts() -> list[Moment]:
         boot_ns = _now().time_ns - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
         pid, is_forked, session = "self", True, None
         while is_forked:
-            with open(f"/proc/{pid}/stat", "rb") as file:
+            with io.FileIO(f"/proc/{pid}/stat") as file:
                 fields = file.read().rpartition(b")")[2].decode().split()
             if (session := session or fields[3]) != fields[3]:
                 # This parent has only adopted a daemon.
@@ -63,6 +65,14 @@ def _inode(path: str) -> int:
         return 0
 
 
+def _steps(path: str) -> Iterator[os.stat_result]:
+    """Of each file, directory and link through which a path leads."""
+    for one in (path, *map(str, PurePath(path).parents)):
+        yield (status := os.lstat(one))
+        if stat.S_ISLNK(status.st_mode):
+            yield from _steps(os.path.join(os.path.realpath(os.path.dirname(one)), os.readlink(one)))
+
+
 class _Imports:
     """An entry of `sys.meta_path` that finds nothing. It notes the time of each import and reload."""
 
@@ -82,7 +92,11 @@ class _Imports:
         if name in self._latest or name in self._earlier:
             self.repeated.add(name)
         if name in self._latest or len(self._latest) < FINGERPRINT_IMPORTS_MAX:
-            self._latest[name] = _now()
+            moment = _now()
+            if target is not None:
+                # Objects of the first import survive a reload, and all of them do if it fails.
+                moment = Moment(self.moments(attributes_of(target) or {})[-1].time_ns, moment.mark)
+            self._latest[name] = moment
         for one in path if type(path) is list else sys.path:
             if type(one) is str and one not in self._inodes and len(self._inodes) < FINGERPRINT_IMPORTS_MAX:
                 self._inodes[one] = _inode(one)
@@ -101,7 +115,7 @@ class _Imports:
         """When the path last got other contents. Unlike mtime, ctime cannot be set back by rsync or tar."""
         times, parents = [os.stat(path).st_ctime_ns], list(map(str, PurePath(path).parents))
         is_moved = any(self._inodes[one] != _inode(one) for one in parents if self._inodes.get(one))
-        for status in map(os.lstat, (path, *parents)):
+        for status in _steps(path):
             # A deployment may switch a link or rename a directory. A new entry sets both times of a
             # directory. A rename sets only its ctime, but so does the first write in a container.
             if stat.S_ISLNK(status.st_mode) or (is_moved and status.st_ctime_ns != status.st_mtime_ns):

@@ -2,6 +2,7 @@
 
 import ast
 import builtins
+import re
 import sys
 from collections.abc import Collection, Iterator
 from functools import lru_cache
@@ -15,8 +16,9 @@ from .watches import attributes_of
 
 _PURE: Final = {
     *("abs", "bool", "dict", "enumerate", "float", "frozenset", "int", "len", "list", "max", "min"),
-    *("range", "round", "set", "sorted", "str", "sum", "tuple", "zip"),
+    *("round", "set", "sorted", "str", "sum", "tuple", "zip"),
 }
+"""Without `range`, with which a short statement can compute for minutes."""
 _READERS: Final = ("get", "items", "keys", "values", "index", "count")
 
 
@@ -86,12 +88,16 @@ def plain_text(value: object) -> str | None:
     return None if describer.is_truncated else text
 
 
-def _uses(names: Collection[str], home: Namespace, package: str) -> Iterator[list[ast.AST]]:
-    """Each mention of these names in the loaded application: its node, and the nodes around it."""
+def _uses(names: Collection[str], home: Namespace, package: str, suffix: str = "") -> Iterator[list[ast.AST]]:
+    """Each mention of these names in the loaded application: its node, and the nodes around it.
+
+    `suffix`: a module is parsed only if this pattern follows a name in it.
+    """
+    pattern = re.compile(f"(?:{'|'.join(names)}){suffix}".encode())
     modules = (attributes_of(module) for module in list(sys.modules.values()))
     for namespace in (home, *(one for one in modules if one and one is not home)):
         source = source_of(namespace) if is_application(namespace, package) else None
-        if source is None or not any(name.encode() in source.text for name in names):
+        if source is None or not pattern.search(source.text):
             continue
         chains: list[list[ast.AST]] = [[source.parse()]]
         while chains:
@@ -156,12 +162,16 @@ def may_vary(literal: Literal, namespace: Namespace, index: Index, package: str)
 
 
 def is_counter(name: str, namespace: Namespace, package: str) -> bool:
-    """Whether a function has `module.name += ...`."""
-    return any(
-        isinstance(chain[0], ast.Attribute)
-        and isinstance(update := chain[1], ast.AugAssign)
-        and update.target is chain[0]
-        and isinstance(update.op, ast.Add)
-        and _is_in_function(chain)
-        for chain in _uses([name], namespace, package)
-    )
+    """Whether functions have `module.name += ...`, and nothing else assigns such an attribute."""
+    module, is_counted = str(namespace.get("__name__")).rpartition(".")[2], False
+    for chain in _uses([name], namespace, package, r"\s*(?:[,:].*|[-+*/]*)="):
+        match chain:
+            case [ast.Attribute(value=ast.Name(id="self")), *_]:
+                pass
+            case [ast.Attribute(value=owner, ctx=ast.Store()), ast.AugAssign(op=ast.Add()), *_]:
+                if not _is_in_function(chain):
+                    return False
+                is_counted |= ast.unparse(owner).rpartition(".")[2] == module
+            case [ast.Attribute(ctx=ast.Store()), *_]:
+                return False
+    return is_counted

@@ -96,8 +96,10 @@ class Reach:
         self._oldest_ns = math.inf
         """The first import of a module whose statements stand for a value."""
         self._inputs: list[Callable[[], None]] = []
-        """They add conditions and their inputs. These come last, and their location does not count."""
-        self._has_location = True
+        """They add conditions and their inputs, which come last."""
+        self._is_input = False
+        """An input's location does not count, and its value only if no statement describes it."""
+        self._dumps: dict[tuple[int, ast.stmt], str] = {}
         self._describer = Describer(package, reads_objects=False, reads_variables=False)
         self._parts: set[str] = set()
         self._values: set[str] = set()
@@ -130,7 +132,7 @@ class Reach:
         reached = *named, *self._describer.objects, *self._describer.definitions
         self.has_thread_local = has_thread_local(reached, package)
         del self._describer, self._parts, self._values, self._visited, self._pending, self._settled
-        del self._objects, self._inputs
+        del self._objects, self._inputs, self._dumps
 
     def _walk(self, roots: Sequence[Definition]) -> None:
         queue, count = self._describer.definitions, 0
@@ -145,7 +147,7 @@ class Reach:
             elif self._pending:
                 self._add_variable(*self._pending.pop())
             elif self._inputs:
-                self._has_location = False
+                self._is_input = True
                 self._inputs.pop()()
             else:
                 return
@@ -179,16 +181,22 @@ class Reach:
         self._parts.add(f"{label}:{self._describer.text((kind.__bases__, *methods_of(kind)))}")
         if source := self._source(namespace):
             self._rely_on(namespace, source)
+            if namespace.get(kind.__qualname__, kind) is not kind and kind.__module__ in imports.repeated:
+                # It comes from an earlier import of the module.
+                self._oldest_ns = min(self._oldest_ns, imports.moments({})[-1].time_ns)
             self._add_inputs(namespace, label, source.index.inputs.get(kind.__qualname__, []))
             for body in source.index.classes.get(kind.__qualname__, ()):
                 self._add_statements(namespace, label, body)
 
     def _add_statements(self, namespace: Namespace, label: str, statements: Iterable[ast.stmt]) -> None:
         for number, statement in enumerate(statements):
-            self._parts.add(f"{label}#{number}:{ast.dump(statement)}")
-            self.words.update(words_in(statement))
-            for path in paths_in(statement):
-                self._add_global(namespace, path)
+            # One block may set hundreds of variables.
+            if (key := (id(namespace), statement)) not in self._dumps:
+                self._dumps[key] = ast.dump(statement)
+                self.words.update(words_in(statement))
+                for path in paths_in(statement):
+                    self._add_global(namespace, path)
+            self._parts.add(f"{label}#{number}:{self._dumps[key]}")
 
     def _add_value(self, namespace: Namespace, name: str, label: str) -> None:
         self.bindings.add(namespace, name)
@@ -211,7 +219,7 @@ class Reach:
         label = _label(namespace, name)
         if name == "__file__" and (file := file_of(namespace)):
             # The code may read files next to it, which differ from one directory to another.
-            if self._has_location:
+            if not self._is_input:
                 self._parts.add(os.path.realpath(file))
         elif is_mock(value):
             self.bindings.add(namespace, name)
@@ -247,11 +255,13 @@ class Reach:
         self._add_statements(namespace, label, assignments + ([] if is_code else index.changes.get(name, [])))
         is_defined = (is_code or value is ABSENT) and not assignments
         is_imported = not is_code and self._add_imports(namespace, index, name)
-        is_live = is_code or (not is_imported and all(map(_is_literal, assignments)))
+        # What `import *` or a loop sets counts by its value too: it may be a setting from the environment.
+        is_described = name in index.imports or (
+            self._is_input and not assignments and (is_imported or name in index.targets)
+        )
+        is_live = is_code or (not is_described and all(map(_is_literal, assignments)))
         is_live &= name not in index.variables
         if not (is_defined or is_program(namespace)):
-            # The variable of a loop may hold a host name.
-            is_live &= bool(assignments) or name not in index.targets
             if not (is_live and type(value) in SCALARS):
                 stars = index.influences.get("*", []) if is_imported and name not in index.imports else []
                 self._add_inputs(namespace, label, index.influences.get(name, []) + stars)
@@ -277,8 +287,7 @@ class Reach:
                     if name not in index.variables and (is_taken or origin["__name__"] in imports.repeated):
                         self._add_global(origin, (original,))
                 elif name in origin and not is_program(namespace):
-                    # A scalar counts by its value: programs rely on that for settings from the environment.
-                    is_imported |= type(value) not in SCALARS
+                    is_imported |= self._is_input or type(value) not in SCALARS
                     if is_imported or name in index.assignments:
                         self._inputs.append(partial(self._add_global, origin, (name,)))
         return is_imported

@@ -153,6 +153,8 @@ class Index:
     def add_influences(self, body: list[ast.stmt]) -> None:
         """After `add` has seen all statements."""
         functions = {one.name: one for one in body if isinstance(one, _FUNCTIONS)}
+        tables = *self.assignments.items(), *self.changes.items()
+        known = {(name, one) for name, statements in tables for one in statements}
         for statement in body:
             match statement:
                 case ast.Import() | ast.ImportFrom():
@@ -160,7 +162,7 @@ class Index:
                 case ast.If(test=test, orelse=[]) if ast.unparse(test) == "__name__ == '__main__'":
                     continue
             for name in set(_affected(statement, functions)):
-                if statement not in self.assignments.get(name, []) + self.changes.get(name, []):
+                if (name, statement) not in known:
                     self.influences[name].append(statement)
 
     def add(self, statement: ast.stmt) -> None:
