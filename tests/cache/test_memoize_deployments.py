@@ -32,6 +32,9 @@ EDITS = {
     "match": "match @:\n case 7: VAT = {'de': 7}\n case _: VAT = {'de': 19}",
     "argument": "VAT = {}\ndef fill(table): table['de'] = @\nfill(VAT)",
     "setup": "def setup():\n global VAT\n VAT = {'de': @}\nsetup()",
+    "alias": "VAT = {}\nOTHER = VAT\nOTHER['de'] = @",
+    "result": "VAT = {}\ndef fill(table): table['de'] = @\ndone = fill(VAT)",
+    "nested": "VAT = {}\ndef fill(): VAT['de'] = @\ndef setup(): return fill()\ndone = setup()",
     "class": "class Tax:\n if @ < 10: rate = 7\n else: rate = 19\nVAT = {'de': Tax.rate}",
     "default": "BASE = [@]\ndef first(rows=BASE): return rows[0]\nVAT = {'de': first()}",
 }

@@ -130,6 +130,24 @@ def _affected(node: ast.AST, functions: Mapping[str, ast.AST]) -> Iterator[str]:
         yield from _affected(child, functions)
 
 
+def _affected_by_calls(statement: ast.stmt, functions: Mapping[str, ast.stmt]) -> Iterator[str]:
+    """The variables that the module's functions may change if the statement calls them, directly or not."""
+    nodes: list[ast.AST] = [statement]
+    changed: dict[str, set[str]] = {}
+    for node in nodes:
+        if isinstance(node, ast.Call) and isinstance(called := functions.get(_root(node.func)), _FUNCTIONS):
+            if called.name not in changed:
+                changed[called.name] = {name for one in called.body for name in _affected(one, {})}
+                nodes += called.body
+                yield from changed[called.name]
+            if any(
+                isinstance(one, ast.arg) and one.arg in changed[called.name] for one in ast.walk(called.args)
+            ):
+                yield from map(_root, (*node.args, *(keyword.value for keyword in node.keywords)))
+        if not isinstance(node, (*_FUNCTIONS, ast.Lambda)):
+            nodes += ast.iter_child_nodes(node)
+
+
 @dataclass
 class Index:
     assignments: defaultdict[str, list[ast.stmt]] = field(default_factory=lambda: defaultdict(list))
@@ -155,13 +173,27 @@ class Index:
         functions = {one.name: one for one in body if isinstance(one, _FUNCTIONS)}
         tables = *self.assignments.items(), *self.changes.items()
         known = {(name, one) for name, statements in tables for one in statements}
+        values = [
+            (name, getattr(one, "value", None)) for name, ones in self.assignments.items() for one in ones
+        ]
+        # Only for these do indirect changes count. Otherwise a logger would depend on an application factory.
+        containers = {name for name, value in values if isinstance(value, ast.Dict | ast.List | ast.Set)}
+        aliases = {
+            name: _root(value) for name, value in values if isinstance(value, ast.Name | ast.Subscript)
+        }
         for statement in body:
             match statement:
                 case ast.Import() | ast.ImportFrom():
                     continue
                 case ast.If(test=test, orelse=[]) if ast.unparse(test) == "__name__ == '__main__'":
                     continue
-            for name in set(_affected(statement, functions)):
+            direct, indirect = (
+                set(_affected(statement, functions)),
+                set(_affected_by_calls(statement, functions)),
+            )
+            changed = (name for name in direct | indirect if statement not in self.assignments.get(name, ()))
+            indirect |= {aliases.get(name, "") for name in changed}
+            for name in direct | (indirect & containers):
                 if (name, statement) not in known:
                     self.influences[name].append(statement)
 
