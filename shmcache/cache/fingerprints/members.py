@@ -80,7 +80,7 @@ def has_thread_local(values: Iterable[Any], package: str) -> bool:
     others: list[Any] = [getattr(sys.modules.get(module), name, None) for module, name in _OF_ONE_CALLER]
     # gevent replaces the class, before or after this module is imported.
     kinds = _THREAD_LOCAL, threading.local, *(one for one in others if issubclass(type(one), type))
-    queue, seen = [list(values)], set()
+    queue, seen = [list(values)], set[int]()
     most = len(queue[0]) + THREAD_LOCAL_SEARCH_OBJECTS_MAX
     for parts in queue:
         for part in parts:
