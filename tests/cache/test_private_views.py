@@ -221,6 +221,14 @@ def test_what_is_derived_from_a_read_only_view_is_writable_on_a_hit(signed):
     assert not signed.get("frozen").array.flags.writeable
 
 
+def test_an_empty_read_only_array_becomes_writable(signed):
+    empty = np.frombuffer(b"", ">f8").reshape(0, 3)
+    for _ in range(2):
+        (found,) = signed.get_or_compute("k", lambda: [empty], view="private")
+        found += 1
+        np.testing.assert_array_equal(found, empty, strict=True)
+
+
 def test_views_beyond_the_limit_are_copies(signed, monkeypatch, caplog):
     monkeypatch.setattr(views, "PRIVATE_VIEWS_MAX", 50)
     signed.set("k", block(0))

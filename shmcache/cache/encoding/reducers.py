@@ -38,8 +38,10 @@ def load_polars_frame(columns: list[Any]) -> Any:
 
 def _array(array: Any) -> Reduced:
     """numpy's own pickle copies datetimes and arrays with gaps."""
-    if array.dtype.hasobject or array.dtype.kind not in "biufcmMSUV" or not array.nbytes:
+    if array.dtype.hasobject or array.dtype.kind not in "biufcmMSUV" or not array.itemsize:
         return None
+    if not array.size:
+        return type(array), (array.shape, array.dtype)
     order = "F" if array.flags.fnc else "C"
     # Pickle would mark a read-only buffer as such for every reader.
     flat = array.ravel(order) if array.flags.writeable else array.flatten(order)
