@@ -410,6 +410,8 @@ def _resolver(state: State, described: Function, plan: _Plan) -> Callable[[], Id
 def memoized(
     cache: "BaseCache", ttl: Ttl | TtlOf[Any], key: KeyOption, options: MemoizeOptions, function: Any
 ) -> Memoized[Any, Any]:
+    if unknown := options.keys() - (known := MemoizeOptions.__annotations__).keys():
+        raise DataError(f"unknown option {min(unknown)}; the options are ttl, key, {', '.join(known)}")
     load_options: Any = dict(options)
     ignore, version = load_options.pop("ignore", ()), load_options.pop("version", None)
     signature = Signature.of(function, key, ignore, load_options.pop("hash_key", False))
