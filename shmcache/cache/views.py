@@ -29,6 +29,8 @@ class ViewStore(Store):
     """Its values have the types that `get` returns, but their arrays are read-only, and shared if possible."""
 
     writes_views = True
+    large_copies = 0
+    """How often a large value in shared memory could not be pinned."""
 
     def fetch_matching(self, key: Any, fingerprint: bytes | None = None) -> Any:
         """As `State.fetch_matching`."""
@@ -64,6 +66,7 @@ class ViewStore(Store):
 
     def _note_copy(self, name: bytes, data: bytes | memoryview) -> None:
         if len(data) >= _NOTED_COPY_BYTES and isinstance(data, memoryview) and type(data.obj) is bytes:
+            self.large_copies += 1
             self.state.warn(_COPIED, name)
 
     def _or_default(self, name: bytes, data: memoryview, stamp: int, default: object) -> Any:

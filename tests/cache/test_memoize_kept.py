@@ -1,8 +1,10 @@
 """`memoize(copy=False)` returns the same object while, and only while, a decoded hit would equal it."""
 
 import asyncio
+import importlib
 import multiprocessing
 import random
+import sys
 import threading
 import uuid
 import weakref
@@ -162,7 +164,9 @@ def test_threads_never_get_a_result_that_they_have_replaced(local, monkeypatch):
         list(pool.map(work, range(4)))
 
 
-@pytest.mark.parametrize("options", [{"copy": "no"}, {"copy": None}, {"copy": False, "view": "private"}])
+@pytest.mark.parametrize(
+    "options", [{"copy": "no"}, {"copy": None}, {"copy": False, "view": "private"}, {"copies": False}]
+)
 def test_a_bad_option_is_named(options):
     with signed("memory://") as cache, pytest.raises(DataError, match="copy"):
         cache.memoize(unique, **options)
@@ -189,6 +193,29 @@ def test_an_idle_process_releases_kept_views(monkeypatch):
         assert is_released_after(cache.close)
         assert is_released_after(lambda: monkeypatch.setattr(kept, "MEMO_KEPT_VIEW_SWEEPS_MAX", 2))
         wait_until(lambda: figures(cache)["viewed_bytes"] == 0 and set(threading.enumerate()) <= threads)
+
+
+def test_a_view_that_had_to_be_a_copy_is_shared_again(monkeypatch):
+    monkeypatch.setattr(kept._sweeper._tick, "every_s", 0.02)
+    with running_instance(memory="32MB") as server, signed(server.url) as cache:
+        function = cache.memoize(lambda: np.zeros(1_200_000), view=True, copy=False)
+        old = function()
+        function.refresh()
+        assert is_shared(old) and not is_shared(function())
+        del old
+        wait_until(lambda: is_shared(function()))
+
+
+@pytest.mark.parametrize("options", [{}, {"version": 1}])
+def test_a_result_has_the_class_of_the_reloaded_module(local, tmp_path, monkeypatch, request, options):
+    (tmp_path / "kept_shapes.py").write_text("class Point: pass\ndef origin(): return Point()\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("kept_shapes")
+    request.addfinalizer(lambda: sys.modules.pop("kept_shapes"))
+    function = local.memoize(module.origin, copy=False, **options)
+    kept_result(function)
+    importlib.reload(module)
+    assert type(function()) is module.Point
 
 
 @pytest.mark.slow

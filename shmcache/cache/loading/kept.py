@@ -13,6 +13,7 @@ from ..._engine import Receipt
 from ...errors import DataError
 from ...limits import MEMO_KEPT_RESULTS_MAX, MEMO_KEPT_VIEW_SWEEP_S, MEMO_KEPT_VIEW_SWEEPS_MAX
 from ..background import Renewal, Renewals
+from ..fingerprints.watches import follow_cells, on_expiry
 from ..state import MISSING, UNSURE, State
 from ..views import ViewStore
 from .reuse import Accepted
@@ -36,10 +37,12 @@ class KeptResults:
     def __init__(self, state: State, source: State | ViewStore, accepted: Accepted) -> None:
         self._state, self._source, self._accepted = state, source, accepted
         self.results: OrderedDict[str, tuple[Receipt, Any]] = OrderedDict()
-        self._has_views = source is not state
+        self.views = source if isinstance(source, ViewStore) else None
+        self._copied: set[str] = set()
+        """The keys whose views had to be copies. After the next sweep, a hit tries to share them again."""
         state.on_detach.add(weakref.WeakMethod(self.clear, state.on_detach.discard))
-        if self._has_views:
-            _with_views.add(weakref.ref(self, _with_views.discard))
+        _tables.add(weakref.ref(self, _tables.discard))
+        follow_cells()
 
     def fetch_matching(self, key: str, fingerprint: bytes) -> Any:
         """As `State.fetch_matching`."""
@@ -58,6 +61,7 @@ class KeptResults:
 
     def _decode(self, key: str, fingerprint: bytes) -> Any:
         receipt = self._state.receipt(key, fingerprint, None)
+        copies = self.views.large_copies if self.views else 0
         value = self._source.fetch_matching(key, fingerprint)
         if type(receipt) is not Receipt or value is MISSING:
             return value
@@ -69,11 +73,16 @@ class KeptResults:
             while len(self.results) > MEMO_KEPT_RESULTS_MAX:
                 with contextlib.suppress(KeyError):
                     self.results.popitem(last=False)
-            if self._has_views:
+            if self.views:
+                if self.views.large_copies != copies:
+                    self._copied.add(key)
                 _sweeper.start()
         return value
 
     def sweep(self) -> None:
+        for key in self._copied.copy():
+            self._copied.discard(key)
+            self.results.pop(key, None)
         for key in list(self.results):
             receipt, _ = self.results.get(key, (None, None))
             if receipt and (receipt.count_sweep() > MEMO_KEPT_VIEW_SWEEPS_MAX or not receipt.is_valid()):
@@ -81,7 +90,7 @@ class KeptResults:
 
     def clear(self) -> None:
         self.results.clear()
-        if self._has_views:
+        if self.views:
             _sweeper.stop_if_idle()
 
 
@@ -113,12 +122,19 @@ class _Sweeper:
         return ()
 
 
-_with_views: set[weakref.ref[KeptResults]] = set()
+_tables: set[weakref.ref[KeptResults]] = set()
 _sweeper = _Sweeper()
 
 
 def _holders() -> list[KeptResults]:
-    return [kept for reference in _with_views.copy() if (kept := reference()) and kept.results]
+    return [kept for reference in _tables.copy() if (kept := reference()) and kept.views and kept.results]
+
+
+def _drop_all() -> None:
+    """A reload or a notebook's cell may define a class again, and a decoded hit would have the new one."""
+    for reference in _tables.copy():
+        if kept := reference():
+            kept.results.clear()
 
 
 def _drop_views() -> None:
@@ -134,4 +150,5 @@ def _begin_process() -> None:
     _drop_views()
 
 
+on_expiry(_drop_all)
 os.register_at_fork(before=_drop_views, after_in_child=_begin_process)
