@@ -24,7 +24,7 @@ __all__ = ["AsyncStorage", "Storage"]
 
 _AUTOMATIC: Final = "shm://"
 _FIXED: Final = "/fixed"
-"""The library gives a fixed and a moving window the same key, so hits would fail after a change of strategy."""
+"""The library gives fixed and moving windows one key, so hits would fail after a change of strategy."""
 _MOVING_WINDOW_HIT: Final = b"""
 local hits, now, limit, window, cost = KEYS[1], ARGV[1], tonumber(ARGV[2]), ARGV[3], tonumber(ARGV[4])
 local displaced = cost > limit and now or redis.call('LINDEX', hits, limit - cost)

@@ -1,17 +1,17 @@
 """Locks that processes share, with redis-py's interface: a key that only one can make, and only its maker may remove or prolong.
 
 Each operation is a generator of calls to the client. The sync lock takes their results, the asyncio lock awaits them.
+asyncio is imported where it is used, because it would slow the start of the sync client.
 """
 
-import asyncio
 import contextlib
 import math
 import threading
 import time
 import uuid
-from collections.abc import Coroutine, Generator
+from collections.abc import Awaitable, Coroutine, Generator
 from types import SimpleNamespace, TracebackType
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from ..errors import LockError, LockNotOwnedError, NotReplicated, OutcomeUnknown, ResponseError, ShmcacheError
 from ..limits import LOCK_CANCEL_WAIT_S
@@ -19,16 +19,21 @@ from ..protocol.clock import real_seconds
 from .requests.arguments import Key
 from .requests.blocking_commands.readiness import Readiness
 
+if TYPE_CHECKING:
+    from asyncio import Task
+
 _MS: Final = 1000
 
 
 Calls = Generator[Any, Any, Any]
-_tasks: set[asyncio.Task[Any]] = set()
+_tasks: set[Awaitable[Any]] = set()
 """An event loop refers to its tasks only weakly. Each ends within the timeouts of its commands."""
 
 
-def _start(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+def _start(work: Coroutine[Any, Any, Any]) -> "Task[Any]":
     """A task that outlasts the cancellation of its caller."""
+    import asyncio
+
     task = asyncio.create_task(work, name="shmcache lock")
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
@@ -244,6 +249,8 @@ class AsyncLock(LockCore):
         return (yield self._shielded_try(writer, mine))
 
     async def _shielded_try(self, writer: Any, mine: bytes) -> bool:
+        import asyncio
+
         attempt = _start(self._run(self._try(writer, mine)))
         try:
             return bool(await asyncio.shield(attempt))
@@ -251,8 +258,9 @@ class AsyncLock(LockCore):
             await self._abandon(mine, attempt)
             raise
 
-    async def _abandon(self, token: bytes, attempt: asyncio.Task[Any] | None = None) -> None:
+    async def _abandon(self, token: bytes, attempt: Awaitable[Any] | None = None) -> None:
         """Free the lock of a cancelled caller, after the reply to its attempt: a deletion could overtake that."""
+        import asyncio
 
         async def free() -> None:
             with contextlib.suppress(ShmcacheError):
@@ -283,6 +291,8 @@ class AsyncLock(LockCore):
 
     async def release(self) -> None:
         """As `Lock.release`. If it is cancelled, the lock is still released."""
+        import asyncio
+
         token = self._token
         try:
             await self._run(self._release(token))

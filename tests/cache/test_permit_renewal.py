@@ -16,7 +16,7 @@ def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_perm
     answered_during: str, withdrawals: int
 ) -> None:
     withdrawn: list[object] = []
-    client = SimpleNamespace(_route=SimpleNamespace(is_replicated=True))
+    client = SimpleNamespace(_standalone=None, _route=SimpleNamespace(is_replicated=True))
     state: Any = SimpleNamespace(client=client, renewals=SimpleNamespace(withdraw=withdrawn.append))
     renewal = PermitRenewal(state, b"limit:a", b"holder", 1, None)
 
@@ -32,7 +32,8 @@ def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_perm
 
 @pytest.mark.parametrize("is_renewed_first", [False, True])
 def test_a_server_without_reclaim_gets_a_plain_renewal(is_renewed_first: bool) -> None:
-    state: Any = SimpleNamespace(client=SimpleNamespace(_route=SimpleNamespace(is_replicated=True)))
+    client = SimpleNamespace(_standalone=None, _route=SimpleNamespace(is_replicated=True))
+    state: Any = SimpleNamespace(client=client)
     renewal, sent = PermitRenewal(state, b"limit:a", b"holder", 1, None, 77), []
     refusal = CommandFailed("ERR", "syntax error")
 

@@ -28,7 +28,8 @@ _MIDDLEWARE: Final = [
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
 ]
-_PAGE: Final = """{% load cache %}<h1>{{ product.0 }}</h1><p>{{ profile.name }}: {{ order.items|length }} items</p>
+_PAGE: Final = """{% load cache %}<h1>{{ product.0 }}</h1>
+<p>{{ profile.name }}: {{ order.items|length }} items</p>
 {% cache 600 menu %}{% for entry in menu %}<a href="/{{ entry }}">{{ entry }}</a>{% endfor %}{% endcache %}
 {% if flags.prices %}<p>{{ prices|length }} offers</p>{% endif %}"""
 _PRICES: Final = {f"price:{number}": number * 1.5 for number in range(5)}

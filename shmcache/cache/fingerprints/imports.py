@@ -134,7 +134,7 @@ def is_registered(namespace: Variables) -> bool:
 
 
 def resolve_lazy(namespace: Any, path: Path) -> None:
-    """Execute the `lazy import` of Python 3.15 behind a path. If it fails, the function's read reports that."""
+    """Execute the `lazy import` of Python 3.15 behind a path. The function's own read reports a failure."""
     if _LAZY_IMPORT is None:
         return
     with contextlib.suppress(Exception):

@@ -63,7 +63,7 @@ def tallies_of(owner: object, names: Iterable[str], package: str) -> set[str]:
 
 
 def _parts(value: Any, package: str) -> list[Any]:
-    """The items of a container, or the attributes of an application's class or object. It runs no code of theirs."""
+    """A container's items, or the attributes of an application's class or object. None of its code runs."""
     kind = value if issubclass(type(value), type) else type(value)
     if kind is not value and id(kind) in _CONTAINERS:
         # Unlike an iteration, this cannot fail while another thread changes the container.

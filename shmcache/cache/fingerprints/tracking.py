@@ -95,7 +95,7 @@ class Tracker:
         return None if self._prepared is None or self._salt(args, kwargs) else self._prepared.locate
 
     def guard(self, args: Any, kwargs: Any) -> Callable[[bool], bool] | None:
-        """For `Rules.may_store`: a patch or reload may begin during a load, and a script goes on meanwhile."""
+        """For `Rules.may_store`: during a load, a patch or reload may begin, and a script may go on."""
         if (prepared := self._prepared) is None:
             return None
         salt, fingerprint = self._doubles and self._salt(args, kwargs), prepared.identity.fingerprint
