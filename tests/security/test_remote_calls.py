@@ -83,19 +83,22 @@ def test_pipelines_with_large_requests_and_replies(site, module):
 @both_clients
 def test_a_late_reply_does_not_make_the_client_repeat_its_commands(site, module, monkeypatch):
     """A second SET would undo the other client's write, and a second GET would send the value again."""
-    monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 20)
+    # A slow handshake must not be repeated: that would take a second connection.
+    monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 60_000)
     site.local.mset({"{a}k": "old", "{b}k": (large := bytes(100_000))})
     with (
         contextlib.closing(Valve(int(site.instance.tcp.rpartition(":")[2]), of_replies=True)) as valve,
         connected(module, f"tcp://127.0.0.1:{valve.port}", **site.options) as (client, result),
         ThreadPoolExecutor(1) as pool,
     ):
+        monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 20)
         valve.set(0)
         results = pool.submit(lambda: result(client.pipeline().set("{a}k", "first").get("{b}k").execute()))
         wait_until(lambda: site.local.get("{a}k") == b"first")
         site.local.set("{a}k", "second")
         before, polls = router_figures(site.instance)["replies"], iter(range(1, 1 << 20))
         wait_until(lambda: router_figures(site.instance)["replies"] - next(polls) >= before + 4)
+        monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 60_000)
         valve.set(None)
         assert results.result() == [True, large]
         assert result(client.get("{a}k")) == b"second"
