@@ -27,7 +27,6 @@ from tests.start.test_search import in_container
 from tests.support.checkout import ROOT
 from tests.support.instance import wait_until
 
-pytestmark = pytest.mark.slow
 SERVERS = (
     "gunicorn --preload --timeout 0 --config python:sites --bind fd://{} sites:with_flask()",
     "uvicorn --timeout-worker-healthcheck 90 --fd {} --factory sites:with_slowapi",
@@ -72,6 +71,7 @@ def flooded_sites():
     assert found == {(route, status): LIMIT for route in routes for status in (200, 429)}, found
 
 
+@pytest.mark.slow
 def test_eight_workers_admit_exactly_the_limit_while_the_cache_is_flooded(tmp_path):
     contained(flooded_sites, tmp_path)
 
