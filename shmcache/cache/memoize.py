@@ -275,18 +275,14 @@ class Memo:
         return may_store
 
     def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
-        rules = self._usual_rules
-        tags = rules.tags
+        rules = self._usual_rules.copy()
         if self._bind:
             arguments = self._bind(*args, **kwargs)
-            tags += tag_keys([tag.format(arguments) for tag in self._tags], self.state.prefix)
+            rules.tags += tag_keys([tag.format(arguments) for tag in self._tags], self.state.prefix)
         if self._lazy.has_stand_ins or self._tracker.name != self._plan.signature.name:
             plain_keys = self._plain_keys({key}, args, kwargs) - {shared_key(key)}
-            tags += tuple(map(self._call_tag, sorted(plain_keys)))
-        may_store = self._after_load(key, args, kwargs)
-        if may_store or len(tags) > 1:
-            rules = rules.copy()
-            rules.tags, rules.may_store = tags, may_store
+            rules.tags += tuple(map(self._call_tag, sorted(plain_keys)))
+        rules.may_store = self._after_load(key, args, kwargs)
         return rules
 
     def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:

@@ -87,8 +87,7 @@ class Tracker:
         name, fingerprint, _, is_local = self._current().identity
         if salt:
             name, fingerprint = f"{name}.{salt}", fingerprint_of(salt, fingerprint)
-        # Earlier releases accept only the short form.
-        return (name, fingerprint, None, True) if is_local else (name, fingerprint)
+        return name, fingerprint, None, is_local
 
     def frozen_locator(self, args: Any, kwargs: Any) -> Locator | None:
         """One that notices only changes of the arguments. None if the call can reach a test double."""
