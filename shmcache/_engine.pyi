@@ -33,12 +33,10 @@ MAX_TRANSACTION_COMMANDS: Final[int]
 MAX_DECISION_SHARDS: Final[int]
 """Only shards with lower numbers take part in transactions over several shards."""
 MIN_MEMORY_BYTES: Final[int]
-SHORTAGE_DIVISOR: Final[int]
-"""A shard signals a shortage when less than this part of its limit is free."""
-IDLE_LOAN_DIVISOR: Final[int]
-"""A shard above its share signals when it uses less than this part of its limit."""
-LIMIT_PER_VIEWED_BYTE: Final[int]
-"""With a lower limit, a shard refuses new views."""
+SHARE_MINIMUM_DIVISOR: Final[int]
+"""A shard keeps at least this part of its share as its limit."""
+ROOM_DIVISOR: Final[int]
+"""A cache has room while its shards leave this part of all memory unneeded."""
 MAX_FRAME_BYTES: Final[int]
 """Largest frame of `LogTailer.poll_frame`."""
 POLICIES: Final[tuple[str, ...]]
@@ -1004,6 +1002,16 @@ class Owner:
         """Bytes in use, the limit in force, and the share (`memory_bytes`). A new share scales the limit."""
     def set_limit(self, limit_bytes: int) -> None:
         """Change the limit in force, within the region's capacity. The region keeps it."""
+    def join_pool(self, peers: Any) -> None:
+        """Draw free memory, and trim the limit at each tick. `peers` has `is_stopped(shard)`, and `open_data(shard)`, which gives a descriptor away."""
+    def try_draw(self, more_bytes: int) -> bool:
+        """Whether so many more bytes fit into the limit, after a draw if the pool has them."""
+    def awaits_pages(self) -> bool:
+        """Whether refused writes should go on waiting for the free pages of other shards."""
+    def reserve_limit(self, limit_bytes: int) -> None:
+        """Keep other shards from drawing the memory for this limit, for a few seconds. 0 ends the reservation."""
+    def raise_limit(self, limit_bytes: int) -> None:
+        """As `set_limit`, but a member of the pool takes only what no other shard claims."""
     def lower_limit(self, limit_bytes: int, victim_bytes_max: int, is_forced: bool) -> None:
         """Have the next ticks lower the limit, evicting keys below `victim_bytes_max`. Unless forced, it stops at the memory in use."""
     def signal_shortage(self, eventfd: int) -> None:

@@ -248,10 +248,8 @@ DEFAULT_SHARD_BYTES_MIN: Final = 128 << 20
 DEFAULT_LOG_SHARE_MAX: Final = 0.25
 DEFAULT_LOG_BYTES_MIN: Final = 1 << 20
 """Without `--log-size`, a new write log has at most this share of its shard's memory, but at least this size."""
-SHARE_MINIMUM_DIVISOR: Final = 16
-"""A shard keeps at least this part of its share as its limit."""
 SHARE_FLOOR_DIVISOR: Final = 4
-"""The pressure of other shards makes it evict down to this part at most."""
+"""The pressure of other shards makes a shard evict down to this part of its share at most."""
 SHARDS_CAPACITY_BYTES_MAX: Final = 2 << 40
 """Capacity of all regions together, unless four shares each are more. Every client maps about twice as much address space."""
 BALANCE_LOOK_S: Final = 1.0
@@ -275,9 +273,8 @@ BALANCE_SETTLE_S: Final = 10.0
 """CONFIG SET has so long to reach all workers. Shares that still differ then become the limits."""
 BALANCE_REST_S: Final = 30.0
 """A shard that could not give what it was asked to is not asked again for so long, except for a borrowing write."""
-BORROW_PROMISE_S: Final = 1.0
-BORROW_PROMISE_BYTES_MIN: Final = 256 << 10
-"""Borrowed memory is not taken back for so long, if so much of it is still unused."""
+BORROW_PATIENCE_S: Final = 1.0
+"""How long a write waits for the free memory of a busy worker, or of a reservation, before other shards evict for it."""
 BORROW_BLOCKING_S_MAX: Final = 0.5
 """How long a worker waits for memory for the records of a peer or a slot move; BORROW_S_MAX if they exceed its limit."""
 IMPORT_BORROWS_MAX: Final = 4

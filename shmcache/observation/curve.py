@@ -10,6 +10,7 @@ from ..limits import CURVE_KEYS_MAX, CURVE_SAMPLES_PER_S_MAX, SAMPLES_POLL_S
 from ..protocol.shm.directory import Directory
 from .curve_points import counts_at, model_error, points
 from .samples import await_sampling, open_samplers
+from .shares import nominal_bytes
 
 _LOAD_S: Final = 0.2
 """Two ticks of a worker, at which it publishes its counters."""
@@ -27,7 +28,7 @@ class _Shard:
     def __init__(self, sampler: Sampler, shards: int) -> None:
         self.sampler = sampler
         self.first = self.last = sampler.info()
-        self.model = ShardModel(self.first["limit_bytes"], CURVE_KEYS_MAX // shards, _INDEX_BYTES_PER_KEY)
+        self.model = ShardModel(nominal_bytes(self.first), CURVE_KEYS_MAX // shards, _INDEX_BYTES_PER_KEY)
         while self.first["keys"] >> self.model.level > CURVE_KEYS_MAX // shards:
             self.model.halve()
         self.seen = self.lost = 0
@@ -119,7 +120,7 @@ class Curve:
         for row in rows:
             row["memory_bytes"] = sum(info["memory_bytes"] for info in infos) * row["percent"] // 100
             # While the data fit with room to spare, the size changes nothing.
-            fits = all(info["used_bytes"] * 100 < info["limit_bytes"] * min(95, row["percent"]) for info in infos)
+            fits = all(info["used_bytes"] * 100 < nominal_bytes(info) * min(95, row["percent"]) for info in infos)
             if fits and not self._increase("evicted"):
                 row["hit_ratio"] = row["low"] = row["high"] = 1 - misses / reads
         return {

@@ -10,3 +10,8 @@ def total_memory_bytes(shards: Iterable[Mapping[str, Any]]) -> int:
     In a region's header, and in `stats` of an earlier release, `memory_bytes` is the share.
     """
     return sum(shard.get("share_bytes", shard.get("memory_bytes", 0)) for shard in shards)
+
+
+def nominal_bytes(header: Mapping[str, Any]) -> int:
+    """A shard's limit plus its part of the free memory, from its region's header."""
+    return int(header["limit_bytes"] + header.get("pool_bytes", 0))

@@ -98,6 +98,8 @@ class WorkerSettings(Settings):
     """Whether the shard changes to layout 2. A supervisor of an earlier release does not ask for it."""
     moves_memory: bool = False
     """Whether the supervisor moves memory between the shards."""
+    pools_memory: bool = False
+    """Whether workers draw free memory themselves. A supervisor of an earlier release would hand it out again."""
     capacity_bytes: int = 0
     """Of a new region, if that is more than its default."""
     log_bytes: int

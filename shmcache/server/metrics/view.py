@@ -8,7 +8,7 @@ from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
 from ...observation import cluster_text
 from ...observation.backups import backup_troubles
 from ...observation.cluster_status import move_progress
-from ...observation.shares import total_memory_bytes
+from ...observation.shares import nominal_bytes, total_memory_bytes
 from ...protocol.shown import shown
 from ..common.gather import Figures, Process
 
@@ -121,7 +121,7 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
         "evicted_per_s": rate("evicted"),
         "refaults_per_s": rate("refaults"),
         # Only a region's header has `limit_bytes`.
-        "memory_bytes": gauges.get("limit_bytes", gauges.get("memory_bytes")),
+        "memory_bytes": nominal_bytes(gauges) if "limit_bytes" in gauges else gauges.get("memory_bytes"),
         "busy": None if busy_ns is None else min(1.0, round(busy_ns / 1e9, 3)),
     } | {name: gauges.get(name) for name in ("keys", "used_bytes", "ceiling_bytes", "released_bytes", "eviction_age_s")}
     return row | {"hit_ratio": hit_ratio(row)}
@@ -199,8 +199,10 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
             yield f"{subject} is {peer['lag_s']:.1f} s behind"
     if disk and disk["snapshot_overdue"]:
         yield f"a snapshot is overdue{cause}"
+    pool = {number: header.get("pool_bytes", 0) for number, header in reading.headers.items()}
     for number, shard in figures.shards.items():
-        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * shard["memory_bytes"]:
+        drawable = sum(pool.values()) - pool.get(number, 0)
+        if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * (shard["memory_bytes"] + drawable):
             yield f"shard {number} is nearly full and its policy does not allow eviction"
     for shard in found["shards"]:
         if (shard["busy"] or 0) >= BUSY_WARNING:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ...limits import ROUTER_CLIENTS_LISTED_MAX, ROUTER_OBSERVERS_MAX
+from ...observation.shares import nominal_bytes
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.presence import count_clients
@@ -69,7 +70,7 @@ class Observers:
             "processes": [[*who, figures.process.get(who)] for who in figures.up],
             "shards": list(figures.shards.items()),
             "silent": [
-                [shard, {name: header[name] for name in ("keys", "used_bytes", "memory_bytes", "limit_bytes")}]
+                [shard, {name: header[name] for name in ("keys", "used_bytes", "memory_bytes")} | {"limit_bytes": nominal_bytes(header)}]
                 for shard, header in silent_shards(self._snapshot, figures).items()
             ],
             "host": _host() if figures.cluster else None,

@@ -132,6 +132,7 @@ def worker_settings(config: Config, plan: Plan, shard: int) -> WorkerSettings:
         compact=config.collections.model_dump(),
         short_headers=config.memory.layout == 2,
         moves_memory=plan.workers > 1 and not config.memory.fixed_shares,
+        pools_memory=plan.workers > 1 and not config.memory.fixed_shares,
         capacity_bytes=choose_capacity(config.memory.memory, plan.workers),
         log_bytes=plan.log_bytes,
         message_bytes=config.limits.message_size,

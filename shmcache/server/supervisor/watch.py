@@ -413,7 +413,7 @@ class Supervisor:
             # From here on the region is formatted, and holds the options in force with their live changes.
             child.change(create=False, apply_options=False)
             if report.get("moves_memory"):
-                self._balancer.note_ready(shard)
+                self._balancer.note_ready(shard, draws=report.get("pools_memory", False))
             endpoint = child.settings.endpoints[0]
             self._keys[shard] = report["recovery"].get("keys", 0)
             self._directory.update_shard(

@@ -36,7 +36,7 @@ class Borrower:
 
     def review(self) -> None:
         """Send the next request, or give up on the supervisor. To be called often."""
-        while self.requests:
+        while self.requests and not self._owner.awaits_pages():
             request, limit_bytes = self.requests[0], self._owner.memory[1]
             if limit_bytes >= (request.needed_bytes or request.wanted_bytes):
                 self.requests.popleft().done("")
@@ -45,12 +45,8 @@ class Borrower:
             elif self._limit.is_borrowing:
                 return
             else:
-                self._limit.borrow(
-                    max(request.needed_bytes, limit_bytes),
-                    request.wanted_bytes,
-                    BORROW_S_MAX,
-                    partial(self._answered, request),
-                )
+                answered = partial(self._answered, request)
+                self._limit.borrow(request.needed_bytes, request.wanted_bytes, BORROW_S_MAX, answered)
 
     def _answered(self, asked: _Request, refusal: str) -> None:
         """A refusal also holds for the requests that need as much."""

@@ -37,7 +37,7 @@ class Limit:
         self._has_warned = False
         self.can_borrow = settings.moves_memory
         self._done: Done | None = None
-        self._needed_bytes = 0
+        self._share_bytes = 0
         self._answer_due = 0.0
         self._unread = b""
         self._refused_until = 0.0
@@ -64,7 +64,7 @@ class Limit:
         One request at a time. The worker's loop calls `done`, within `wait_s` if the supervisor runs.
         """
         assert self.can_borrow and not self.is_borrowing
-        self._done, self._needed_bytes = done, needed_bytes
+        self._done, self._share_bytes = done, self._owner.memory[2]
         self._answer_due = time.monotonic() + wait_s + BORROW_GRACE_S
         report(
             self._settings,
@@ -79,12 +79,13 @@ class Limit:
 
         `may_evict`: other shards evict if the records exceed the whole limit.
         """
-        if not self.can_borrow or self.is_borrowing or self._owner.is_replica:
+        more = records_bytes * RECORDS_GROWTH_MAX
+        if not self.can_borrow or self.is_borrowing or self._owner.try_draw(more):
             return
         used, limit, _ = self._owner.memory
         least = records_bytes + records_bytes // _ROUNDING_DIVISOR
-        wanted, is_large = used + records_bytes * RECORDS_GROWTH_MAX, least > limit
-        if wanted <= limit or (not is_large and time.monotonic() < self._refused_until):
+        wanted, is_large = used + more, least > limit
+        if not is_large and time.monotonic() < self._refused_until:
             return
         wait_s = BORROW_S_MAX if is_large else BORROW_BLOCKING_S_MAX
         self.borrow(least if is_large and may_evict else 0, wanted, wait_s, lambda _refusal: None)
@@ -172,16 +173,20 @@ class Limit:
             self._obey(json.loads(line))
 
     def _obey(self, order: dict[str, Any]) -> None:
-        _, limit, share = self._owner.memory
+        share = self._owner.memory[2]
         if order["order"] == "answer":
             done, self._done = self._done, None
             assert done is not None
+            if order["refusal"]:
+                self._owner.reserve_limit(0)
             # CONFIG SET may have overtaken the grant.
-            return done(order["refusal"] or ("maxmemory has changed" if limit < self._needed_bytes else ""))
+            return done(order["refusal"] or ("maxmemory has changed" if share < self._share_bytes else ""))
+        if order["order"] == "reserve":
+            return self._owner.reserve_limit(order["limit_bytes"] if order["share_bytes"] == share else 0)
         # An order from before CONFIG SET is void.
         if order["share_bytes"] == share:
             if order["order"] == "raise":
-                self._owner.set_limit(order["limit_bytes"])
+                self._owner.raise_limit(order["limit_bytes"])
             else:
                 self._owner.lower_limit(order["limit_bytes"], order["victim_bytes_max"], order["is_forced"])
         return report(self._settings, memory="acknowledged")

@@ -11,6 +11,7 @@ from ... import _engine
 from ...errors import ProtocolError
 from ...limits import PEER_OPEN_MS
 from ...protocol.shm.directory import Directory
+from ...protocol.shm.names import region_name
 from ...protocol.shm.regions import opened
 from ...protocol.wire import codec, frames
 from ...protocol.wire.lines import SCHEME, Opening
@@ -22,7 +23,7 @@ class PeerLines:
     """Opens a line when the engine needs it first."""
 
     def __init__(self, directory: Directory) -> None:
-        self._directory = directory
+        self._directory, self._instance = directory, directory.snapshot().instance
         self._openings: dict[int, Opening] = {}
 
     def __call__(self, shard: int) -> tuple[int, int] | None:
@@ -49,6 +50,11 @@ class PeerLines:
     def open_log(self, shard: int) -> int:
         """A descriptor of the shard's write log, which the caller owns."""
         with opened(self._directory.snapshot().shards[shard].log_name, writable=True) as fd:
+            return os.dup(fd)
+
+    def open_data(self, shard: int) -> int:
+        """A read-only descriptor of the shard's data region, which the caller owns."""
+        with opened(region_name(self._instance, shard, "data")) as fd:
             return os.dup(fd)
 
     def is_stopped(self, shard: int) -> bool:

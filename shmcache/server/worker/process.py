@@ -49,6 +49,8 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
         peers = PeerLines(directory)
         owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped, peers.open_log)
+        if settings.pools_memory:
+            owner.join_pool(peers)
     recovery = owner.recovery
     if loaded is not None:
         # Before `set_cluster`: a sharded node counts only served keys, and serves none yet.
@@ -66,7 +68,8 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     with board_row(owner, settings, log) as bell:
         if bell is not None:
             service.hear_claims(bell)
-        report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, joins=True, moves_memory=settings.moves_memory)
+        memory = {"moves_memory": settings.moves_memory, "pools_memory": settings.pools_memory}
+        report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, joins=True, **memory)
         log.debug("worker ready", **recovery)
         service.run(stop)
     service.close()

@@ -130,9 +130,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("MAX_BATCH_COMMANDS", MAX_BATCH_COMMANDS)?;
     module.add("MAX_TRANSACTION_COMMANDS", MAX_TRANSACTION_COMMANDS)?;
     module.add("MIN_MEMORY_BYTES", layout::MIN_MEMORY_BYTES)?;
-    module.add("SHORTAGE_DIVISOR", limit::SHORTAGE_DIVISOR)?;
-    module.add("IDLE_LOAN_DIVISOR", limit::IDLE_LOAN_DIVISOR)?;
-    module.add("LIMIT_PER_VIEWED_BYTE", shm::pins::SHARE)?;
+    module.add("SHARE_MINIMUM_DIVISOR", limit::MINIMUM_DIVISOR)?;
+    module.add("ROOM_DIVISOR", worker::owner::budget::pool::ROOM_DIVISOR)?;
     module.add("MAX_FRAME_BYTES", MAX_FRAME_BYTES)?;
     module.add("FLAG_TRANSACTION", FLAG_TRANSACTION)?;
     module.add("FLAG_READ_ONLY", FLAG_READ_ONLY)?;

@@ -148,6 +148,7 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
         ("parts", header::PARTS),
         ("used_bytes", header::USED_BYTES),
         ("memory_bytes", header::MEMORY_BYTES),
+        ("reserved_bytes", header::RESERVED_BYTES),
         ("viewed_bytes", header::VIEWED_BYTES),
         ("epoch", header::EPOCH),
         ("last_stamp", header::LAST_STAMP),

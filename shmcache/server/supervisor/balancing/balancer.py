@@ -18,8 +18,7 @@ from ....limits import (
     BALANCE_REST_S,
     BALANCE_SETTLE_S,
     BALANCE_STALL_S,
-    BORROW_PROMISE_BYTES_MIN,
-    BORROW_PROMISE_S,
+    BORROW_PATIENCE_S,
 )
 from ....protocol.shm.names import region_name
 from ....protocol.shm.regions import opened
@@ -49,8 +48,7 @@ class _Worker:
     takes_orders: bool = False
     ordered_bytes: int | None = None
     """The limit in an order that it has not acknowledged yet."""
-    promised_bytes: int = 0
-    promised_until: float = 0.0
+    draws: bool = False
     rests_until: float = 0.0
     """It fell short of a goal. Until then, only a request makes it evict or return pages."""
 
@@ -72,9 +70,9 @@ class Balancer:
     def wait_s(self) -> float:
         return self._due - time.monotonic()
 
-    def note_ready(self, number: int) -> None:
+    def note_ready(self, number: int, *, draws: bool) -> None:
         """A worker takes orders. At a start, the limits are divided as soon as all of them do."""
-        self._workers[number].takes_orders = True
+        self._workers[number].takes_orders, self._workers[number].draws = True, draws
         if all(worker.child.was_ready for worker in self._workers):
             self._due = 0.0
             self.look()
@@ -91,7 +89,7 @@ class Balancer:
         elif report["memory"] == "borrow":
             now = time.monotonic()
             self._requests[number] = _Request(
-                report["needed_bytes"], report["wanted_bytes"], now + report["wait_s"], now + BORROW_PROMISE_S
+                report["needed_bytes"], report["wanted_bytes"], now + report["wait_s"], now + BORROW_PATIENCE_S
             )
         if all(worker.child.was_ready for worker in self._workers):
             self._due = min(self._due, self._looked_at + self._pause_s)
@@ -116,7 +114,6 @@ class Balancer:
     def _step(self, now: float) -> None:
         self._read(now)
         shards = [self._figures(worker, now) for worker in self._workers]
-        is_replica = any(worker.header["is_replica"] for worker in self._workers)
         if (shares := [shard.share_bytes for shard in shards]) != self._shares:
             self._shares, self._shares_changed_at, self._move = shares, now, None
         if self._move is not None:
@@ -125,7 +122,7 @@ class Balancer:
             self._serve(number, request, shards, now)
         # CONFIG SET reaches one worker after the other.
         is_settled = moves.has_equal_shares(shards) or now - self._shares_changed_at >= BALANCE_SETTLE_S
-        if self._move is None and is_settled and (move := moves.next_move(shards, is_replica=is_replica)):
+        if self._move is None and is_settled and (move := moves.next_move(shards)):
             self._begin(move, None, shards, now)
         if self._move is not None or self._requests:
             self._due = now + BALANCE_POLL_S + self._pause_s
@@ -149,11 +146,6 @@ class Balancer:
 
     def _figures(self, worker: _Worker, now: float) -> Shard:
         header = worker.header
-        if (
-            now > worker.promised_until
-            or worker.promised_bytes - header["used_bytes"] < BORROW_PROMISE_BYTES_MIN
-        ):
-            worker.promised_bytes = 0
         # A replica takes what its primary has, whatever the limit.
         held = 0 if header["is_replica"] else max(header["held_bytes"], header["used_bytes"])
         is_resting = now < worker.rests_until
@@ -166,7 +158,8 @@ class Balancer:
             viewed_bytes=header["viewed_bytes"],
             evictable_bytes=0 if is_resting else evictable_bytes(header),
             tolerated_bytes=header["tolerated_bytes"],
-            promised_bytes=worker.promised_bytes,
+            reserved_bytes=header["reserved_bytes"] if worker.draws else 0,
+            draws=worker.draws and not header["is_replica"],
             keeps_pages=is_resting or bool(header["release_blocked"]),
             is_reachable=worker.takes_orders and worker.ordered_bytes is None,
             pressure=worker.pressure.value,
@@ -181,6 +174,11 @@ class Balancer:
             goals={number: goal.limit_bytes for number, goal in move.goals.items()},
             targets=move.targets,
         )
+        for number, target in move.targets.items():
+            shard, reserved = shards[number], target if request is None else request.needed_bytes
+            if shard.draws and reserved:
+                child = self._workers[number].child
+                child.tell(order="reserve", share_bytes=shard.share_bytes, limit_bytes=reserved)
         for number, goal in move.goals.items():
             self._order(number, shards, "lower", **goal._asdict())
         if move.evicts:
@@ -235,12 +233,6 @@ class Balancer:
         if limit >= request.wanted_bytes or (
             has_enough and (now > request.until or (request.was_planned and not is_moving))
         ):
-            worker = self._workers[number]
-            worker.promised_bytes, worker.promised_until = (
-                min(limit, request.wanted_bytes),
-                now + BORROW_PROMISE_S,
-            )
-            shards[number] = replace(shards[number], promised_bytes=worker.promised_bytes)
             return self._answer(number, "")
         if now > request.until:
             return self._answer(number, "the other shards did not release the memory in time")
@@ -261,9 +253,9 @@ class Balancer:
         ]
         wishes = number, request.needed_bytes, request.wanted_bytes
         move = moves.borrow(givers, *wishes)
-        # A worker that is busy or restarting may still give in time, and so may one with an unused promise.
+        # A worker that is busy or restarting may still give in time, and so may one with a reservation.
         later = moves.borrow(
-            [replace(shard, is_reachable=True, promised_bytes=0) for shard in givers], *wishes
+            [replace(shard, is_reachable=True, reserved_bytes=0) for shard in givers], *wishes
         )
         if move is None:
             return self._answer(number, _refusal(givers, *wishes)) if later is None else None
@@ -281,7 +273,7 @@ def _refusal(shards: Sequence[Shard], number: int, needed_bytes: int, wanted_byt
     if needed_bytes > (most_bytes := moves.most_bytes(shards, number)):
         return f"one shard can have at most {most_bytes / 2**20:.1f}MB"
     if moves.borrow(
-        [replace(shard, is_reachable=True, promised_bytes=0, keeps_pages=False) for shard in shards],
+        [replace(shard, is_reachable=True, reserved_bytes=0, keeps_pages=False) for shard in shards],
         number,
         needed_bytes,
         wanted_bytes,

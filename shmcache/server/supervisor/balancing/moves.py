@@ -1,5 +1,6 @@
 """How memory moves between shards: pure functions of the shards' figures (docs/internals/memory-limit.md).
 
+Workers draw free memory themselves. Moves are for full caches, replicas and workers of earlier releases.
 A move lowers the limits of its givers. Takers are raised only by `raises`, from memory that no shard claims.
 So the sum of the limits never exceeds the sum of the shares, and a kill leaves nothing to repair.
 """
@@ -10,18 +11,15 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from ...._engine import IDLE_LOAN_DIVISOR, LIMIT_PER_VIEWED_BYTE, MIN_MEMORY_BYTES, SHORTAGE_DIVISOR
+from ...._engine import MIN_MEMORY_BYTES, ROOM_DIVISOR, SHARE_MINIMUM_DIVISOR
 from ....limits import (
     BALANCE_EVENTS_MIN,
     BALANCE_PRESSURE_RATIO,
     BALANCE_STEP_DIVISOR,
     BALANCE_STEPS_MAX,
     SHARE_FLOOR_DIVISOR,
-    SHARE_MINIMUM_DIVISOR,
 )
 
-_SHORT: Final = 1 / SHORTAGE_DIVISOR
-"""A shard with less of its limit free looks for more memory."""
 _FULL: Final = 1 / 16
 _LARGE_VICTIM_DIVISOR: Final = 8
 """Another shard's pressure evicts no key above this part of a share."""
@@ -40,8 +38,10 @@ class Shard:
     evictable_bytes: int = 0
     tolerated_bytes: int = 0
     """How far its loaded data may exceed its limit without an eviction."""
-    promised_bytes: int = 0
-    """The limit that a write has borrowed and not used yet."""
+    reserved_bytes: int = 0
+    """The limit that a move has given it, or is giving it, and that it has not used yet."""
+    draws: bool = True
+    """It takes free memory from the pool, and gives it back."""
     keeps_pages: bool = False
     """It cannot return pages to the system."""
     is_reachable: bool = True
@@ -68,7 +68,7 @@ class Shard:
     def spare_bytes(self, kept_bytes: float) -> int:
         """What it can give if it keeps a limit of at least `kept_bytes`."""
         pages = self.held_bytes if self.keeps_pages else 0
-        floors = (self.minimum_bytes, self.promised_bytes, self.viewed_bytes * LIMIT_PER_VIEWED_BYTE, pages)
+        floors = (self.minimum_bytes + self.viewed_bytes, self.reserved_bytes, pages)
         return max(0, self.claim_bytes - max(int(kept_bytes), *floors)) if self.is_reachable else 0
 
 
@@ -116,15 +116,21 @@ def raises(shards: Sequence[Shard], targets: Mapping[int, int]) -> dict[int, int
     return found
 
 
-def next_move(shards: Sequence[Shard], *, is_replica: bool = False) -> Move | None:
+def next_move(shards: Sequence[Shard]) -> Move | None:
     """The move that is due without a request."""
     if not has_equal_shares(shards):
         return _force(shards, [shard.share_bytes for shard in shards])
     if sum(shard.limit_bytes - shard.share_bytes for shard in shards) > 0:
         return _force(shards, _divide_by_use(shards))
-    if is_replica:
+    if not all(shard.draws for shard in shards):
         return _follow_use(shards)
-    return _give_free(shards) or _relieve(shards) or _return_loans(shards)
+    return None if _has_room(shards) else _relieve(shards)
+
+
+def _has_room(shards: Sequence[Shard]) -> bool:
+    total = sum(shard.share_bytes for shard in shards)
+    needs = (max(each.minimum_bytes, each.used_bytes, each.held_bytes * each.keeps_pages) for each in shards)
+    return sum(needs) <= total - total // ROOM_DIVISOR
 
 
 def borrow(shards: Sequence[Shard], number: int, needed_bytes: int, wanted_bytes: int) -> Move | None:
@@ -195,7 +201,7 @@ def _force(shards: Sequence[Shard], limits: Sequence[int]) -> Move | None:
         if shard.is_reachable
     ]
     goals = {number: Goal(new, is_forced=True) for number, old, new in pairs if new < old}
-    targets = {number: new for number, old, new in pairs if new > old}
+    targets = {number: new for number, old, new in pairs if new > old and not shards[number].draws}
     return Move(goals, targets) if goals or raises(shards, targets) else None
 
 
@@ -216,7 +222,7 @@ def _divide_by_use(shards: Sequence[Shard]) -> list[int]:
 
 
 def _follow_use(shards: Sequence[Shard]) -> Move | None:
-    """Limits do not bind a replica. They follow its use, so that a promotion evicts nothing needlessly."""
+    """For shards that do not draw. Limits do not bind a replica, but its promotion must evict nothing."""
     limits = _divide_by_use(shards)
     for shard, limit in zip(shards, limits, strict=True):
         tolerance = max(shard.share_bytes // BALANCE_STEP_DIVISOR, (limit - shard.used_bytes) // 2)
@@ -230,44 +236,6 @@ def _by_pressure(shards: Sequence[Shard]) -> list[tuple[int, Shard]]:
     return sorted(
         (pair for pair in enumerate(shards) if pair[1].is_reachable), key=lambda pair: -pair[1].pressure
     )
-
-
-def _give_free(shards: Sequence[Shard]) -> Move | None:
-    """A shard that runs short doubles its limit, unless the givers would then be fuller than it is."""
-    given: Counter[int] = Counter()
-    targets = {}
-    ordered = _by_pressure(shards)
-    for number, taker in ordered:
-        if taker.free >= _SHORT or taker.limit_bytes >= taker.capacity_bytes or number in given:
-            continue
-        givers = {
-            other: shard
-            for other, shard in ordered
-            if shard.free >= 2 * taker.free + _FULL
-            and other not in targets
-            # It was given that memory for its pressure, and is filling it.
-            and (shard.free >= _SHORT or shard.pressure <= taker.pressure)
-        }
-        if not givers:
-            continue
-        group = [taker, *givers.values()]
-        limits = sum(shard.limit_bytes for shard in group) - sum(given[other] for other in givers)
-        scale = limits / max(1, sum(shard.used_bytes for shard in group))
-        doubled = taker.limit_bytes + max(taker.limit_bytes, taker.share_bytes // 2)
-        target = min(taker.capacity_bytes, doubled, int(taker.used_bytes * scale))
-        offers = {
-            other: shard.spare_bytes(
-                max(shard.used_bytes * scale, (shard.used_bytes + shard.limit_bytes) / 2)
-            )
-            - given[other]
-            for other, shard in givers.items()
-        }
-        taken = _skim(offers, target - taker.limit_bytes)
-        if sum(taken.values()) >= max(1, min(taker.limit_bytes, taker.share_bytes) // BALANCE_STEP_DIVISOR):
-            given.update(taken)
-            targets[number] = taker.limit_bytes + sum(taken.values())
-    goals = {number: Goal(shards[number].claim_bytes - part) for number, part in given.items()}
-    return Move(goals, targets) if targets else None
 
 
 def _steps(taker: Shard, giver: Shard) -> float:
@@ -311,20 +279,3 @@ def _relieve(shards: Sequence[Shard]) -> Move | None:
                 move.goals[other] = Goal(giver.limit_bytes - part, giver.share_bytes // _LARGE_VICTIM_DIVISOR)
                 move.targets[number] = limit = limit + part
     return move if move.targets else None
-
-
-def _return_loans(shards: Sequence[Shard]) -> Move | None:
-    """Mostly unused loans are returned. Unclaimed memory goes to the shards below their share."""
-    goals = {
-        number: Goal(shard.claim_bytes - spare)
-        for number, shard in enumerate(shards)
-        if shard.free > 1 - 1 / IDLE_LOAN_DIVISOR
-        and (spare := shard.spare_bytes(max(shard.share_bytes, 2 * shard.used_bytes)))
-    }
-    # A shard that could not return its pages may as well use them.
-    targets = {
-        number: max(shard.share_bytes, shard.held_bytes)
-        for number, shard in _by_pressure(shards)
-        if number not in goals
-    }
-    return Move(goals, targets) if goals or raises(shards, targets) else None

@@ -394,6 +394,28 @@ impl PyOwner {
         Ok(())
     }
 
+    fn join_pool(&mut self, peers: Bound<PyAny>) -> PyResult<()> {
+        let is_stopped = Some(peers.getattr("is_stopped")?.unbind());
+        let workers = PyWorkers { open: peers.unbind(), is_stopped, open_log: None, frame_bytes_max: 0 };
+        self.get().map(|owner| owner.join_pool(Box::new(workers)))
+    }
+
+    fn try_draw(&mut self, more_bytes: u64) -> PyResult<bool> {
+        self.get().map(|owner| owner.try_draw(more_bytes))
+    }
+
+    fn awaits_pages(&mut self) -> PyResult<bool> {
+        self.get().map(Owner::awaits_pages)
+    }
+
+    fn reserve_limit(&mut self, limit_bytes: u64) -> PyResult<()> {
+        self.get().map(|owner| owner.reserve_limit(limit_bytes))
+    }
+
+    fn raise_limit(&mut self, limit_bytes: u64) -> PyResult<()> {
+        self.get().map(|owner| owner.raise_limit(limit_bytes))
+    }
+
     fn lower_limit(&mut self, limit_bytes: u64, victim_bytes_max: u64, is_forced: bool) -> PyResult<()> {
         self.get()?.lower_limit(Goal { limit_bytes, victim_bytes_max, is_forced });
         Ok(())
@@ -573,7 +595,7 @@ impl PyOwner {
             ("flush_marks_dropped", counters.flush_marks_dropped),
             ("used_bytes", stats.used_bytes),
             ("memory_bytes", stats.memory_bytes),
-            ("limit_bytes", owner.memory_bytes()),
+            ("limit_bytes", owner.nominal_bytes()),
             ("heap_used_bytes", stats.heap_used_bytes),
             ("heap_committed_bytes", stats.heap_committed_bytes),
             ("heap_free_page_bytes", stats.heap_free_page_bytes),

@@ -3,8 +3,12 @@
 use crate::convert::owned_fd;
 use protocol::lines::Line;
 use pyo3::prelude::*;
+use shm::layout::header;
 use shm::log::pacing::WatchedLog;
+use shm::memory::ReaderMap;
+use std::fs::File;
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use worker::cross::Workers;
 
 pub struct PyWorkers {
@@ -43,5 +47,15 @@ impl Workers for PyWorkers {
         let fd: i32 = Python::attach(|py| open.call1(py, (shard,)).ok()?.extract(py).ok())?;
         // SAFETY: Python gives the descriptor away, as `_engine.pyi` requires.
         WatchedLog::open(unsafe { owned_fd(fd) }.as_fd()).ok()
+    }
+
+    #[allow(unsafe_code)]
+    fn map_header(&mut self, shard: u16) -> Option<ReaderMap> {
+        let fd: i32 = Python::attach(|py| self.open.call_method1(py, "open_data", (shard,)).ok()?.extract(py).ok())?;
+        // SAFETY: Python gives the descriptor away, as `_engine.pyi` requires.
+        let (file, mut state) = (File::from(unsafe { owned_fd(fd) }), [0; 8]);
+        // The header of a new region may have no memory yet, and reading its mapping could raise SIGBUS.
+        file.read_exact_at(&mut state, header::STATE).ok().filter(|()| state != [0; 8])?;
+        ReaderMap::new(file.as_fd(), header::BYTES).ok()
     }
 }

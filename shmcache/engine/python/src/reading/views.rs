@@ -31,7 +31,7 @@ pub struct Viewers {
 impl Viewers {
     pub fn new(reader: Py<PyReader>, region_paths: Vec<(PathBuf, PathBuf)>) -> Arc<Viewers> {
         let (data_paths, hints_paths): (Vec<_>, Vec<_>) = region_paths.into_iter().unzip();
-        let shards = hints_paths.into_iter().map(Viewer::new).map(Mutex::new).collect();
+        let shards = Viewer::for_instance(hints_paths).map(Mutex::new).collect();
         Arc::new(Viewers { reader, shards, data_paths })
     }
 

@@ -46,6 +46,8 @@ pub const CHANGING_BUCKET: u64 = 208;
 pub const CLEAN: u64 = 216;
 /// Bucket that was closed last while other buckets changed, plus one (`owner/budget/room.rs`); 0 = none yet.
 pub const CLOSED_BUCKET: u64 = 232;
+/// When a write last lacked the free pages of other shards, unix ms.
+pub const WAITED_MS: u64 = 240;
 
 // Line 4 (256): identity of the owner, written at attach and at each tick.
 pub const GENERATION: u64 = 256;
@@ -55,6 +57,10 @@ pub const KEYS: u64 = 280;
 pub const USED_BYTES: u64 = 288;
 /// GENERATION of the last owner that heeded pins (`pins/`); 0 = none did.
 pub const PINS_GENERATION: u64 = 296;
+/// GENERATION of the last owner that joined the pool (`memory/pool.rs`); 0 = none did.
+pub const POOL_GENERATION: u64 = 304;
+/// USED_BYTES without deleted collections, and with the write under way. Earlier releases leave it stale.
+pub const NEEDED_BYTES: u64 = 312;
 
 // Line 5 (320): configuration that outlives the owner.
 pub const MEMORY_BYTES: u64 = 320;
@@ -107,6 +113,8 @@ pub const PREPARED_TO: u64 = 1560;
 /// The limit in force minus MEMORY_BYTES, signed; and the lower limit that the owner works towards, 0 = none (`owner/budget/limit.rs`).
 pub const LOAN_BYTES: u64 = 1568;
 pub const GOAL_BYTES: u64 = 1584;
+/// The limit for which the supervisor frees memory, which other shards must not draw; 0 = none.
+pub const RESERVED_BYTES: u64 = 1592;
 /// Bytes that views have pinned.
 pub const VIEWED_BYTES: u64 = 1576;
 /// A token for each shard: of the last transaction with that shard that was decided here.
@@ -118,6 +126,9 @@ pub const EXPIRES: u64 = 3648;
 /// Figures of all owners that the region has had, a word each (`owner/stats.rs`): an owner goes on from what the one before it has told.
 pub const FIGURES: u64 = 3656;
 pub const FIGURE_COUNT: u64 = 31;
+/// The figures `held_bytes` and `release_blocked`, which other workers read.
+pub const HELD_BYTES: u64 = FIGURES + 23 * 8;
+pub const RELEASE_BLOCKED: u64 = FIGURES + 24 * 8;
 /// Executed commands by family.
 pub const FAMILY_CALLS: u64 = FIGURES + FIGURE_COUNT * 8;
 pub const FAMILY_COUNT: u64 = 24;

@@ -16,6 +16,7 @@ mod collapser;
 mod object;
 mod owner;
 mod pages;
+pub mod pool;
 mod private;
 mod private_copy;
 mod reader;

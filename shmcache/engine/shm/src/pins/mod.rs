@@ -28,7 +28,7 @@ use std::ops::Range;
 
 /// Bit of `header::READER_FLAGS`: the bound is reached, and no further value may be pinned.
 pub const NO_VIEWS: u64 = 8;
-/// The bound is the shard's memory divided by this.
+/// The bound is the instance's memory divided by this. Outside the pool it holds for each shard.
 pub const SHARE: u64 = 4;
 pub const VIEWERS_MAX: u64 = 1024;
 pub const PLACES: u64 = (PAGE_BYTES - PINS_AT) / WORD;

@@ -12,6 +12,7 @@ use std::fs::OpenOptions;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// After no page was to be had.
@@ -99,6 +100,8 @@ pub struct Viewer {
     /// By place: the pin, and how many views share it.
     held: Vec<(Pin, u64)>,
     held_bytes: u64,
+    /// The same of this process in all shards.
+    total_bytes: Arc<AtomicU64>,
 }
 
 impl Viewer {
@@ -106,6 +109,23 @@ impl Viewer {
         Viewer {
             path,
             ..Viewer::default()
+        }
+    }
+
+    /// The viewers of all shards of an instance.
+    pub fn for_instance(paths: Vec<PathBuf>) -> impl Iterator<Item = Viewer> {
+        let total_bytes = Arc::<AtomicU64>::default();
+        paths.into_iter().map(move |path| Viewer {
+            total_bytes: total_bytes.clone(),
+            ..Viewer::new(path)
+        })
+    }
+
+    fn is_over_bound(&self, shard: &ShardReader) -> bool {
+        let bound = shard.header(header::MEMORY_BYTES) / SHARE;
+        match shard.header(header::POOL_GENERATION) == shard.header(header::GENERATION) {
+            true => self.total_bytes.load(Ordering::Relaxed) > bound * shard.header(header::SHARDS),
+            false => self.held_bytes > bound,
         }
     }
 
@@ -138,8 +158,7 @@ impl Viewer {
         }
         let place = self.held.iter().position(|held| held.1 == 0).unwrap_or(self.held.len());
         // The owner sets the flag at a tick: too late for a loop over all keys.
-        let is_bound = shard.header(header::READER_FLAGS) & NO_VIEWS != 0
-            || self.held_bytes > shard.header(header::MEMORY_BYTES) / SHARE;
+        let is_bound = shard.header(header::READER_FLAGS) & NO_VIEWS != 0 || self.is_over_bound(shard);
         let page = self.own_page(shard)?;
         if place as u64 == PLACES || is_bound && !page.is_pinned_by_anyone(pin) {
             return None;
@@ -148,6 +167,7 @@ impl Viewer {
         self.held.resize(self.held.len().max(place + 1), (Pin(0), 0));
         self.held[place] = (pin, 1);
         self.held_bytes += pin.count() * PAGE_BYTES;
+        self.total_bytes.fetch_add(pin.count() * PAGE_BYTES, Ordering::Relaxed);
         Some(place)
     }
 
@@ -157,6 +177,7 @@ impl Viewer {
         if *views > 0 {
             return;
         }
+        self.total_bytes.fetch_sub(pin.count() * PAGE_BYTES, Ordering::Relaxed);
         self.held_bytes -= std::mem::replace(pin, Pin(0)).count() * PAGE_BYTES;
         if let Some(page) = self.own_page(shard) {
             page.place(place).store(0, Ordering::Release); // pairs with `table::scan`

@@ -136,7 +136,7 @@ pub fn restore(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<()
             .ok_or_else(|| invalid_expire("restore"))?,
     };
     // The shard may borrow the other shards' memory.
-    let payload = Payload::open(args[3], owner.granted_bytes().saturating_mul(owner.shard().1) as usize)?;
+    let payload = Payload::open(args[3], owner.granted_bytes().max(owner.share_bytes()).saturating_mul(owner.shard().1) as usize)?;
     let is_gone = deadline != 0 && deadline <= owner.expiry_ms();
     if payload.kind == Kind::String {
         let value = payload.string()?;

@@ -217,7 +217,11 @@ impl Owner {
                 lack.is_large |= shortage.is_large;
                 lack.clearance = (shortage.needed_bytes == 0).then(|| self.begin_clearance(shortage));
             }
-            None => lack.shards = lack.keys.keys().copied().filter(|&shard| shard != self.own_shard()).collect(),
+            None => {
+                lack.shards = lack.keys.keys().copied().filter(|&shard| shard != self.own_shard()).collect();
+                // A script may write keys that it has not declared.
+                lack.shards.extend(self.shards_without_pages().filter(|shard| !lack.keys.contains_key(shard)));
+            }
         }
         job.lack = Some(Box::new(lack));
         true

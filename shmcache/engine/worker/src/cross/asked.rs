@@ -31,6 +31,7 @@ pub fn serve(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8]
     }
     let (token, decider) = (first.token, first.decider as u64);
     owner.begin_asked(first.moment);
+    owner.set_coordinator_waits(first.may_wait);
     // The line may end while an answer goes out as well as between two requests.
     let ended = match serve_held(line, owner, first, payload.to_vec()) {
         Ok(()) => Ok(Ended::Done),
@@ -40,6 +41,7 @@ pub fn serve(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8]
             Err(Gone)
         }
     };
+    owner.set_coordinator_waits(false);
     owner.end_asked();
     ended
 }
@@ -162,6 +164,7 @@ fn reply(line: &mut Line, owner: &Owner, to: &Message, what: u8, payload: &[u8])
         event: 0,
         reserve: Default::default(),
         flushes_scripts: false,
+        may_wait: false,
         decider: 0,
         mark_bytes: 0,
         token: to.token,

@@ -26,6 +26,8 @@ pub const BUSY: u8 = 255;
 
 /// In the headers' fourth byte, above the number of the reserve. Earlier releases send zero there, and ignore it.
 const FLUSHES_SCRIPTS: u8 = 0x80;
+/// Only members of the pool set it.
+const MAY_WAIT: u8 = 0x40;
 
 /// Fields of a frame between workers.
 pub struct Message {
@@ -36,6 +38,8 @@ pub struct Message {
     pub reserve: Reserve,
     /// Of an ASK: the transaction has run SCRIPT FLUSH.
     pub flushes_scripts: bool,
+    /// Of an ASK: after a refusal for memory, the coordinator waits and runs the unit again.
+    pub may_wait: bool,
     /// Of a request: the shard that decides.
     pub decider: u16,
     /// Of a request that prepares: so much of its payload, at the beginning, says which mark the part has (`told`).
@@ -51,7 +55,8 @@ impl Message {
         Message {
             kind: header[1],
             event: header[2],
-            reserve: Reserve::from_number(header[3] & !FLUSHES_SCRIPTS),
+            reserve: Reserve::from_number(header[3] & !(FLUSHES_SCRIPTS | MAY_WAIT)),
+            may_wait: header[3] & MAY_WAIT != 0,
             flushes_scripts: header[3] & FLUSHES_SCRIPTS != 0,
             decider: u16::from_le_bytes([header[4], header[5]]),
             mark_bytes: u16::from_le_bytes([header[6], header[7]]),
@@ -65,6 +70,7 @@ impl Message {
         (header[0], header[1]) = (VERSION, self.kind);
         header[2] = self.event;
         header[3] = self.reserve as u8 | if self.flushes_scripts { FLUSHES_SCRIPTS } else { 0 };
+        header[3] |= if self.may_wait { MAY_WAIT } else { 0 };
         header[4..6].copy_from_slice(&self.decider.to_le_bytes());
         header[6..8].copy_from_slice(&self.mark_bytes.to_le_bytes());
         header[8..16].copy_from_slice(&self.token.to_le_bytes());

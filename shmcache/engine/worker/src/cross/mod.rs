@@ -153,8 +153,9 @@ impl Owner {
 
     /// All that the open group does elsewhere happens at its time.
     fn note_time(&mut self) {
-        let now_us = self.now_us;
-        self.peers().now_us = now_us;
+        let (now_us, may_wait) = (self.now_us, self.may_wait_for_pages());
+        let peers = self.peers();
+        (peers.now_us, peers.may_wait) = (now_us, may_wait);
     }
 
     /// Have the open group hold these shards, ascending ones.

@@ -96,6 +96,7 @@ pub struct Peers {
     pub reserve: Reserve,
     pub event: u8,
     flushes_scripts: bool,
+    pub may_wait: bool,
     /// By the transaction under way, in ascending order.
     held: Vec<Held>,
     /// Of the transaction under way, or the last one.
@@ -137,6 +138,7 @@ impl Peers {
             reserve: Reserve::None,
             event: 0,
             flushes_scripts: false,
+            may_wait: false,
             held: Vec::new(),
             token: own as u64,
             is_announced: false,
@@ -423,6 +425,7 @@ impl Peers {
             event: self.event,
             reserve: self.reserve,
             flushes_scripts: self.flushes_scripts,
+            may_wait: self.may_wait,
             decider: self.own,
             mark_bytes: mark_bytes as u16,
             token: self.token,

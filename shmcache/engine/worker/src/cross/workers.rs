@@ -2,6 +2,7 @@
 
 use protocol::lines::Line;
 use shm::log::pacing::WatchedLog;
+use shm::memory::ReaderMap;
 
 pub trait Workers: Send + Sync {
     /// A new channel to a shard's worker; None if the worker has not accepted it yet. Only the first call for a
@@ -16,4 +17,7 @@ pub trait Workers: Send + Sync {
 
     /// None if the shard has no log yet.
     fn watch_log(&mut self, shard: u16) -> Option<WatchedLog>;
+
+    /// The header of the shard's data region; None if it has none yet.
+    fn map_header(&mut self, shard: u16) -> Option<ReaderMap>;
 }

@@ -36,6 +36,7 @@ impl Owner {
         };
         repeat(self, Work::Expiry, Owner::expire_some);
         repeat(self, Work::MemoryMove, Owner::approach_goal);
+        self.review_pool();
         repeat(self, Work::Eviction, Owner::evict_excess);
         repeat(self, Work::Eviction, Owner::drop_stale_for_others);
         repeat(self, Work::Freeing, |owner| owner.review_collection() || owner.collect_garbage() || owner.drop_some());
@@ -59,6 +60,7 @@ impl Owner {
         self.map.store(header::PARTS, self.tally.parts);
         let used = self.used_bytes();
         self.map.store(header::USED_BYTES, used);
+        self.map.store(header::NEEDED_BYTES, self.needed_bytes());
         self.summarize_gauges(used);
     }
 

@@ -44,7 +44,7 @@ impl Owner {
 
     /// A replica's limit follows its use.
     fn usable_bytes(&self) -> u64 {
-        self.memory_bytes()
+        self.nominal_bytes()
             .max(if self.is_replica() { self.share_bytes() } else { 0 })
     }
 

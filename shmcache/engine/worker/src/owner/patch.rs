@@ -213,7 +213,12 @@ impl Owner {
     /// The room lies after the entry. It is smaller if memory is short.
     fn allocate_with_room(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
         for divisor in ROOM_DIVISORS.into_iter().filter(|_| bytes > MAX_SLAB_ENTRY_BYTES) {
-            match self.allocate(bytes + padded(bytes / divisor), replaced) {
+            let roomy = bytes + padded(bytes / divisor);
+            // Room to grow is no reason to evict from a cache that the value itself fits into.
+            if !self.try_draw(roomy + 2 * PAGE_BYTES) && self.cache_has_room(bytes) && !self.cache_has_room(roomy + 2 * PAGE_BYTES) {
+                continue;
+            }
+            match self.allocate(roomy, replaced) {
                 Err(_) if !self.is_deferred() => {}
                 result => return result,
             }

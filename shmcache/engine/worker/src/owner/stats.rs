@@ -63,6 +63,8 @@ pub struct Counters {
     pub tolerated_bytes: u64,
     /// Commands that ran in a transaction which locked other shards.
     pub cross_commands: u64,
+    /// Gauge: the part of the pool that statistics add to the limit (`budget/pool.rs`).
+    pub pool_bytes: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -92,7 +94,7 @@ impl Counters {
     }
 
     /// In the order of the header's words, which is for ever: new ones come last.
-    fn words(&mut self) -> [(&'static str, &mut u64); 30] {
+    fn words(&mut self) -> [(&'static str, &mut u64); 31] {
         [
             ("hits", &mut self.hits),
             ("misses", &mut self.misses),
@@ -124,6 +126,7 @@ impl Counters {
             ("private_bytes", &mut self.private_bytes),
             ("tolerated_bytes", &mut self.tolerated_bytes),
             ("cross_commands", &mut self.cross_commands),
+            ("pool_bytes", &mut self.pool_bytes),
         ]
     }
 }
@@ -208,7 +211,8 @@ impl Owner {
         self.counters.busy_ns += self.work.take_ns();
         (self.counters.taken_bytes, self.counters.releasable_bytes) = (self.taken_bytes(), self.releasable_bytes());
         (self.counters.held_bytes, self.counters.release_blocked) = (self.held_bytes(), self.is_release_blocked().into());
-        self.counters.ceiling_bytes = self.ceiling_bytes();
+        self.counters.pool_bytes = self.part_of_pool();
+        self.counters.ceiling_bytes = self.ceiling_bytes().max(self.nominal_bytes());
         self.counters.spared_bytes = self.spared_bytes();
         (self.counters.private_bytes, self.counters.tolerated_bytes) = (self.private_bytes(), self.tolerated_bytes());
         self.counters.flush_marks_dropped = self.flush_marks.dropped;

@@ -92,7 +92,7 @@ impl Ticks {
         }
         let busy_at = self.busy_at.filter(|_| !self.was_busy).unwrap_or(now);
         self.busy_at = Some(busy_at);
-        let is_dormant = now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory();
+        let is_dormant = now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory() && !owner.has_pages_to_offer();
         self.dormant_pause = is_dormant.then(|| owner.next_expiry_in().min(self.dormant_pause_max).max(IDLE_PAUSE));
         Ok(())
     }

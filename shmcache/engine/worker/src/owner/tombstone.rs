@@ -76,7 +76,7 @@ impl Owner {
         }
         let meta = Meta::new(Kind::Tombstone, key.len(), 0, true).with_node(origin.node);
         let bytes = meta.entry_bytes();
-        let room = self.used_bytes() + entry_footprint(bytes) + BUCKET_BYTES <= self.memory_limit();
+        let room = self.try_draw(entry_footprint(bytes) + BUCKET_BYTES) || self.cache_has_room(0);
         let Some(offset) = room.then(|| self.heap.allocate(&mut self.map, bytes).ok()).flatten() else {
             self.counters.tombstones_dropped += 1;
             return None;

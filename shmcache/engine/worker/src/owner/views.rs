@@ -33,7 +33,8 @@ impl Owner {
         self.heap.reclaim();
         let viewed_bytes = self.viewed_bytes();
         self.map.store(header::VIEWED_BYTES, viewed_bytes);
-        let is_bound = viewed_bytes > self.memory_bytes() / SHARE;
+        let (elsewhere, memory_bytes) = self.viewed_elsewhere();
+        let is_bound = viewed_bytes + elsewhere > memory_bytes / SHARE;
         if is_bound != (self.map.load(header::READER_FLAGS) & NO_VIEWS != 0) {
             self.map.word(header::READER_FLAGS).fetch_xor(NO_VIEWS, Ordering::Relaxed);
         }

@@ -318,7 +318,7 @@ impl Owner {
     /// False if there is no memory for another bucket.
     pub(super) fn split_bucket(&mut self) -> bool {
         let (old, new) = (self.index.state.split(), self.index.state.buckets());
-        if self.used_bytes() + BUCKET_BYTES + WORD > self.memory_limit() || !self.heap.has_buckets_for_split(&self.map) {
+        if !self.try_draw(BUCKET_BYTES + WORD) || !self.heap.has_buckets_for_split(&self.map) {
             return false;
         }
         let Ok(moved) = self.index.split(&mut self.map, &mut self.heap, &mut self.hints) else {

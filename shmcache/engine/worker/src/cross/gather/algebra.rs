@@ -121,7 +121,7 @@ fn fetch(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind], operation: Operation
     let dumps = each(owner, whole.iter().map(|&at| vec![&b"DUMP"[..], keys[at]]).collect())?;
     for (at, dump) in whole.into_iter().zip(dumps) {
         let Answer::Bytes(dump) = dump else { continue };
-        Payload::open(&dump, owner.granted_bytes() as usize)?.visit(&mut |name, value, _| {
+        Payload::open(&dump, owner.granted_bytes().max(owner.instance_bytes()) as usize)?.visit(&mut |name, value, _| {
             members[at].push((if kinds[at] == Kind::Set { 1.0 } else { score_of(value) }, name.to_vec()));
             Ok(())
         })?;

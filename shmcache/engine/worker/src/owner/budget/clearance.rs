@@ -55,6 +55,12 @@ impl Owner {
             return Progress::Failed;
         }
         self.restore_needed(&clearance.shortage.needed);
+        self.keep_limit();
+        let bytes = clearance.growth_bytes.max(clearance.shortage.run_bytes);
+        if !self.draw_limit(0, self.used_bytes() + bytes, true) && self.cache_has_room(bytes) {
+            self.unpin();
+            return Progress::Failed;
+        }
         let mut progress = self.clear_step(clearance);
         while progress == Progress::Unfinished && self.time().elapsed() < budget {
             progress = self.clear_step(clearance);

@@ -1,4 +1,4 @@
-//! The memory limit: the shard's configured *share*, plus a *loan* that the supervisor moves between shards.
+//! The memory limit: the shard's configured *share*, plus a *loan* from the pool (`pool.rs`) or from other shards.
 //!
 //! A move changes only the loan, which is one signed word of the header. Workers of earlier releases ignore it.
 
@@ -11,13 +11,17 @@ use std::io::Write;
 const HEADROOM_DIVISOR: u64 = 64;
 /// The limit follows the memory in use after so many evictions.
 const STEP_VICTIMS: usize = 32;
-/// The supervisor finds more memory for a shard when less than this part of the limit is free.
-pub const SHORTAGE_DIVISOR: u64 = 4;
+/// A shard keeps at least this part of its share as its limit.
+pub const MINIMUM_DIVISOR: u64 = 16;
+/// A member of the pool keeps this part of its share free, or of its use if that is more.
+const STEP_DIVISOR: u64 = 32;
+/// A supervisor without a pool finds more memory for a shard when less than this part of the limit is free.
+const SHORTAGE_DIVISOR: u64 = 4;
 /// The shortage is signalled each time the free memory halves, from that part of the limit to 1/32.
 const HALVINGS_MIN: u32 = SHORTAGE_DIVISOR.ilog2();
 const HALVINGS_MAX: u32 = 5;
-/// The supervisor takes a loan back when less than this part of the limit is in use.
-pub const IDLE_LOAN_DIVISOR: u64 = 4;
+/// It takes a loan back when less than this part of the limit is in use.
+const IDLE_LOAN_DIVISOR: u64 = 4;
 
 /// A lower limit that housekeeping works towards.
 #[derive(Clone, Copy)]
@@ -50,6 +54,14 @@ pub fn capacity_in(load: impl Fn(u64) -> u64) -> u64 {
     (load(header::REGION_BYTES) - load(header::HEAP_BASE)) / 9 * 8
 }
 
+pub(super) fn minimum_bytes(share_bytes: u64) -> u64 {
+    share_bytes.min(MIN_MEMORY_BYTES.max(share_bytes / MINIMUM_DIVISOR))
+}
+
+pub(super) fn with_step(bytes: u64, share_bytes: u64) -> u64 {
+    bytes.saturating_add(bytes.max(share_bytes) / STEP_DIVISOR)
+}
+
 impl Owner {
     pub fn share_bytes(&self) -> u64 {
         self.map.load(header::MEMORY_BYTES)
@@ -67,6 +79,8 @@ impl Owner {
             return Err(format!("memory_bytes is {share_bytes}, this region allows {most}"));
         }
         let scaled = (u128::from(self.memory_bytes()) * u128::from(share_bytes)).checked_div(self.share_bytes().into());
+        let scaled = if self.draws() { Some(self.limit_for_share(share_bytes).into()) } else { scaled };
+        self.reserve_limit(0);
         self.budget.has_loaded_data &= share_bytes >= self.share_bytes();
         self.map.store(header::MEMORY_BYTES, share_bytes);
         self.set_limit(scaled.map_or(share_bytes, |limit| limit.clamp(1, most.into()) as u64));
@@ -81,9 +95,18 @@ impl Owner {
     }
 
     fn apply_limit(&mut self, limit_bytes: u64) {
-        self.budget.memory_bytes = limit_bytes;
+        self.move_limit(limit_bytes);
         self.evict_excess_gradually();
+    }
+
+    /// Change the limit without publishing it.
+    pub(super) fn move_limit(&mut self, limit_bytes: u64) {
+        let is_lifted = self.budget.memory_bytes == u64::MAX;
+        (self.budget.limit_bytes, self.budget.memory_bytes) = (limit_bytes, limit_bytes);
         self.limit_pages();
+        if is_lifted {
+            self.budget.memory_bytes = u64::MAX;
+        }
     }
 
     /// The limit falls only in ticks, so never while a transaction is prepared.
@@ -118,10 +141,10 @@ impl Owner {
         goes_on
     }
 
-    /// Called after `held_bytes` is published: the supervisor must not see a lower limit beside an older figure.
+    /// Called after `held_bytes` is published: other processes must not see a lower limit beside an older figure.
     pub(in crate::owner) fn publish_limit(&mut self) {
         self.map
-            .publish(header::LOAN_BYTES, self.memory_bytes().wrapping_sub(self.share_bytes()));
+            .publish(header::LOAN_BYTES, self.budget.limit_bytes.wrapping_sub(self.share_bytes()));
         self.map.publish(
             header::GOAL_BYTES,
             self.budget.lending.goal.map_or(0, |goal| goal.limit_bytes),
@@ -133,9 +156,13 @@ impl Owner {
     }
 
     /// Tell the worker that the shard is filling up or no longer needs its loan, so that free memory moves before a
-    /// shard has to evict.
+    /// shard has to evict. In the pool, the supervisor needs to hear only of a full cache.
     pub(in crate::owner) fn review_shortage(&mut self) {
-        let free = self.memory_bytes().saturating_sub(self.used_bytes());
+        let free = match (self.draws(), self.budget.pool.is_full) {
+            (true, true) => 0,
+            (true, false) => self.memory_bytes(),
+            (false, _) => self.memory_bytes().saturating_sub(self.used_bytes()),
+        };
         let halvings = (self.memory_bytes() / free.max(1)).max(1).ilog2().min(HALVINGS_MAX);
         let before = std::mem::replace(&mut self.budget.lending.halvings, halvings);
         // The worker also warns of loaded data that exceed the limit.

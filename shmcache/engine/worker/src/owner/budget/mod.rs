@@ -2,9 +2,12 @@
 
 pub mod admission;
 pub mod clearance;
+mod drawing;
 mod huge_pages;
 pub mod limit;
 mod moving;
+mod neighbours;
+pub mod pool;
 mod private_memory;
 pub(super) mod release;
 #[cfg(test)]
@@ -22,7 +25,10 @@ pub(super) const EXCESS_VICTIMS: usize = 8;
 #[derive(Default)]
 pub(super) struct Budget {
     /// The limit in force. See `limit.rs`.
+    limit_bytes: u64,
+    /// The same, but u64::MAX within `without_limit`.
     memory_bytes: u64,
+    pool: pool::Pool,
     lending: limit::Lending,
     /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
     ceiling_bytes: u64,
@@ -35,8 +41,10 @@ pub(super) struct Budget {
 
 impl Budget {
     pub fn load(map: &OwnerMap) -> Budget {
+        let limit_bytes = limit::limit_in(|at| map.load(at));
         Budget {
-            memory_bytes: limit::limit_in(|at| map.load(at)),
+            limit_bytes,
+            memory_bytes: limit_bytes,
             ..Budget::default()
         }
     }
@@ -58,7 +66,8 @@ impl Owner {
     pub(super) fn without_limit<T>(&mut self, work: impl FnOnce(&mut Owner) -> T) -> T {
         let limit = std::mem::replace(&mut self.budget.memory_bytes, u64::MAX);
         let result = work(self);
-        self.budget.memory_bytes = limit;
+        // `work` may have drawn memory.
+        self.budget.memory_bytes = limit.max(self.budget.limit_bytes);
         result
     }
 
@@ -91,6 +100,9 @@ impl Owner {
     /// One slice of eviction down to a lowered limit. False if there is nothing to do.
     pub(super) fn evict_excess(&mut self) -> bool {
         if !self.evictor.shrinks || !self.is_replica() && !self.removes_keys() {
+            return false;
+        }
+        if self.used_bytes() > self.memory_bytes() && self.cache_has_room(0) {
             return false;
         }
         self.evictor.shrinks = (0..EXCESS_VICTIMS).all(|_| self.has_excess() && self.evict_one());

@@ -127,7 +127,10 @@ impl Owner {
     /// Evict a key because partly filled slabs take more than the bound allows. Held locks and large keys stay.
     pub(super) fn evict_for_bound(&mut self) -> bool {
         let is_strict = self.memory_bytes() >= STRICT_LIMIT_BYTES_MIN && self.evicts() && self.removes_keys();
-        self.free_dying() || is_strict && self.evict_smaller_than(self.memory_bytes() / SLACK_DIVISOR)
+        self.free_dying()
+            || is_strict
+                && !self.cache_has_room(SLAB_BYTES)
+                && (self.draw_pages(SLAB_BYTES) == Ok(true) || self.evict_smaller_than(self.memory_bytes() / SLACK_DIVISOR))
     }
 
     /// Only the end of the walk after an attach shows which pages are free. Until then each new slab exceeds the bound, and pays

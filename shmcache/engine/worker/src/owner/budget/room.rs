@@ -87,6 +87,11 @@ impl Owner {
             self.heap.reclaim();
         }
         let needed = entry_footprint(bytes) + BUCKET_BYTES;
+        while !is_large && self.used_bytes() + needed > self.memory_limit() && self.free_dying() {}
+        self.draw(needed)?;
+        if is_large && self.draws() && !self.has_run(bytes) {
+            self.draw_spare_pages(needed);
+        }
         self.unreserve_for(needed);
         let old = self.old_value(replaced);
         let limit = match old {
@@ -114,7 +119,12 @@ impl Owner {
 
     /// See at once whether entries of `bytes` in all, which a command is about to write, can fit.
     pub(in crate::owner) fn expect_room(&mut self, bytes: u64) -> Result<(), Refused> {
-        if bytes <= MAX_SLAB_ENTRY_BYTES || self.may_allocate(bytes, Shape::Entries, self.limit_with(self.granted_reserve())) {
+        if bytes <= MAX_SLAB_ENTRY_BYTES { Ok(()) } else { self.expect_entries(bytes) }
+    }
+
+    fn expect_entries(&mut self, bytes: u64) -> Result<(), Refused> {
+        self.draw(bytes)?;
+        if self.may_allocate(bytes, Shape::Entries, self.limit_with(self.granted_reserve())) {
             Ok(())
         } else {
             Err(self.lack(bytes))
@@ -122,7 +132,8 @@ impl Owner {
     }
 
     /// How many of `count` new parts fit into the reserve for growth. Each has `bytes` of name and value.
-    pub fn parts_that_fit(&self, mut count: usize, bytes: usize) -> usize {
+    pub fn parts_that_fit(&mut self, mut count: usize, bytes: usize) -> usize {
+        self.try_draw(count as u64 * part_footprint(bytes));
         let limit = self.limit_with(Reserve::Growth);
         while count > 0 && !self.can_make_room(count as u64 * part_footprint(bytes), limit) {
             count /= 2;
@@ -148,7 +159,11 @@ impl Owner {
             return Ok(());
         }
         // Rounding adds a quarter at most.
-        if self.expect_room((bytes + count as u64 * PART_BYTES) / 4 * 5).is_ok() {
+        let least = bytes + count as u64 * PART_BYTES;
+        if self.try_draw(least / 4 * 5) {
+            return self.draw(least);
+        }
+        if !self.draws() && self.expect_room(least / 4 * 5).is_ok() {
             return Ok(());
         }
         let growth = |(name, length): (&[u8], usize)| {
@@ -157,16 +172,13 @@ impl Owner {
         };
         let growth = parts.map(growth).sum();
         // Also without any growth: a shard that is over its limit refuses the write.
-        if self.may_allocate(growth, Shape::Entries, self.limit_with(self.granted_reserve())) {
-            Ok(())
-        } else {
-            Err(self.lack(growth))
-        }
+        self.expect_entries(growth)
     }
 
     /// As `expect_room`, of a collection that the key gets in place of what it has. If both do not fit beside each other the old one goes first.
     pub(in crate::owner) fn make_room_for(&mut self, key: &[u8], bytes: u64) -> Result<(), Refused> {
         self.keep(key);
+        self.draw(bytes)?;
         if bytes <= MAX_SLAB_ENTRY_BYTES || self.used_bytes().saturating_add(bytes) <= self.memory_limit() {
             return Ok(());
         }
@@ -209,6 +221,7 @@ impl Owner {
         loop {
             match self.allocate_within_bound(bytes) {
                 Ok(offset) => return Ok(offset),
+                Err(Full::Limit) if self.walk.is_none() && self.draw_spare_pages(SLAB_BYTES) => {}
                 Err(Full::Limit) if self.walk.is_some() => {
                     if !self.walk_for_slab() {
                         break;
@@ -239,6 +252,9 @@ impl Owner {
                 Ok(offset) => return Ok(offset),
                 Err(full) => full,
             };
+            if full == Full::Limit && self.used_bytes() + needed <= self.memory_limit() && self.draw_pages(needed)? {
+                continue;
+            }
             // The key has one old value, so this succeeds once at most.
             if self.give_up_old_value(bytes, replaced) {
                 continue;
@@ -344,7 +360,7 @@ impl Owner {
 
     /// The heap has all the pages that it can get: find some among them, else evict.
     pub(in crate::owner) fn make_way(&mut self, full: Full) -> Result<(), Refused> {
-        if self.heap.recall(&mut self.map) || self.find_pages() || self.evict_one() {
+        if self.heap.recall(&mut self.map) || self.find_pages() || full == Full::Limit && self.draw_pages(SLAB_BYTES)? || self.evict_one() {
             return Ok(());
         }
         Err(full.into())

@@ -21,7 +21,9 @@ const MARGIN_BYTES: u64 = 128 << 10;
 /// A shard that evicts borrows at least its limit divided by this, so that a growing collection asks seldom.
 const STEP_DIVISOR: u64 = 64;
 /// How long a part of another worker's transaction remembers its shortage.
-const ASKED_US: u64 = 5_000_000;
+const ASKED_LIFE: Duration = Duration::from_secs(5);
+/// As the needed limit: the write waits for other shards' free pages (`drawing.rs`), and needs nothing from the supervisor.
+const ANY_LIMIT: u64 = 1;
 
 #[derive(Clone, Default)]
 pub struct Shortage {
@@ -70,6 +72,8 @@ pub(super) struct Shortages {
     pub must_wait: bool,
     /// Of a part of another worker's transaction, with that transaction's time.
     asked: Option<(u64, Shortage)>,
+    asked_at: Option<Instant>,
+    coordinator_waits: bool,
     /// Until then small writes are refused without an attempt to borrow.
     paused_until: Option<Instant>,
     /// Why the last attempt to borrow failed.
@@ -103,13 +107,13 @@ impl Owner {
         )
     }
 
-    /// Whether the allocation that has just failed would succeed by evicting.
+    /// Whether the allocation that has just failed would succeed by evicting or waiting.
     pub(in crate::owner) fn is_deferred(&self) -> bool {
         self.budget
             .shortages
             .latest
             .as_ref()
-            .is_some_and(|latest| latest.needed_bytes == 0)
+            .is_some_and(|latest| latest.needed_bytes <= ANY_LIMIT)
     }
 
     pub fn note_failed_borrow(&mut self, refusal: String, pause: Duration) {
@@ -142,7 +146,7 @@ impl Owner {
     /// No write waits for room until the next `begin_unit`.
     #[inline]
     pub(crate) fn forbid_waits(&mut self) {
-        self.budget.shortages.may_wait = MayWait::default();
+        (self.budget.shortages.may_wait, self.budget.shortages.coordinator_waits) = Default::default();
     }
 
     #[inline]
@@ -169,6 +173,30 @@ impl Owner {
         if could_repeat {
             self.budget.shortages.effects = self.effects();
         }
+    }
+
+    pub(crate) fn set_coordinator_waits(&mut self, waits: bool) {
+        self.budget.shortages.coordinator_waits = waits;
+    }
+
+    /// Whether the running unit would run again if another shard refused it.
+    #[inline]
+    pub(crate) fn may_wait_for_pages(&self) -> bool {
+        self.draws() && self.may_borrow(false) && self.can_repeat()
+    }
+
+    /// Whether the running unit can wait for other shards' free pages. If so, it must fail now.
+    pub(super) fn waits_for_pages(&mut self) -> bool {
+        let may_wait = self.budget.shortages.coordinator_waits || self.may_borrow(true) && self.can_repeat();
+        if may_wait {
+            self.budget.shortages.latest = Some(Shortage {
+                needed_bytes: ANY_LIMIT,
+                wanted_bytes: ANY_LIMIT,
+                is_large: true,
+                ..Shortage::default()
+            });
+        }
+        may_wait
     }
 
     /// Whether a write may now evict until `bytes` more fit into `limit`. If not, it must fail.
@@ -229,6 +257,9 @@ impl Owner {
 
     /// Before memory is filled for a value: refuse one that the shard cannot hold.
     pub fn expect_value(&mut self, bytes: u64) -> Result<(), Refused> {
+        if bytes > self.granted_bytes() {
+            self.draw(bytes)?;
+        }
         if bytes <= self.granted_bytes() {
             return Ok(());
         }
@@ -238,7 +269,7 @@ impl Owner {
     }
 
     fn shortage(&self, bytes: u64, missing: u64) -> Shortage {
-        let limit = self.memory_bytes();
+        let limit = self.budget.limit_bytes;
         let wanted_bytes = limit + missing + MARGIN_BYTES;
         let needed_bytes = match self.evicts() {
             // All other keys may go. If they cannot, the next attempt finds that out.
@@ -276,6 +307,7 @@ impl Owner {
         } else if is_asked {
             let same = shortages.asked.take().filter(|(at_us, _)| *at_us == now_us);
             shortages.asked = larger(same.map(|(_, asked)| asked), shortage).map(|asked| (now_us, asked));
+            shortages.asked_at = Some(Instant::now());
         }
         if may_wait || shortages.may_wait.to_borrow {
             shortages.verdict = Some(may_wait);
@@ -321,13 +353,8 @@ impl Owner {
 
     /// What this shard's part of another worker's transaction has lately lacked.
     pub fn take_asked_shortage(&mut self) -> Option<Shortage> {
-        self.set_time();
-        let asked = self
-            .budget
-            .shortages
-            .asked
-            .take()
-            .filter(|(at_us, _)| self.now_us < at_us + ASKED_US);
+        let is_recent = self.budget.shortages.asked_at.is_some_and(|at| at.elapsed() < ASKED_LIFE);
+        let asked = self.budget.shortages.asked.take().filter(|_| is_recent);
         asked.map(|(_, shortage)| self.for_whole_unit(shortage))
     }
 
@@ -339,7 +366,7 @@ impl Owner {
         let mut message = format!(
             "{}. The shard's limit is {:.1}MB",
             fail.message,
-            self.memory_bytes() as f64 / f64::from(1 << 20)
+            self.nominal_bytes().min(self.instance_bytes()) as f64 / f64::from(1 << 20)
         );
         if !self.budget.shortages.refusal.is_empty() {
             message += &format!(", and it cannot borrow enough: {}", self.budget.shortages.refusal);

@@ -10,6 +10,7 @@
 use super::order::Order;
 use super::Collection;
 use crate::owner::Owner;
+use shm::layout::classes::{entry_footprint, ITEM_BYTES};
 use shm::layout::{Kind, Offset};
 use shm::parts::CollectionId;
 
@@ -19,6 +20,8 @@ const ROOTLESS_MS: u64 = 3_600_000;
 const FREE_SLICE: usize = 64;
 /// The queue of dying collections keeps room for so many once it is empty.
 const DYING_KEPT: usize = 1024;
+/// The size of the dying collections is estimated from so many of them.
+const DYING_SAMPLES: usize = 8;
 
 impl Owner {
     /// One slice of housekeeping. False if there is nothing to do now.
@@ -36,6 +39,21 @@ impl Owner {
             self.drop_if_emptied(id);
         }
         true
+    }
+
+    /// An estimate of what `free_dying` will free. The middle part of a collection stands for all of its parts.
+    #[cold]
+    pub(in crate::owner) fn dying_bytes(&self) -> u64 {
+        let bytes_of = |id: &CollectionId| {
+            let known = self.collections.by_id.get(id).filter(|known| known.roots.is_empty() && !known.order.is_empty())?;
+            let order = Order::new(&known.order, &self.collections.blocks);
+            let item = order.get(order.at_rank(order.len() / 2))?;
+            let parts = order.len().div_ceil(item.elements().max(1)) as u64;
+            Some(parts * (entry_footprint(self.meta_of(Offset(item.at())).entry_bytes()) + ITEM_BYTES))
+        };
+        let stride = self.collections.dying.len().div_ceil(DYING_SAMPLES).max(1);
+        let sampled = self.collections.dying.iter().step_by(stride).filter(|_| self.walk.is_none());
+        sampled.filter_map(bytes_of).sum::<u64>() * stride as u64
     }
 
     /// Free some parts of collections that are gone. True if any were. It finishes the walk, if there are such collections.

@@ -37,6 +37,10 @@ impl Owner {
             self.evictor.pressure = Pressure::Full;
             return false;
         }
+        if self.try_draw(headroom) || self.cache_has_room(0) {
+            self.evictor.pressure = Pressure::None;
+            return false;
+        }
         let has_freed = self.free_dying() || self.drop_tombstone(DROP_PROBES) || self.evict_smaller_than(headroom);
         // After a failure, wait until a write has to evict again.
         self.evictor.pressure = if has_freed { Pressure::Evicting } else { Pressure::None };

@@ -141,7 +141,7 @@ impl Owner {
 
     /// Give up the ghosts when most keys have gone, or the limit was lowered.
     pub(in crate::owner) fn review_ghosts(&mut self) {
-        if self.evictor.density.ghosts.is_too_large(self.tally.keys, self.memory_bytes()) {
+        if self.evictor.density.ghosts.is_too_large(self.tally.keys, self.nominal_bytes()) {
             self.evictor.density.ghosts.clear();
         }
     }
@@ -163,7 +163,7 @@ impl Owner {
     #[inline(never)]
     fn sweep_marks(&mut self) {
         // A shard that is less than half full has shorter ticks, so that its marks tell idle times.
-        let turnover_bytes = self.memory_bytes().clamp(self.used_bytes(), 2 * self.used_bytes());
+        let turnover_bytes = self.nominal_bytes().clamp(self.used_bytes(), 2 * self.used_bytes());
         let density = &mut self.evictor.density;
         let sizes = [self.index.state.buckets(), self.heap.slab_numbers(), density.ghosts.sets()];
         let whole = (turnover_bytes / TICKS_PER_TURNOVER).max(sizes.iter().sum::<u64>().div_ceil(SWEPT_PER_BYTE_MAX));

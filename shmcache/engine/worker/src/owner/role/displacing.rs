@@ -42,7 +42,7 @@ impl Owner {
         let slots = SlotSet::of_scope(scope);
         let (slots, ceiling_bytes) = match self.role.displacing.take() {
             Some(before) => (before.slots.or(&slots), before.ceiling_bytes),
-            None => (slots, self.memory_bytes().max(self.used_bytes())),
+            None => (slots, self.nominal_bytes().max(self.used_bytes())),
         };
         self.role.displacing = Some(Displacing {
             slots,
