@@ -4,7 +4,7 @@ from typing import Any
 
 import typer
 
-from ..data.arguments import UnknownOption, divided
+from ..data.arguments import BadOption, divided
 from .spellings import Rewriting
 
 
@@ -20,6 +20,6 @@ class DataCommand(Rewriting):
         }
         try:
             own, data = divided(str(self.name), args, options)
-        except UnknownOption as error:
+        except BadOption as error:
             raise typer.BadParameter(str(error)) from None
         return super().parse_args(ctx, [*own, "--", *data] if data else own)

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from .redis_cli import check_data, refuse_option
 
 
-class UnknownOption(Exception):
-    """A word that begins with two dashes, and is probably a typing error."""
+class BadOption(Exception):
+    """An option without its value, or an unknown word that begins with two dashes."""
 
 
 def divided(command: str, words: list[str], options: Mapping[str, bool]) -> tuple[list[str], list[str]]:
@@ -30,14 +30,16 @@ def divided(command: str, words: list[str], options: Mapping[str, bool]) -> tupl
                 print("shmcache: -n is a key here; it is an option before the first key", file=sys.stderr)
             data.append(word)
         elif word in options:
-            own += [word, rest.pop()] if options[word] and rest else [word]
+            if options[word] and not rest:
+                raise BadOption(f"option {word} needs a value")
+            own += [word, rest.pop()] if options[word] else [word]
         elif equals and flag.startswith("--") and options.get(flag):
             own += [flag, value]
         elif not data and options.get(word[:2]) and not re.match(r"-n.*[^\d=]", word):
             own += [word[:2], word[2:]]
         elif word.startswith("--") and not (data and command == "exec"):
             advice = f"To pass an argument that starts with --, put -- before it: -- {word}"
-            raise UnknownOption(f"unknown option {flag}. {advice}")
+            raise BadOption(f"unknown option {flag}. {advice}")
         else:
             data.append(word)
     data += reversed(rest)

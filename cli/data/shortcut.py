@@ -15,7 +15,7 @@ from shmcache.protocol.databases import COUNT
 
 from ..common.connection import VARIABLE, chosen
 from . import actions
-from .arguments import UnknownOption, divided
+from .arguments import BadOption, divided
 
 _ADDRESSES: Final = ("--url", "-u", "--name")
 _SHARED: Final = (*_ADDRESSES, "-n", "--timeout")
@@ -46,10 +46,10 @@ def _parse(words: list[str]) -> Callable[[], None] | None:
     options = dict.fromkeys(_SHARED, True) | ({"--raw": False} if command in ("get", "exec") else {})
     try:
         own, data = divided(command, rest, options)
-    except UnknownOption:
+    except BadOption:
         return None
     flags = iter(own)
-    given = {flag: next(flags, "") if options[flag] else "yes" for flag in flags}
+    given = {flag: next(flags) if options[flag] else "yes" for flag in flags}
     addresses = [given[flag] for flag in _ADDRESSES if flag in given]
     database, timeout = given.get("-n", "0"), given.get("--timeout", f"{actions.TIMEOUT_S:g}")
     if not all(given.values()) or len(addresses) > 1:

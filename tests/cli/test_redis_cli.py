@@ -104,6 +104,12 @@ def test_set_refuses_a_ttl_that_would_delete_the_key(run, client, seconds):
     assert client.get("cart") == b"kept"
 
 
+@pytest.mark.parametrize("line", ["get k --url", "del k --name", "set k v --ex", "exec PING -u", "get -n"])
+def test_an_option_without_its_value_is_named(run, line):
+    done = run(line)
+    assert (done.returncode, f"{line.split()[-1]} needs a value" in done.stderr.decode()) == (2, True), done
+
+
 def test_exec_names_the_way_to_other_commands(run):
     for command, advice in {"SELECT 1": "-n", "SUBSCRIBE a": "shmcache subscribe", "MULTI": "--resp"}.items():
         refused(run(f"exec {command}"), advice)
@@ -218,6 +224,7 @@ def test_everyday_commands_import_no_heavy_package(instance, client, line, outpu
 
 @pytest.mark.slow
 def test_the_shortcut_agrees_with_the_parser(run, client, instance):
+    """No line may name a missing instance: that error lists the instances of other tests."""
     client.set("k", "v")
     for line in (
         *("get k", "get none", "get k k", "get -n 16 k", "get k --timeout 0", "get k --url", "del"),
@@ -225,4 +232,5 @@ def test_the_shortcut_agrees_with_the_parser(run, client, instance):
     ):
         short, parsed = words.shmcache(*line.split(), SHMCACHE_URL=instance.name), run(line)
         assert (short.returncode, short.stdout) == (parsed.returncode, parsed.stdout), line
+        assert b"on this host" not in parsed.stderr, line
         assert re.findall(rb"\w+", short.stderr) == re.findall(rb"\w+", parsed.stderr), line
