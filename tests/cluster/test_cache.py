@@ -26,7 +26,7 @@ from shmcache.errors import (
 )
 from shmcache.limits import DROPPED_KEY_BYTES_MAX
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, replica_set
+from tests.support.replica_set import SETTLE_S, replica_set, request_failover
 from tests.support.signals import stopped
 
 TIMEOUT_S = 30
@@ -58,7 +58,7 @@ def connect(request):
 
 def hand_over(nodes):
     primary, standby = nodes.settle()
-    agent_call(primary, "hand_over")
+    request_failover(primary)
     assert nodes.primary(other_than=primary) is standby
 
 

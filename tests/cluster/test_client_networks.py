@@ -13,7 +13,7 @@ from tests.cluster.applications import Applications, frozen, hand_over, url_of
 from tests.cluster.named_hosts import NamedHosts, named_hosts
 from tests.support import netns
 from tests.support.ports import free_port
-from tests.support.replica_set import SETTLE_S, agent_call, replica_set
+from tests.support.replica_set import SETTLE_S, replica_set, request_failover
 
 pytestmark = pytest.mark.slow
 
@@ -105,6 +105,6 @@ def test_names_are_resolved_again_and_unknown_names_leave_the_forwarding_node():
             nodes.kill_host(primary)
             place.move(primary, NamedHosts.SPARE_HOST)
             primary.start()
-            agent_call(nodes.settle()[0], "hand_over", to=primary.options["node_name"])
+            request_failover(nodes.settle()[0], to=primary.options["node_name"])
             assert nodes.primary(other_than=standby) is primary
             assert (named(), numbered()) == (name, by_number)

@@ -12,7 +12,14 @@ from shmcache.errors import CacheTimeout, ConfigError, NotReplicated, ResponseEr
 from tests.replication.pairs import pair, status, wait_equal
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.replica_set import (
+    SETTLE_S,
+    agent_call,
+    has_lease,
+    memory_of,
+    replica_set,
+    request_failover,
+)
 from tests.support.signals import suspend
 
 KEYS = {f"key:{number}": str(number).encode() for number in range(2000)}
@@ -51,11 +58,11 @@ def test_the_standby_takes_over_and_an_empty_primary_erases_nothing(etcd):
 
 @pytest.mark.slow
 def test_planned_failovers_need_no_full_sync(etcd):
-    with replica_set(etcd) as nodes:
+    with replica_set(etcd, failover_after="5s") as nodes:
         primary, _, third = nodes.settle()
         fill(primary)
         syncs = [full_syncs(node) for node in nodes.running()]
-        agent_call(primary, "hand_over", to=third.options["node_name"])
+        request_failover(primary, to=third.options["node_name"])
         assert nodes.primary(other_than=primary) is third
         assert nodes.settle()[0] is third
         with pytest.raises(ResponseError, match="is not the primary"):

@@ -15,7 +15,13 @@ from tests.cluster.applications import frozen
 from tests.support.etcd import etcd_cluster
 from tests.support.forwarded_commands import KEYS, check_all
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.replica_set import (
+    SETTLE_S,
+    has_lease,
+    memory_of,
+    replica_set,
+    request_failover,
+)
 from tests.support.wire import wire
 
 pytestmark = pytest.mark.slow
@@ -79,7 +85,7 @@ def test_a_planned_failover_fails_no_command_and_repeats_none(nodes):
         }
         try:
             wait_for_progress()
-            agent_call(primary, "hand_over")
+            request_failover(primary)
             assert nodes.primary(other_than=primary) is standby
             wait_for_progress()
         finally:

@@ -7,7 +7,7 @@ from tests.cluster.redis_port import RESP, Raw
 from tests.replication.pairs import wait_equal
 from tests.support.instance import wait_until
 from tests.support.releases import LATEST, cases, release_python, served_by
-from tests.support.replica_set import SETTLE_S, agent_call, memory_of
+from tests.support.replica_set import SETTLE_S, memory_of, request_failover
 from tests.support.sharded import sharded_cluster
 from tests.support.wheels import BUILD_S_MAX
 
@@ -75,7 +75,7 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release)
 
         def hand_over(nodes):
             primary, standby = nodes.settle()
-            agent_call(primary, "hand_over")
+            request_failover(primary)
             wait_until(lambda: nodes.primary() is standby, SETTLE_S, "a planned failover")
             write_and_compare()
 

@@ -22,7 +22,7 @@ from tests.metrics.test_page import cli, expect
 from tests.support.browser import chromium
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set, request_failover
 from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
@@ -49,7 +49,7 @@ def events(node, kind):
 
 def test_every_tool_shows_a_planned_failover(nodes):
     former, primary = nodes.settle()
-    agent_call(former, "hand_over")
+    request_failover(former)
     nodes.primary(other_than=former)
     nodes.settle()
     wait_until(lambda: metric(primary, "has_lease"), SETTLE_S)

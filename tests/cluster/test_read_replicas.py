@@ -20,7 +20,14 @@ from tests.support import netns
 from tests.support.etcd import etcd_cluster
 from tests.support.hosts import hosts
 from tests.support.instance import wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.replica_set import (
+    SETTLE_S,
+    agent_call,
+    has_lease,
+    memory_of,
+    replica_set,
+    request_failover,
+)
 from tests.support.sharded import sharded_cluster
 from tests.support.words import in_process
 
@@ -137,7 +144,7 @@ def test_a_distant_read_replica_follows_failovers_and_never_counts():
         ):
             client.set("key", 1)
         far = stack.enter_context(shmcache.connect(reader.url, timeout=30))
-        agent_call(primary, "hand_over")
+        request_failover(primary)
         nodes.primary(other_than=primary)
         primary = settle()
         assert far.incr("count") == 1

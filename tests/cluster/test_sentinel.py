@@ -13,7 +13,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
-from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, memory_of, replica_set, request_failover
 from tests.support.signals import stopped
 
 
@@ -163,7 +163,7 @@ def test_a_failover_that_fails_executes_the_held_writes_of_clients_that_waited(n
     watcher, waits = connect(primary, "DEL count"), connect(primary)
     with stopped(standby.child_pid("relay")):
         watcher.ask("SET last 2")
-        agent_call(primary, "hand_over")
+        request_failover(primary)
         wait_until(lambda: memory_of(primary).orders.is_paused, SETTLE_S, "the pause")
         with Raw(primary.resp_port) as gives_up:
             gives_up.send("INCRBY count 10")

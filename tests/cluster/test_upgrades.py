@@ -16,7 +16,7 @@ from tests.replication.pairs import pair, replica, status
 from tests.support.collections import fill_collections
 from tests.support.instance import role_of, wait_until
 from tests.support.releases import LATEST, cases, release_python, served_by
-from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set, request_failover
 from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.slow
@@ -72,7 +72,7 @@ def test_repeated_planned_failovers(nodes, load, turns):
     for turn in range(turns):
         primary, *replicas = nodes.settle()
         target = replicas[turn % 3 // 2]
-        agent_call(primary, "hand_over", to=target.options["node_name"])
+        request_failover(primary, to=target.options["node_name"])
         assert nodes.primary(other_than=primary) is target
         print("planned failover", load.wait())
 

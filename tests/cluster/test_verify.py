@@ -11,7 +11,7 @@ from tests.support.words import in_process, refused
 
 @pytest.mark.slow
 def test_the_primary_is_compared_with_its_replicas(etcd, capsys):
-    with replica_set(etcd, (1, 1)) as nodes:
+    with replica_set(etcd, (1, 1), failover_after="5s") as nodes:
         primary, standby = nodes.settle()
         with shmcache.connect(primary.url, timeout=SETTLE_S) as client:
             client.with_options(ack=1).set("key", 1)
