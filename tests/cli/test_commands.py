@@ -14,8 +14,10 @@ from shmcache.cli.common.reply import formatted
 from shmcache.cli.stats import table
 from shmcache.cli.stats.figures import fragmentation, rate, total
 from shmcache.replication.tail import Logged, tail
+from shmcache.server.supervisor import regions
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.words import in_process
 
 TRACE = Path(__file__).parent.parent / "data" / "files.trace.gz"
 
@@ -74,7 +76,7 @@ def test_no_connection_is_exit_code_2(url: str):
 
 
 @pytest.mark.slow
-def test_status_stats_log_and_doctor_know_the_instance(instance: RunningInstance):
+def test_status_stats_log_and_doctor_know_the_instance(instance: RunningInstance, capsys, monkeypatch):
     """The figures of a running instance as JSON, and its log's records."""
     url = f"shm://{instance.name}"
     shmcache("exec", "SET", "logged", "value", url=url)
@@ -88,7 +90,9 @@ def test_status_stats_log_and_doctor_know_the_instance(instance: RunningInstance
     local = next(line for line in shmcache("stats", url=url).stdout.splitlines() if line.startswith(b"read, local"))
     assert int(local.split()[2]) > 0
     assert b'set "logged" "value"' in shmcache("log", instance.name).stdout
-    checks = json.loads(shmcache("doctor", "--json").stdout)["checks"]
+    # Without a name it would also question the instances that other tests have suspended or corrupted.
+    monkeypatch.setattr(regions, "instance_of", lambda name: instance.name if f".{instance.name}." in name else None)
+    checks = json.loads(in_process(capsys, "doctor", "--json").stdout)["checks"]
     assert any(check["name"] == f"instance {instance.name}" and check["level"] == "ok" for check in checks)
 
 

@@ -35,7 +35,7 @@ def test_every_row_of_several_sets_is_measured():
         rows = json.load(process.stdout)["rows"]
     assert process.returncode == 0
     assert [row["ratio"] > 0 for row in rows] == [True] * 6
-    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
+    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}[!0-9]*"))
 
 
 @pytest.mark.slow
@@ -59,7 +59,7 @@ def test_a_move_is_measured_and_a_missing_peer_is_named():
     assert move["value"] > 0
     assert slowest["note"].startswith("0 failed calls")
     assert move["ratio"] or absent[0]["note"].startswith("peer missing: valkey-server")
-    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}*"))
+    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}[!0-9]*"))
 
 
 @pytest.mark.slow

@@ -41,7 +41,7 @@ def check_it_is_told(instance: RunningInstance) -> None:
     command = [sys.executable, "-m", "shmcache.cli"]
     found = preloaded.run([*command, "status", instance.name], capture_output=True, text=True, check=True)
     assert "disk of the append-only file is full; writes are refused" in found.stdout
-    found = preloaded.run([*command, "doctor"], capture_output=True, text=True, check=False)
+    found = preloaded.run([*command, "doctor", instance.name], capture_output=True, text=True, check=False)
     assert found.returncode == 1
     assert f"FAIL  append-only file of {instance.name}" in found.stdout
     rows = scrape(instance)["shmcache_aof_state"]
