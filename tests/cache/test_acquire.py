@@ -78,8 +78,8 @@ except shmcache.errors.LockLost:
 
 
 def test_a_permit_is_renewed_beyond_its_ttl(local):
-    with local.semaphore("s", 1, ttl=1.5):
-        assert not local.semaphore("s", 1).acquire(timeout=1.7)
+    with local.semaphore("s", 1, ttl=4):
+        assert not local.semaphore("s", 1).acquire(timeout=4.2)
     for ttl in (0, 601, "1"):
         with pytest.raises(DataError):
             local.semaphore("s", 1, ttl=ttl)

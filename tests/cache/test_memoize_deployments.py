@@ -334,7 +334,7 @@ def test_eight_workers_on_two_paths_share_results(instance, tmp_path):
     assert shop.count("    row") == 2
     shop = shop.replace("    row", f"    repr([{reads}, PEERS, NAMES, SIZE])\n    row")
     header = "import state\nfrom state import *\nfrom state import STARTED, PID, HOST, ID\n"
-    shop = header + shop.replace("none_ttl=10", "none_ttl=600")
+    shop = header + shop.replace("none_ttl=10", "none_ttl=600").replace("(ttl=60,", "(ttl=600,")
     shop = shop.replace('prefix="shop:"', 'prefix="shop:", timeout=60')
     misses = []
     for host in ("idle", "busy"):

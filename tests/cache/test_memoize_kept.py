@@ -178,8 +178,9 @@ def test_an_idle_process_releases_kept_views(monkeypatch):
     monkeypatch.setattr(kept, "MEMO_KEPT_VIEW_SWEEPS_MAX", 10**9)
 
     def is_released_after(change):
-        array = weakref.ref(kept_result(function, 3)[1])
-        assert is_shared(array())
+        array = kept_result(function, 3)[1]
+        assert is_shared(array)
+        array = weakref.ref(array)
         change()
         return wait_until(lambda: array() is None)
 

@@ -18,6 +18,7 @@ from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.procedures.data import WAIT_S, fill, fill_all, state
 from tests.replication.pairs import pair, role, status, wait_caught_up, wait_equal
 from tests.support.instance import remove_objects, running_instance, wait_until
+from tests.support.owners import start_ticks
 from tests.support.signals import stopped, suspend
 from tests.support.small_disk import small_disk
 from tests.support.words import in_process
@@ -61,9 +62,12 @@ def saved_libraries(directory):
 
 def power_off(instance):
     suspend(instance.pid)
-    for pid in instance.child_pids():
+    children = instance.child_pids()
+    for pid in children:
         os.kill(pid, signal.SIGKILL)
     instance.kill()
+    # A killed keeper still finishes its current disk operation.
+    wait_until(lambda: not any(map(start_ticks, children)))
     wait_until(lambda: not any(item.in_use for item in list_objects(instance.name)))
     remove_objects(instance.name)
 

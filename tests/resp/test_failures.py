@@ -206,8 +206,8 @@ def test_reply_off_and_skip(instance):
     one.ask(b"CLIENT REPLY SKIP\r\nPING\r\nECHO a\r\n", b"$1\r\na\r\n")
     one.ask(b"CLIENT REPLY OFF\r\nSET off 1\r\nNOSUCH\r\nMGET off b\r\nCLIENT REPLY ON\r\nGET off\r\n", b"+OK\r\n$1\r\n1\r\n")
     one.ask(b"CLIENT REPLY SKIP\r\nSET off 2\r\nGET off\r\n", b"$1\r\n2\r\n")
-    one.ask(b"CLIENT PAUSE 200 WRITE\r\nGET off\r\n", b"+OK\r\n$1\r\n2\r\n")
     started = time.monotonic()
+    one.ask(b"CLIENT PAUSE 200 WRITE\r\nGET off\r\n", b"+OK\r\n$1\r\n2\r\n")
     one.ask(b"SET off 3\r\nGET off\r\n", b"+OK\r\n$1\r\n3\r\n")
     assert 0.1 < time.monotonic() - started < 2
     assert one.send(b"QUIT\r\nPING\r\n").rest() == b"+OK\r\n"

@@ -13,6 +13,7 @@ from shmcache._engine import open_lines
 from shmcache.client.routing import exchange, routes
 from shmcache.client.transport import loop_wire
 from shmcache.errors import CacheTimeout, Unavailable
+from shmcache.limits import CLIENT_HEARTBEATS_MAX
 from tests.security.conftest import router_figures
 from tests.support.instance import running_instance, wait_until
 from tests.support.releases import EARLY_RELEASES, cases, release_python, served_by
@@ -184,20 +185,22 @@ def test_concurrent_calls_survive_a_wrong_idea_of_the_servers_clock(site):
 
 @pytest.mark.parametrize("site", ["plain"], indirect=True)
 def test_asyncio_replaces_a_silent_connection_but_waits_for_a_slow_worker(site, monkeypatch):
-    monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 0.1)
+    monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 0.6)
 
     async def run(valve):
         async with shmcache.aio.connect(f"tcp://127.0.0.1:{valve.port}", **site.options) as client:
             await client.set("", 1)
             with stopped(site.instance.worker_pid(0)):
                 counted = asyncio.create_task(client.incr(""))
-                await asyncio.sleep(0.8)
+                await asyncio.sleep(0.6 * (CLIENT_HEARTBEATS_MAX + 2))
             assert (await counted, valve.connections) == (2, 1)
+            monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 0.1)
             valve.set(0)
             async with asyncio.timeout(30):
                 while valve.connections == 1:
                     with pytest.raises((CacheTimeout, Unavailable)):
                         await client.get("", timeout=0.1)
+            monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 60)
             valve.set(None)
             assert await client.get("") == b"2"
 

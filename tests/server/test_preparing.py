@@ -88,9 +88,9 @@ def test_a_lease_that_runs_out(cache, shards):
     """Nobody decides: the first shard gives up, the other one with it, and what waited is answered."""
     token = next(_tokens)
     keys = [key_of(0), key_of(1)]
+    begun = time.monotonic()
     for n in (0, 1):
         assert prepare(shards[n], token, ("SET", keys[n], "x"))[0]
-    begun = time.monotonic()
     assert cache.set(keys[1], "waited") is True
     assert LEASE_S / 2 < time.monotonic() - begun < LEASE_S * 5
     assert shards[0].control("decide", token=token, shards=[1], options=b"")[0] is False
