@@ -124,7 +124,8 @@ def test_silence(peer: Peer, timeout: float, name: str, error: type[Exception]) 
     """Without a reply the call ends at its timeout, also at one below the polling interval."""
     began = time.monotonic()
     assert type(ask(peer, name, timeout)) is error
-    assert timeout * 0.9 < time.monotonic() - began < timeout + 0.3
+    assert time.monotonic() - began > timeout * 0.9
+    assert time.monotonic() - began < timeout + 0.3
     # The peer's thread may not have run yet, and 10 ms can be over before the request is sent.
     if timeout > 0.01:
         wait_until(lambda: peer.numbers)

@@ -243,7 +243,8 @@ def test_timeout_of_a_stuck_worker(instance: RunningInstance) -> None:
                 began = time.monotonic()
                 with pytest.raises(error):
                     call()
-                assert 0.15 < time.monotonic() - began < 1
+                assert time.monotonic() - began > 0.15
+                assert time.monotonic() - began < 1
         finally:
             for pid in pids:
                 os.kill(pid, signal.SIGCONT)

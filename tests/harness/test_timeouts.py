@@ -37,6 +37,14 @@ def pass_deadline(until=0):
     assert time.monotonic() < until, "no answer"
 
 
+def take_too_long(began=0):
+    assert time.monotonic() - began < 0.5 * 2
+
+
+def compare_with_duration(began=0, found=None):
+    assert time.monotonic() - began < 1e99 and found
+
+
 def receive():
     with zmq.Context() as context, context.socket(zmq.PULL) as silent:
         silent.rcvtimeo = 1
@@ -68,6 +76,7 @@ TIMEOUTS = {
     "wait_until": time_out,
     "event": await_event,
     "deadline": pass_deadline,
+    "upper bound": take_too_long,
     "zmq": receive,
     "duration": lambda: assert_duration(int, below_s=0),
     "queue": lambda: queue.Queue().get(timeout=0),
@@ -79,6 +88,7 @@ TIMEOUTS = {
 }
 OTHERS = {
     "comparison": compare,
+    "comparison with a bound": compare_with_duration,
     "fail": lambda: pytest.fail("Timeout expected"),
     "too fast": lambda: assert_duration(int, at_least_s=600, below_s=601),
     "comparison first": lambda: with_clean_up(compare, time_out),

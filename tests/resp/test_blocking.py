@@ -180,7 +180,8 @@ def test_who_is_gone_is_not_served(client, waits, wire):
 
 def test_time_and_unblock(client, waits):
     before = time.monotonic()
-    assert client.blpop("none", 0.2) is None and 0.19 < time.monotonic() - before < 5
+    assert client.blpop("none", 0.2) is None and time.monotonic() - before > 0.19
+    assert time.monotonic() - before < 5
     for how, answer in ((("TIMEOUT",), b"*-1\r\n"), ((), b"*-1\r\n"), (("ERROR",), b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")):
         one = waits("BLMOVE", "{n}a", "{n}b", "LEFT", "LEFT", 0)
         found = [other for other in client.client_list() if other["cmd"] == "blmove"][-1]

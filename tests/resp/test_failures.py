@@ -158,7 +158,8 @@ def test_idle_connections_end():
     with running_instance(resp="127.0.0.1:0", resp_timeout=1) as instance:
         started = time.monotonic()
         one = Wire(instance.resp_port)
-        assert one.rest() == b"" and 0.9 < time.monotonic() - started < 5
+        assert one.rest() == b"" and time.monotonic() - started > 0.9
+        assert time.monotonic() - started < 5
         one.close()
 
 
@@ -209,7 +210,8 @@ def test_reply_off_and_skip(instance):
     started = time.monotonic()
     one.ask(b"CLIENT PAUSE 200 WRITE\r\nGET off\r\n", b"+OK\r\n$1\r\n2\r\n")
     one.ask(b"SET off 3\r\nGET off\r\n", b"+OK\r\n$1\r\n3\r\n")
-    assert 0.1 < time.monotonic() - started < 2
+    assert time.monotonic() - started > 0.1
+    assert time.monotonic() - started < 2
     assert one.send(b"QUIT\r\nPING\r\n").rest() == b"+OK\r\n"
     one.close()
 

@@ -92,7 +92,8 @@ def test_a_lease_that_runs_out(cache, shards):
     for n in (0, 1):
         assert prepare(shards[n], token, ("SET", keys[n], "x"))[0]
     assert cache.set(keys[1], "waited") is True
-    assert LEASE_S / 2 < time.monotonic() - begun < LEASE_S * 5
+    assert time.monotonic() - begun > LEASE_S / 2
+    assert time.monotonic() - begun < LEASE_S * 5
     assert shards[0].control("decide", token=token, shards=[1], options=b"")[0] is False
     assert (cache.get(keys[0]), cache.get(keys[1])) == (None, b"waited")
 

@@ -17,6 +17,8 @@ _OTHER_CLASSES = (queue.Empty, threading.BrokenBarrierError, zmq.Again, NotRepli
 _CLIENT_TEXT = re.compile(r"within [\d.]+ m?s\b|\bin time\b|timed out|no reply arrived")
 """Unavailable, OutcomeUnknown and the Redis port's errors show only by their text that a deadline passed."""
 _ASSERTED_WAIT = re.compile(r"assert (time\.monotonic\(\) < \w+|[\w.]+\.(wait|poll)\(\w+\))(,|$)")
+_ASSERTED_DURATION = re.compile(r"assert time\.monotonic\(\) - \w+ < [\w.]+( [-+*/] [\w.]+)?(,|$)")
+"""Only an upper bound, as in `assert_duration`."""
 _INTERRUPTIONS = (asyncio.CancelledError, BlockingIOError, GeneratorExit, StopIteration)
 """A client may be handling one of these when it raises its timeout."""
 
@@ -30,7 +32,9 @@ def _is_timeout(error: object) -> bool:
         return "from pytest-timeout" in str(error)
     if isinstance(error, AssertionError):
         frames = traceback.extract_tb(error.__traceback__, limit=-1)
-        return any(_ASSERTED_WAIT.match(frame.line or "") for frame in frames)
+        return any(
+            one.match(frame.line or "") for frame in frames for one in (_ASSERTED_WAIT, _ASSERTED_DURATION)
+        )
     if isinstance(error, urllib.error.URLError):
         return _is_timeout(error.reason)
     if type(error).__module__ in ("shmcache.errors", "redis.exceptions") and _CLIENT_TEXT.search(str(error)):
