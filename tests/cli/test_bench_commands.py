@@ -20,17 +20,9 @@ ROWS = [name for name in groups.NAMES if ":" in name and name not in WITH_MANY_W
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "rows",
-    [
-        "port:multi,port:brpop,sparse,contended:set,client:delete,router:set,remote:mget",
-        pytest.param(",".join(ROWS), id="all", marks=pytest.mark.slow),
-    ],
-)
-def test_rows_have_a_ratio_and_cpu_times(
-    rows: str, redis_server_program: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rows_have_a_ratio_and_cpu_times(redis_server_program: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHMCACHE_WORKERS", "1")  # on a busy machine, a cross-shard write can time out
+    rows = ",".join(ROWS).replace("sparse:set", "sparse")  # a group's name selects its rows
     words = f"-m shmcache.cli bench commands --json --seconds 0.001 --rounds 1 --pipelines 1 --rows {rows}"
     found = json.loads(preloaded.check_output([sys.executable, *words.split()]))["rows"]
     measured = [row for row in found if not row["note"].startswith(("peer missing", "skipped"))]

@@ -1,6 +1,7 @@
 """The cluster benchmarks measure every row, and leave nothing behind."""
 
 import json
+import os
 import subprocess
 import sys
 from functools import partial
@@ -9,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from shmcache.cli.bench import report
-from shmcache.cli.bench.cluster import acknowledged, relay_load
+from shmcache.cli.bench.cluster import acknowledged, relay_load, sets
 from tests.support import preloaded
+from tests.support.tiers import scaled
+from tests.support.words import in_process
 
 
 @pytest.mark.slow
@@ -29,13 +32,12 @@ def test_every_row_is_measured(redis_server_program):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_every_row_of_several_sets_is_measured():
-    words = "-m shmcache.cli bench sets --rounds 2 --requests 16 --json"
-    with preloaded.Popen([sys.executable, *words.split()], stdout=subprocess.PIPE) as process:
-        rows = json.load(process.stdout)["rows"]
-    assert process.returncode == 0
-    assert [row["ratio"] > 0 for row in rows] == [True] * 6
-    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{process.pid}[!0-9]*"))
+def test_every_row_of_several_sets_is_measured(capsys, monkeypatch):
+    monkeypatch.setattr(sets, "SETS", scaled((2,), sets.SETS))
+    done = in_process(capsys, "bench", "sets", "--rounds", 2, "--requests", 16, "--json")
+    assert done.returncode == 0, done
+    assert [row["ratio"] > 0 for row in json.loads(done.stdout)["rows"]] == [True] * scaled(4, 6)
+    assert not list(Path("/dev/shm").glob(f"shmcache.bench-{os.getpid()}[!0-9]*"))
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 import contextlib
 import marshal
 import os
-import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -21,6 +20,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.large_collections import LENGTH, TYPES, additions
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
 from tests.support.signals import stopped
+from tests.support.slow_work import SlowWork
 from tests.support.tiers import scaled
 
 ELEMENTS = 1000
@@ -63,22 +63,26 @@ def assert_complete(node, lengths, expected):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "counts", scaled([dict.fromkeys(TYPES, 800)], [{kind: 4000} for kind in TYPES]), ids="-".join
+    "counts", scaled([dict.fromkeys(TYPES, 40)], [{kind: 4000} for kind in TYPES]), ids="-".join
 )
-def test_restart_the_standby_then_stop_the_primary(etcd, counts):
-    with replica_set(etcd, (1, 1), failover_after="20s", **OPTIONS) as nodes:
+def test_restart_the_standby_then_stop_the_primary(etcd, counts, tmp_path):
+    work = SlowWork(tmp_path)
+    with replica_set(etcd, (1, 1), failover_after="20s", environment=work.environment, **OPTIONS) as nodes:
         lengths = fill(nodes.settle()[0], counts)
         primary, standby = nodes.settle()
         expected = digests(primary)
         assert standby.stop() == 0
-        standby.start()
-        # Sooner than the manual says: the probe waits for the walk, but a failover does not.
-        wait_until(lambda: re.search("^ready|scanning", readiness(standby)), SETTLE_S, "a complete replica")
-        assert primary.stop() == 0
-        assert nodes.primary() is standby
+        with work.slowed("walk"):
+            standby.start()
+            # Sooner than the manual says: the probe waits for the walk, but a failover does not.
+            wait_until(lambda: "scanning" in readiness(standby), SETTLE_S, "a complete replica")
+            assert primary.stop() == 0
+            assert nodes.primary() is standby and is_walking(standby)
         assert_complete(standby, lengths, expected)
 
-        primary.start()
+        with work.slowed("walk"):
+            primary.start()
+            wait_until(lambda: "scanning" in readiness(primary), SETTLE_S, "the probe waits for the walk")
         wait_until(lambda: readiness(primary) == "ready: replica", what="`cluster probe ready`", **WALK)
         assert not is_walking(primary)
 
