@@ -19,7 +19,14 @@ from tests.cluster.test_failover import fill, has_keys
 from tests.procedures import data
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
-from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.replica_set import (
+    SETTLE_S,
+    agent_call,
+    despite_slow_etcd,
+    has_lease,
+    memory_of,
+    replica_set,
+)
 from tests.support.words import in_process, refused
 
 
@@ -105,7 +112,7 @@ def test_failover_returns_when_the_new_primary_takes_writes(cluster, nodes, etcd
     primary, standby = nodes.settle()
     expected = data.fill(primary, "failover")
     fill(primary, ack=0)
-    done = cluster("failover", "--cluster", nodes.name, "--etcd", etcd.option)
+    done = despite_slow_etcd(cluster, "failover", "--cluster", nodes.name, "--etcd", etcd.option)
     assert (done.returncode, has_lease(standby), has_lease(primary)) == (0, True, False), done
     assert data.state(standby).items() >= expected.items()
     assert has_keys(standby)

@@ -23,6 +23,7 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import (
     SETTLE_S,
     agent_call,
+    despite_slow_etcd,
     has_lease,
     memory_of,
     replica_set,
@@ -105,7 +106,10 @@ def test_the_commands_show_the_role_and_refuse_to_promote_it(pair, cluster):
     (found,) = json.loads(cluster("status", "--json", "--name", reader.name).stdout)["sets"]
     assert [node["role"] for node in found["nodes"]] == ["primary", "read_replica"]
     assert b"read replica" in cluster("status", "--name", reader.name).stdout
-    assert b"is a read replica" in cluster("failover", "--to", "b", "--name", primary.name).stderr
+    assert (
+        b"is a read replica"
+        in despite_slow_etcd(cluster, "failover", "--to", "b", "--name", primary.name).stderr
+    )
     assert b"besides read replicas" in cluster("leave", "--name", primary.name).stderr
 
 

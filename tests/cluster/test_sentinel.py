@@ -13,7 +13,7 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
-from tests.support.replica_set import SETTLE_S, memory_of, replica_set, request_failover
+from tests.support.replica_set import SETTLE_S, despite_slow_etcd, memory_of, replica_set, request_failover
 from tests.support.signals import stopped
 
 
@@ -137,7 +137,7 @@ def test_a_planned_failover_holds_writes_and_moves_the_clients(nodes, connect):
     # The standby cannot catch up, so the pause lasts.
     with stopped(standby.child_pid("relay")):
         watcher.ask("SET last 1")
-        assert connect(standby).ask("SENTINEL FAILOVER s0") == "+OK"
+        assert despite_slow_etcd(connect(standby).ask, "SENTINEL FAILOVER s0") == "+OK"
         wait_until(lambda: memory_of(primary).orders.is_paused, SETTLE_S, "the pause")
         assert watcher.ask("SENTINEL FAILOVER s0").startswith("-INPROG")
         writer.send("INCR count")

@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.redis_port import RESP, Raw, settle
 from tests.support.instance import wait_until
 from tests.support.programs import program_or_skip
-from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.replica_set import SETTLE_S, despite_slow_etcd, replica_set
 from tests.support.signals import stopped
 
 PASSWORD = "secret"
@@ -53,7 +53,7 @@ def test_clients_follow_a_planned_failover_without_errors_and_leave_a_dead_host(
                 assert report()["sync_reader"]["last"] == "master"
 
             wait_for_progress()
-            assert redis_cli(third, "SENTINEL", "FAILOVER", "s0") == ["OK"]
+            assert despite_slow_etcd(redis_cli, third, "SENTINEL", "FAILOVER", "s0") == ["OK"]
             nodes.primary(other_than=primary)
             wait_for_progress()
             dead, successor, survivor = nodes.settle()

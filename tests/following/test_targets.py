@@ -10,6 +10,7 @@ from tests.support.etcd import etcd_cluster
 from tests.support.following import WAIT_S, address, importing, writing
 from tests.support.instance import wait_until
 from tests.support.redis_files import LIBRARY, contents
+from tests.support.replica_set import despite_slow_etcd
 from tests.support.sharded import sharded_cluster
 from tests.support.values import fill_values, values
 from tests.support.words import in_process
@@ -130,6 +131,6 @@ def test_a_failover_of_the_target_ends_the_import_and_leaves_no_lock(source, clu
 
 def switch_to(cluster, node, capsys):
     primary, _ = cluster.sets["s0"].settle()
-    done = in_process(capsys, "cluster", "failover", "s0", "--name", primary.name)
+    done = despite_slow_etcd(in_process, capsys, "cluster", "failover", "s0", "--name", primary.name)
     assert done.returncode == 0, done
     wait_until(lambda: cluster.sets["s0"].primary() is node, WAIT_S)

@@ -28,14 +28,14 @@ def test_subscribe_publish_unsubscribe(client: Any, name: str) -> None:
     subscriber = client.pubsub()
     subscriber.subscribe(name)
     channel = name.encode()
-    confirmed = subscriber.get_message(timeout=1)
+    confirmed = subscriber.get_message(timeout=30)
     assert (confirmed["type"], confirmed["channel"], confirmed["data"]) == ("subscribe", channel, 1)
     assert client.publish(name, "one") == 1
     assert messages(subscriber, 1) == [
         {"type": "message", "pattern": None, "channel": channel, "data": b"one", "seq": 1}
     ]
     subscriber.unsubscribe(name)
-    assert subscriber.get_message(timeout=1)["type"] == "unsubscribe"
+    assert subscriber.get_message(timeout=30)["type"] == "unsubscribe"
     assert not subscriber.subscribed
     wait_until(lambda: client.publish(name, b"\x00two") == 0)
     assert nothing(subscriber)

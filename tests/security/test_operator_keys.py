@@ -17,7 +17,7 @@ from shmcache.server.supervisor.security_findings import findings
 from tests.replication.pairs import primary, replica, role, status, wait_caught_up
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import running_instance, wait_until
-from tests.support.replica_set import SETTLE_S, memory_of, replica_set
+from tests.support.replica_set import SETTLE_S, despite_slow_etcd, memory_of, replica_set
 
 
 class Ring:
@@ -102,7 +102,7 @@ def test_a_cluster_fails_over_for_its_nodes_and_operators(ring):
                 with pytest.raises(ResponseError, match="--operator-keys"):
                     ring.call("application", agent, "hand_over", {})
                 assert not ring.call("application", agent, "state", {})["is_handing_over"]
-                ring.call(caller, agent, "hand_over", {})
+                despite_slow_etcd(ring.call, caller, agent, "hand_over", {})
                 wait_until(lambda: memory_of(second).role == "primary", SETTLE_S)  # noqa: B023
 
 

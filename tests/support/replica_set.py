@@ -2,7 +2,7 @@
 
 import contextlib
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -33,19 +33,24 @@ def agent_call(node: RunningInstance, name: str, **arguments: Any) -> Any:
     return control.call(ipc_endpoint(node.folder, node.name, "agent"), name, arguments, 10)
 
 
-def request_failover(primary: RunningInstance, to: str = "") -> None:
+def despite_slow_etcd(request: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
     """An agent refuses a planned failover for a moment after one slow answer from etcd."""
+    refusal = "a failover needs etcd"
 
-    def is_accepted() -> bool:
+    def attempt() -> list[Any]:
         try:
-            agent_call(primary, "hand_over", to=to)
+            result = request(*arguments, **options)
         except ShmcacheError as error:
-            if "a failover needs etcd" not in str(error):
+            if refusal not in str(error):
                 raise
-            return False
-        return True
+            return []
+        return [] if refusal in str(result) else [result]
 
-    wait_until(is_accepted, SETTLE_S, "the primary reaches etcd")
+    return wait_until(attempt, SETTLE_S, "the primary reaches etcd")[0]
+
+
+def request_failover(primary: RunningInstance, to: str = "") -> None:
+    despite_slow_etcd(agent_call, primary, "hand_over", to=to)
 
 
 class ReplicaSet:
