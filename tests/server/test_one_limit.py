@@ -1,0 +1,222 @@
+"""Only `--memory` decides whether a write fits. The shards of its keys do not matter."""
+
+import contextlib
+
+import numpy as np
+import pytest
+import redis
+
+import shmcache
+from shmcache.errors import OutOfMemory
+from tests.cache.test_views import is_shared
+from tests.support.instance import wait_until
+from tests.support.memory_oracle import (
+    FORMS,
+    blocked_move,
+    evicted,
+    execute,
+    headers,
+    patient_instance,
+    redis_client,
+    shard_table,
+    tag_of,
+)
+from tests.support.room import MB, PATIENCE_S
+from tests.support.tiers import scaled
+
+HERE, THERE = tag_of(0, 8), tag_of(7, 8)
+"""Hash tags of the first and the last shard."""
+ELEMENT = bytes(MB // 4 - 200)
+
+
+@contextlib.contextmanager
+def evicting_nothing(instance):
+    before = evicted(instance)
+    try:
+        with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
+            yield client
+        assert evicted(instance) == before
+    finally:
+        print(shard_table(instance))
+
+
+def empty(instance):
+    with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
+        client.flushall()
+    wait_until(lambda: sum(shard["used_bytes"] for shard in headers(instance)) < MB, PATIENCE_S)
+
+
+def push(client, key, megabytes):
+    for _ in range(megabytes):
+        length = client.rpush(key, *[ELEMENT] * 4)
+    assert length == 4 * megabytes
+    return length
+
+
+def await_housekeeping(instance):
+    """A shard above its limit evicts at a later tick."""
+    wait_until(
+        lambda: all(shard["used_bytes"] <= shard["limit_bytes"] for shard in headers(instance)), PATIENCE_S
+    )
+
+
+class TestWithRoom:
+    """Each case writes to a shard of its own, which has not borrowed for an earlier one."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def started(cls):
+        with patient_instance(8, 64 * MB) as instance:
+            yield instance
+
+    @pytest.fixture
+    def client(self, started):
+        empty(started)
+        with evicting_nothing(started) as client:
+            yield client
+
+    @pytest.mark.parametrize(
+        ("shard", "way"), list(enumerate(["mset", "multi", "script", "copy", "blocked"], 1))
+    )
+    def test_a_write_keeps_the_list_in_its_shard(self, started, client, shard, way):
+        queue, target, value = tag_of(shard, 8) + "queue", tag_of(shard, 8), bytes(4 * MB)
+        length = push(client, queue, 5)
+        if way == "mset":
+            client.mset({HERE: 1, target: value})
+        elif way == "copy":
+            client.set(HERE, value)
+            client.copy(HERE, target)
+        elif way == "blocked":
+            blocked_move(client, started, HERE, target, value)
+        else:
+            execute(client, way, [("SET", HERE, 1), ("SET", target, value)], [HERE, target])
+        await_housekeeping(started)
+        assert (client.llen(queue), client.exists(target)) == (length, 1)
+
+    def test_a_renamed_list_survives_the_next_write(self, started, client):
+        length = push(client, HERE, 9)
+        assert client.rename(HERE, THERE) and client.set(THERE + "tiny", 1)
+        await_housekeeping(started)
+        assert client.llen(THERE) == length
+
+
+@pytest.mark.slow
+def test_a_long_queue_survives_mset_and_rename():
+    """`--long` uses the default of 1 GB."""
+    part = scaled(4, 1)
+    with patient_instance(8, 1024 * MB // part) as instance, evicting_nothing(instance) as client:
+        length = push(client, THERE, 90 // part)
+        client.mset({HERE: 1, THERE + "value": bytes(40 * MB // part)})
+        assert client.llen(THERE) == length
+        empty(instance)
+        length = push(client, THERE, 200 // part)
+        assert client.rename(THERE, HERE)
+        await_housekeeping(instance)
+        assert client.llen(HERE) == length
+
+
+@pytest.mark.slow
+def test_views_of_one_shard_may_take_a_quarter_of_the_memory():
+    part = scaled(8, 1)
+    value = np.ones(35 * MB // part, np.uint8)
+    with patient_instance(4, 512 * MB // part) as instance, contextlib.ExitStack() as stack:
+        cache = stack.enter_context(shmcache.Cache(instance.url, when_down="raise", timeout=PATIENCE_S))
+        views = []
+
+        def is_counted():
+            return max(shard["viewed_bytes"] for shard in headers(instance)) >= len(views) * value.nbytes
+
+        for number in range(3):
+            cache.set(f"{HERE}{number}", value)
+            views.append(cache.view(f"{HERE}{number}"))
+            assert is_shared(views[-1]), f"view {number} is a copy"
+            wait_until(is_counted, PATIENCE_S, "one shard counts all views")
+
+
+MEMORY_MB, VALUE_MB, SOURCE_MB = 8, 9, 5
+SOURCE = HERE + "source"
+TOO_LARGE = {
+    "string": [
+        "SET target value",
+        "MSET small 1 target value",
+        "MSET pairs",
+        "APPEND target value",
+        f"SETRANGE target {VALUE_MB * MB} x",
+        f"SETBIT target {8 * VALUE_MB * MB} 1",
+        "COPY source target",
+        "BITOP NOT target source",
+    ],
+    "hash": ["HSET target field value", "HSET target pairs", "COPY source target"],
+    "list": [
+        "RPUSH target value",
+        "RPUSH target elements",
+        "RESTORE target 0 dump",
+        "COPY source target",
+        "SORT source BY nosort STORE target",
+    ],
+    "set": ["SADD target elements", "SUNIONSTORE target source"],
+    "zset": ["ZADD target pairs", "ZUNIONSTORE target 1 source", "ZRANGESTORE target source 0 -1"],
+    "stream": ["XADD target * field value"],
+}
+"""By type. Each command writes VALUE_MB, or copies a source of SOURCE_MB."""
+
+
+@pytest.mark.slow
+class TestWithoutRoom:
+    @pytest.fixture(scope="class", params=scaled([2], [1, 2, 4]))
+    @classmethod
+    def started(cls, request):
+        with patient_instance(request.param, MEMORY_MB * MB) as instance:
+            yield instance
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def arguments(cls):
+        elements = [b"%d" % number + ELEMENT for number in range(4 * VALUE_MB)]
+        with patient_instance(1, 64 * MB) as instance, evicting_nothing(instance) as client:
+            client.rpush("list", *elements)
+            dump = client.dump("list")
+        pairs = [word for pair in enumerate(elements) for word in pair]
+        keys = {"source": [SOURCE], "small": [HERE], "target": [THERE]}
+        return keys | {"value": [bytes(VALUE_MB * MB)], "elements": elements, "pairs": pairs, "dump": [dump]}
+
+    @pytest.mark.parametrize(
+        ("kind", "line"), [(kind, line) for kind, lines in TOO_LARGE.items() for line in lines]
+    )
+    def test_a_write_that_cannot_fit_gets_oom_and_evicts_nothing(self, started, arguments, kind, line):
+        empty(started)
+        command = [part for word in line.split() for part in arguments.get(word, [word])]
+        with evicting_nothing(started) as client, redis_client(started.resp_port) as port:
+            if kind == "string" and "source" in line:
+                client.setrange(SOURCE, SOURCE_MB * MB, "x")
+            elif "source" in line:
+                name = {"hash": "HSET", "list": "RPUSH", "set": "SADD", "zset": "ZADD"}[kind]
+                words = arguments["pairs" if kind in ("hash", "zset") else "elements"]
+                client.execute_command(name, SOURCE, *words[: len(words) * SOURCE_MB // VALUE_MB])
+            client.mset(dict.fromkeys(range(100, 200), "bystander"))
+            keys = client.dbsize()
+            for form, way in zip(FORMS, (client, port, port, client), strict=True):
+                with pytest.raises((OutOfMemory, redis.OutOfMemoryError)):
+                    execute(way, form, [command], [SOURCE, HERE, THERE])
+                assert client.dbsize() == keys, form
+
+    @pytest.mark.parametrize("form", ["multi", "script"])
+    def test_writes_that_cannot_fit_together_get_oom_and_evict_nothing(self, started, form):
+        """They also exceed the reserve, which a script may use."""
+        empty(started)
+        keys = [f"{THERE}{number}" for number in range(3 * MEMORY_MB)]
+        with evicting_nothing(started) as client:
+            client.mset(dict.fromkeys(range(100), "bystander"))
+            with pytest.raises(OutOfMemory):
+                execute(client, form, [("SETRANGE", key, MB, "x") for key in keys], keys)
+            assert client.dbsize() == 100
+
+    def test_a_blocked_move_without_room_for_a_copy_loses_nothing(self, started):
+        """It may also succeed, because the data fit afterwards."""
+        empty(started)
+        with evicting_nothing(started) as client:
+            client.mset(dict.fromkeys(range(100, 200), "bystander"))
+            with contextlib.suppress(OutOfMemory):
+                blocked_move(client, started, HERE, THERE, bytes(SOURCE_MB * MB))
+            await_housekeeping(started)
+            assert (client.llen(HERE) + client.llen(THERE), client.dbsize()) == (1, 101)
