@@ -19,6 +19,7 @@ from tests.replication.pairs import pair, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.room import MB, PATIENCE_S, Sender, stats, total, waiting
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 from tests.support.wire import wire
 
 LOW, HIGH = "{b}", "{a}"
@@ -152,7 +153,7 @@ def test_a_value_larger_than_the_instance_evicts_nothing(client):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("policy", scaled(["allkeys-density"], POLICIES))
 def test_one_key_can_use_the_memory_of_a_large_instance(policy):
     with running_instance(workers=2, memory="256MB", policy=policy) as instance, connect(instance) as client:
         client.set(LOW, bytes(150 * MB))
