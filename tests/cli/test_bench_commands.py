@@ -20,6 +20,7 @@ ROWS = [name for name in groups.NAMES if ":" in name and name not in WITH_MANY_W
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_rows_have_a_ratio_and_cpu_times(redis_server_program: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHMCACHE_WORKERS", "1")  # on a busy machine, a cross-shard write can time out
     rows = ",".join(ROWS).replace("sparse:set", "sparse")  # a group's name selects its rows

@@ -123,7 +123,8 @@ def test_a_cluster_with_mapped_ports_and_ipv6_only_fails_over_and_grows(tmp_path
         first, last = cluster.sets["s0"], cluster.nodes["s1a"]
         first.start()
         _, standby = first.settle()
-        assert command("failover", "--to", memory_of(standby).node.name) == 0
+        # It is refused for a moment after a slow answer from etcd.
+        wait_until(lambda: command("failover", "--to", memory_of(standby).node.name) == 0, SETTLE_S)
         primary, replica = (places[node] for node in first.settle())
         assert primary is places[standby]
         kinds = [

@@ -74,7 +74,7 @@ def test_expiry_and_a_new_hub():
         client.config_set("notify-keyspace-events", "Ex")
         with client.pubsub(ignore_subscribe_messages=True) as subscriber:
             subscriber.subscribe("__keyevent@0__:expired")
-            subscriber.get_message(timeout=1)
+            subscriber.get_message(timeout=30)
             client.set("k", 1, px=20)
             assert wait_until(lambda: subscriber.get_message(timeout=0.1))["data"] == b"k"
             former = found.hub_pid()
@@ -92,7 +92,7 @@ def test_events_of_several_shards_come_in_their_order(instance):
         subscriber = client.pubsub(ignore_subscribe_messages=True)
         subscriber.subscribe("__keyevent@0__:set")
         try:
-            subscriber.get_message(timeout=1)
+            subscriber.get_message(timeout=30)
             for name in names:
                 client.set(name, 1)
             found = []

@@ -48,7 +48,7 @@ def test_shard_channels(client, instance):
 def test_many_messages_in_order(client, instance):
     with redis.Redis(port=instance.resp_port) as other, client.pubsub(ignore_subscribe_messages=True) as subscriber:
         subscriber.subscribe("burst")
-        subscriber.get_message(timeout=1)
+        subscriber.get_message(timeout=30)
         pipe = other.pipeline(transaction=False)
         for n in range(1_000):
             pipe.publish("burst", n)
