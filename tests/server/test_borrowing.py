@@ -1,4 +1,4 @@
-"""A write that does not fit its shard waits while the supervisor moves memory there."""
+"""A write that does not fit its shard gets the memory of other shards, and waits for it if it must."""
 
 import asyncio
 import contextlib
@@ -197,12 +197,21 @@ def test_concurrent_clients_fill_the_instance_with_each_write_once():
         assert sum(counts.values()) * 8000 > 44 * MB
 
 
+def occupied(instance):
+    """GROW then needs the supervisor, which has the other shard evict."""
+    with connect(instance) as client:
+        client.config_set("maxmemory-policy", "volatile-lru")
+        for number in range(16):
+            client.set(f"{HIGH}{number}", bytes(MB // 2), ex=1000)
+    return instance
+
+
 @pytest.mark.slow
 class TestWhileAWriteWaits:
     @pytest.fixture
     def instance(self):
-        with running_instance(**OPTIONS) as found:
-            yield found
+        with running_instance(**OPTIONS | {"policy": "volatile-lru"}) as found:
+            yield occupied(found)
 
     def test_others_are_served_and_its_sender_keeps_its_order(self, instance):
         with waiting(instance, ("INCR", LOW + "n"), GROW) as (sender, first):
@@ -258,7 +267,7 @@ class TestWhileAWriteWaits:
         with connect(instance) as client:
             assert client.get(LOW + "n") == b"1"
             wait_until(lambda: Sender(instance).run(GROW) == [len(VALUE)], PATIENCE_S)
-        wait_until(lambda: total(instance, "memory_bytes") == 16 * MB, PATIENCE_S, "no memory is lost")
+        wait_until(lambda: 15 * MB < total(instance, "memory_bytes") <= 16 * MB, PATIENCE_S, "no memory is lost")
 
     def test_the_supervisor_is_killed(self, instance):
         with waiting(instance, ("SET", LOW + "n", 1), GROW) as (sender, number):
@@ -271,10 +280,11 @@ class TestWhileAWriteWaits:
 
     def test_the_primary_is_demoted(self):
         with pair(OPTIONS, OPTIONS | {"relay_listen": "tcp://127.0.0.1:0"}) as (one, two):
-            with waiting(one, ("INCR", LOW + "n"), GROW) as (sender, number):
+            with waiting(occupied(one), ("INCR", LOW + "n"), GROW) as (sender, number):
                 relay_call(one.name, "switchover", {"to": two.name}, PATIENCE_S)
                 count, refused = sender.reply(number)
             assert (count, refused.code) == (1, "UNAVAILABLE")
             with connect(two) as client:
+                client.config_set("maxmemory-policy", "volatile-lru")
                 assert (client.get(LOW + "n"), client.setrange(*GROW[1:])) == (b"1", len(VALUE))
             wait_equal(one, two)

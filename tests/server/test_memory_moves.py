@@ -54,9 +54,9 @@ def moved(shards: list[Shard], move: Move) -> list[Shard]:
     return after
 
 
-def settled(shards: list[Shard], **role: bool) -> list[Shard]:
+def settled(shards: list[Shard]) -> list[Shard]:
     for _ in range(100):
-        if (move := moves.next_move(shards, **role)) is None:
+        if (move := moves.next_move(shards)) is None:
             return shards
         shards = [replace(each, lacks_memory=False) for each in moved(shards, move)]
     raise AssertionError(f"memory keeps moving: {shards}")
@@ -101,7 +101,7 @@ def check_bounds(shards: list[Shard], move: Move) -> None:
         assert sum(each.claim_bytes for each in after) <= len(shards) * SHARE
     for old, new in zip(shards, after, strict=True):
         assert new.limit_bytes <= new.capacity_bytes
-        assert new.limit_bytes >= min(old.limit_bytes, max(SHARE // 16, 4 * old.viewed_bytes))
+        assert new.limit_bytes >= min(old.limit_bytes, SHARE // 16 + old.viewed_bytes)
         assert new.limit_bytes >= new.held_bytes
         assert old.is_reachable or new == old
 
@@ -133,22 +133,14 @@ def test_a_borrow_succeeds_or_moves_nothing_and_takes_free_memory_first(
         assert any(goal.victim_bytes_max for goal in move.goals.values()) == (needed > with_free)
 
 
-@pytest.mark.parametrize("count", [2, 4, 64])
-def test_one_shard_gets_the_free_memory_before_it_is_full_and_returns_it(count: int):
-    shards = [shard(0)] * count
-    while (used := limits(shards)[0] * 0.97) < count * 0.9:
-        before, shards = shards, settled([shard(used, limits(shards)[0]), *shards[1:]])
-        assert shards[0].limit_bytes > before[0].limit_bytes
-    assert limits(settled([shard(0, limits(shards)[0]), *shards[1:]])) == [1] * count
-
-
-def test_a_shard_that_cannot_return_its_pages_gives_only_what_it_never_took():
-    shards = settled([shard(1), shard(0, held_bytes=SHARE * 3 // 4, keeps_pages=True)])
-    assert limits(shards) == [1.25, 0.75]
+def test_pressure_evicts_nothing_from_a_cache_with_room():
+    busy = shard(1, pressure=1.0, events=1000, lacks_memory=True)
+    assert moves.next_move([busy, shard(0.7, 0.7)]) is None
+    assert moves.next_move([busy, shard(1)]).evicts
 
 
 def test_limits_above_the_memory_are_divided_by_use():
-    shards = [shard(1.5, 1.5), shard(0.25)]
+    shards = [shard(1.5, 1.5, draws=False), shard(0.25)]
     assert limits(moved(shards, moves.next_move(shards))) == [1.625, 0.375]
 
 
@@ -158,14 +150,14 @@ def test_loaded_data_above_the_memory_cost_no_other_shard_its_keys():
 
 
 def test_a_replica_s_limits_follow_its_use():
-    replica = [shard(3, held_bytes=0), shard(1, held_bytes=0)]
-    move = moves.next_move(replica, is_replica=True)
+    replica = [shard(used, held_bytes=0, draws=False) for used in (3, 1)]
+    move = moves.next_move(replica)
     assert move.targets[0] / move.goals[1].limit_bytes == pytest.approx(3, rel=0.1)
-    assert moves.next_move([shard(0.5, held_bytes=0), shard(0.1, held_bytes=0)], is_replica=True) is None
+    assert moves.next_move([shard(used, held_bytes=0, draws=False) for used in (0.5, 0.1)]) is None
 
 
 def test_shares_that_were_set_one_by_one_become_the_limits():
-    shards = settled([shard(0.1, 0.75, share_bytes=SHARE // 2), shard(0.5, 0.75)])
+    shards = settled([shard(0.1, 0.75, share_bytes=SHARE // 2), shard(0.5, 0.75, draws=False)])
     assert limits(shards) == [0.5, 1]
 
 

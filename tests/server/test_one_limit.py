@@ -7,6 +7,7 @@ import pytest
 import redis
 
 import shmcache
+from shmcache._engine import taken_bytes_max
 from shmcache.errors import OutOfMemory
 from tests.cache.test_views import is_shared
 from tests.support.instance import wait_until
@@ -20,8 +21,10 @@ from tests.support.memory_oracle import (
     redis_client,
     shard_table,
     tag_of,
+    taken_bytes,
 )
-from tests.support.room import MB, PATIENCE_S
+from tests.support.room import MB, PATIENCE_S, total
+from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 HERE, THERE = tag_of(0, 8), tag_of(7, 8)
@@ -61,8 +64,6 @@ def await_housekeeping(instance):
 
 
 class TestWithRoom:
-    """Each case writes to a shard of its own, which has not borrowed for an earlier one."""
-
     @pytest.fixture(scope="class")
     @classmethod
     def started(cls):
@@ -92,6 +93,23 @@ class TestWithRoom:
             execute(client, way, [("SET", HERE, 1), ("SET", target, value)], [HERE, target])
         await_housekeeping(started)
         assert (client.llen(queue), client.exists(target)) == (length, 1)
+
+    @pytest.mark.parametrize("way", ["alone", "multi", "script", "undeclared"])
+    def test_the_memory_of_a_deleted_list_is_free_at_once_without_the_supervisor(self, started, client, way):
+        push(client, tag_of(3, 8), 40)
+        length = push(client, THERE + "queue", 5)
+        commands = [("INCR", HERE), *(("SETRANGE", f"{THERE}{number}", 10 * MB, "x") for number in range(4))]
+        keys = [] if way == "undeclared" else [command[1] for command in commands]
+        with stopped(started.pid):
+            client.unlink(tag_of(3, 8))
+            replies = execute(client, way if keys else "script", commands, keys)
+        assert (replies, client.llen(THERE + "queue")) == ([1, *[10 * MB + 1] * 4], length)
+        assert taken_bytes(started) <= 8 * taken_bytes_max(8 * MB)
+
+    def test_statistics_show_the_free_memory_as_part_of_the_limits(self, started, client):
+        """Dashboards divide the used memory by the sum of the limits."""
+        push(client, THERE, 12)
+        wait_until(lambda: 63 * MB < total(started, "memory_bytes") <= 64 * MB, PATIENCE_S)
 
     def test_a_renamed_list_survives_the_next_write(self, started, client):
         length = push(client, HERE, 9)
@@ -139,7 +157,6 @@ TOO_LARGE = {
     "string": [
         "SET target value",
         "MSET small 1 target value",
-        "MSET pairs",
         "APPEND target value",
         f"SETRANGE target {VALUE_MB * MB} x",
         f"SETBIT target {8 * VALUE_MB * MB} 1",
@@ -200,15 +217,16 @@ class TestWithoutRoom:
                     execute(way, form, [command], [SOURCE, HERE, THERE])
                 assert client.dbsize() == keys, form
 
-    @pytest.mark.parametrize("form", ["multi", "script"])
-    def test_writes_that_cannot_fit_together_get_oom_and_evict_nothing(self, started, form):
-        """They also exceed the reserve, which a script may use."""
+    @pytest.mark.parametrize("form", ["alone", "multi"])
+    @pytest.mark.parametrize("tag", ["", THERE])
+    def test_writes_that_cannot_fit_together_get_oom_and_evict_nothing(self, started, tag, form):
         empty(started)
-        keys = [f"{THERE}{number}" for number in range(3 * MEMORY_MB)]
+        sets = [("SET", f"{tag}key{number}", ELEMENT) for number in range(4 * VALUE_MB)]
+        commands = sets if form == "multi" else [("MSET", *(word for one in sets for word in one[1:]))]
         with evicting_nothing(started) as client:
             client.mset(dict.fromkeys(range(100), "bystander"))
             with pytest.raises(OutOfMemory):
-                execute(client, form, [("SETRANGE", key, MB, "x") for key in keys], keys)
+                execute(client, form, commands, [])
             assert client.dbsize() == 100
 
     def test_a_blocked_move_without_room_for_a_copy_loses_nothing(self, started):

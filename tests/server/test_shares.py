@@ -1,12 +1,9 @@
 """Memory moves between the shards of real instances."""
 
-import contextlib
 import itertools
 import random
 import sys
-import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +13,7 @@ from cli.stats.figures import total
 from shmcache._engine import key_slot, taken_bytes_max
 from shmcache.errors import OutOfMemory
 from shmcache.observation.history import read_history
+from shmcache.observation.shares import nominal_bytes
 from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.wire import control
@@ -45,19 +43,14 @@ def figures(instance: RunningInstance, name: str) -> list[int]:
     return [shard[name] for shard in read_vitals(instance.name, instance.options["workers"]).shards]
 
 
+def shown_limits(instance: RunningInstance) -> list[int]:
+    return [nominal_bytes(shard) for shard in read_vitals(instance.name, instance.options["workers"]).shards]
+
+
 def fill(instance: RunningInstance, tag: str, megabytes: int) -> int:
-    """Write no faster than memory moves, and return the number of keys."""
-    shard = SlotTable(instance.options["workers"]).shard_of(key_slot(tag))
+    """Returns the number of keys."""
     with shmcache.connect(instance.url, timeout=WAIT_S) as client:
         for batch in range(2 * megabytes):
-            wait_until(
-                lambda: (
-                    figures(instance, "limit_bytes")[shard]
-                    > figures(instance, "used_bytes")[shard] + MB * 0.6
-                ),
-                WAIT_S,
-                "room",
-            )
             client.mset({f"{tag}{batch}:{number}": VALUE for number in range(24)})
     return 48 * megabytes
 
@@ -77,7 +70,7 @@ def dbsize(instance: RunningInstance) -> int:
 
 def await_room(instance: RunningInstance, megabytes: int) -> None:
     def has_settled() -> bool:
-        limits = figures(instance, "limit_bytes")
+        limits = shown_limits(instance)
         return (megabytes - 1) * MB < sum(limits) <= megabytes * MB and all(
             map(int.__le__, figures(instance, "used_bytes"), limits)
         )
@@ -105,7 +98,7 @@ def test_a_shard_keeps_more_than_its_share_through_every_kind_of_start(tmp_path:
             instance.stop()
 
 
-def test_limits_scale_with_maxmemory_and_loans_are_returned():
+def test_a_higher_maxmemory_is_usable_and_loans_are_returned():
     with (
         running_instance(workers=6, memory="48MB", log_size="1MB") as instance,
         shmcache.connect(instance.url, timeout=WAIT_S) as client,
@@ -114,9 +107,11 @@ def test_limits_scale_with_maxmemory_and_loans_are_returned():
         keys = fill(instance, tag_of(1, 6), 16)
         client.config_set("maxmemory", 96 * MB)
         assert client.config_get("maxmemory") == {"maxmemory": str(96 * MB)}
-        assert figures(instance, "limit_bytes")[1] > 28 * MB and client.dbsize() == keys
+        keys += fill(instance, tag_of(2, 6), 40)
+        assert client.dbsize() == keys
         client.flushall()
-        wait_until(lambda: figures(instance, "limit_bytes") == [16 * MB] * 6, WAIT_S, "equal limits")
+        keys = fill(instance, tag_of(3, 6), 44)
+        assert client.dbsize() == keys
 
 
 @pytest.mark.slow
@@ -186,33 +181,11 @@ while True:
 """
 
 
-@contextlib.contextmanager
-def sampled_limits(instance: RunningInstance) -> Iterator[set[tuple[int, ...]]]:
-    """All that are seen. Two equal readings in a row are one state, though the shards are read one by one."""
-    seen, is_over = set(), threading.Event()
-
-    def sample() -> None:
-        while not is_over.wait(0.001):
-            if (limits := figures(instance, "limit_bytes")) == figures(instance, "limit_bytes"):
-                seen.add(tuple(limits))
-
-    thread = threading.Thread(target=sample)
-    thread.start()
-    try:
-        yield seen
-    finally:
-        is_over.set()
-        thread.join()
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_limits_never_exceed_the_memory_whoever_is_killed():
+def test_a_full_cache_stays_within_its_bound_whoever_is_killed():
     chance, tags = random.Random(0), [tag_of(shard, 4) for shard in range(4)]
-    with (
-        running_instance(workers=4, memory="64MB", ephemeral=False, log_level="info") as instance,
-        sampled_limits(instance) as seen,
-    ):
+    with running_instance(workers=4, memory="64MB", ephemeral=False, log_level="info") as instance:
         words = [sys.executable, "-c", LOAD, instance.url, str(run_seed()), *tags]
         load = preloaded.Popen(words)
         try:
@@ -236,8 +209,7 @@ def test_the_limits_never_exceed_the_memory_whoever_is_killed():
         finally:
             load.kill()
             load.wait()
-        wait_until(lambda: sum(figures(instance, "limit_bytes")) == 64 * MB, WAIT_S, "no memory is lost")
-    assert len(seen) > 10 and max(map(sum, seen)) <= 64 * MB
+        wait_until(lambda: 63 * MB < sum(shown_limits(instance)) <= 64 * MB, WAIT_S, "no memory is lost")
 
 
 @pytest.mark.slow

@@ -1,8 +1,8 @@
 """Random large writes to an instance and to a real Redis, while the data stay below 85 % of `--memory`.
 
 The oracle computes the size of the data from the lengths that Redis reports. It deletes keys until the next
-unit fits with all its copies, so any eviction or OOM is a fault. Two things count in addition, because they
-may evict early: what a stopped worker claims, and deleted data that another shard is still freeing.
+unit fits with all its copies, so any eviction or OOM is a fault. What a stopped worker claims counts in
+addition, because it cannot return its free pages.
 
 A seed determines the steps, except that a worker's claim when it stops can cause further deletions.
 """
@@ -260,7 +260,8 @@ class Oracle:
 
     def _bytes(self, kind, length):
         if kind not in self.element_bytes:
-            return length + 2 * PAGE_BYTES
+            # APPEND and SETRANGE leave a quarter as room to grow.
+            return length + (length // 4 if kind == "string" else 0) + 2 * PAGE_BYTES
         pages = (self.element_bytes[kind] + 128) // PAGE_BYTES + 1
         return length * pages * PAGE_BYTES
 
@@ -281,13 +282,6 @@ class Oracle:
         while sum(self._data_by_shard()) > allowed:
             key = keys.pop()
             self._compare("alone", Write([(self._deal("DEL", "UNLINK"), *key.names)], [key], 0))
-        data, shards = self._data_by_shard(), {key.shard for key in write.keys}
-
-        def is_freed():
-            used = [0 if {one["shard"]} == shards else one["used_bytes"] for one in headers(self.instance)]
-            return sum(map(max, data, used)) <= allowed
-
-        wait_until(is_freed, PATIENCE_S, "the other shards use no more than their data need")
         return True
 
     # Writes

@@ -199,9 +199,9 @@ def _warnings(found: Row, reading: Reading) -> Iterator[str]:
             yield f"{subject} is {peer['lag_s']:.1f} s behind"
     if disk and disk["snapshot_overdue"]:
         yield f"a snapshot is overdue{cause}"
-    pool = {number: header.get("pool_bytes", 0) for number, header in reading.headers.items()}
+    pool = sum(shard.get("pool_bytes", 0) for shard in figures.shards.values())
     for number, shard in figures.shards.items():
-        drawable = sum(pool.values()) - pool.get(number, 0)
+        drawable = pool - shard.get("pool_bytes", 0)
         if shard.get("policy") == "noeviction" and shard["used_bytes"] >= _FULL_WARNING * (shard["memory_bytes"] + drawable):
             yield f"shard {number} is nearly full and its policy does not allow eviction"
     for shard in found["shards"]:

@@ -622,6 +622,7 @@ impl PyOwner {
             ("releasable_bytes", counters.releasable_bytes),
             ("held_bytes", counters.held_bytes),
             ("release_blocked", counters.release_blocked),
+            ("pool_bytes", counters.pool_bytes),
             ("ceiling_bytes", counters.ceiling_bytes),
             ("private_bytes", counters.private_bytes),
             ("tolerated_bytes", counters.tolerated_bytes),

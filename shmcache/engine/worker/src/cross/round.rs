@@ -64,7 +64,7 @@ pub(crate) struct Round {
     settled: usize,
     /// The time spent on the deferred steps.
     deferred_ns: u64,
-    /// Its only unit has a key that the node does not serve, and no steps.
+    /// Its only unit is too large, or has a key that the node does not serve. It has no steps.
     refusal: Option<Fail>,
 }
 

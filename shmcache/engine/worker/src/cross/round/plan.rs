@@ -4,11 +4,12 @@ use super::{is_script, Round, Step, Way};
 use crate::commands::batch::{is_check, Job, Unit, FLAG_READ_ONLY};
 use crate::commands::leases::changes_leases;
 use crate::cross::split::{is_one_shard, is_separable};
+use crate::owner::budget::shortage::LARGE_WRITE_BYTES;
 use crate::owner::Owner;
 use crate::scripting::Entry;
 use protocol::keys::script_keys;
 use protocol::table::{Command, Spec, ALL_SHARDS, WRITE};
-use protocol::{resolve, table, Args, Fail};
+use protocol::{resolve, table, Args, Fail, Refused};
 
 /// A round takes no further unit once a shard has so many written keys: readers wait on the 512 intent bits.
 const ROUND_KEYS_MAX: usize = 256;
@@ -38,11 +39,28 @@ fn check_unit(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
     })
 }
 
+/// Refuse a transaction or MSET whose data exceed all memory. Its parts may fit one by one, and would evict in vain.
+#[cold]
+fn check_size(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
+    let stores = |&number: &usize| {
+        let args = job.batch.args(number);
+        let has_parts = |spec: &Spec| unit.is_transaction || matches!(spec.command, Command::Mset | Command::Msetnx | Command::Msetex);
+        resolve(&args).is_ok_and(|spec| has_parts(spec) && spec.denies_oom(&args))
+    };
+    let bytes: usize = unit.commands.clone().filter(stores).map(|number| job.batch.command_bytes(number)).sum();
+    match bytes as u64 > owner.instance_bytes().max(LARGE_WRITE_BYTES) && owner.evicts() {
+        true => Err(Refused::LargerThanMemory.into()),
+        false => Ok(()),
+    }
+}
+
 impl Round {
     /// Add the steps of a unit. `written`: by shard, the keys that the round writes.
     fn add(&mut self, owner: &Owner, at: usize, job: &Job, unit: Unit, written: &mut [usize]) -> Needs {
         let (mut needs, own, reaches) = (Needs::default(), owner.own_shard(), owner.reaches());
-        if let Some(Err(fail)) = owner.is_sharded().then(|| check_unit(owner, job, &unit)) {
+        let is_large = job.batch.bytes() as u64 > LARGE_WRITE_BYTES && job.batch.bytes() as u64 > owner.instance_bytes();
+        let served = if owner.is_sharded() { check_unit(owner, job, &unit) } else { Ok(()) };
+        if let Err(fail) = served.and_then(|()| if is_large { check_size(owner, job, &unit) } else { Ok(()) }) {
             // Behind other units it ends the round, and begins the next one.
             self.refusal = self.units.is_empty().then_some(fail);
             self.units.push((at, unit, self.steps.len()));
