@@ -1087,6 +1087,8 @@ class Owner:
         """Until `end_load`, `apply` gets the shard's data from disk. It evicts whole collections, and logs no eviction.
 
         Below `limit_bytes_max`, it refuses a record rather than drop the only collection that has no root yet."""
+    def shed_pages(self) -> None:
+        """During a load: return free pages to the system if there are many. No key expires or is evicted."""
     def end_load(self) -> bool:
         """Evicts down to the limit. False if all records have to be applied once more, which happens at most once. The shard is empty then."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:

@@ -177,6 +177,11 @@ impl Owner {
         self.budget.release.idle_since = (is_idle && !is_due).then_some(if starts { now } else { since });
     }
 
+    /// Have `tidy_heap` return the idle memory without IDLE_WAIT.
+    pub(in crate::owner) fn begin_shedding(&mut self) {
+        self.budget.release.is_shedding = true;
+    }
+
     /// One slice of compaction or release. False if there is nothing to do now.
     pub(in crate::owner) fn tidy_heap(&mut self) -> bool {
         // A prepared group has its overflow buckets reserved.
