@@ -121,3 +121,18 @@ def test_the_first_full_sync_walks_no_buckets(source, writers):
     for records in frames(source):
         target.owner.apply(records)
     assert target.owner.sweep_stale(0, None, 0) == (0, 0)
+
+
+def test_a_load_returns_scattered_pages_and_its_reserved_index(source, writers):
+    owner = writers(memory_bytes=LIMIT_BYTES).owner
+    owner.use_short_headers()
+    owner.set_limit(4 * LIMIT_BYTES)
+    owner.begin_load()
+    owner.reserve(2 * KEYS)
+    for records in frames(source):
+        owner.apply(records, is_logged=False)
+    owner.command("DEL", *(f"key:{n}" for n in range(KEYS) if n % 20))
+    before, digest = owner.stats(), owner.digest()
+    owner.shed_pages()
+    assert all(owner.stats()[name] < before[name] / 4 for name in ("taken_bytes", "buckets"))
+    assert (owner.verify()["keys"], owner.digest()) == (KEYS // 20, digest)

@@ -7,6 +7,8 @@ import pytest
 import shmcache
 from tests.support.instance import remove_objects, running_instance, wait_until
 from tests.support.large_collections import additions
+from tests.support.owners import root_or_skip
+from tests.support.programs import program_or_skip
 from tests.support.room import PATIENCE_S
 
 KEYS, FIELDS = 120, 200
@@ -63,4 +65,27 @@ def test_data_that_fit_are_complete_although_the_cache_was_full_earlier(tmp_path
             kept = set(client.scan_iter())
         with cold_start(instance) as client:
             assert set(client.scan_iter()) == kept != set()
+        assert "keys were evicted" not in instance.log()
+
+
+@pytest.mark.slow
+def test_queues_that_came_and_went_need_no_larger_dev_shm(tmp_path):
+    """Each shard had most of the memory once. /dev/shm holds 1.3 times `--memory`, and the logs."""
+    root_or_skip("mount namespaces")
+    options = {"memory": "32MB", "log_size": "1MB", "aof": "always", "auto_aof_rewrite_percentage": 0}
+    with running_instance(data_dir=str(tmp_path), workers=1, **options) as instance:
+        with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
+            for tag in "abcd":
+                for number in range(50):
+                    pipeline = client.pipeline().rpush(tag, *[bytes(4000)] * 100)
+                    pipeline.set(f"{{{tag}}}{number}", bytes(4000)).execute()
+                client.delete(tag)
+        instance.stop()
+        mount = 'mount -t tmpfs -o size=46m none /dev/shm && exec "$@"'
+        instance.prefix = [program_or_skip("unshare"), "--mount", "sh", "-c", mount, "sh"]
+        with instance.launch(**instance.options | {"workers": 4}) as server:
+            try:
+                assert " 200 keys read from" in server.stdout.readline()
+            finally:
+                server.terminate()
         assert "keys were evicted" not in instance.log()

@@ -30,11 +30,28 @@ class LoadMemory:
         self._share, self._evicts = owner.memory[2], settings.memory["policy"].startswith("allkeys-")
         self.total = self._share * (settings.shards if settings.moves_memory else 1)
         self._has_reserve = has_log and settings.memory["policy"] != "noeviction"
-        self._slowest_left = inf if has_log and settings.moves_memory else 0
+        self._lead = self.total // REPLAY_LEAD_DIVISOR if has_log else 0
+        self._left = inf
+        self._slowest_left = inf if settings.moves_memory else 0
         """The bytes that the slowest shard still had to read, at the last poll."""
 
     def apply(self, records: bytes) -> int:
         """Raises EngineError."""
+        if self._has_log and len(records) > self._lead:
+            # A large value may need the memory of one that another shard deletes just before it.
+            self._await_slowest(self._left)
+        before = self._owner.memory[0]
+        effective = self._apply(records)
+        if self._settings.moves_memory:
+            self._owner.shed_pages()
+            used, limit, share = self._owner.memory
+            ample = max(share, self._with_reserve(used) + 2 * share // HOLD_HEADROOM_DIVISOR)
+            if used < before and limit > ample:
+                # The other shards may take this memory, so the next growth must look at them again.
+                self._set_limit(ample)
+        return effective
+
+    def _apply(self, records: bytes) -> int:
         owner, share = self._owner, self._share
         (used, limit, _), more = owner.memory, len(records) * RECORDS_GROWTH_MAX
         needed, total = self._with_reserve(used + more), self._with_reserve(self.total)
@@ -54,8 +71,10 @@ class LoadMemory:
         return owner.apply(records, is_logged=False)
 
     def keep_pace(self, left_bytes: int) -> None:
-        """Otherwise peaks that followed each other in the AOF would coincide."""
-        self._await_slowest(left_bytes + self.total // REPLAY_LEAD_DIVISOR)
+        """Otherwise the AOF's successive peaks would coincide, or a fast shard take a slow one's share."""
+        self._left = left_bytes
+        if self._has_log or self._owner.memory[0] > self._share:
+            self._await_slowest(left_bytes + self._lead)
 
     def end_reserve(self) -> None:
         """Only the final data of all shards show whether any keys have to go."""
@@ -76,7 +95,7 @@ class LoadMemory:
         others = used_by_others(self._settings) if self._settings.moves_memory else 0
         return min(total, total * (1 if self._evicts else RESTORE_PEAKS_MAX) - others)
 
-    def _await_slowest(self, left_bytes: int) -> None:
+    def _await_slowest(self, left_bytes: float) -> None:
         row, shards, advanced_at = self._region.row, range(self._settings.shards), time.monotonic()
         while (before := self._slowest_left) > left_bytes:
             self._slowest_left = max(

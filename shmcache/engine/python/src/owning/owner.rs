@@ -538,6 +538,12 @@ impl PyOwner {
         self.get().map(|owner| owner.begin_load(limit_bytes_max.min(owner.capacity_bytes())))
     }
 
+    fn shed_pages(&mut self, py: Python<'_>) -> PyResult<()> {
+        let owner = self.get()?;
+        py.detach(|| owner.shed_pages());
+        Ok(())
+    }
+
     fn end_load(&mut self) -> PyResult<bool> {
         self.get().map(Owner::end_load)
     }

@@ -1,4 +1,4 @@
-//! Filling a shard in bulk: an index that is sized in advance, and writes without log records.
+//! Filling a shard in bulk: an index that is sized in advance, writes without log records, and pages that go back without ticks.
 //!
 //! An index that grows with its entries reads each of their keys again, once or twice, from a random place of the heap. The larger
 //! the heap, the more of these reads miss the processor's caches and its TLB.
@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const INDEX_SHARE_DIVISOR: u64 = 8;
 /// Memory is short once less than the limit divided by this is free.
 const SHORT_DIVISOR: u64 = 32;
+/// A load keeps free pages up to this fraction of its share or its use, because later records are likely to need them.
+const KEPT_DIVISOR: u64 = 16;
 /// Splits between two looks at the clock.
 const SLICE_BUCKETS: u64 = 64;
 
@@ -69,6 +71,29 @@ impl Owner {
                 break;
             }
         }
+    }
+
+    /// During a load: return free pages to the system if there are many. Unlike a tick, it neither expires nor evicts keys.
+    pub fn shed_pages(&mut self) {
+        if self.releasable_bytes() <= self.share_bytes().max(self.used_bytes()) / KEPT_DIVISOR {
+            return;
+        }
+        // The buckets may have been reserved for a peak that is over.
+        if self.index.needed_bytes() > self.share_bytes().max(2 * self.used_bytes()) / INDEX_SHARE_DIVISOR {
+            self.index.reservation.release();
+        }
+        self.shrink_index(u64::MAX);
+        self.begin_shedding();
+        let bound = self.heap.page_bound;
+        loop {
+            // Above its bound, `tidy_heap` would evict.
+            self.heap.page_bound = bound.max(self.heap.pool.taken_pages());
+            if !self.tidy_heap() {
+                break;
+            }
+        }
+        self.heap.page_bound = bound;
+        self.publish_gauges();
     }
 
     /// As `apply`, for a shard whose log has no readers. After a kill the same records have to be applied again, and only
