@@ -313,7 +313,7 @@ MALLOC_KEPT_BYTES: Final = 16 * 1024 * 1024
 """Free memory that a process of the instance keeps for its next messages."""
 RESHARD_PARTS: Final = 16
 """Data of an earlier run move to another number of workers in so many parts: beside them so much memory is needed for a moment."""
-RESHARD_PART_BYTES_MIN: Final = 8 << 20
+RESHARD_PART_BYTES_MIN: Final = 2 << 20
 RESHARD_FRAME_BYTES: Final = 2 << 20
 """Copied at a time by each thread."""
 PAGE_BYTES: Final = 4_096
