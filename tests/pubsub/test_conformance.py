@@ -2,6 +2,7 @@
 
 import threading
 import uuid
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -160,6 +161,16 @@ def test_replay_joins_the_live_stream(client: Any, name: str) -> None:
     assert len(messages(late, 21)) == 21
     subscriber.close()
     late.close()
+
+
+def test_queries_for_impossible_names_find_nothing(client: Any) -> None:
+    with closing(client.pubsub()) as subscriber:
+        subscriber.subscribe("a")
+        subscriber.ssubscribe("a")
+        for name in (b"", b"a\0"):
+            assert client.pubsub_channels(name) == client.pubsub_shardchannels(name) == []
+            assert client.pubsub_numsub(name, "a") == client.pubsub_shardnumsub(name, "a") == [(name, 0), (b"a", 1)]
+            assert client.eval("return redis.call('PUBSUB', 'CHANNELS', ARGV[1])", 0, name) == []
 
 
 @pytest.mark.needs_server

@@ -72,15 +72,20 @@ class Message(NamedTuple):
     payload: bytes
 
 
-def check_name(name: bytes) -> bytes:
-    """The name itself. Raises BadChannel, LimitExceeded."""
-    if not name:
-        raise BadChannel("a channel name must not be empty")
+def check_length(name: bytes) -> bytes:
+    """The name or pattern itself. Raises LimitExceeded."""
     if len(name) > CHANNEL_NAME_BYTES_MAX:
         raise LimitExceeded(
             f"a channel name of {len(name)} bytes is over the limit of {CHANNEL_NAME_BYTES_MAX} "
             "(CHANNEL_NAME_BYTES_MAX)"
         )
+    return name
+
+
+def check_name(name: bytes) -> bytes:
+    """The name itself. Raises BadChannel, LimitExceeded."""
+    if not check_length(name):
+        raise BadChannel("a channel name must not be empty")
     if END in name:
         raise BadChannel(f"channel {name[:40]!r} contains a zero byte")
     return name
@@ -125,7 +130,9 @@ def unpack_messages(frame: bytes) -> list[Message]:
             seq, topic_seq, generation, origin, number, unix_ms,
         ) = HEADER.unpack_from(frame, at)  # fmt: skip
         if version != VERSION:
-            raise ProtocolError(f"channel message of version {version}; this release supports version {VERSION}")
+            raise ProtocolError(
+                f"channel message of version {version}; this release supports version {VERSION}"
+            )
         at += HEADER_BYTES
         middle = at + length
         after = middle + payload_length

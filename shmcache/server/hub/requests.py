@@ -20,7 +20,17 @@ from ...limits import (
 )
 from ...option_values import NOTIFY_LETTERS
 from ...protocol.wire import codec, control, frames
-from ...protocol.wire.channels import CHANNEL, SHARD, check_name, is_local, is_whole, name_of, topic_of
+from ...protocol.wire.channels import (
+    CHANNEL,
+    END,
+    SHARD,
+    check_length,
+    check_name,
+    is_local,
+    is_whole,
+    name_of,
+    topic_of,
+)
 from .earlier_hubs import EarlierHubs
 from .losses import Losses
 from .near import NearSessions
@@ -142,9 +152,10 @@ class Requests:
         core = self._core
         kind = SHARD if what.startswith("SHARD") else CHANNEL
         if what in ("CHANNELS", "SHARDCHANNELS") and len(words) <= 1:
-            return core.names(kind, check_name(words[0]) if words else b"*")
+            return core.names(kind, check_length(words[0]) if words else b"*")
         if what in ("NUMSUB", "SHARDNUMSUB"):
-            return [part for name in words for part in (name, core.clients(topic_of(kind, name)))]
+            # A name that no channel can have has no subscribers.
+            return [part for name in words for part in (name, core.clients(kind + check_length(name) + END))]
         if what in ("RECEIVERS", "SHARDRECEIVERS") and len(words) in (1, 2):
             size = words[1] if len(words) == 2 else b"0"
             if not size.isdigit() or len(size) > 18:
