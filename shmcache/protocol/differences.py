@@ -168,6 +168,11 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "CLAIM examines the group's whole pending list. With BLOCK, a pending entry that becomes idle does "
         "not end the wait: the next call claims it, so use a finite timeout.",
     ),
+    (
+        "XREADGROUP, XCLAIM, XAUTOCLAIM",
+        "A claim or a read with `>` that delivers nothing neither creates its consumer nor resets its idle time.",
+    ),
+    ("XINFO GROUPS, XINFO STREAM", "`lag` is nil where Redis reports a negative number."),
     ("XINFO STREAM", "`radix-tree-keys` and `radix-tree-nodes` are made up: there is no radix tree."),
     # Transactions and databases
     (

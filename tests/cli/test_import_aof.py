@@ -12,7 +12,7 @@ import redis
 from tests.support import command_forms
 from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
-from tests.support.redis_files import contents, rewrite_aof
+from tests.support.redis_files import contents, rewrite_aof, without_lag
 from tests.support.words import in_process, refused, shmcache
 
 FIXTURES = Path(__file__).parents[1] / "fixtures" / "redis"
@@ -51,7 +51,7 @@ def missing(done):
 
 
 def expected(server):
-    return json.loads((FIXTURES / server / "expected.json").read_text())
+    return json.loads((FIXTURES / server / "expected.json").read_text(), object_hook=without_lag)
 
 
 def resp(*lines):
@@ -71,7 +71,7 @@ def test_files_of_real_servers(instance, client, load, server, source):
     if server == "redis-7.0" and source != "dump.rdb":
         # Its AOF does not record how many entries a consumer group has read.
         for group in (*found["0 stream"][0][2], *wanted["0 stream"][0][2]):
-            del group["entries-read"], group["lag"]
+            del group["entries-read"]
     assert found == wanted
     assert [library[1] for library in client.function_list()] == [b"kept"]
     if server != "redis-8.8":

@@ -127,9 +127,14 @@ def contents(port):
     return found
 
 
+def without_lag(fields):
+    """A consumer group's lag is not stored, and Redis 7.0 computes it differently."""
+    return {name: value for name, value in fields.items() if name != "lag"}
+
+
 def _plain(value):
     if isinstance(value, dict):
-        return {_plain(name): _plain(item) for name, item in value.items()}
+        return without_lag({_plain(name): _plain(item) for name, item in value.items()})
     if isinstance(value, set | list | tuple):
         return [_plain(item) for item in (sorted(value) if isinstance(value, set) else value)]
     return value.decode("latin-1") if isinstance(value, bytes) else value

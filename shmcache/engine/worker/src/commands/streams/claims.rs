@@ -102,7 +102,7 @@ fn claim(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         if terms.last > group.last {
             // Redis 7.0 replicates XREADGROUP as one XCLAIM for each entry, without the group's read counter.
             let is_read = owner.import_lock() != 0 && ids == [terms.last];
-            let read = if is_read { Extent::of(owner, &large).read(group.read, terms.last) } else { group.read };
+            let read = if is_read { Extent::of(owner, &large).advanced(group, terms.last).read } else { group.read };
             owner.put_group(&large, name, Group { last: terms.last, read })?;
         }
         let mut claimed = Vec::new();

@@ -99,6 +99,7 @@ fn manage(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fai
             "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
         ));
     }
+    let read = read.map(|read| read.min(found.map_or(0, |large| owner.stream_state(&large).added)));
     let known = found.and_then(|large| owner.group(&large, name));
     if creates {
         if known.is_some() {
@@ -332,7 +333,7 @@ const PENDING_BYTES: usize = 32;
 /// Give a consumer what its group has not read yet; None if that is nothing.
 fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: usize) -> Result<Option<Vec<StreamId>>, Fail> {
     let (name, consumer) = reads.group.expect("it was asked for");
-    let mut group = owner.group(large, name).expect("it was seen");
+    let group = owner.group(large, name).expect("it was seen");
     let Some(first) = group.last.next() else { return Ok(None) };
     let ranks = owner.entry_ranks(large, first, StreamId::MAX);
     let items = owner.known_order(large).range(ranks).take(most);
@@ -344,10 +345,11 @@ fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: us
         // Pending entries are new data: a full shard delivers fewer, until the consumer acknowledges some.
         ids.truncate(owner.parts_that_fit(ids.len(), name.len() + consumer.len() + PENDING_BYTES));
     }
-    let &last = ids.last().ok_or(Refused::OutOfMemory)?;
+    if ids.is_empty() {
+        return Err(Refused::OutOfMemory.into());
+    }
     let extent = Extent::of(owner, large);
-    group.read = ids.iter().fold(group.read, |read, &id| extent.read(read, id));
-    group.last = last;
+    let group = ids.iter().fold(group, |group, &id| extent.advanced(group, id));
     let now = owner.now_ms;
     owner.several(ids.len() + 2, |owner| {
         meet(owner, key, large, name, consumer, true)?;

@@ -47,9 +47,9 @@ fn field<'a, S: Sink>(name: &str, out: &'a mut S) -> &'a mut S {
     out
 }
 
-fn write_number(value: Option<i64>, out: &mut impl Sink) {
+fn write_number(value: Option<u64>, out: &mut impl Sink) {
     match value {
-        Some(value) => out.int(value),
+        Some(value) => out.int(value as i64),
         None => out.nil(),
     }
 }
@@ -62,7 +62,7 @@ fn write_progress(owner: &mut Owner, large: &Large, name: &[u8], out: &mut impl 
     };
     let group = owner.group(large, name).unwrap_or(unknown);
     write_id(group.last, field("last-delivered-id", out));
-    write_number(group.read.map(|read| read as i64), field("entries-read", out));
+    write_number(group.read, field("entries-read", out));
     write_number(Extent::of(owner, large).lag(&group), field("lag", out));
 }
 

@@ -231,6 +231,10 @@ fn set_id(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fai
     }
     let large = stream(owner, args[1])?.ok_or_else(|| Fail::err("no such key"))?;
     let mut state = owner.stream_state(&large);
+    // An import follows its source, and Redis 7.0 accepts such an id.
+    if last < state.max_deleted && owner.import_lock() == 0 {
+        return Err(Fail::err("The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+    }
     let count = owner.entry_count(&large);
     if count > 0 {
         if owner.entry_at(&large, count - 1).is_some_and(|top| last < top) {

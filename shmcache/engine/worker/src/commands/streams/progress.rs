@@ -23,28 +23,25 @@ impl Extent {
         }
     }
 
-    /// How many entries a group has read that has come to `id`; `before` it that many. None where deletions keep that from being known.
-    pub fn read(&self, before: Option<u64>, id: StreamId) -> Option<u64> {
-        match before {
-            Some(read) if !self.has_holes(id) => Some(read + 1),
-            _ => self.distance(id),
+    /// The group after it has read its next entry, `id`.
+    pub fn advanced(&self, group: Group, id: StreamId) -> Group {
+        let read = self.counter(&group).map(|read| read + 1).or_else(|| self.distance(id));
+        Group { last: id, read }
+    }
+
+    /// How many entries the group has yet to read. None if that is unknown, or if XSETID has contradicted its counter.
+    pub fn lag(&self, group: &Group) -> Option<u64> {
+        if self.first.is_none_or(|first| group.last.max(self.state.max_deleted) < first) {
+            return Some(self.count);
         }
+        let read = self.counter(group).or_else(|| self.distance(group.last))?;
+        self.state.added.checked_sub(read)
     }
 
-    /// How many entries it has still to read; less than none if it was told that it has read more than there were.
-    pub fn lag(&self, group: &Group) -> Option<i64> {
-        let read = match group.read {
-            _ if self.state.added == 0 => return Some(0),
-            Some(read) if !self.has_holes(group.last) => Some(read),
-            _ => self.distance(group.last),
-        };
-        read.map(|read| self.state.added as i64 - read as i64)
-    }
-
-    /// Whether something was deleted from an id on.
-    fn has_holes(&self, from: StreamId) -> bool {
-        let deleted = self.state.max_deleted;
-        deleted != StreamId::default() && self.first.is_some_and(|first| first <= deleted) && from <= deleted
+    /// The group's counter, unless entries that it has not read may have been trimmed or deleted.
+    fn counter(&self, group: &Group) -> Option<u64> {
+        let is_intact = self.first.is_some_and(|first| first <= group.last) && self.state.max_deleted < group.last;
+        group.read.filter(|_| is_intact)
     }
 
     /// How many entries were ever added up to an id, its own included, where that is known without having counted.
