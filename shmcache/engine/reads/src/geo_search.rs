@@ -47,7 +47,7 @@ pub struct Query<'a> {
     center: Option<Point>,
     shape: Shape,
     /// Metres.
-    pub unit: f64,
+    unit: f64,
     sorted: Sorted,
     /// 0: all.
     count: usize,
@@ -57,7 +57,9 @@ pub struct Query<'a> {
     with_point: bool,
     pub target: Option<&'a [u8]>,
     /// The distances are stored.
-    pub by_distance: bool,
+    by_distance: bool,
+    /// The positions of the arguments that only concern storing, ascending.
+    pub store_positions: Vec<usize>,
 }
 
 fn length_arg(text: &[u8], wrong: &'static str, negative: &'static str) -> Result<f64, Fail> {
@@ -89,9 +91,36 @@ fn box_arg(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), Fai
 impl<'a> Query<'a> {
     /// The key to search is argument number `key_at`; behind it stands what is asked.
     pub fn parse<V: View>(view: &mut V, command: Command, all: &[&'a [u8]], key_at: usize) -> Result<Query<'a>, Fail> {
-        use Command::*;
-        let (key, args) = (all[key_at], &all[key_at + 1..]);
+        let key = all[key_at];
         let exists = look(view, key, |ranked| ranked.count())? > 0;
+        Query::parse_with(command, all, key_at, exists, |member| Ok(scores_of(view, key, &[member])?[0]))
+    }
+
+    /// The score that a storing command gives to a member that it has found with this score.
+    pub fn stored_score(&self, score: f64) -> f64 {
+        match self.center {
+            Some(center) if self.by_distance => center.distance(&Point::of_score(score)) / self.unit,
+            _ => score,
+        }
+    }
+
+    /// As `parse`, for a sorted set in any shard. `score_of` looks up a member.
+    pub fn parse_with(
+        command: Command,
+        all: &[&'a [u8]],
+        key_at: usize,
+        exists: bool,
+        mut score_of: impl FnMut(&[u8]) -> Result<Option<f64>, Fail>,
+    ) -> Result<Query<'a>, Fail> {
+        use Command::*;
+        let args = &all[key_at + 1..];
+        let mut member_point = |member: &[u8]| -> Result<Option<Point>, Fail> {
+            if !exists {
+                return Ok(None);
+            }
+            let score = score_of(member)?.ok_or_else(|| Fail::err("could not decode requested zset member"))?;
+            Ok(Some(Point::of_score(score)))
+        };
         let (mut center, mut shape) = (None, None);
         // An option may be repeated, and the last one counts. Only its alternative is an error.
         let (mut from_member, mut from_point) = (false, false);
@@ -103,7 +132,7 @@ impl<'a> Query<'a> {
                 &args[4..]
             }
             Georadiusbymember | GeoradiusbymemberRo => {
-                center = member_point(view, key, exists, args[0])?;
+                center = member_point(args[0])?;
                 shape = Some(radius_arg(args[1], args[2])?);
                 &args[3..]
             }
@@ -119,11 +148,13 @@ impl<'a> Query<'a> {
             with_distance: false,
             with_hash: false,
             with_point: false,
-            target: None,
+            target: stores.then(|| all[1]),
             by_distance: false,
+            store_positions: Vec::new(),
         };
         while let Some((word, after)) = rest.split_first() {
             let may_store = matches!(command, Georadius | Georadiusbymember);
+            let at = all.len() - rest.len();
             rest = match (word.to_ascii_lowercase().as_slice(), after) {
                 (b"withdist", _) => {
                     query.with_distance = true;
@@ -157,20 +188,18 @@ impl<'a> Query<'a> {
                         .ok_or_else(|| Fail::err("COUNT must be > 0"))?;
                     after
                 }
-                (b"store", [target, after @ ..]) if may_store => {
-                    (query.target, query.by_distance) = (Some(*target), false);
-                    after
-                }
-                (b"storedist", [target, after @ ..]) if may_store => {
-                    (query.target, query.by_distance) = (Some(*target), true);
+                (option @ (b"store" | b"storedist"), [target, after @ ..]) if may_store => {
+                    (query.target, query.by_distance) = (Some(*target), option == b"storedist");
+                    query.store_positions.extend([at, at + 1]);
                     after
                 }
                 (b"storedist", _) if stores => {
                     query.by_distance = true;
+                    query.store_positions.push(at);
                     after
                 }
                 (b"frommember", [member, after @ ..]) if searches && !from_point => {
-                    center = member_point(view, key, exists, member)?;
+                    center = member_point(member)?;
                     from_member = true;
                     after
                 }
@@ -190,7 +219,7 @@ impl<'a> Query<'a> {
                 _ => return Err(Fail::syntax()),
             };
         }
-        if (query.target.is_some() || stores) && (query.with_distance || query.with_hash || query.with_point) {
+        if query.target.is_some() && (query.with_distance || query.with_hash || query.with_point) {
             let who = if stores {
                 "GEOSEARCHSTORE"
             } else {
@@ -222,14 +251,6 @@ impl<'a> Query<'a> {
     }
 }
 
-fn member_point<V: View>(view: &mut V, key: &[u8], exists: bool, member: &[u8]) -> Result<Option<Point>, Fail> {
-    if !exists {
-        return Ok(None);
-    }
-    let score = scores_of(view, key, &[member])?[0].ok_or_else(|| Fail::err("could not decode requested zset member"))?;
-    Ok(Some(Point::of_score(score)))
-}
-
 // ---------------------------------------------------------------- what is found
 
 pub struct Found {
@@ -237,7 +258,7 @@ pub struct Found {
     pub score: f64,
     point: Point,
     /// Metres.
-    pub distance: f64,
+    distance: f64,
 }
 
 impl Shape {

@@ -15,7 +15,7 @@ pub mod server;
 mod runs;
 pub(crate) mod sets;
 pub mod slow;
-mod sort;
+pub(crate) mod sort;
 pub mod spikes;
 mod stamps;
 pub(crate) mod streams;

@@ -15,7 +15,7 @@ use shm::parts::is_reserved;
 use std::cmp::Ordering;
 
 #[derive(Default)]
-struct Options<'a> {
+pub struct Options<'a> {
     by: Option<&'a [u8]>,
     get: Vec<&'a [u8]>,
     offset: i64,
@@ -23,10 +23,35 @@ struct Options<'a> {
     count: i64,
     descending: bool,
     alpha: bool,
-    store: Option<&'a [u8]>,
+    pub store: Option<&'a [u8]>,
 }
 
-fn parse<'a>(args: &[&'a [u8]], may_store: bool) -> Result<Options<'a>, Fail> {
+impl Options<'_> {
+    fn is_unsorted(&self) -> bool {
+        self.by.is_some_and(|pattern| !pattern.contains(&b'*'))
+    }
+
+    /// Neither stored lists nor scripts may depend on the order that a set happens to have.
+    pub fn order_sets(&mut self, in_script: bool, is_set: impl FnOnce() -> Result<bool, Fail>) -> Result<(), Fail> {
+        if self.is_unsorted() && (self.store.is_some() || in_script) && is_set()? {
+            (self.alpha, self.by) = (true, None);
+        }
+        Ok(())
+    }
+
+    /// Call `run` with the SORT_RO command that has these options.
+    pub fn as_read<T>(&self, key: &[u8], run: impl FnOnce(&Args) -> T) -> T {
+        let (offset, count) = (self.offset.to_string(), self.count.to_string());
+        let mut args: Vec<&[u8]> = vec![b"SORT_RO", key, b"LIMIT", offset.as_bytes(), count.as_bytes()];
+        args.extend(self.by.iter().flat_map(|&pattern| [&b"BY"[..], pattern]));
+        args.extend(self.get.iter().flat_map(|&pattern| [&b"GET"[..], pattern]));
+        args.extend(self.descending.then_some(&b"DESC"[..]));
+        args.extend(self.alpha.then_some(&b"ALPHA"[..]));
+        run(&args)
+    }
+}
+
+pub fn parse<'a>(args: &[&'a [u8]], may_store: bool) -> Result<Options<'a>, Fail> {
     let mut options = Options {
         count: -1,
         ..Options::default()
@@ -78,16 +103,9 @@ enum Weight {
 pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let is_ro = protocol::table::find(args[0]).is_some_and(|spec| spec.command == Command::SortRo);
     let mut options = parse(&args[2..], !is_ro)?;
-    if let Some(target) = options.store {
-        owner.reach(target)?;
-    }
     let (kind, mut elements) = elements_of(owner, args[1])?;
-    let mut unsorted = options.by.is_some_and(|pattern| !pattern.contains(&b'*'));
-    if unsorted && kind == Some(Kind::Set) && (options.store.is_some() || owner.in_script()) {
-        // Neither stored lists nor scripts shall depend on the order that a set happens to have.
-        (unsorted, options.alpha, options.by) = (false, true, None);
-    }
-    if unsorted {
+    options.order_sets(owner.in_script(), || Ok(kind == Some(Kind::Set)))?;
+    if options.is_unsorted() {
         if options.descending && kind != Some(Kind::Set) {
             elements.reverse();
         }

@@ -194,17 +194,6 @@ pub(super) fn check_length(bytes: usize) -> Result<(), Fail> {
     Ok(())
 }
 
-/// A copy of the value, with zeros behind it up to `bytes` if it is shorter.
-pub(super) fn grown_value(owner: &mut Owner, entry: Option<Entry>, bytes: usize) -> Result<Vec<u8>, Fail> {
-    check_length(bytes)?;
-    owner.expect_value(bytes as u64)?;
-    let old = entry.map_or(&b""[..], |entry| owner.value(&entry));
-    let mut value = Vec::with_capacity(old.len().max(bytes));
-    value.extend_from_slice(old);
-    value.resize(old.len().max(bytes), 0);
-    Ok(value)
-}
-
 pub(super) fn invalid_expire(command: &str) -> Fail {
     Fail::err(format!("invalid expire time in '{command}' command"))
 }

@@ -1,7 +1,8 @@
 //! Commands that read their keys together: those of other shards are copied into the open group, where the ordinary function finds them. All of that is taken back,
-//! and what the command has stored goes to the owner of its key. Set algebra, ZRANGESTORE (`algebra`) and MSETEX need no such copies.
+//! and what the command has stored goes to the owner of its key. MSETEX and the commands of `algebra` and `stores` need no such copies.
 
 mod algebra;
+mod stores;
 
 use super::Answer;
 use crate::commands::dump::{dump, restore};
@@ -41,6 +42,9 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
         Sinter | Sintercard | Sinterstore | Sunion | Sunionstore | Sdiff | Sdiffstore => algebra::sets(owner, spec, args, out),
         Zinter | Zintercard | Zinterstore | Zunion | Zunionstore | Zdiff | Zdiffstore => algebra::sorted_sets(owner, spec, args, out),
         Zrangestore => algebra::range(owner, spec, args, out),
+        Geosearchstore | Georadius | Georadiusbymember => stores::geo(owner, spec, args, out),
+        Sort | SortRo if spec.key_rule().patterns(args).next().is_none() => stores::sort(owner, spec, args, out),
+        Bitop => stores::bitop(owner, args, out),
         Msetex => set_strings(owner, args).map(|is_set| out.flag(is_set)),
         _ => run_on_copies(owner, spec, args, out),
     }
@@ -84,7 +88,9 @@ fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sin
     let target = target(spec, args);
     let (result, stored, event) = owner.aside(|owner| {
         owner.set_gathering(true);
-        let keys: Vec<&[u8]> = spec.key_positions(args).map(|at| args[at]).collect();
+        // SORT only overwrites its destination. If a pattern names that key, `reach` fetches it.
+        let overwritten = spec.named.and_then(|named| named.stored(args));
+        let keys: Vec<&[u8]> = spec.key_positions(args).filter(|&at| Some(at) != overwritten).map(|at| args[at]).collect();
         let done = fetch(owner, &keys).and_then(|()| {
             owner.set_event(spec.event);
             owner.try_run(spec, args, out)

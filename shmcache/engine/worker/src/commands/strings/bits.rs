@@ -1,12 +1,13 @@
 //! SETBIT and BITOP.
 
-use crate::commands::write::{grown_value, patch, string_entry};
+use crate::commands::write::{patch, string_entry};
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use reads::bits::bit_offset;
 use shm::layout::Kind;
+use std::borrow::Cow;
 
 pub fn write(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -46,7 +47,18 @@ fn combine(bytes: &mut [u8], other: &[u8], operation: fn(u8, u8) -> u8) {
     rest.iter_mut().for_each(|byte| *byte = operation(*byte, 0));
 }
 
-fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+/// A source of BITOP in this shard. A missing key is empty.
+pub fn own_source<'a>(owner: &'a mut Owner, key: &[u8]) -> Result<Cow<'a, [u8]>, Fail> {
+    let entry = string_entry(owner, key)?;
+    Ok(Cow::Borrowed(entry.map_or(&b""[..], |entry| owner.value(&entry))))
+}
+
+/// The value that BITOP stores. It reads one source at a time.
+pub fn combined(
+    owner: &mut Owner,
+    args: &Args,
+    read: impl for<'a> Fn(&'a mut Owner, &[u8]) -> Result<Cow<'a, [u8]>, Fail>,
+) -> Result<Vec<u8>, Fail> {
     let name = String::from_utf8_lossy(args[1]).to_ascii_uppercase();
     // DIFF, DIFF1 and ANDOR combine the first source with the union of the others.
     let operation: fn(u8, u8) -> u8 = match name.as_str() {
@@ -67,19 +79,13 @@ fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
             "BITOP {name} must be called with at least two source keys."
         )));
     }
-    let mut longest = 0;
-    for key in &args[3..] {
-        if let Some(entry) = string_entry(owner, key)? {
-            longest = longest.max(owner.value(&entry).len());
-        }
-    }
-    let entry = string_entry(owner, args[3])?;
-    let mut result = grown_value(owner, entry, longest)?;
+    let mut result = read(owner, args[3])?.into_owned();
     // The union of the other sources; for ONE, the bits that several sources have.
-    let mut extra = vec![0; if with_union || name == "ONE" { longest } else { 0 }];
+    let mut extra = Vec::new();
     for key in &args[4..] {
-        let entry = string_entry(owner, key)?;
-        let other = entry.map_or(&b""[..], |entry| owner.value(&entry));
+        let other = &*read(owner, key)?;
+        result.resize(result.len().max(other.len()), 0);
+        extra.resize(if with_union || name == "ONE" { result.len() } else { 0 }, 0);
         if with_union {
             combine(&mut extra, other, |union, other| union | other);
         } else {
@@ -93,6 +99,11 @@ fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         "AND" | "OR" | "XOR" => {}
         _ => combine(&mut result, &extra, operation),
     }
+    Ok(result)
+}
+
+fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let result = combined(owner, args, own_source)?;
     if result.is_empty() {
         owner.remove(args[2]);
     } else {

@@ -7,7 +7,7 @@ use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use reads::geo::Point;
-use reads::geo_search::{find, write, Found, Query};
+use reads::geo_search::{find, write, Query};
 use reads::zset_view::Scored;
 use shm::events::event;
 use shm::layout::Kind;
@@ -43,38 +43,14 @@ pub fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
 }
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    match command {
-        Command::Geosearchstore => {
-            let query = Query::parse(owner, command, args, 2)?;
-            let found = find(owner, args[2], &query)?;
-            store(owner, args[1], &query, found, out)
-        }
-        _ => {
-            let query = Query::parse(owner, command, args, 1)?;
-            let found = find(owner, args[1], &query)?;
-            match query.target {
-                Some(target) => {
-                    owner.reach(target)?;
-                    store(owner, target, &query, found, out)
-                }
-                None => {
-                    write(&query, &found, out);
-                    Ok(())
-                }
-            }
-        }
-    }
-}
-
-fn store(owner: &mut Owner, target: &[u8], query: &Query, found: Vec<Found>, out: &mut impl Sink) -> Result<(), Fail> {
-    let score = |one: &Found| {
-        if query.by_distance {
-            one.distance / query.unit
-        } else {
-            one.score
-        }
+    let key_at = if command == Command::Geosearchstore { 2 } else { 1 };
+    let query = Query::parse(owner, command, args, key_at)?;
+    let found = find(owner, args[key_at], &query)?;
+    let Some(target) = query.target else {
+        write(&query, &found, out);
+        return Ok(());
     };
-    let mut all: Vec<Scored> = found.iter().map(|one| (score(one), one.member.as_slice())).collect();
+    let mut all: Vec<Scored> = found.iter().map(|one| (query.stored_score(one.score), &one.member[..])).collect();
     sort(&mut all);
     let elements: Vec<Element> = all.into_iter().map(element_of).collect();
     if elements.is_empty() {

@@ -84,13 +84,7 @@ pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl S
 
 pub fn range(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     crate::commands::zsets::ranges::check_store(args)?;
-    // BYLEX does not allow WITHSCORES, so the scores are looked up.
-    let found = owner.at(owner.shard_of(args[2]), &[&[&b"ZRANGE"[..]], &args[2..]].concat())?;
-    let names = elements(&found).iter().filter_map(|name| match name {
-        Answer::Bytes(name) => Some(&name[..]),
-        _ => None,
-    });
-    let members = probe(owner, args[2], Kind::Zset, &names.collect::<Vec<_>>())?;
+    let members = select(owner, &[&[&b"ZRANGE"[..]], &args[2..]].concat())?;
     store(
         owner,
         spec,
@@ -98,6 +92,12 @@ pub fn range(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -
         encode(Kind::Zset, members.iter().map(|(score, name)| (*score, &name[..]))),
         out,
     )
+}
+
+/// The members that a read of a sorted set returns. Their scores are looked up, because BYLEX does not allow WITHSCORES, and WITHHASH rounds.
+pub fn select(owner: &mut Owner, read: &Args) -> Result<Vec<Member>, Fail> {
+    let found = owner.at(owner.shard_of(read[1]), read)?;
+    probe(owner, read[1], Kind::Zset, &strings(&found).collect::<Vec<_>>())
 }
 
 /// The size of each source, and those of its members that can affect the result.
@@ -134,7 +134,7 @@ fn fetch(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind], operation: Operation
 }
 
 /// Those of `names` that the key has, with their scores.
-fn probe(owner: &mut Owner, key: &[u8], kind: Kind, names: &[&[u8]]) -> Result<Vec<Member>, Fail> {
+pub fn probe(owner: &mut Owner, key: &[u8], kind: Kind, names: &[&[u8]]) -> Result<Vec<Member>, Fail> {
     let command: &[u8] = if kind == Kind::Set { b"SMISMEMBER" } else { b"ZMSCORE" };
     let mut found = Vec::new();
     for names in names.chunks(PROBE_MEMBERS_MAX) {
@@ -157,14 +157,22 @@ fn elements(answer: &Answer) -> &[Answer] {
     }
 }
 
+/// The elements of an array. Nil counts as an empty string.
+pub fn strings(answer: &Answer) -> impl Iterator<Item = &[u8]> {
+    elements(answer).iter().map(|element| match element {
+        Answer::Bytes(bytes) => &bytes[..],
+        _ => &[],
+    })
+}
+
 /// The number of members, and their payload for RESTORE.
-fn encode<'a>(kind: Kind, members: impl Iterator<Item = (f64, &'a [u8])>) -> (usize, Vec<u8>) {
+pub fn encode<'a>(kind: Kind, members: impl Iterator<Item = (f64, &'a [u8])>) -> (usize, Vec<u8>) {
     let mut writing = Writing::new(kind, 0, false);
     members.for_each(|(score, name)| writing.put(name, &score.to_le_bytes(), 0));
     (writing.count() as usize, writing.finish())
 }
 
-fn store(
+pub fn store(
     owner: &mut Owner,
     spec: &Spec,
     key: &[u8],

@@ -1,0 +1,69 @@
+//! Geospatial searches, SORT without patterns, and BITOP across shards: each source is read in its own shard, and the destination is only written.
+
+use super::algebra::{encode, probe, select, store, strings};
+use crate::commands::sort;
+use crate::commands::strings::bits;
+use crate::cross::Answer;
+use crate::owner::Owner;
+use crate::rdb::writing::Writing;
+use protocol::reply::Sink;
+use protocol::table::{Command, Spec};
+use protocol::{Args, Fail};
+use reads::geo_search::Query;
+use shm::layout::Kind;
+use std::borrow::Cow;
+
+pub fn geo(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let (name, key_at) = match spec.command {
+        Command::Geosearchstore => ("GEOSEARCH", 2),
+        Command::Georadius => ("GEORADIUS_RO", 1),
+        _ => ("GEORADIUSBYMEMBER_RO", 1),
+    };
+    let (key, shard) = (args[key_at], owner.shard_of(args[key_at]));
+    let exists = owner.at(shard, &[b"ZCARD", key])?.int() > 0;
+    let query = Query::parse_with(spec.command, args, key_at, exists, |member| {
+        Ok(probe(owner, key, Kind::Zset, &[member])?.pop().map(|(score, _)| score))
+    })?;
+    let kept = (key_at..args.len()).filter(|at| query.store_positions.binary_search(at).is_err());
+    let read: Vec<&[u8]> = std::iter::once(name.as_bytes()).chain(kept.map(|at| args[at])).collect();
+    let Some(target) = query.target else {
+        return owner.at(shard, &read).map(|found| found.write(out));
+    };
+    let members = select(owner, &read)?;
+    let scored = members.iter().map(|(score, name)| (query.stored_score(*score), &name[..]));
+    store(owner, spec, target, encode(Kind::Zset, scored), out)
+}
+
+pub fn sort(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let (key, shard) = (args[1], owner.shard_of(args[1]));
+    let mut options = sort::parse(&args[2..], spec.command == Command::Sort)?;
+    options.order_sets(owner.in_script(), || {
+        Ok(owner.at(shard, &[b"TYPE", key])? == Answer::Status("set".into()))
+    })?;
+    let found = options.as_read(key, |read| owner.at(shard, read))?;
+    let Some(target) = options.store else {
+        found.write(out);
+        return Ok(());
+    };
+    let mut list = Writing::new(Kind::List, 0, false);
+    strings(&found).for_each(|element| list.put(&[], element, 0));
+    drop(found);
+    store(owner, spec, target, (list.count() as usize, list.finish()), out)
+}
+
+pub fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let result = bits::combined(owner, args, |owner, key| match owner.shard_of(key) {
+        shard if shard == owner.own_shard() => bits::own_source(owner, key),
+        shard => Ok(match owner.at(shard, &[b"GET", key])? {
+            Answer::Bytes(value) => Cow::Owned(value),
+            _ => Cow::default(),
+        }),
+    })?;
+    let write: &Args = match result.len() {
+        0 => &[b"DEL", args[2]],
+        _ => &[b"SET", args[2], &result],
+    };
+    owner.at(owner.shard_of(args[2]), write)?;
+    out.int(result.len() as i64);
+    Ok(())
+}

@@ -1,0 +1,121 @@
+"""Geospatial searches, SORT and BITOP behave the same in whichever shards their keys lie, and copy little."""
+
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import shmcache
+from shmcache._engine import key_slot
+from tests.resp.test_command_events import Observer, wrapped
+from tests.support.instance import RunningInstance, running_instance
+from tests.support.real_redis import real_redis
+
+ORDERS = ["bc", "cb", "ac", "aa"]
+"""The hash tags of the sources and of the destination: b, c and a lie in shards 0, 1 and 2."""
+DATA = """FLUSHALL|GEOADD @geo 13.36 38.11 Palermo 15.08 37.5 Catania 14 38 storedist|ZADD @odd 1000.5 x 7 y
+    |RPUSH @list 3 10 2|SADD @set 3 10 2|SADD @words z x y|ZADD @zset 1 3 2 10 3 2|MSET @w2 9 @w3 8 @w10 7
+    |MSET @short ab @long uvwxyz a 123 b 4567|SET @empty ''"""
+CIRCLE = "FROMLONLAT 15 37 BYRADIUS 200 km"
+LIKE_REDIS = f"""GEOSEARCHSTORE $ @geo {CIRCLE}|GEOSEARCHSTORE $ @geo {CIRCLE} DESC COUNT 2
+    |GEOSEARCHSTORE $ @geo FROMMEMBER storedist BYBOX 150 150 km|GEOSEARCHSTORE $ @none {CIRCLE}
+    |GEOSEARCHSTORE $ @geo FROMLONLAT 0 0 BYRADIUS 1 m|GEOSEARCHSTORE $ @odd FROMMEMBER x BYRADIUS 9 km
+    |GEOSEARCHSTORE $ @geo FROMMEMBER none BYRADIUS x km|GEOSEARCHSTORE $ @list {CIRCLE} WRONG
+    |GEOSEARCHSTORE $ @geo {CIRCLE} ANY|GEOSEARCHSTORE $ @geo BYRADIUS 1 km ASC ASC
+    |GEOSEARCHSTORE $ @none FROMMEMBER x BYRADIUS 1 km|GEORADIUS @geo 15 37 200 km STORE $ COUNT 2
+    |GEORADIUS @geo 15 37 200 km STOREDIST a STORE $|GEORADIUSBYMEMBER @geo storedist 70 km STORE $
+    |GEORADIUS @geo 15 37 200 km ASC WITHHASH|GEORADIUS @none 15 37 200 km STORE $
+    |SORT @list STORE $|SORT @list STORE a ALPHA DESC LIMIT 1 5 STORE $|SORT @list LIMIT 9 1 STORE $
+    |SORT @list BY nosort DESC STORE $|SORT @set BY nosort STORE $|SORT @zset BY nosort DESC STORE $
+    |SORT @words BY nosort DESC LIMIT 0 2 STORE $|SORT @list GET # GET store STORE $|SORT @words STORE $
+    |SORT @short STORE $|SORT @none STORE $|SORT @list STORE $ WRONG|SORT_RO @list STORE $
+    |SORT @list GET # GET x|SORT_RO @set DESC|SORT @list BY @w* STORE $|SORT @none BY @w* STORE $
+    |SORT @list GET %* STORE $|SORT @list BY @w* STORE @list|SORT @list BY nosort STORE $
+    |BITOP AND $ @short @long b|BITOP OR $ @none a @long|BITOP XOR $ @long $ @short|BITOP NOT $ @long
+    |BITOP OR $ @none @empty|BITOP OR $ @short @list|BITOP NOT $ @short a|BITOP WRONG $ @list"""
+"""`$` is the destination, `%` its hash tag, and `@` that of the sources."""
+LIKE_ONE_SHARD = f"""GEOSEARCHSTORE $ @geo STOREDIST {CIRCLE}|GEOSEARCHSTORE $ @geo {CIRCLE} COUNT 1 ANY
+    |GEOSEARCHSTORE $ @geo FROMMEMBER storedist BYRADIUS 200 mi STOREDIST
+    |GEOSEARCHSTORE $ @geo {CIRCLE} WITHHASH|GEORADIUS @geo 15 37 200 km STORE a STOREDIST $
+    |GEORADIUSBYMEMBER @geo Palermo 900000 ft STOREDIST $|SORT @set BY nosort
+    |BITOP DIFF $ @short a @long|BITOP DIFF1 $ a @long b|BITOP ANDOR $ @long a b|BITOP ONE $ @short a b @long"""
+"""Redis 7.0 lacks these, or differs in a message, an unspecified order or the last digits of a distance."""
+
+
+@pytest.fixture(scope="module")
+def three() -> Iterator[RunningInstance]:
+    with running_instance(workers=3, resp="127.0.0.1:0", memory="512MB") as instance:
+        assert [instance.snapshot().table.shard_of(key_slot(tag)) for tag in "bca"] == [0, 1, 2]
+        yield instance
+
+
+@pytest.fixture(scope="module")
+def observers(three: RunningInstance, redis_server_program: str) -> Iterator[list[Observer]]:
+    with ExitStack() as stack:
+        one = stack.enter_context(running_instance(workers=1, resp="127.0.0.1:0"))
+        redis = stack.enter_context(real_redis(redis_server_program))
+        ports = three.resp_port, one.resp_port, redis.port
+        yield [stack.enter_context(closing(Observer(port))) for port in ports]
+
+
+def commands(text: str, order: str) -> list[list[str]]:
+    text = text.replace("$", "%2").replace("@", f"{{{order[0]}}}").replace("%", f"{{{order[1]}}}")
+    return [[word.strip("'") for word in line.split()] for line in text.split("|")]
+
+
+def outcome(observer: Observer, line: str, order: str, how: str) -> list[Any]:
+    """Replies, the destination and the events, first with an old destination and then without one."""
+    unit = wrapped(how, commands(f"EXISTS b|{line}", order))
+    reads = commands("PEXPIRETIME $|GET $|LRANGE $ 0 -1|ZRANGE $ 0 -1 WITHSCORES|DEL $", order)
+    replies = observer.writer.ask(*commands("SET $ old PXAT 9999999999999", order), *(unit + reads) * 2)
+    return [replies, sorted(observer.events([]), key=lambda event: event[0])]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["pipeline", "transaction", "script"])
+@pytest.mark.parametrize("order", ORDERS)
+def test_results_errors_ttls_and_events_do_not_depend_on_the_shards(observers, order, how):
+    for observer in observers:
+        observer.events(commands(DATA, order))
+    for lines, compared in ((LIKE_REDIS, observers), (LIKE_ONE_SHARD, observers[:2])):
+        for line in lines.split("|"):
+            ours, *others = (outcome(observer, line, order, how) for observer in compared)
+            for other in others:
+                assert ours == other, line
+
+
+def peak_bytes(pid: int) -> int:
+    return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"GEOSEARCHSTORE b a {CIRCLE}",
+        "GEORADIUSBYMEMBER a near 1 km STOREDIST b",
+        "GEORADIUS a 15 37 1 km",
+        "SORT a BY nosort DESC LIMIT 0 1 STORE b",
+        "SORT {b}list BY w* STORE a",
+        "GEOSEARCHSTORE a {b}none " + CIRCLE,
+        "BITOP NOT a {b}none",
+        pytest.param("BITOP OR b" + " c" * 200, id="many sources"),
+    ],
+)
+def test_the_coordinator_copies_no_large_source_or_destination(three, line):
+    """The sorted set `a` has 8 MB, and so have the sources of the last BITOP together."""
+    with shmcache.connect(three.url, timeout=60) as client:
+        if client.type("a") not in ("zset", b"zset"):
+            client.delete("a")
+            client.zadd("a", {b"%040000d" % n: n for n in range(200)})
+            client.execute_command("GEOADD", "a", 15, 37, "near")
+        client.set("c", bytes(40_000))
+        client.rpush("{b}list", 1)
+        pid = three.worker_pid(0)
+        Path(f"/proc/{pid}/clear_refs").write_text("5")
+        before = peak_bytes(pid)
+        client.pipeline(transaction=True).delete("b").execute_command(*line.split()).execute()
+        assert peak_bytes(pid) - before < 8 << 20
