@@ -21,7 +21,7 @@ BENCHMARKS: dict[str, tuple[str, int, str]] = {
     "persistence": ("persistence", 2_000_000, "Compare snapshots, restarts and the append-only file (AOF) with Redis on the same disk."),
     "restart": ("persistence", 90_000_000, "Measure the warm restart of a large instance, up to its first reply."),
     "memory": ("memory", 10_000_000, "Compare bytes per key with Redis and Memcached, and measure fragmentation and the cost of eviction."),
-    "collections": ("commands", 1_000_000, "Compare reads of small collections with redis-py, and their memory use with Redis."),
+    "collections": ("commands", 1_000_000, "Compare reads of small collections with redis-py, and memory use and large cross-shard commands with Redis."),
     "large": ("memory", 10_000_000, "Measure the slowest command on a very large hash, set, sorted set and list, and their deletion."),
     "growth": ("memory", 10_000_000, "Measure the slowest SET while an empty cache grows."),
     "contention": ("calls", 1_000, "Measure reads of keys that another process overwrites continuously."),

@@ -61,7 +61,7 @@ def private_bytes(pid: int) -> int:
 
 
 @contextlib.contextmanager
-def memory_growth(role: str, servers: tuple[Process, ...]) -> Iterator[list[int]]:
+def memory_growth(role: str, servers: tuple[Process, ...], every_s: float = _SAMPLE_S) -> Iterator[list[int]]:
     """By how many bytes the private memory of each server's process in that role grew at most."""
     pids = [one.pid for server in servers for one in server.processes() if role_of(one) == role]
     before, growth, done = [private_bytes(pid) for pid in pids], [0] * len(pids), threading.Event()
@@ -69,7 +69,7 @@ def memory_growth(role: str, servers: tuple[Process, ...]) -> Iterator[list[int]
     def watch() -> None:
         # A process that ends makes the operation fail, which has the better message.
         with contextlib.suppress(OSError):
-            while pids and not done.wait(_SAMPLE_S):
+            while pids and not done.wait(every_s):
                 for at, pid in enumerate(pids):
                     growth[at] = max(growth[at], private_bytes(pid) - before[at])
 

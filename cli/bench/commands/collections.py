@@ -15,6 +15,7 @@ from ..common.peers import redis_server
 from ..common.region import BATCH, engine, key_of
 from ..common.results import Row, missing
 from ..common.timing import per_call_us
+from . import cross_shard_rows
 
 SIZES: Final = (5, 20, 128)
 """Elements of the collections that are read: all of them are one compact entry."""
@@ -43,7 +44,7 @@ def _reads(client: Any, size: int) -> dict[str, Callable[[Any], object]]:
 
 def run(keys: int) -> list[Row]:
     """`keys` hashes, and members of the sorted set."""
-    return [*_read_rows(), *_memory_rows(keys)]
+    return [*_read_rows(), *_memory_rows(keys), *cross_shard_rows.run(keys)]
 
 
 def _read_rows() -> list[Row]:
