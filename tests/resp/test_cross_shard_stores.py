@@ -41,7 +41,8 @@ LIKE_ONE_SHARD = f"""GEOSEARCHSTORE $ @geo STOREDIST {CIRCLE}|GEOSEARCHSTORE $ @
     |GEOSEARCHSTORE $ @geo FROMMEMBER storedist BYRADIUS 200 mi STOREDIST
     |GEOSEARCHSTORE $ @geo {CIRCLE} WITHHASH|GEORADIUS @geo 15 37 200 km STORE a STOREDIST $
     |GEORADIUSBYMEMBER @geo Palermo 900000 ft STOREDIST $|SORT @set BY nosort
-    |BITOP DIFF $ @short a @long|BITOP DIFF1 $ a @long b|BITOP ANDOR $ @long a b|BITOP ONE $ @short a b @long"""
+    |BITOP DIFF $ @short a @long|BITOP DIFF1 $ a @long b|BITOP ANDOR $ @long a b
+    |BITOP ONE $ @short a b @long"""
 """Redis 7.0 lacks these, or differs in a message, an unspecified order or the last digits of a distance."""
 
 
@@ -102,17 +103,17 @@ def peak_bytes(pid: int) -> int:
         "SORT {b}list BY w* STORE a",
         "GEOSEARCHSTORE a {b}none " + CIRCLE,
         "BITOP NOT a {b}none",
-        pytest.param("BITOP OR b" + " c" * 200, id="many sources"),
+        pytest.param("BITOP OR b" + " c" * 100, id="many sources"),
     ],
 )
 def test_the_coordinator_copies_no_large_source_or_destination(three, line):
-    """The sorted set `a` has 8 MB, and so have the sources of the last BITOP together."""
+    """The sorted set `a` has 8 MB, and the sources of the last BITOP have 30 MB together."""
     with shmcache.connect(three.url, timeout=60) as client:
         if client.type("a") not in ("zset", b"zset"):
             client.delete("a")
             client.zadd("a", {b"%040000d" % n: n for n in range(200)})
             client.execute_command("GEOADD", "a", 15, 37, "near")
-        client.set("c", bytes(40_000))
+        client.set("c", bytes(300_000))
         client.rpush("{b}list", 1)
         pid = three.worker_pid(0)
         Path(f"/proc/{pid}/clear_refs").write_text("5")

@@ -50,7 +50,10 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         write(&query, &found, out);
         return Ok(());
     };
-    let mut all: Vec<Scored> = found.iter().map(|one| (query.stored_score(one.score), &one.member[..])).collect();
+    let mut all: Vec<Scored> = found
+        .iter()
+        .map(|one| (query.stored_score(one.score), &one.member[..]))
+        .collect();
     sort(&mut all);
     let elements: Vec<Element> = all.into_iter().map(element_of).collect();
     if elements.is_empty() {
