@@ -56,6 +56,11 @@ impl History {
             .filter(|_| record.call == call && record.repeats >= record.needed)
     }
 
+    /// Whether the last real result was an error, or long.
+    pub fn was_unusual(&self, Call(call): Call) -> bool {
+        matches!(self.0.get(call as usize % CALLS), Some(Some(record)) if record.call == call && record.result.is_none())
+    }
+
     /// Record a real result. None: an error.
     pub fn observe(&mut self, Call(call): Call, result: Option<&Answer>) {
         self.0.resize_with(CALLS, || None);

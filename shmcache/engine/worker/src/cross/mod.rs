@@ -93,6 +93,10 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
     if let ([shard], false) = (&shards[..], spec.named.is_some()) {
         return owner.call_at(*shard, spec, args).map(|answer| answer.write(out));
     }
+    if owner.deletes_singly(spec, args) {
+        out.nil();
+        return args[1..].iter().try_for_each(|key| owner.carry_out(spec, &[args[0], key], &mut Vec::new()));
+    }
     use Command::*;
     if matches!(spec.command, Del | Unlink | Exists | Touch | Mget | Mset | Checkstamp) {
         return split::run(owner, spec, args).map(|answer| answer.write(out));
@@ -230,6 +234,7 @@ impl Owner {
         let collected = peers.collect();
         (peers.reserve, peers.event) = (Reserve::None, 0);
         if is_lowered && collected.is_ok() && peers.outboxes.iter().any(|outbox| outbox.lacked_memory()) {
+            peers.forecast.was_wrong = true;
             return Err((*peers.failed.insert(Refused::Unavailable)).into());
         }
         Ok(collected?)

@@ -411,7 +411,9 @@ impl Peers {
         let outbox = &mut self.outboxes[shard as usize];
         held.writes |= outbox.writes;
         held.is_prepared = posted.prepares && done == DONE;
-        outbox.answered(results).then_some(()).ok_or(Refused::Unavailable)
+        let is_expected = outbox.answered(results);
+        self.forecast.was_wrong |= !is_expected;
+        is_expected.then_some(()).ok_or(Refused::Unavailable)
     }
 
     fn send(&mut self, shard: u16, kind: u8, payload: &[u8]) {

@@ -56,6 +56,8 @@ pub(crate) struct Round {
     locks_all: bool,
     /// It may have an FCALL, which must not see a guessed result (`history.rs`).
     has_function: bool,
+    /// Its scripts must not defer writes: it cannot run again if one fails, or is doing so.
+    is_eager: bool,
     /// Whether it is known to need other shards.
     is_remote: bool,
     /// Shards are yet to be locked or prepared, or steps are deferred.
@@ -178,6 +180,10 @@ impl Owner {
         while let Err(fail) = self.try_round(std::slice::from_mut(job), &mut round, watch, &end) {
             job.out.truncate(before);
             job.next = results.start;
+            if self.may_stem_from_deferral(&fail) {
+                round.is_eager = true;
+                continue;
+            }
             if self.waits_instead(&fail, true) {
                 return;
             }
@@ -207,6 +213,7 @@ impl Owner {
         end: &impl Fn(&mut Owner) -> Result<(), Refused>,
     ) -> Result<(), Fail> {
         self.open_group();
+        self.begin_deferring(!round.is_eager && !round.has_function);
         round.settled = 0;
         // An earlier command of a transaction must not evict the key of a later one.
         for (job, unit, _) in &round.units {

@@ -112,6 +112,7 @@ impl Round {
                 has_failed: false,
             });
         }
+        self.is_eager |= needs.runs_alone && self.units.is_empty();
         self.units.push((at, unit, self.steps.len()));
         needs
     }
