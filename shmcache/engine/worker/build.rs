@@ -4,9 +4,10 @@ use std::env;
 use std::path::Path;
 
 /// `make` finds them in `OUT_DIR`, and patches its copy of LuaJIT.
-const PATCHES: [(&str, &str); 2] = [
+const PATCHES: [(&str, &str); 3] = [
     ("patches.mk", include_str!("luajit/patches.mk")),
     ("lua51_tables.h", include_str!("luajit/lua51_tables.h")),
+    ("discarded_results.h", include_str!("luajit/discarded_results.h")),
 ];
 
 fn main() {

@@ -1,18 +1,24 @@
-# Patches LuaJIT's copy in OUT_DIR, so that scripts get the results of Lua 5.1. build.rs adds these rules to LuaJIT's Makefile.
+# Patches LuaJIT's copy in OUT_DIR, mainly so that scripts get the results of Lua 5.1. build.rs adds these rules to LuaJIT's Makefile.
 
 # $(call edit,OLD,NEW) replaces a text in the target's source file. The build fails if a newer LuaJIT lacks that text.
 edit = grep -q '$(1)' $*.c && sed 's/$(1)/$(2)/' $*.c > $*.new && mv $*.new $*.c
 comma := ,
 include_tables = $(call edit,include "lj_tab.h",include "lua51_tables.h")
 
-PATCHED := lj_lib lj_parse lj_str lj_tab
+HEADERS := discarded_results.h lua51_tables.h
+PATCHED := lj_api lj_lib lj_parse lj_str lj_tab
 $(PATCHED:%=%.o): %.o: %.patched
-$(PATCHED:%=%.patched): %.patched: lua51_tables.h
+$(PATCHED:%=%.patched): %.patched: $(HEADERS)
 	$($*_edits)
 	touch $@
 
-lua51_tables.h:
+$(HEADERS):
 	cp ../../$@ $@
+
+# The C API gets one more function.
+define lj_api_edits
+$(call edit,include "lj_frame.h",include "discarded_results.h")
+endef
 
 # An integer argument is cut to 64 bits, and then wraps around.
 define lj_lib_edits

@@ -5,14 +5,17 @@
 //!
 //! There are two sources. The request that locks a shard for a round also fetches the short strings among the scripts' declared keys, from which
 //! the results of simple commands follow. Other results come from `history.rs`.
+//!
+//! A write whose result the script discards needs neither: the only prediction is that it does not fail.
 
 use super::history::{Call, History};
+use super::outbox::ANY_SUCCESS;
 use super::{Answer, Peers};
 use crate::owner::Owner;
 use protocol::number::parse_int;
 use protocol::reply::Sink;
 use protocol::table::{Command, Spec, WRITE};
-use protocol::{Args, Fail, Refused};
+use protocol::{Args, Fail, Refused, WIDER};
 use shm::layout::Kind;
 use shm::name_sets::IdHasher;
 use std::collections::HashMap;
@@ -23,6 +26,8 @@ pub const PEEK: &str = "PEEK";
 const TEXT_BYTES_MAX: usize = 1024;
 /// A longer lifetime might overflow, in seconds or in milliseconds.
 const LIFETIME_MAX: i64 = 1 << 32;
+/// A DEL of more keys is worth a round trip of its own.
+const SINGLY_DELETED_MAX: usize = 32;
 
 enum Known {
     Missing,
@@ -44,6 +49,14 @@ pub struct Forecast {
     script: Option<u64>,
     may_guess: bool,
     has_guessed: bool,
+    /// Writes with discarded results may be deferred in this transaction.
+    may_defer: bool,
+    /// So may the script's running call, if it writes.
+    is_discarded: bool,
+    /// Such a write was deferred since the last `flush_deferred`.
+    has_discarded: bool,
+    /// A deferred command has aborted the transaction.
+    pub was_wrong: bool,
 }
 
 /// A command's result, and what the key is afterwards if that changes.
@@ -154,30 +167,49 @@ impl Owner {
             .filter(|_| !peers.outboxes[shard as usize].is_full())?;
         let (answer, changed) = predicted(spec.command, args, known)?;
         changed.into_iter().for_each(|changed| *known = changed);
-        Some(self.defer_with(answer, shard, spec, args))
+        Some(self.defer_with(Some(answer), shard, spec, args))
     }
 
-    fn defer_with(&mut self, answer: Answer, shard: u16, spec: &Spec, args: &Args) -> Answer {
+    /// `answer` is None if the script discards it.
+    fn defer_with(&mut self, answer: Option<Answer>, shard: u16, spec: &Spec, args: &Args) -> Answer {
         let (peers, writes) = (self.peers(), spec.flags & WRITE != 0);
         let outbox = &mut peers.outboxes[shard as usize];
         outbox.add(peers.unit, spec.name, &args[1..], writes);
-        answer.write(&mut outbox.predicted);
+        match &answer {
+            Some(answer) => answer.write(&mut outbox.predicted),
+            None => outbox.predicted.push(ANY_SUCCESS),
+        }
         peers.has_deferred = true;
         if writes {
             self.note_write();
         }
-        answer
+        answer.unwrap_or(Answer::Nil)
     }
 
-    /// Run a command whose keys lie in one other shard, or defer it if a script calls it and its history predicts the result.
+    /// Whether a command on keys of several shards should run key by key, so that `call_at` can defer it.
+    pub(super) fn deletes_singly(&mut self, spec: &Spec, args: &Args) -> bool {
+        self.peers().forecast.is_discarded
+            && matches!(spec.command, Command::Del | Command::Unlink)
+            && args.len() <= 1 + SINGLY_DELETED_MAX
+    }
+
+    /// Run a command whose keys lie in one other shard, or defer it if a script discards the result or its history predicts it.
     pub(super) fn call_at(&mut self, shard: u16, spec: &Spec, args: &Args) -> Result<Answer, Fail> {
         let peers = self.peers();
         let Some(call) = peers.forecast.script.map(|script| Call::of(script, spec, args)) else {
             return self.at(shard, args);
         };
-        let may_guess = peers.forecast.may_guess && !peers.outboxes[shard as usize].is_full();
-        if let Some(answer) = peers.forecast.history.predict(call).filter(|_| may_guess).cloned() {
-            peers.forecast.has_guessed = true;
+        let (forecast, has_room) = (&mut peers.forecast, !peers.outboxes[shard as usize].is_full());
+        // Some calls fail routinely, such as XGROUP CREATE under pcall. Their script would always run twice.
+        let is_discarded = forecast.is_discarded && spec.flags & WRITE != 0 && !forecast.history.was_unusual(call);
+        let answer = forecast
+            .history
+            .predict(call)
+            .filter(|_| forecast.may_guess && !is_discarded)
+            .cloned();
+        if has_room && (is_discarded || answer.is_some()) {
+            forecast.has_discarded |= is_discarded;
+            forecast.has_guessed |= !is_discarded;
             self.forget_forecast(spec, args);
             return Ok(self.defer_with(answer, shard, spec, args));
         }
@@ -187,6 +219,30 @@ impl Owner {
             peers.forecast.history.observe(call, answer.as_ref().ok());
         }
         answer
+    }
+
+    /// A group for scripts opens. `may_defer`: the caller runs it again without deferral if `may_stem_from_deferral`.
+    #[inline]
+    pub(crate) fn begin_deferring(&mut self, may_defer: bool) {
+        if let Some(Peers { forecast, .. }) = self.peers.as_deref_mut() {
+            (forecast.may_defer, forecast.has_discarded, forecast.was_wrong) = (may_defer, false, false);
+        }
+    }
+
+    /// The running script is about to call a command.
+    #[inline]
+    pub(crate) fn note_script_call(&mut self, is_discarded: impl FnOnce() -> bool) {
+        if let Some(Peers { forecast, .. }) = self.peers.as_deref_mut() {
+            forecast.is_discarded = forecast.may_defer && is_discarded();
+        }
+    }
+
+    /// Whether the abandoned group might end differently without deferred writes. One that lacked a lock, or waits for
+    /// memory, runs again anyway. It must defer then, too, or a large script would pass its time limit.
+    pub(crate) fn may_stem_from_deferral(&self, fail: &Fail) -> bool {
+        self.peers.as_deref().is_some_and(|Peers { forecast, .. }| {
+            forecast.has_discarded && !self.must_wait() && (forecast.was_wrong || !matches!(fail.code, WIDER | "UNAVAILABLE"))
+        })
     }
 
     /// A script with a history begins. `is_repeatable`: its caller runs it again after a wrong guess.
@@ -201,7 +257,7 @@ impl Owner {
     #[inline]
     pub(crate) fn end_guessing(&mut self) -> bool {
         self.peers.as_deref_mut().is_some_and(|Peers { forecast, .. }| {
-            (forecast.script, forecast.may_guess) = (None, false);
+            (forecast.script, forecast.may_guess, forecast.is_discarded) = (None, false, false);
             std::mem::take(&mut forecast.has_guessed)
         })
     }
@@ -209,13 +265,22 @@ impl Owner {
     /// The running script is about to do something that an abort would not undo. Lock its shards and verify the guesses now, and make no more
     /// in this transaction.
     pub(crate) fn confirm_guesses(&mut self) -> Result<(), Refused> {
+        if let Some(Peers { forecast, .. }) = self.peers.as_deref_mut() {
+            (forecast.is_repeatable, forecast.may_defer, forecast.is_discarded) = (false, false, false);
+        }
+        self.flush_deferred()
+    }
+
+    /// Verify all deferred commands. The running script gets no more guesses, but may still defer writes whose results it discards.
+    pub(crate) fn flush_deferred(&mut self) -> Result<(), Refused> {
         let Some(peers) = self.peers.as_deref_mut() else {
             return Ok(());
         };
-        (peers.forecast.may_guess, peers.forecast.is_repeatable) = (false, false);
-        match peers.has_deferred {
-            true => self.hold(std::iter::empty()),
-            false => Ok(()),
+        peers.forecast.may_guess = false;
+        if peers.has_deferred {
+            self.hold(std::iter::empty())?;
+            self.peers().forecast.has_discarded = false;
         }
+        Ok(())
     }
 }

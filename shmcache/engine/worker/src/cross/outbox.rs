@@ -8,6 +8,8 @@ use protocol::{Args, Fail};
 /// An outbox of this size is flushed before its unit goes on.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
 const ARRAY_HEADER_BYTES: usize = 5;
+/// In `predicted`: any result but an error. No MessagePack value starts with this byte.
+pub const ANY_SUCCESS: u8 = 0xc1;
 
 #[derive(Default)]
 pub struct Outbox {
@@ -92,12 +94,25 @@ impl Outbox {
     /// The batch was executed. False if `results` is not the reply to it, or not as predicted.
     pub fn answered(&mut self, results: Vec<u8>) -> bool {
         let mut decoder = Decoder { data: &results, at: 0 };
-        let is_reply = decoder.array() == Ok(self.commands as usize) && results[decoder.at..].starts_with(&self.predicted);
-        (self.read, self.results) = (decoder.at + self.predicted.len(), results);
+        let is_reply = decoder.array() == Ok(self.commands as usize) && self.skip_predicted(&mut decoder);
+        (self.read, self.results) = (decoder.at, results);
         self.predicted.clear();
         self.buffer.truncate(self.headroom);
         (self.commands, self.is_due, self.writes) = (0, false, false);
         is_reply
+    }
+
+    /// False if a result is not as predicted.
+    fn skip_predicted(&self, results: &mut Decoder) -> bool {
+        let mut predicted = &self.predicted[..];
+        while let [first, rest @ ..] = predicted {
+            predicted = match results.value() {
+                Ok(result) if *first == ANY_SUCCESS && error_code(result).is_none() => rest,
+                Ok(result) if predicted.starts_with(result) => &predicted[result.len()..],
+                _ => return false,
+            };
+        }
+        true
     }
 
     /// The next result, encoded. With `opens`, an array is entered instead: its elements are the next results.

@@ -38,7 +38,8 @@ pub const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 /// How long a worker waits for the hub.
 pub const HUB_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After this time a script gets only real results: a wrong guess could keep it in a loop.
+/// After this time a script gets only real results: a wrong guess could keep it in a loop. For the same reason, its
+/// deferred writes are sent at this interval.
 pub const GUESSING_TIME: Duration = Duration::from_millis(5);
 /// After this time a script shows in its marker file, and SCRIPT KILL can end it.
 pub const NOTICE: Duration = Duration::from_millis(50);

@@ -108,6 +108,7 @@ methods! {
     number = lua_tonumber(at: i32) -> f64 where is_index(at);
     truth = lua_toboolean(at: i32) -> i32 where is_index(at);
     length = lua_objlen(at: i32) -> usize where is_index(at);
+    is_same = lua_rawequal(left: i32, right: i32) -> i32 where exists(left), exists(right);
     is_less = lua_lessthan(left: i32, right: i32) -> i32 where exists(left), exists(right);
     check_number = luaL_checknumber(at: i32) -> f64;
     optional_number = luaL_optnumber(at: i32, default: f64) -> f64;
@@ -129,8 +130,10 @@ methods! {
     concat = lua_concat(values: i32) where holds(values);
     push_position = luaL_where(level: i32);
     call = lua_call(arguments: i32, results: i32) where holds(arguments + 1);
-    /// Returns 0 on success.
+    /// Returns 0 on success. `is_result_discarded` assumes that a function for scripts only passes the results on, as pcall does.
     try_call = lua_pcall(arguments: i32, results: i32, handler: i32) -> i32 where holds(arguments + 1);
+    /// Whether the script cannot see the running function's first result (`luajit/discarded_results.h`).
+    is_result_discarded = shmcache_is_result_discarded() -> i32;
     can_yield = lua_isyieldable() -> i32;
     yield_values = lua_yield(values: i32) -> i32 where holds(values);
     collect = lua_gc(what: i32, data: i32) -> i32;

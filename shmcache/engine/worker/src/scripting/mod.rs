@@ -371,9 +371,11 @@ impl Owner {
         let begun = if is_inside { Instant::now() } else { self.time() };
         let mut told;
         let (mut locks_all, mut may_guess, mut now) = (false, has_own_group, begun);
+        let mut may_defer = true;
         loop {
             told = requester.is_told.then(Told::default);
             let mut result = if has_own_group {
+                self.begin_deferring(may_defer);
                 self.open_for_script(entry, args, locks_all)
             } else {
                 Ok(())
@@ -407,8 +409,10 @@ impl Owner {
             out.truncate(start);
             if has_own_group && !locks_all && fail.code == WIDER && self.own_shard() == 0 {
                 locks_all = true;
-            } else if is_aborted && has_guessed {
+            } else if is_aborted && has_guessed && !self.must_wait() {
                 may_guess = false;
+            } else if is_aborted && self.may_stem_from_deferral(&fail) {
+                (may_guess, may_defer) = (false, false);
             } else if is_aborted && self.waits_instead(&fail, true) {
                 // It is counted when it runs again.
                 out.fail(&fail);

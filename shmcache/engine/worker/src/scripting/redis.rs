@@ -4,6 +4,7 @@
 use super::limits::LOG_LINE_BYTES_MAX;
 use super::lua::{write_number, Lua, Native, Type};
 use super::{lossy, values};
+use crate::owner::Owner;
 use protocol::results::error_code;
 use protocol::rows::is_command;
 use smallvec::SmallVec;
@@ -131,6 +132,7 @@ fn call(lua: &Lua) -> bool {
     };
     let mut reply = lua.context().reply.take();
     let ran = lua.with_session(|session| {
+        session.owner.note_script_call(|| lua.is_result_discarded() != 0);
         (
             session.call(&args, &mut reply),
             session.abort.is_some(),
@@ -208,7 +210,7 @@ fn log(lua: &Lua) -> i32 {
     }
     lua.check_time();
     // A log line cannot be taken back.
-    lua.confirm_guesses();
+    lua.verify_with(Owner::confirm_guesses);
     let parts = (2..=lua.top())
         // SAFETY: the arguments stay on the stack.
         .filter_map(|at| unsafe { lua.text(at) })

@@ -3,8 +3,9 @@
 use super::limits::{GRACE, GUESSING_TIME, NOTICE};
 use super::lua::{set_alarm, Lua};
 use super::Settings;
+use crate::owner::Owner;
 use protocol::reply::Sink;
-use protocol::Args;
+use protocol::{Args, Refused};
 use shm::clock::monotonic_us;
 use std::cell::Cell;
 use std::fs;
@@ -26,6 +27,7 @@ pub struct Timer {
     begun: Cell<Instant>,
     /// Times since `begun`.
     hooked: Cell<Duration>,
+    next_flush: Cell<Duration>,
     next_notice: Cell<Duration>,
     instructions: Cell<i32>,
     steps: Cell<usize>,
@@ -41,6 +43,7 @@ impl Timer {
             files: (settings.worker_path(settings.shard, "script")).zip(settings.worker_path(settings.shard, "kill")),
             begun: Cell::new(Instant::now()),
             hooked: Cell::default(),
+            next_flush: Cell::default(),
             next_notice: Cell::default(),
             instructions: Cell::new(0),
             steps: Cell::new(0),
@@ -52,6 +55,7 @@ impl Timer {
     pub fn start(&self, lua: &Lua, now: Instant) {
         self.begun.set(now);
         self.hooked.set(Duration::ZERO);
+        self.next_flush.set(GUESSING_TIME);
         self.next_notice.set(NOTICE);
         self.set_pace(lua, HOOK_INSTRUCTIONS_MAX);
     }
@@ -74,8 +78,10 @@ impl Timer {
     /// Stops the script if its time is over or a client has asked for that.
     fn check(&self, lua: &Lua, now: Instant) -> Duration {
         let elapsed = now - self.begun.get();
-        if !self.is_stopped.get() && elapsed >= GUESSING_TIME.min(self.limit) {
-            lua.confirm_guesses();
+        if !self.is_stopped.get() && elapsed >= self.next_flush.get().min(self.limit) {
+            lua.verify_with(Owner::flush_deferred);
+            // From its end, or one slow flush would follow another.
+            self.next_flush.set(self.begun.get().elapsed() + GUESSING_TIME);
         }
         if self.is_stopped.get() || elapsed >= self.limit {
             lua.stop();
@@ -134,10 +140,10 @@ impl Lua {
         self.throw()
     }
 
-    /// Stops the script if a predicted result that it has got was wrong.
-    pub fn confirm_guesses(&self) {
+    /// Stops the script if a predicted result that it has got was wrong, or a deferred write has failed.
+    pub fn verify_with(&self, flush: fn(&mut Owner) -> Result<(), Refused>) {
         let is_aborted = self.with_session(|session| {
-            let confirmed = session.owner.confirm_guesses();
+            let confirmed = flush(session.owner);
             confirmed.map_err(|refused| session.abort = Some(refused.into())).is_err()
         });
         if is_aborted == Some(true) {
