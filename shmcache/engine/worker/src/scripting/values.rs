@@ -121,6 +121,7 @@ pub fn write_result(lua: &Lua, out: &mut Vec<u8>) -> Result<(), Fail> {
         lua,
         is_resp3,
         values: 0,
+        is_cyclic: false,
         start: out.len(),
         out,
     }
@@ -133,6 +134,7 @@ struct Writer<'a> {
     out: &'a mut Vec<u8>,
     start: usize,
     values: usize,
+    is_cyclic: bool,
     is_resp3: bool,
 }
 
@@ -140,10 +142,8 @@ impl Writer<'_> {
     /// Writes the value on top, and pops it.
     fn value(&mut self, depth: usize) -> Result<(), &'static str> {
         let (lua, top) = (self.lua, self.lua.top());
-        if depth > RESULT_DEPTH_MAX {
-            return Err("reached lua stack limit: a result can have 100 levels");
-        }
         match lua.kind(top) {
+            _ if depth > RESULT_DEPTH_MAX => self.cut_cycle()?,
             // SAFETY: the string is copied before it is popped.
             Type::String => self.out.bytes(unsafe { lua.check_text(top) }),
             // Like C's conversion on x86, which Redis uses.
@@ -162,6 +162,20 @@ impl Writer<'_> {
         if self.values > RESULT_VALUES_MAX || !lua.allows_output(self.out.len() - self.start) {
             return Err(TOO_LARGE);
         }
+        Ok(())
+    }
+
+    /// Ends a table that contains itself with an error, as Redis does. Other results are not cut, because that would lose data.
+    #[cold]
+    fn cut_cycle(&mut self) -> Result<(), &'static str> {
+        // The enclosing tables are on the stack.
+        let lua = self.lua;
+        let is_repeated = |at| lua.kind(at) == Type::Table && (1..at).any(|outer| lua.is_same(outer, at) != 0);
+        if !self.is_cyclic && !(1..=lua.top()).any(is_repeated) {
+            return Err("reached lua stack limit: a result can have 100 levels");
+        }
+        self.is_cyclic = true;
+        self.out.error("ERR", "reached lua stack limit");
         Ok(())
     }
 
