@@ -18,9 +18,9 @@ pub type Copied = (Vec<u8>, Vec<u8>);
 /// None if there is no such key.
 pub fn copy_of(owner: &mut Owner, key: &[u8]) -> Result<Option<Copied>, Fail> {
     let shard = owner.shard_of(key);
-    let found = owner.several_at(shard, &[&[b"DUMP", key], &[b"PEXPIRETIME", key]], 0)?;
-    Ok(match &found[..] {
-        [Answer::Bytes(payload), deadline] => Some((payload.clone(), deadline.int().max(0).to_string().into_bytes())),
+    let mut found = owner.several_at(shard, &[&[b"DUMP", key], &[b"PEXPIRETIME", key]], 0)?;
+    Ok(match &mut found[..] {
+        [Answer::Bytes(payload), deadline] => Some((std::mem::take(payload), deadline.int().max(0).to_string().into_bytes())),
         _ => None,
     })
 }
