@@ -318,7 +318,9 @@ impl Owner {
     /// False if there is no memory for another bucket.
     pub(super) fn split_bucket(&mut self) -> bool {
         let (old, new) = (self.index.state.split(), self.index.state.buckets());
-        if !self.try_draw(BUCKET_BYTES + WORD) || !self.heap.has_buckets_for_split(&self.map) {
+        // A group that has used the reserve would take quadratic time to link, and overflow buckets instead.
+        let may_grow = self.try_draw(BUCKET_BYTES + WORD) || self.is_committing() && self.index.wants_split(self.tally.entries() / 2);
+        if !may_grow || !self.heap.has_buckets_for_split(&self.map) {
             return false;
         }
         let Ok(moved) = self.index.split(&mut self.map, &mut self.heap, &mut self.hints) else {
