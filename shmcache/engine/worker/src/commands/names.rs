@@ -6,7 +6,6 @@ use protocol::number::int_arg;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
 use shm::databases;
-use shm::layout::roots::root_id;
 use shm::slots::slot_of;
 
 fn no_such_key() -> Fail {
@@ -23,6 +22,8 @@ pub fn rename(owner: &mut Owner, args: &Args, replace: bool) -> Result<bool, Fai
     if owner.lookup(args[2]).is_some() && !replace {
         return Ok(false);
     }
+    // The source of MOVE or SWAPDB is no operand.
+    owner.keep(args[1]);
     owner.together(args[1..3].iter().copied(), |owner| give_name(owner, args, entry))?;
     Ok(true)
 }
@@ -31,17 +32,16 @@ fn give_name(owner: &mut Owner, args: &Args, entry: Entry) -> Result<(), Fail> {
     if owner.rename(args[1], &entry, args[2])? {
         return Ok(());
     }
+    // That attempt may have moved the value.
+    let entry = owner.lookup(args[1]).ok_or_else(no_such_key)?;
     let kind = entry.meta.kind();
-    let (value, deadline) = (owner.value(&entry).to_vec(), owner.deadline(&entry));
-    let needs_new_id = slot_of(args[1]) != slot_of(args[2]) || owner.is_active_active();
-    if kind.is_collection() && root_id(&value).is_some() && needs_new_id {
+    let needs_new_id = kind.is_collection() && (slot_of(args[1]) != slot_of(args[2]) || owner.is_active_active());
+    if let Some(Opened::Large(large)) = needs_new_id.then(|| owner.opened(args[1], kind, entry)) {
         // Its parts lie in the slot of its key: they are written anew. On a peer, a concurrent write can bring the old key
         // back, and the two keys must not share their parts.
-        let elements = owner.elements(args[1], kind, entry);
-        owner.store(args[2], kind, &elements, deadline)?;
-        owner.remove(args[1]);
-        return Ok(());
+        return Ok(owner.copy_large(&large, args[2], Some(args[1]))?);
     }
+    let (value, deadline) = (owner.value(&entry).to_vec(), owner.deadline(&entry));
     owner.rewrite(&entry, |owner| {
         owner.grouped(|owner| {
             owner.put(args[2], kind, &value, deadline)?;
@@ -109,7 +109,7 @@ pub fn copy(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), F
     let (value, deadline) = (owner.value(&entry).to_vec(), owner.deadline(&entry));
     let opened = kind.is_collection().then(|| owner.opened(args[1], kind, entry));
     if let Some(Opened::Large(large)) = opened {
-        owner.copy_large(&large, &to)?;
+        owner.copy_large(&large, &to, None)?;
     } else {
         owner.put(&to, kind, &value, deadline)?;
     }

@@ -422,15 +422,26 @@ impl Owner {
         bytes: u64,
         fill: impl FnOnce(&mut Owner, &Large) -> Result<(), E>,
     ) -> Result<Large, E> {
+        self.build_large(key, kind, deadline, bytes, |owner, large| {
+            fill(owner, large)?;
+            Ok(owner.put_root(key, large)?)
+        })
+    }
+
+    /// As `store_filled`, but `write` also puts the root.
+    fn build_large<E: From<Refused>>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        deadline: u64,
+        bytes: u64,
+        write: impl FnOnce(&mut Owner, &Large) -> Result<(), E>,
+    ) -> Result<Large, E> {
         self.expire_if_due(key);
         self.make_room_for(key, bytes)?;
         let large = self.new_large(key, kind, deadline);
         let could_repeat = self.can_repeat();
-        let result = self.within(|owner| {
-            fill(owner, &large)?;
-            Ok(owner.put_root(key, &large)?)
-        });
-        if let Err(error) = result {
+        if let Err(error) = self.within(|owner| write(owner, &large)) {
             self.disregard_records(could_repeat);
             self.collections.condemn(large.collection());
             return Err(error);
@@ -452,8 +463,8 @@ impl Owner {
         Ok(())
     }
 
-    /// Give a key a copy of a large collection, part by part.
-    pub fn copy_large(&mut self, from: &Large, key: &[u8]) -> Result<(), Refused> {
+    /// Give a key a copy of a large collection, part by part. The key `deleted` goes in one group with the copy's root.
+    pub fn copy_large(&mut self, from: &Large, key: &[u8], deleted: Option<&[u8]>) -> Result<(), Refused> {
         self.order(from);
         // Writing may move parts: all are read first.
         let mut bytes = Vec::new();
@@ -468,11 +479,11 @@ impl Owner {
             }
         }
         if parts.is_empty() {
-            self.remove(key);
+            self.remove_all(&[&[key][..], deleted.as_slice()].concat());
             return Ok(());
         }
         let room = bytes.len() as u64 + parts.len() as u64 * PART_BYTES;
-        self.store_filled(key, from.kind, from.deadline, room, |owner, large| {
+        self.build_large(key, from.kind, from.deadline, room, |owner, large| {
             let mut rest = &bytes[..];
             for some in parts.chunks(EXPECTED) {
                 let mut left = rest;
@@ -485,7 +496,10 @@ impl Owner {
                     }
                 }
             }
-            Ok(())
+            let Some(deleted) = deleted else {
+                return owner.put_root(key, large);
+            };
+            owner.grouped(|owner| owner.put_root(key, large).map(|()| _ = owner.remove(deleted)))
         })
         .map(drop)
     }
