@@ -120,15 +120,15 @@ impl Annex {
         }
     }
 
-    /// Write a group into the reserved place. Returns where that is.
-    pub fn write(&mut self, map: &SharedMap, head: u64, group: &[u8]) -> u64 {
-        if self.reserved.is_none() {
-            // One record with a key as long as the smallest rings: nobody had to ask for so little.
-            self.reserve(map, head, group.len() as u64).expect("memory for one record");
-        }
+    pub fn is_reserved(&self) -> bool {
+        self.reserved.is_some()
+    }
+
+    /// Write a piece of a group, `offset` bytes into the reserved place. Returns where that place is.
+    pub fn write(&self, map: &SharedMap, offset: u64, piece: &[u8]) -> u64 {
         let (from, _) = self.reserved.expect("a place was reserved");
         map.object()
-            .and_then(|object| object.write_all_at(group, from))
+            .and_then(|object| object.write_all_at(piece, from + offset))
             .expect("its memory was taken");
         from
     }

@@ -18,6 +18,8 @@ pub const MIN_LOG_BYTES: u64 = 64 << 10;
 pub const SMALL_VALUE_BYTES: usize = 1024;
 /// See `wants_value`.
 const UNREAD_VALUE_BYTES: usize = 8 << 10;
+/// See `spill`.
+const PIECE_BYTES: usize = 256 << 10;
 
 pub struct LogWriter {
     map: SharedMap,
@@ -33,6 +35,8 @@ pub struct LogWriter {
     staged: Vec<u8>,
     /// Lengths of the staged records: fillers go between whole records.
     lengths: Vec<u32>,
+    /// Of the records between the first staged one and the second, which are in the annex already.
+    spilled_bytes: u64,
     /// The largest stamps of the staged group, of the group behind the head, and of all published records.
     staged_stamp: u64,
     written_stamp: u64,
@@ -75,6 +79,7 @@ impl LogWriter {
             seq: 0,
             staged: Vec::new(),
             lengths: Vec::new(),
+            spilled_bytes: 0,
             staged_stamp: 0,
             written_stamp: 0,
             head_stamp: 0,
@@ -107,6 +112,7 @@ impl LogWriter {
             seq,
             staged: Vec::new(),
             lengths: Vec::new(),
+            spilled_bytes: 0,
         }
     }
 
@@ -157,9 +163,18 @@ impl LogWriter {
         self.ring_bytes / 2
     }
 
-    /// The next group is, or is not, too large for the ring with its values in it.
-    pub fn expect_large(&mut self, is_large: bool) {
-        self.is_large = is_large;
+    /// The next group is too large for the ring with its values in it.
+    pub fn expect_large(&mut self) {
+        self.is_large = true;
+    }
+
+    /// Undo `expect_large` and `reserve`.
+    #[inline]
+    pub fn end_large(&mut self) {
+        if self.is_large {
+            self.is_large = false;
+            self.annex.release(&self.map);
+        }
     }
 
     /// Have room for a group whose records take `bytes`. None: it is too large for any.
@@ -213,6 +228,26 @@ impl LogWriter {
         let before = self.staged.len();
         record.encode(&mut self.staged);
         self.lengths.push((self.staged.len() - before) as u32);
+    }
+
+    /// Between the records of a group: if it has a place in the annex, move them there in pieces, which bounds the private memory.
+    /// No tailer knows that place before the group is published.
+    #[inline]
+    pub fn spill(&mut self) {
+        if self.staged.len() >= PIECE_BYTES && self.annex.is_reserved() {
+            self.write_piece();
+        }
+    }
+
+    /// The first record stays staged, because the ring's record is made from it.
+    #[cold]
+    fn write_piece(&mut self) {
+        let first_bytes = self.lengths[0] as usize;
+        let piece = &self.staged[first_bytes..];
+        self.annex.write(&self.map, first_bytes as u64 + self.spilled_bytes, piece);
+        self.spilled_bytes += piece.len() as u64;
+        self.staged.truncate(first_bytes);
+        self.lengths.truncate(1);
     }
 
     /// Whether every tailer knows the records of this version.
@@ -281,13 +316,10 @@ impl LogWriter {
     #[inline]
     pub fn write(&mut self) -> u64 {
         self.written_stamp = std::mem::take(&mut self.staged_stamp);
-        if self.staged.len() as u64 > self.max_group_bytes() {
+        if self.staged.len() as u64 > self.max_group_bytes() || self.is_large && self.spilled_bytes > 0 {
             return self.write_to_annex();
         }
-        if self.is_large {
-            self.is_large = false;
-            self.annex.release(&self.map);
-        }
+        self.end_large();
         self.write_to_ring()
     }
 
@@ -295,12 +327,19 @@ impl LogWriter {
     #[cold]
     fn write_to_annex(&mut self) -> u64 {
         self.is_large = false;
+        let bytes = self.staged.len() as u64 + self.spilled_bytes;
+        if !self.annex.is_reserved() {
+            // One record with a key as long as the smallest rings: nobody had to ask for so little.
+            self.annex.reserve(&self.map, self.head, bytes).expect("memory for one record");
+        }
+        self.write_piece();
+        self.spilled_bytes = 0;
         // Its memory is not kept.
-        let group = std::mem::take(&mut self.staged);
-        self.note_outside(group.len() as u64);
-        let at = self.annex.write(&self.map, self.head, &group);
-        let place = [at.to_le_bytes(), (group.len() as u64).to_le_bytes()].concat();
-        let (first, _) = Record::decode(&group).expect("it was encoded just now");
+        let encoded = std::mem::take(&mut self.staged);
+        self.note_outside(bytes);
+        let at = self.annex.write(&self.map, 0, &encoded);
+        let place = [at.to_le_bytes(), bytes.to_le_bytes()].concat();
+        let (first, _) = Record::decode(&encoded).expect("it was encoded just now");
         let record = Record {
             effect: Effect::Group,
             event: 0,

@@ -44,8 +44,22 @@ fn removes_root(map: &OwnerMap, before: &Pending, next: Option<Offset>) -> bool 
     id_at(before.offset).is_some_and(|id| id_at(next) != Some(id))
 }
 
-/// The position of each write, and what it replaced.
-type Undo = SmallVec<[(usize, Option<Pending>); 8]>;
+/// What restores the overlay. Added writes need no item: they are popped.
+struct Undo {
+    /// The overlay's length at the start.
+    length: usize,
+    replaced: SmallVec<[Replaced; 4]>,
+}
+
+struct Replaced {
+    at: usize,
+    before: Pending,
+    /// The overlay's length at that time.
+    length: usize,
+}
+
+/// A key and its write.
+type Listed<'a> = (&'a [u8], Pending);
 
 #[derive(Default)]
 pub struct Group {
@@ -66,9 +80,8 @@ pub struct Group {
 }
 
 impl Group {
-    pub(super) fn listed(&self) -> Vec<(&[u8], Pending)> {
-        let overlay = &self.overlay;
-        self.listed.iter().map(|&at| (overlay.key(at), overlay.writes[at].pending)).collect()
+    pub(super) fn listed(&self) -> impl ExactSizeIterator<Item = Listed<'_>> + Clone {
+        self.listed.iter().map(|&at| (self.overlay.key(at), self.overlay.writes[at].pending))
     }
 
     pub(super) fn intents(&self) -> Intents {
@@ -193,33 +206,46 @@ impl Owner {
         if group.undo.is_some() {
             return writes(self);
         }
-        group.undo = Some(SmallVec::new());
+        group.undo = Some(Undo { length: group.overlay.writes.len(), replaced: SmallVec::new() });
         let savepoint = group.notices.savepoint();
         let result = writes(self);
         let Some(mut group) = self.group.take() else { return result };
         if result.is_err() {
             group.notices.roll_back(savepoint);
-            let undone = group.undo.iter().flatten().map(|&(at, _)| group.overlay.writes[at].pending);
-            undone.filter(Pending::is_change).for_each(|change| self.undo_changes(&mut group.drafts, &change));
         }
-        for (at, before) in group.undo.take().into_iter().flatten().rev() {
-            if result.is_ok() {
-                self.free_pending(before);
-                continue;
-            }
-            group.added = None;
-            let overlay = &mut group.overlay;
-            let (key, undone) = (SmallVec::<[u8; 64]>::from_slice(overlay.key(at)), overlay.writes[at].pending);
-            match before {
-                Some(before) => overlay.writes[at].pending = before,
-                None => overlay.pop(),
-            }
-            let restored = overlay.find(self.index.hash(&key), &key).map(|at| overlay.writes[at].pending);
-            self.reorder_back(&key, undone, restored);
-            self.free_pending(Some(undone));
+        match group.undo.take() {
+            Some(undo) if result.is_err() => self.roll_back(&mut group, &undo),
+            Some(undo) => undo.replaced.iter().rev().for_each(|replaced| self.free_pending(Some(replaced.before))),
+            None => {}
         }
         self.group = Some(group);
         result
+    }
+
+    /// Undo the writes of `nested`, the latest first.
+    fn roll_back(&mut self, group: &mut Group, undo: &Undo) {
+        let written = undo.replaced.iter().map(|replaced| replaced.at).chain(undo.length..group.overlay.writes.len());
+        let undone = written.map(|at| group.overlay.writes[at].pending);
+        undone.filter(Pending::is_change).for_each(|change| self.undo_changes(&mut group.drafts, &change));
+        for replaced in undo.replaced.iter().rev() {
+            (replaced.length..group.overlay.writes.len()).rev().for_each(|at| self.undo_write(group, at, None));
+            self.undo_write(group, replaced.at, Some(replaced.before));
+        }
+        (undo.length..group.overlay.writes.len()).rev().for_each(|at| self.undo_write(group, at, None));
+    }
+
+    /// `before`: what the write has replaced. Without one, it is the overlay's last.
+    fn undo_write(&mut self, group: &mut Group, at: usize, before: Option<Pending>) {
+        group.added = None;
+        let overlay = &mut group.overlay;
+        let (key, undone) = (SmallVec::<[u8; 64]>::from_slice(overlay.key(at)), overlay.writes[at].pending);
+        match before {
+            Some(before) => overlay.writes[at].pending = before,
+            None => overlay.pop(),
+        }
+        let restored = overlay.find(self.index.hash(&key), &key).map(|at| overlay.writes[at].pending);
+        self.reorder_back(&key, undone, restored);
+        self.free_pending(Some(undone));
     }
 
     /// Give each key its string, all or none. Nothing is looked up in between, so an open group's overlay is needed only inside one.
@@ -244,7 +270,7 @@ impl Owner {
         };
         if let Err(refused) = written.and_then(|()| self.reserve(entries.len(), bytes)) {
             entries.iter().for_each(|(_, offset)| self.free_entry(*offset));
-            self.release_buckets();
+            self.release_reserved();
             return Err(refused);
         }
         // A key that is named twice is new only once.
@@ -326,7 +352,7 @@ impl Owner {
         }
         let overlay = &mut group.overlay;
         let latest = overlay.find(hash, key);
-        let (at, before) = match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
+        match latest.map(|at| (at, &mut overlay.writes[at].pending)) {
             Some((at, before))
                 if (at >= overlay.unit_start || is_large(&self.map, before, KEPT_VALUE_BYTES_MAX))
                     && !before.is_change()
@@ -334,18 +360,17 @@ impl Owner {
             {
                 pending.existed = before.existed;
                 pending.announced = self.keep_event(at);
-                let overlay = &mut self.group.as_mut().expect("a group is open").overlay;
-                (at, Some(std::mem::replace(&mut overlay.writes[at].pending, pending)))
+                let Group { overlay, undo, .. } = self.group.as_mut().expect("a group is open");
+                let before = std::mem::replace(&mut overlay.writes[at].pending, pending);
+                match undo {
+                    Some(undo) => undo.replaced.push(Replaced { at, before, length: overlay.writes.len() }),
+                    None => self.free_pending(Some(before)),
+                }
             }
             earlier => {
                 pending.existed = earlier.map(|(_, earlier)| earlier.offset.is_some());
                 overlay.push(hash, key, pending);
-                (overlay.writes.len() - 1, None)
             }
-        };
-        match &mut self.group.as_mut().expect("a group is open").undo {
-            Some(undo) => undo.push((at, before)),
-            None => self.free_pending(before),
         }
     }
 
@@ -439,7 +464,7 @@ impl Owner {
         self.unwrite_group();
         let Some(Group { overlay, .. }) = self.group.take() else { return };
         self.end_group_operands();
-        self.release_buckets();
+        self.release_reserved();
         overlay.latest().for_each(|(key, write)| self.reorder_back(key, write.pending, None));
         overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = overlay.recycled();
@@ -456,7 +481,7 @@ impl Owner {
         if self.stage_group(&mut group) {
             self.log.commit();
             pass(FailPoint::GroupLogged);
-            self.link_writes(&group.listed(), Some(&group));
+            self.link_writes(group.listed(), Some(&group));
         }
         self.close_group(group);
         Ok(())
@@ -466,18 +491,18 @@ impl Owner {
     pub(super) fn close_group(&mut self, mut group: Group) {
         self.end_script_effects(true);
         self.end_group_operands();
-        self.release_buckets();
+        self.release_reserved();
         group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
         group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = group.overlay.recycled();
     }
 
     fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
-        self.stage_writes(writes, &Drafts::default(), &[]);
+        self.stage_writes(writes.iter().copied(), &Drafts::default(), &[]);
         self.log.commit();
         pass(FailPoint::GroupLogged);
-        self.link_writes(writes, None);
-        self.release_buckets();
+        self.link_writes(writes.iter().copied(), None);
+        self.release_reserved();
     }
 
     /// See that nothing can refuse the open group's commit any more; else it is abandoned.
@@ -523,7 +548,7 @@ impl Owner {
         let unlisted = self.unlisted_notices(group);
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
         self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
-        self.stage_writes(&group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
+        self.stage_writes(group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
         group.mark.is_some() || !group.listed.is_empty()
     }
 
@@ -541,47 +566,48 @@ impl Owner {
     }
 
     /// Encode the records of a group.
-    fn stage_writes(&mut self, writes: &[(&[u8], Pending)], drafts: &Drafts, notices: &[&Notice]) {
+    fn stage_writes<'a>(&mut self, writes: impl ExactSizeIterator<Item = Listed<'a>> + Clone, drafts: &Drafts, notices: &[&Notice]) {
         if !self.has_slots() {
-            writes.iter().for_each(|(key, _)| self.hold_slot(key));
+            writes.clone().for_each(|(key, _)| self.hold_slot(key));
         }
-        let event = self.event();
+        let (event, count) = (self.event(), writes.len());
         let mut notices = notices.iter().peekable();
-        for (index, (key, pending)) in writes.iter().enumerate() {
+        for (index, (key, pending)) in writes.enumerate() {
             while let Some(notice) = notices.next_if(|notice| notice.origin < pending.origin) {
                 self.stage_notice(notice);
             }
-            let more = index + 1 < writes.len();
+            let more = index + 1 < count;
             self.set_event(pending.event);
             match pending.offset {
-                Some(_) if pending.is_change() => self.stage_drafted(drafts, key, pending, more),
+                Some(_) if pending.is_change() => self.stage_drafted(drafts, key, &pending, more),
                 Some(offset) => {
                     let meta = self.map.meta(offset);
                     let deadline = self.map.deadline(offset, meta);
                     // The slice borrows the map only, but the method takes all of self: copy.
                     let value = SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
-                    let existed = meta.is_part() || self.existed_before(key, pending);
+                    let existed = meta.is_part() || self.existed_before(key, &pending);
                     let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
                     self.stage_set(key, &value, offset, pending.origin, deadline, flags);
                 }
                 None => self.stage_delete(key, pending.effect, pending.origin, more),
             }
+            self.log.spill();
         }
         self.set_event(event);
     }
 
     /// Link what the log has.
-    fn link_writes(&mut self, writes: &[(&[u8], Pending)], group: Option<&Group>) {
-        self.together(writes.iter().map(|(key, _)| *key), |owner| {
+    fn link_writes<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>> + Clone, group: Option<&Group>) {
+        self.together(writes.clone().map(|(key, _)| key), |owner| {
             group.into_iter().for_each(|group| owner.link_drafts(group));
             owner.link_all(writes);
         });
         self.applied();
     }
 
-    pub(super) fn link_all(&mut self, writes: &[(&[u8], Pending)]) {
+    pub(super) fn link_all<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>>) {
         self.set_committing(true);
-        for (key, pending) in writes.iter().filter(|(_, pending)| !pending.is_change()) {
+        for (key, pending) in writes.filter(|(_, pending)| !pending.is_change()) {
             match pending.offset {
                 Some(offset) => {
                     let place = self.reserved_place_for(key);
@@ -618,9 +644,10 @@ impl Owner {
         (place, None)
     }
 
-    /// The group has ended: it needs no overflow buckets any more.
+    /// The group has ended: give back what `reserve` has taken and the group has not used.
     #[inline]
-    fn release_buckets(&mut self) {
+    fn release_reserved(&mut self) {
+        self.log.end_large();
         self.heap.reserved_buckets = 0;
         while let Some(overflow) = self.spare_buckets.pop() {
             self.heap.free_bucket(&mut self.map, overflow);
@@ -636,7 +663,7 @@ impl Owner {
         };
         let writes = group.overlay.writes.iter();
         writes
-            .map(|write| record_bytes(write.key.len(), logged_bytes(&write.pending)))
+            .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
             .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
             .chain([group.notices.bytes])
             .sum()
@@ -669,10 +696,10 @@ impl Owner {
         if bytes(self) <= self.log.max_group_bytes() {
             return Ok(());
         }
-        self.log.expect_large(true);
+        self.log.expect_large();
         let reserved = self.log.reserve(bytes(self));
         if !matches!(reserved, Some(Ok(()))) {
-            self.log.expect_large(false);
+            self.log.end_large();
         }
         reserved.ok_or(Refused::GroupTooLarge)?.map_err(|_| Refused::NoSpace)
     }

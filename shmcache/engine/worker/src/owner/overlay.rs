@@ -7,7 +7,7 @@ use shm::log::Effect;
 use shm::name_sets::IdHasher;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::ops::Range;
+use std::num::NonZeroU32;
 
 /// The buffers of a larger group are freed.
 const KEPT_WRITES_MAX: usize = 1024;
@@ -44,13 +44,17 @@ impl Pending {
 
 pub struct Write {
     /// In the arena.
-    pub key: Range<usize>,
+    key_at: usize,
+    pub key_bytes: u32,
     /// The key's hash in the index.
     pub hash: u64,
-    /// The previous write with this hash.
-    earlier: Option<usize>,
+    /// How far back the previous write with this hash is.
+    earlier: Option<NonZeroU32>,
     pub pending: Pending,
 }
+
+// A group that copies a large collection has a write for each subkey.
+const _: () = assert!(size_of::<Write>() <= 64);
 
 #[derive(Default)]
 pub struct Overlay {
@@ -65,7 +69,8 @@ pub struct Overlay {
 impl Overlay {
     #[inline]
     pub fn key(&self, at: usize) -> &[u8] {
-        &self.keys[self.writes[at].key.clone()]
+        let write = &self.writes[at];
+        &self.keys[write.key_at..write.key_at + write.key_bytes as usize]
     }
 
     /// The position of the key's latest write.
@@ -73,18 +78,20 @@ impl Overlay {
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<usize> {
         let mut at = *self.latest.get(&hash)?;
         while self.key(at) != key {
-            at = self.writes[at].earlier?;
+            at -= self.writes[at].earlier?.get() as usize;
         }
         Some(at)
     }
 
     #[inline]
     pub fn push(&mut self, hash: u64, key: &[u8], pending: Pending) {
-        let earlier = self.latest.insert(hash, self.writes.len());
+        let (at, key_at) = (self.writes.len(), self.keys.len());
+        let distance = |earlier: usize| NonZeroU32::new((at - earlier).try_into().expect("the overlay is below 256 GB"));
+        let earlier = self.latest.insert(hash, at).and_then(distance);
         self.keys.extend_from_slice(key);
-        let key = self.keys.len() - key.len()..self.keys.len();
         self.writes.push(Write {
-            key,
+            key_at,
+            key_bytes: key.len() as u32,
             hash,
             earlier,
             pending,
@@ -94,9 +101,9 @@ impl Overlay {
     /// Undo the last `push`.
     pub fn pop(&mut self) {
         let write = self.writes.pop().expect("a write was pushed");
-        self.keys.truncate(write.key.start);
+        self.keys.truncate(write.key_at);
         match write.earlier {
-            Some(earlier) => self.latest.insert(write.hash, earlier),
+            Some(earlier) => self.latest.insert(write.hash, self.writes.len() - earlier.get() as usize),
             None => self.latest.remove(&write.hash),
         };
     }

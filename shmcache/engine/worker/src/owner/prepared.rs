@@ -147,7 +147,7 @@ impl Owner {
         tell(self);
         if end.is_some() {
             self.link_drafts(&group);
-            self.link_all(&group.listed());
+            self.link_all(group.listed());
             self.applied();
         }
         self.close_group(group);
