@@ -12,6 +12,10 @@ use std::num::NonZeroU32;
 /// The buffers of a larger group are freed.
 const KEPT_WRITES_MAX: usize = 1024;
 const KEPT_KEY_BYTES_MAX: usize = 64 << 10;
+/// At so many writes each buffer grows by a large step, whose pages cost nothing until they are used. Doubling would leave
+/// the smaller copies resident in malloc's heap.
+const LARGE_WRITES: usize = 16 << 10;
+const LARGE_STEP_BYTES: usize = 16 << 20;
 
 /// A write that waits for its group's commit.
 #[derive(Clone, Copy)]
@@ -86,6 +90,10 @@ impl Overlay {
     #[inline]
     pub fn push(&mut self, hash: u64, key: &[u8], pending: Pending) {
         let (at, key_at) = (self.writes.len(), self.keys.len());
+        if at == LARGE_WRITES {
+            self.writes.reserve(LARGE_STEP_BYTES / size_of::<Write>());
+            self.keys.reserve(LARGE_STEP_BYTES);
+        }
         let distance = |earlier: usize| NonZeroU32::new((at - earlier).try_into().expect("the overlay is below 256 GB"));
         let earlier = self.latest.insert(hash, at).and_then(distance);
         self.keys.extend_from_slice(key);
