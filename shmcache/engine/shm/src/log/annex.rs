@@ -91,10 +91,15 @@ impl Annex {
         }
     }
 
+    /// Forget a group that was written and not published. The tail must never move to its `end`, which is no record's.
+    pub fn discard(&mut self, map: &SharedMap, head: u64) {
+        if self.taken.pop_if(|taken| taken.end > head).is_some() {
+            self.trim(map);
+        }
+    }
+
     /// Have memory for a group of `bytes`.
-    pub fn reserve(&mut self, map: &SharedMap, head: u64, bytes: u64) -> io::Result<()> {
-        // A group that was written and not published is none.
-        self.taken.retain(|taken| taken.end <= head);
+    pub fn reserve(&mut self, map: &SharedMap, bytes: u64) -> io::Result<()> {
         let mut at = Self::base(map);
         let mut in_place = self.taken.clone();
         in_place.sort_unstable_by_key(|taken| taken.from);

@@ -188,7 +188,7 @@ impl LogWriter {
         if let Some(end) = self.annex.surplus_end(&self.map, bytes) {
             self.give_up(end);
         }
-        Some(self.annex.reserve(&self.map, self.head, bytes))
+        Some(self.annex.reserve(&self.map, bytes))
     }
 
     /// Give back the memory of large groups that nobody will ask for.
@@ -312,7 +312,7 @@ impl LogWriter {
         }
     }
 
-    /// Write the staged group behind the head, where nobody reads. Returns the position behind it. What is written next replaces it, unless it is published.
+    /// Write the staged group behind the head, where nobody reads. Returns the position behind it. `publish` or `unwrite` must follow.
     #[inline]
     pub fn write(&mut self) -> u64 {
         self.written_stamp = std::mem::take(&mut self.staged_stamp);
@@ -323,6 +323,12 @@ impl LogWriter {
         self.write_to_ring()
     }
 
+    /// Forget the group behind the head. `seq`: the last sequence number before it.
+    pub fn unwrite(&mut self, seq: u64) {
+        self.seq = seq;
+        self.annex.discard(&self.map, self.head);
+    }
+
     /// The staged group goes to the annex, and to the ring a record that says so.
     #[cold]
     fn write_to_annex(&mut self) -> u64 {
@@ -330,7 +336,7 @@ impl LogWriter {
         let bytes = self.staged.len() as u64 + self.spilled_bytes;
         if !self.annex.is_reserved() {
             // One record with a key as long as the smallest rings: nobody had to ask for so little.
-            self.annex.reserve(&self.map, self.head, bytes).expect("memory for one record");
+            self.annex.reserve(&self.map, bytes).expect("memory for one record");
         }
         self.write_piece();
         self.spilled_bytes = 0;

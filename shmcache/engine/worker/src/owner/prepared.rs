@@ -104,7 +104,7 @@ impl Owner {
     #[inline]
     pub(super) fn unwrite_group(&mut self) {
         if let Some(written) = self.group.as_mut().and_then(|group| group.written.take()) {
-            self.log.seq = written.seq;
+            self.log.unwrite(written.seq);
         }
     }
 
