@@ -153,7 +153,10 @@ pub fn rename(owner: &mut Owner, command: Command, args: &Args, out: &mut impl S
     };
     let called = event(if command == Command::Copy { "copy_to" } else { "rename" });
     let restore: &Args = &[b"RESTORE", &to, &deadline, &payload, b"REPLACE", b"ABSTTL"];
-    owner.several_at(target, &[restore], called)?;
+    let outer = owner.grant_reserve(owner.reserve_for_move(payload.len(), deadline != b"0"));
+    let restored = owner.several_at(target, &[restore], called);
+    owner.grant_reserve(outer);
+    restored?;
     if command != Command::Copy {
         owner.several_at(source, &[&[b"DEL", args[1]]], called)?;
     }

@@ -9,7 +9,7 @@ use crate::owner::create::page_limit;
 use crate::owner::Owner;
 use protocol::table::Spec;
 use protocol::{Args, Fail, Reason, Refused};
-use shm::layout::PAGE_BYTES;
+use shm::layout::{MAX_SLAB_ENTRY_BYTES, PAGE_BYTES};
 
 /// New data may exceed the limit by this fraction of it plus `GROWTH_BYTES`.
 const GROWTH_DIVISOR: u64 = 10;
@@ -111,6 +111,16 @@ impl Owner {
     #[inline]
     pub(crate) fn end_admission(&mut self, outer: Reserve) {
         (self.budget.admission.reserve, self.budget.admission.raised_limit) = (outer, 0);
+    }
+
+    /// The reserve for a key that moves to another shard. A large one that the policy may evict gets none: it would stay
+    /// above that shard's limit, and be evicted right after the reply.
+    pub(crate) fn reserve_for_move(&self, bytes: usize, has_ttl: bool) -> Reserve {
+        let is_evictable = self.evicts() && (has_ttl || !self.evictor.policy.volatile_only());
+        if is_evictable && bytes as u64 > MAX_SLAB_ENTRY_BYTES {
+            return Reserve::None;
+        }
+        self.budget.admission.reserve
     }
 
     /// The running command can no longer be undone, so the limit must not stop it half way.
