@@ -69,8 +69,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("RANDOMKEY", "Over TCP, the Python client picks a shard first, so keys are not equally likely."),
     (
         "RENAME",
-        "It needs free memory for a copy if the key is a large collection, or if it is a large value and "
-        "the command is cross-shard or in a transaction.",
+        "A large collection is copied unless both names have the same `{hash tag}`; active-active peers "
+        "always copy it. A large string is copied if the command is cross-shard or in a transaction. A copy "
+        "needs memory, and pauses the shards of both names for a time proportional to its size.",
     ),
     (
         "SORT, SORT_RO",
