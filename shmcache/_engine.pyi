@@ -1091,6 +1091,8 @@ class Owner:
         """During a load: return free pages to the system if there are many. No key expires or is evicted."""
     def end_load(self) -> bool:
         """Evicts down to the limit. False if all records have to be applied once more, which happens at most once. The shard is empty then."""
+    def enlarge_for_peers(self) -> None:
+        """Make the collections large that are compact only by their total size, unless that was done before. Raises NoRoom."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:
         """Mark the entries of these slots (None: all) as not confirmed, for about `budget_us`. Begin with cursor 0 and go on with what is
         returned until that is 0. Entries written meanwhile are not marked. A marked entry is served as ever, loses against any set or delete that

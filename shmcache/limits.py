@@ -957,6 +957,8 @@ REPLICA_BEHIND_S: Final = 5.0
 """History and doctor report a replica that is further behind."""
 
 # --- collections ------------------------------------------------------------------------------------
+HASH_COMPACT_ENTRIES: Final = 512
+"""The default of `--hash-compact-entries`, as in Redis."""
 COMPACT_ENTRIES_MAX: Final = 65_536
 """Elements of a compact collection, whatever is configured: it is written anew with every change."""
 COMPACT_BYTES_MAX: Final = 65_522
