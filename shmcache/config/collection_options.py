@@ -3,16 +3,19 @@
 from pydantic import Field
 from pydantic.config import JsonDict
 
-from ..limits import COMPACT_BYTES_MAX, COMPACT_ENTRIES_MAX
+from ..limits import COMPACT_BYTES_MAX, COMPACT_ENTRIES_MAX, HASH_COMPACT_ENTRIES
 from .options import Group
 
 _UNIT: JsonDict = {"unit": "bytes"}
 
 
 class CollectionsConfig(Group):
-    """Size limits of compact collections, which local clients read directly from shared memory."""
+    """Size limits of compact collections, which local clients read directly from shared memory. \
+The defaults also allow 2 KB of longer elements, except in lists, and sets of 512 integers."""
 
-    hash_compact_entries: int = Field(default=512, ge=0, le=COMPACT_ENTRIES_MAX, description="Maximum number of fields in a compact hash.")
+    hash_compact_entries: int = Field(
+        default=HASH_COMPACT_ENTRIES, ge=0, le=COMPACT_ENTRIES_MAX, description="Maximum number of fields in a compact hash."
+    )
     hash_compact_bytes: int = Field(
         default=64, ge=0, le=COMPACT_BYTES_MAX, description="Maximum size of a field or value in a compact hash.", json_schema_extra=_UNIT
     )

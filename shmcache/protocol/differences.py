@@ -93,7 +93,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "A string's encoding follows from its value, so APPEND, SETRANGE and SETBIT do not make a short "
         "string `raw`. A compact collection is `listpack`, or `intset` for a set of up to 512 integers, as "
         "in Redis 7.2. A large one is `hashtable`, `skiplist` or `quicklist`. It stays large when it "
-        "shrinks, except for a list that LTRIM or LPOP rewrites.",
+        "shrinks, except for a list that LTRIM or LPOP rewrites. A collection that is compact only by its "
+        "total size reports the large encoding, as in Redis, but only while it has a long element.",
     ),
     ("OBJECT REFCOUNT", "Redis returns 2147483647 for small shared integers."),
     (

@@ -14,6 +14,7 @@ from ...errors import ConfigError, NoSpace
 from ...limits import (
     CHANNEL_QUEUE_BYTES_MAX,
     DEFAULT_POLICY,
+    HASH_COMPACT_ENTRIES,
     MEMORY_URL_BYTES,
     MEMORY_URL_LOG_BYTES,
     MEMORY_URL_MESSAGE_BYTES_MAX,
@@ -84,6 +85,7 @@ class Shard:
             )
         except (OSError, OverflowError, _engine.EngineError) as error:
             raise _no_space(error) from error
+        owner.configure(hash_compact_entries=HASH_COMPACT_ENTRIES)
         self.engine = _engine.Embedded(
             owner, hub, script_time_ms=SCRIPT_TIME_MS, redis_version=REDIS_VERSION, log=_log
         )

@@ -18,7 +18,7 @@ from .board import board_row
 from .limit import Limit
 from .loop import Service
 from .peers import PeerLines
-from .restore import begin_restoring, restore_shard
+from .restore import begin_restoring, prepare_for_peers, restore_shard
 from .time_slice import take_short_turns
 
 
@@ -40,6 +40,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
             owner.configure(replica=True)
             owner.set_primary(settings.replica_of)
         loaded = restore_shard(owner, settings, slots, log)
+        prepare_for_peers(owner, settings)
     except (_engine.EngineError, ShmcacheError, OSError) as error:
         return start_failed(settings, f"shard {settings.shard}: {error}")
     # The data descriptor stays open: it holds the lock.

@@ -51,6 +51,15 @@ def restore_shard(
         region.close()
 
 
+def prepare_for_peers(owner: _engine.Owner, settings: WorkerSettings) -> None:
+    """Active-active peers merge only large collections element by element. Raises ConfigError."""
+    if settings.node and not settings.replica_of:
+        try:
+            owner.enlarge_for_peers()
+        except _engine.NoRoom:
+            raise ConfigError("the collections need more memory with --node: raise --memory") from None
+
+
 def begin_restoring(settings: WorkerSettings) -> None:
     """Before a worker makes its regions: until they have everything they are no data."""
     if settings.data_dir and settings.create:

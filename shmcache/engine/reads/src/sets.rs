@@ -8,6 +8,7 @@ use protocol::table::Command;
 use protocol::{Args, Fail};
 use shm::compact::Compact;
 use shm::layout::Kind;
+use shm::name_sets::membership;
 
 /// Commands that a lock-free reader answers too.
 pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
@@ -20,8 +21,8 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
         }
         Command::Smismember => {
             let small = |compact: Option<Compact>| {
-                let there = |member: &&[u8]| compact.is_some_and(|set| set.has_member(member));
-                members.iter().map(there).collect::<Vec<bool>>()
+                let has = membership(compact.unwrap_or_default().strings(), members.len());
+                members.iter().map(|member| has(member)).collect::<Vec<bool>>()
             };
             let there = look_for(view, args[1], Kind::Set, members, small, |found| {
                 found.iter().map(Option::is_some).collect()

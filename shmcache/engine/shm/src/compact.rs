@@ -53,7 +53,7 @@ fn take_string(body: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Names of one collection often differ in their last byte only: it saves most comparisons of the rest.
 #[inline(always)]
-fn same(one: &[u8], other: &[u8]) -> bool {
+pub fn same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last() == other.last() && one == other
 }
 
@@ -70,7 +70,7 @@ impl<'a> Compact<'a> {
     }
 
     /// All strings in their order: of a list or set.
-    pub fn strings(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    pub fn strings(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let mut rest = self.body;
         std::iter::from_fn(move || {
             let (string, after) = take_string(rest)?;

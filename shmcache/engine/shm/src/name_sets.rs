@@ -8,6 +8,23 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub type NameSet<'a> = HashSet<&'a [u8], NameHashes>;
 pub type NameMap<'a, T> = HashMap<&'a [u8], T, NameHashes>;
 
+/// So many linear searches cost about as much as building a set.
+const SEARCHES_MAX: usize = 16;
+
+/// Tells whether a name is among `names`, about `lookups` times.
+#[inline]
+pub fn membership<'a, I: Iterator<Item = &'a [u8]> + Clone>(names: I, lookups: usize) -> impl Fn(&[u8]) -> bool + use<'a, I> {
+    let set = (lookups > SEARCHES_MAX).then(|| {
+        let mut set = NameSet::with_capacity_and_hasher(names.clone().count(), Default::default());
+        set.extend(names.clone());
+        set
+    });
+    move |name| match &set {
+        Some(set) => set.contains(name),
+        None => names.clone().any(|other| crate::compact::same(other, name)),
+    }
+}
+
 /// Seeded, so that nobody can choose names that collide.
 #[derive(Clone, Copy)]
 pub struct NameHashes(u64);

@@ -548,6 +548,10 @@ impl PyOwner {
         self.get().map(Owner::end_load)
     }
 
+    fn enlarge_for_peers(&mut self) -> PyResult<()> {
+        self.get()?.enlarge_for_peers().map_err(errors::apply)
+    }
+
     fn barrier(&mut self, py: Python<'_>, slots: &[u8]) -> PyResult<()> {
         self.get()?.barrier(&slot_set(slots)?).map_err(|fail| errors::fail(py, fail))
     }

@@ -48,6 +48,8 @@ pub const CLEAN: u64 = 216;
 pub const CLOSED_BUCKET: u64 = 232;
 /// When a write last lacked the free pages of other shards, unix ms.
 pub const WAITED_MS: u64 = 240;
+/// 1: this active-active peer has no collection that is compact by size (`owner/collections/compact_form.rs`).
+pub const ENLARGED_FOR_PEERS: u64 = 248;
 
 // Line 4 (256): identity of the owner, written at attach and at each tick.
 pub const GENERATION: u64 = 256;

@@ -8,7 +8,7 @@
 //! The pid keeps a dead tailer's word from applying to a successor of an earlier release, which would not clear it.
 //! All of this is advice: a stale word makes a write wait a moment more or less, and overruns are detected as without it.
 
-use super::tailer::name_at;
+use super::tailer::{name_at, places_of};
 use crate::clock::monotonic_us;
 use crate::layout::{log, WORD};
 use crate::memory::SharedMap;
@@ -31,6 +31,11 @@ pub(super) fn word_at(place: u64) -> u64 {
 
 pub(super) fn pack(pid: u64, lag_bytes_max: u64) -> u64 {
     pid << 32 | lag_bytes_max.min(u32::MAX as u64)
+}
+
+/// Whether a tailer of this name, which is shorter than a word, has asked writers to wait for it.
+pub fn is_paced_by(map: &SharedMap, name: &str) -> bool {
+    places_of(map, name).any(|place| map.load(word_at(place)) as u32 != 0)
 }
 
 /// One writer's view of a log's pacing tailers.

@@ -293,3 +293,16 @@ pub fn name_at(map: &SharedMap, place: u64) -> String {
     let length = name.iter().position(|&byte| byte == 0).unwrap_or(name.len());
     String::from_utf8_lossy(&name[..length]).into_owned()
 }
+
+/// The places of the registered tailers of this name, which is shorter than a word.
+#[inline]
+pub(super) fn places_of<'a>(map: &'a SharedMap, name: &str) -> impl Iterator<Item = u64> + 'a {
+    let mut word = [0; size_of::<u64>()];
+    word[..name.len()].copy_from_slice(name.as_bytes());
+    // Tailers take the first free place and leave their names, so the first place without a name ends the search.
+    let places = (0..log::TAILERS).map(|index| log::TAILERS_AT + index * log::TAILER_BYTES);
+    places
+        .map(move |place| (place, map.load(place + log::TAILER_PID), map.load(place + log::TAILER_NAME)))
+        .take_while(|&(_, pid, name)| (pid, name) != (0, 0))
+        .filter_map(move |(place, pid, name)| (pid != 0 && name == u64::from_ne_bytes(word)).then_some(place))
+}

@@ -4,7 +4,7 @@ use super::annex::{Annex, MAX_GROUP_BYTES};
 use super::pacing::Pacer;
 use super::record::{Effect, Record, FILLER};
 use super::ring;
-use super::tailer::tailers;
+use super::tailer::{places_of, tailers};
 use crate::failpoint::{pass, FailPoint};
 use crate::layout::{log, LAYOUT_VERSION, LOG_VERSION, MAGIC_LOG, WORD};
 use crate::memory::{format_object, SharedMap};
@@ -262,14 +262,7 @@ impl LogWriter {
     /// Whether a tailer of this name, which is shorter than a word, is registered.
     #[inline]
     pub fn has_tailer(&self, name: &str) -> bool {
-        let mut word = [0; WORD as usize];
-        word[..name.len()].copy_from_slice(name.as_bytes());
-        // Tailers take the first free place and leave their names, so the first place without a name ends the search.
-        let places = (0..log::TAILERS).map(|index| log::TAILERS_AT + index * log::TAILER_BYTES);
-        places
-            .map(|place| (self.map.load(place + log::TAILER_PID), self.map.load(place + log::TAILER_NAME)))
-            .take_while(|&tailer| tailer != (0, 0))
-            .any(|(pid, name)| pid != 0 && name == u64::from_ne_bytes(word))
+        places_of(&self.map, name).next().is_some()
     }
 
     /// As `stage`, of a record that version 1 of the log does not have.

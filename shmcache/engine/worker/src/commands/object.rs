@@ -39,14 +39,19 @@ fn encoding(owner: &mut Owner, key: &[u8], entry: &Entry) -> &'static str {
         // As Redis 7.2 says it; 7.0 calls every list a quicklist.
         Some(Kind::List) if root_id(owner.value(entry)).is_none() => "listpack",
         Some(Kind::List) => "quicklist",
-        Some(Kind::Hash) if root_id(owner.value(entry)).is_none() => "listpack",
+        Some(Kind::Hash) if is_listpack(owner, entry) => "listpack",
         Some(Kind::Hash) => "hashtable",
-        Some(Kind::Zset) if root_id(owner.value(entry)).is_none() => "listpack",
+        Some(Kind::Zset) if is_listpack(owner, entry) => "listpack",
         Some(Kind::Zset) => "skiplist",
         Some(Kind::Set) => set_encoding(owner, key, entry),
         Some(kind) => kind.name(),
         None => "unknown",
     }
+}
+
+/// Redis has no rule by total size.
+fn is_listpack(owner: &Owner, entry: &Entry) -> bool {
+    root_id(owner.value(entry)).is_none() && !owner.is_compact_by_size(entry.meta.kind(), owner.small(entry))
 }
 
 /// Most members of a set that Redis keeps as sorted integers.
@@ -65,7 +70,8 @@ fn set_encoding(owner: &mut Owner, key: &[u8], entry: &Entry) -> &'static str {
             }
         }
         _ if owner.small(entry).strings().all(|member| parse_int(member).is_some()) => "intset",
-        _ => "listpack",
+        _ if is_listpack(owner, entry) => "listpack",
+        _ => "hashtable",
     }
 }
 

@@ -467,6 +467,11 @@ impl Owner {
         }
         let kind = entry.meta.kind();
         let value = self.value(entry).to_vec();
+        // A transaction that only renews the TTL is a small update too.
+        let is_renewed = entry.meta.has_deadline() && entry.place.is_some();
+        if kind.is_collection() && is_renewed && self.should_enlarge(kind, self.small(entry), 0) {
+            return self.put_rest(key, kind, &value, deadline, 0);
+        }
         self.rewrite(entry, |owner| owner.put(key, kind, &value, deadline).map(|_| ()))
     }
 

@@ -13,7 +13,7 @@ use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use reads::hashes::Pair;
-use shm::compact::Builder;
+use shm::compact::{Builder, Compact};
 use shm::layout::Kind;
 use shm::name_sets::NameMap;
 use smallvec::SmallVec;
@@ -119,14 +119,10 @@ fn float_sum(owner: &mut Owner, args: &Args) -> Result<String, Fail> {
 
 /// Set fields; how many are new.
 pub(super) fn set_fields(owner: &mut Owner, key: &[u8], pairs: &[Pair], lasting: Lasting) -> Result<usize, Fail> {
-    let limit = owner.compact_limits.hash;
-    let fits = !matches!(lasting, Lasting::Until(_))
-        && pairs
-            .iter()
-            .all(|(field, value)| field.len() <= limit.element_bytes && value.len() <= limit.element_bytes);
+    let has_no_ttl = !matches!(lasting, Lasting::Until(_));
     match owner.open(key, Kind::Hash)? {
         Opened::Large(large) => set_parts(owner, key, &large, pairs, lasting),
-        Opened::Compact(entry) => match fits.then(|| rebuild(owner, &entry, pairs, limit.elements)).flatten() {
+        Opened::Compact(entry) => match has_no_ttl.then(|| rebuild(owner, &entry, pairs)).flatten() {
             Some((value, new)) => {
                 let deadline = owner.deadline(&entry);
                 owner.put(key, Kind::Hash, &value, deadline)?;
@@ -165,30 +161,33 @@ fn elements_of(pairs: &[Pair], deadline: u64) -> Vec<Element> {
     elements
 }
 
-/// A compact hash with these fields set; None if they are too many.
-fn rebuild(owner: &Owner, entry: &Entry, pairs: &[Pair], most: usize) -> Option<(Vec<u8>, usize)> {
-    let old = owner.small(entry);
-    let room = owner.value(entry).len()
-        + pairs
-            .iter()
-            .map(|(field, value)| field.len() + value.len() + 4)
-            .sum::<usize>();
-    let mut builder = Builder::with_room(room);
+/// A compact hash with these fields set, and how many are new; None if it has to become large.
+fn rebuild(owner: &Owner, entry: &Entry, pairs: &[Pair]) -> Option<(Vec<u8>, usize)> {
+    let (old, limit) = (owner.small(entry), owner.compact_limit(Kind::Hash));
+    let given = pairs.iter().flat_map(|&(field, value)| [field, value]);
+    let given_bytes = given.clone().map(<[u8]>::len).sum();
+    if !limit.fits(old.count, given_bytes, given) {
+        return None;
+    }
+    let mut builder = Builder::with_room(old.bytes() + given_bytes + 4 * pairs.len());
     let last = |name: &[u8]| pairs.iter().rev().find(|(field, _)| *field == name).map(|(_, value)| *value);
+    let mut replaced = 0;
     for (field, value) in old.pairs() {
-        builder.pair(field, last(field).unwrap_or(value));
+        builder.pair(field, last(field).inspect(|_| replaced += 1).unwrap_or(value));
     }
     let before = builder.count();
     for (index, (field, _)) in pairs.iter().enumerate() {
-        if old.field(field).is_none() && pairs[..index].iter().all(|(other, _)| other != field) {
+        if replaced < pairs.len() && old.field(field).is_none() && pairs[..index].iter().all(|(other, _)| other != field) {
             builder.pair(field, last(field).expect("it is there"));
         }
-        if builder.count() > most {
+        if builder.count() > limit.elements {
             return None;
         }
     }
-    let new = builder.count() - before;
-    Some((builder.finish(), new))
+    let (new, value) = (builder.count() - before, builder.finish());
+    let hash = Compact::parse(&value)?;
+    let limit = owner.update_limit(Kind::Hash, hash.bytes(), pairs.len(), given_bytes);
+    limit.holds(Kind::Hash, hash).then_some((value, new))
 }
 
 fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Pair], lasting: Lasting) -> Result<usize, Fail> {
@@ -230,7 +229,7 @@ pub(super) fn delete_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]]) -> 
                 owner.remove(key);
             } else if gone > 0 {
                 let deadline = owner.deadline(&entry);
-                owner.put(key, Kind::Hash, &builder.finish(), deadline)?;
+                owner.put_rest(key, Kind::Hash, &builder.finish(), deadline, gone)?;
             }
             Ok(gone)
         }

@@ -10,7 +10,7 @@ use protocol::table::Command;
 use protocol::{Args, Fail};
 use shm::events::event;
 use shm::layout::Kind;
-use shm::name_sets::NameSet;
+use shm::name_sets::{membership, NameSet};
 
 const DEL: u8 = event("del");
 
@@ -104,14 +104,17 @@ fn size(owner: &Owner, set: &Opened) -> usize {
     }
 }
 
-fn has(owner: &Owner, set: &Opened, member: &[u8]) -> bool {
+type Test<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
+
+/// Tells whether the set has a member, about `lookups` times.
+fn test_of<'a>(owner: &'a Owner, set: &'a Opened, lookups: usize) -> Test<'a> {
     match set {
-        Opened::Missing => false,
-        Opened::Compact(entry) => owner.small(entry).has_member(member),
-        Opened::Large(large) => {
+        Opened::Missing => Box::new(|_| false),
+        Opened::Compact(entry) => Box::new(membership(owner.small(entry).strings(), lookups)),
+        Opened::Large(large) => Box::new(move |member| {
             let sort = sort_of(Kind::SetPart as u8, member, &[]);
             owner.find_in_order(large, sort, member).1
-        }
+        }),
     }
 }
 
@@ -133,8 +136,9 @@ fn intersection<'a>(owner: &'a Owner, sets: &'a [Opened], limit: usize) -> Vec<&
     let Some((smallest, others)) = by_size.split_first() else {
         return Vec::new();
     };
+    let others: Vec<Test> = others.iter().map(|set| test_of(owner, set, size(owner, smallest))).collect();
     members(owner, smallest)
-        .filter(|member| others.iter().all(|set| has(owner, set, member)))
+        .filter(|member| others.iter().all(|has| has(member)))
         .take(limit)
         .collect()
 }
@@ -152,7 +156,11 @@ fn union<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
 fn difference<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
     let (read, searched): (Vec<&Opened>, Vec<&Opened>) = sets[1..].iter().partition(|set| size(owner, set) < size(owner, &sets[0]));
     let gone: NameSet = read.into_iter().flat_map(|set| members(owner, set)).collect();
+    let searched: Vec<Test> = searched
+        .iter()
+        .map(|set| test_of(owner, set, size(owner, &sets[0])))
+        .collect();
     members(owner, &sets[0])
-        .filter(|member| !gone.contains(member) && !searched.iter().any(|set| has(owner, set, member)))
+        .filter(|member| !gone.contains(member) && !searched.iter().any(|has| has(member)))
         .collect()
 }

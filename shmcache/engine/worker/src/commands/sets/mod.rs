@@ -12,11 +12,10 @@ use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use reads::random::{different, Dice};
-use shm::compact::Builder;
+use shm::compact::{same, string_bytes, Builder};
 use shm::events::event;
 use shm::layout::Kind;
-use shm::name_sets::NameSet;
-use std::collections::HashSet;
+use shm::name_sets::{membership, NameSet};
 
 const SADD: u8 = event("sadd");
 const SREM: u8 = event("srem");
@@ -61,11 +60,9 @@ pub(super) fn elements_of<'a>(members: impl Iterator<Item = &'a [u8]>) -> Vec<El
 
 /// Add members; how many are new.
 fn add(owner: &mut Owner, key: &[u8], members: &[&[u8]]) -> Result<usize, Fail> {
-    let limit = owner.compact_limits.set;
-    let fits = members.iter().all(|member| member.len() <= limit.element_bytes);
     match owner.open(key, Kind::Set)? {
         Opened::Large(large) => add_parts(owner, key, &large, members),
-        Opened::Compact(entry) => match extended(owner, &entry, members, limit.elements, fits) {
+        Opened::Compact(entry) => match extended(owner, &entry, members) {
             Extended::Same => Ok(0),
             Extended::Small(value, new) => {
                 let deadline = owner.deadline(&entry);
@@ -92,26 +89,31 @@ enum Extended {
     TooLarge,
 }
 
-fn extended(owner: &Owner, entry: &Entry, members: &[&[u8]], most: usize, fits: bool) -> Extended {
-    let old = owner.small(entry);
+fn extended(owner: &Owner, entry: &Entry, members: &[&[u8]]) -> Extended {
+    let (old, limit) = (owner.small(entry), owner.compact_limit(Kind::Set));
+    let is_old = membership(old.strings(), members.len());
     let mut new: Vec<&[u8]> = Vec::new();
     for member in members {
-        if !old.has_member(member) && !new.contains(member) {
+        if !is_old(member) && !new.iter().any(|other| same(other, member)) {
             new.push(member);
         }
-        if old.count + new.len() > most && !new.is_empty() {
+        if old.count + new.len() > limit.elements.max(limit.integers) && !new.is_empty() {
             return Extended::TooLarge;
         }
     }
     if new.is_empty() {
         return Extended::Same;
     }
-    if !fits {
+    let new_bytes: usize = new.iter().map(|member| string_bytes(member)).sum();
+    let bytes = old.bytes() + new_bytes;
+    // So many members are integers, and need not be parsed again.
+    let unchecked = old.strings().take(if old.count > limit.elements { 0 } else { old.count });
+    let limit = owner.update_limit(Kind::Set, bytes, new.len(), new_bytes);
+    if !limit.fits(old.count + new.len(), bytes, new.iter().copied().chain(unchecked)) {
         return Extended::TooLarge;
     }
-    let room = owner.value(entry).len() + new.iter().map(|member| member.len() + 2).sum::<usize>();
-    let mut builder = Builder::with_room(room);
-    old.strings().for_each(|member| builder.string(member));
+    let mut builder = Builder::with_room(bytes);
+    builder.strings(&old);
     new.iter().for_each(|member| builder.string(member));
     Extended::Small(builder.finish(), new.len())
 }
@@ -140,7 +142,10 @@ fn add_parts(owner: &mut Owner, key: &[u8], large: &Large, members: &[&[u8]]) ->
 fn remove(owner: &mut Owner, key: &[u8], members: &[&[u8]]) -> Result<usize, Fail> {
     match owner.open(key, Kind::Set)? {
         Opened::Missing => Ok(0),
-        Opened::Compact(entry) => keep(owner, key, &entry, |member, _| !members.contains(&member)),
+        Opened::Compact(entry) => {
+            let goes = membership(members.iter().copied(), members.len().min(owner.small(&entry).count));
+            keep(owner, key, &entry, |member, _| !goes(member))
+        }
         Opened::Large(large) => remove_parts(owner, key, &large, members),
     }
 }
@@ -159,7 +164,7 @@ fn keep(owner: &mut Owner, key: &[u8], entry: &Entry, mut keeps: impl FnMut(&[u8
         owner.remove(key);
     } else if gone > 0 {
         let deadline = owner.deadline(entry);
-        owner.put(key, Kind::Set, &builder.finish(), deadline)?;
+        owner.put_rest(key, Kind::Set, &builder.finish(), deadline, gone)?;
     }
     Ok(gone)
 }
@@ -197,10 +202,11 @@ fn pop(owner: &mut Owner, key: &[u8], count: usize) -> Result<Vec<Vec<u8>>, Fail
     match owner.open(key, Kind::Set)? {
         Opened::Missing => Ok(Vec::new()),
         Opened::Compact(entry) => {
-            let chosen: HashSet<usize> = different(count, owner.small(&entry).count, &mut dice).into_iter().collect();
+            let mut chosen: Vec<usize> = different(count, owner.small(&entry).count, &mut dice);
+            chosen.sort_unstable();
             let mut members = Vec::with_capacity(chosen.len());
             keep(owner, key, &entry, |member, place| {
-                let goes = chosen.contains(&place);
+                let goes = chosen.get(members.len()) == Some(&place);
                 if goes {
                     members.push(member.to_vec());
                 }

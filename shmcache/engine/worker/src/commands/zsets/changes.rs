@@ -7,7 +7,7 @@ use crate::owner::collections::score_sort;
 use crate::owner::Owner;
 use protocol::Fail;
 use reads::zset_view::{look, Scored};
-use shm::compact::Builder;
+use shm::compact::{string_bytes, Builder};
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
 use std::collections::HashMap;
@@ -113,15 +113,17 @@ pub fn set_scores(owner: &mut Owner, key: &[u8], pairs: &[Scored], rules: Rules)
         return Ok(outcome);
     }
     sort(&mut all);
-    let limit = owner.compact_limits.zset;
-    if all.len() <= limit.elements && pairs.iter().all(|(_, member)| member.len() <= limit.element_bytes) {
-        let mut builder = Builder::with_room(all.iter().map(|(_, member)| member.len() + 10).sum());
+    let bytes: usize = all.iter().map(|(_, member)| 8 + string_bytes(member)).sum();
+    let changed = outcome.added + outcome.updated;
+    let limit = owner.update_limit(Kind::Zset, bytes, changed, bytes * changed / all.len());
+    if limit.fits(all.len(), bytes, all.iter().map(|&(_, member)| member)) {
+        let mut builder = Builder::with_room(bytes);
         all.iter().for_each(|&(score, member)| builder.scored(score, member));
         let value = builder.finish();
         owner.put(key, Kind::Zset, &value, deadline)?;
     } else {
         let elements: Vec<Element> = all.into_iter().map(element_of).collect();
-        owner.store(key, Kind::Zset, &elements, deadline)?;
+        owner.store_large(key, Kind::Zset, &elements, deadline)?;
     }
     Ok(outcome)
 }
@@ -177,7 +179,7 @@ pub fn remove_members<N: AsRef<[u8]>>(owner: &mut Owner, key: &[u8], members: &[
             } else if gone > 0 {
                 let deadline = owner.deadline(&entry);
                 let value = builder.finish();
-                owner.put(key, Kind::Zset, &value, deadline)?;
+                owner.put_rest(key, Kind::Zset, &value, deadline, gone)?;
             }
             Ok(gone)
         }

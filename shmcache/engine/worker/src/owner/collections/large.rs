@@ -10,7 +10,7 @@ use super::{name_at, value_at};
 use crate::index::{Found, EXPECTED};
 use crate::owner::{Entry, Owner};
 use protocol::Refused;
-use shm::compact::{Builder, Compact};
+use shm::compact::{string_bytes, Builder, Compact};
 use shm::layout::roots::{has_long_names, root_id, root_value, score_of, FORM_COMPACT, ROOT_BYTES};
 use shm::layout::*;
 use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
@@ -18,10 +18,14 @@ use shm::slots::slot_of;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Up to here a collection is one compact entry: elements, and bytes of each field, value or member.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct CompactLimit {
     pub elements: usize,
     pub element_bytes: usize,
+    /// Up to this size of all elements, `element_bytes` does not apply. No option sets it: see `compact_form.rs`.
+    pub total_bytes: usize,
+    /// Likewise, a set may have so many members if all are integers.
+    pub integers: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +47,7 @@ impl Default for CompactLimits {
         let limit = CompactLimit {
             elements: 128,
             element_bytes: 64,
+            ..CompactLimit::default()
         };
         CompactLimits {
             hash: limit,
@@ -108,10 +113,7 @@ impl CompactLimits {
             Kind::Set => self.set,
             Kind::Zset => self.zset,
             // Streams, which may be without entries, are always large.
-            _ => CompactLimit {
-                elements: 0,
-                element_bytes: 0,
-            },
+            _ => CompactLimit::default(),
         }
     }
 }
@@ -390,13 +392,14 @@ impl Owner {
             self.remove(key);
             return Ok(());
         }
-        let limit = self.compact_limits.of(kind);
-        let small = |element: &Element| {
-            element.name.len() <= limit.element_bytes
-                && element.value.len() <= limit.element_bytes.max(8)
-                && element.deadline == 0
-        };
-        if elements.len() <= limit.elements && elements.iter().all(small) {
+        let strings = elements.iter().flat_map(|element| {
+            let name = (kind != Kind::List).then_some(&element.name[..]);
+            let value = matches!(kind, Kind::Hash | Kind::List).then_some(&element.value[..]);
+            name.into_iter().chain(value)
+        });
+        let score_bytes = if kind == Kind::Zset { 8 * elements.len() } else { 0 };
+        let bytes = strings.clone().map(string_bytes).sum::<usize>() + score_bytes;
+        if self.compact_limit(kind).fits(elements.len(), bytes, strings) && elements.iter().all(|element| element.deadline == 0) {
             let value = encode(kind, elements);
             return self.put(key, kind, &value, deadline).map(|_| ());
         }

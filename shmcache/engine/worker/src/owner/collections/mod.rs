@@ -6,6 +6,7 @@
 mod chunk;
 mod collection_table;
 pub(super) mod collection_tombstones;
+mod compact_form;
 pub(super) mod dropped;
 mod garbage;
 pub mod hidden_roots;

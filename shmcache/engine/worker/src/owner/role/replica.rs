@@ -14,6 +14,7 @@ impl Owner {
         self.role.replica = replica;
         if replica {
             self.leases.end_all();
+            self.map.store(header::ENLARGED_FOR_PEERS, 0);
         }
         if is_promoted {
             self.role.fence.note_promotion();
