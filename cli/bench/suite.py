@@ -29,7 +29,7 @@ BENCHMARKS: dict[str, tuple[str, int, str]] = {
 }
 """Name -> folder of its module, default number of keys, what it measures."""
 _WITHOUT_PEER = ("restart", "large", "growth", "contention", "attach")
-MEMORY_ROWS = ("keys", "sizes", "types", "expiry", "set", "get", "large", "flood", "promotion")
+MEMORY_ROWS = ("keys", "collections", "sizes", "types", "expiry", "set", "get", "large", "flood", "promotion")
 
 
 def add_suite(group: typer.Typer) -> None:
@@ -57,7 +57,8 @@ def _memory(
         str,
         typer.Option(
             "--rows",
-            help="Measurements: keys (bytes per key), sizes (memory taken as value sizes change), "
+            help="Measurements: keys (bytes per key), collections (bytes per hash, list, set, sorted set and stream), "
+            "sizes (memory taken as value sizes change), "
             "types (shared and private memory of a full server, for each data type), expiry (memory taken after it), "
             "set (into a full cache), get (with each policy), and the latency of SET while a large value, "
             "a flood of new keys or a promotion makes the server evict.",

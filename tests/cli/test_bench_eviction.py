@@ -104,6 +104,17 @@ def test_memory_rows_can_be_selected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert bench("memory", "--rows", "x").exit_code == 2
 
 
+@pytest.mark.usefixtures("redis_server_program")
+def test_ordinary_collections_are_measured_beside_redis() -> None:
+    rows = {row.work: row for row in memory.run(500, ("collections",))}
+    assert {work.split(" of ")[0] for work in rows} == {"hash", "list", "set", "sorted set", "stream"}
+    assert all(
+        row.value > 0 and row.peer_value is not None for work, row in rows.items() if "TTL" not in work
+    )
+    assert rows["hash of 10 fields, one of 300 bytes"].value < 640
+    assert rows["set of 300 integers"].value <= 8 * 300
+
+
 @pytest.mark.slow
 def test_stalls_by_eviction_are_measured() -> None:
     rows = memory.run(50_000, ("large", "flood", "promotion"))

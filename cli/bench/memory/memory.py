@@ -21,7 +21,7 @@ from ..common.results import Row, missing
 from ..common.temporary import instance
 from ..common.timing import per_call_us
 from ..suite import MEMORY_ROWS
-from . import eviction_stalls, memory_peers, memory_types
+from . import eviction_stalls, memory_collections, memory_peers, memory_types
 
 _KEY_BYTES: Final = len(key_of(0))
 _DATA_BYTES: Final = _KEY_BYTES + len(VALUE)
@@ -46,6 +46,7 @@ def run(keys: int, rows: Sequence[str] = MEMORY_ROWS) -> list[Row]:
     """The write log's ring has a fixed size and is never counted. Only `keys` uses any number of keys."""
     parts = {
         "keys": (_overhead, keys),
+        "collections": (memory_collections.rows, 100_000),
         "sizes": (_changing_sizes, 1 << 21),
         "types": (_types, 1 << 23),
         "expiry": (_expiry, 2_000_000),
