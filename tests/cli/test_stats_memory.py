@@ -166,7 +166,7 @@ def test_a_survey_is_no_access(instance, client):
         other.config_set("maxmemory-policy", "allkeys-lfu")
         try:
             client.set("new", "v")
-            client.sadd("new members", *range(300))
+            client.sadd("new members", *range(600))
             counts = [other.object("freq", key) for key in ("new", "new members")]
             hits = other.info("stats")["keyspace_hits"]
             assert look(instance)["idle_since"] == "write"
@@ -187,7 +187,7 @@ def test_a_read_ends_the_idle_time(instance, client):
 
 
 def test_a_hung_worker_costs_only_names(instance, client):
-    client.sadd("members", *range(300))
+    client.sadd("members", *range(600))
     total = look(instance)["total"]["bytes"]
     pids = [instance.worker_pid(shard) for shard in (0, 1)]
     try:

@@ -14,7 +14,7 @@ from tests.support.write_commands import CREATING, setup
 OLD_VALUES = {
     "string": [["SET", "new", "v"]],
     "large string": [["SET", "new", bytes(40_000)]],
-    "large set": [["SADD", "new", *range(200)]],
+    "large set": [["SADD", "new", *range(600)]],
 }
 
 

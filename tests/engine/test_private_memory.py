@@ -49,7 +49,7 @@ def test_orders_count_the_same_after_a_restart_and_nothing_after_deletion(made: 
 
 
 def test_the_memory_of_orders_goes_back_from_between_those_that_stay(made: Regions) -> None:
-    owner, members = made.create(64 * MB), range(150)
+    owner, members = made.create(64 * MB), ["a", *range(149)]
     for key in range(1200):
         owner.command("SADD", key, *members)
     counted, taken = counted_bytes(owner), anonymous_bytes()
@@ -62,7 +62,7 @@ def test_the_memory_of_orders_goes_back_from_between_those_that_stay(made: Regio
 def test_a_write_during_the_walk_after_an_attach_evicts_only_what_it_needs(made: Regions) -> None:
     owner = made.create(2 * MB, policy="allkeys-lru")
     for key in range(200):
-        owner.command("SADD", key, *range(200))
+        owner.command("SADD", key, "a", *range(199))
     keys = owner.stats()["keys"]
     owner.close()
     owner = made.attach()

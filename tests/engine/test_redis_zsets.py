@@ -256,7 +256,7 @@ def test_random_picks(both: Differential, size: int):
 
 
 def test_long_members_and_many_of_them(both: Differential):
-    both.same("ZADD", "a", 1, "x" * 65, 2, "y")
+    both.same("ZADD", "a", 1, "x" * 2100, 2, "y")
     both.same("ZADD", "b", *(word for number in range(5000) for word in (number % 50, f"member:{number}")))
     both.same("ZREM", "b", *(f"member:{number}" for number in range(0, 5000, 3)))
     both.same("ZUNIONSTORE", "c", 2, "a", "b", "WEIGHTS", 1, 2)

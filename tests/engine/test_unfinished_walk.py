@@ -13,7 +13,7 @@ from tests.support.write_commands import WRITES, setup
 
 KEYS = [f"{{{number}}}key" for number in range(100)]
 ELEMENTS = 20
-LONG = "x" * 100
+LONG = "x" * 2100
 """An element of this size makes a collection large."""
 
 
@@ -22,7 +22,7 @@ def add_ballast(command):
     command("MSET", *(word for number in range(4000) for word in (f"ballast{number}", "v")))
 
 
-def filled(writer, kind, elements=ELEMENTS, size=100):
+def filled(writer, kind, elements=ELEMENTS, size=110):
     add_ballast(writer.command)
     for key in KEYS:
         execute(writer.owner, additions(kind, key, range(elements), size))
@@ -92,7 +92,7 @@ def test_a_promotion_still_frees_elements_whose_key_never_came(writers):
     ],
 )
 def test_a_missing_member_does_not_delete_its_key(writers, kind, name, arguments, length):
-    writer = filled(writers(), kind, 1)
+    writer = filled(writers(), kind, 1, len(LONG))
     restart(writer)
     writer.news()
     for key in KEYS:

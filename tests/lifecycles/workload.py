@@ -37,9 +37,9 @@ def _small(pick: random.Random, draw: Callable) -> list[str]:
 
 
 def large(pick: random.Random, kind: str, key: str) -> list[list[str]]:
-    """Commands that take a value beyond its compact form, by many elements or by long ones."""
+    """Commands that take a value beyond the limits of the options, by many elements or by long ones."""
     mark, start = f"{pick.randrange(1000)}", pick.randrange(300)
-    count, padding = pick.choice([(3, 100), (200, 0), (600, 0)])
+    count, padding = pick.choice([(3, 100), (3, 700), (200, 0), (600, 0)])
     names = [f"{key}:{start + n}" + "." * padding for n in range(count)]
     match kind:
         case "s":

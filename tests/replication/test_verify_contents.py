@@ -35,7 +35,7 @@ ALL = [(kind.encode(), kind) for kind in ("hash", "set", "zset", "list", "stream
 
 def fill(ask):
     for number in range(1, SIZE + 1):
-        element = str(number).rjust(70 * (number == 1))
+        element = str(number).rjust(2100 * (number == 1))
         ask("HSET", "hash", element, number)
         ask("SADD", "set", element)
         ask("ZADD", "zset", number, element)

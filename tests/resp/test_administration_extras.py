@@ -20,7 +20,7 @@ def test_keyspace_counts_each_database(instance: RunningInstance, client: redis.
 
     client.mset({"a": 1, "b": 2, "c": 3})
     with redis.Redis(port=instance.resp_port, db=12) as other:
-        other.sadd("large", *range(300))
+        other.sadd("large", *range(600))
         other.set("a", 1, ex=100)
     assert keyspace() == {"db0": (3, 0), "db12": (2, 1)}
     # One key in each shard.

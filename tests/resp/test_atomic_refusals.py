@@ -161,7 +161,7 @@ def test_scripts_follow_the_rules_of_redis_at_the_limit(client, tags):
 
 def test_commands_that_free_memory_are_served_over_the_limit(client, tags):
     first, last = tags
-    client.sadd(f"{first}set", *range(300))
+    client.sadd(f"{first}set", "a", *range(299))
     client.xadd(f"{last}jobs", {"f": "v"}, id="1-1")
     client.xgroup_create(f"{last}jobs", "g", 0)
     client.config_set("maxmemory", 1)

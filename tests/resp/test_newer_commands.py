@@ -273,7 +273,7 @@ def test_algebra_across_shards_agrees_with_one_shard(instance: RunningInstance) 
 def test_small_results_do_not_copy_large_sources(instance: RunningInstance, client: redis.Redis) -> None:
     client.sadd("small", 1, 2, 3)
     for name in "abc":
-        client.sadd(name, *range(500))
+        client.sadd(name, *range(600))
         client.zadd("z" + name, dict.fromkeys(map(str, range(500)), 1))
 
     def dumps() -> int:

@@ -123,7 +123,8 @@ def test_stored_collections_with_one_id_survive_resharding_replication_and_write
 
 
 def test_forked_workers_draw_different_ids_and_random_members():
-    with running_instance(workers=3) as instance, shmcache.connect(instance.url) as client:
+    options = {f"{kind}_compact_bytes": 60 for kind in ("hash", "set", "zset")}
+    with running_instance(workers=3, **options) as instance, shmcache.connect(instance.url) as client:
         create(client, "new")
         assert list(uses_of_ids(open_reader(instance.snapshot()), 3).values()) == [1] * 3 * len(TYPES)
         draws = []

@@ -29,7 +29,7 @@ def keys_of(group, kind):
 
 
 def elements_of(key):
-    """Elements that are too long for the compact encoding and that name their key."""
+    """Elements that are longer than `--*-compact-bytes` and that name their key."""
     return [f"{key} {number} ".ljust(70, ".").encode() for number in range(4)]
 
 
