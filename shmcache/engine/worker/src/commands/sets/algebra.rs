@@ -13,6 +13,8 @@ use shm::layout::Kind;
 use shm::name_sets::{membership, NameSet};
 
 const DEL: u8 = event("del");
+/// Further compact sets of one command are searched linearly, which takes no memory.
+const TABLES_MAX: usize = 64;
 
 /// The operation, its sources, and the limit of SINTERCARD.
 type Request<'a> = (Operation, &'a Args<'a>, Option<usize>);
@@ -118,6 +120,11 @@ fn test_of<'a>(owner: &'a Owner, set: &'a Opened, lookups: usize) -> Test<'a> {
     }
 }
 
+fn tests_of<'a>(owner: &'a Owner, sets: &[&'a Opened], lookups: usize) -> Vec<Test<'a>> {
+    let test = |at: usize| test_of(owner, sets[at], if at < TABLES_MAX { lookups } else { 0 });
+    (0..sets.len()).map(test).collect()
+}
+
 fn members<'a>(owner: &'a Owner, set: &'a Opened) -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
     match set {
         Opened::Missing => Box::new(std::iter::empty()),
@@ -136,7 +143,7 @@ fn intersection<'a>(owner: &'a Owner, sets: &'a [Opened], limit: usize) -> Vec<&
     let Some((smallest, others)) = by_size.split_first() else {
         return Vec::new();
     };
-    let others: Vec<Test> = others.iter().map(|set| test_of(owner, set, size(owner, smallest))).collect();
+    let others = tests_of(owner, others, size(owner, smallest));
     members(owner, smallest)
         .filter(|member| others.iter().all(|has| has(member)))
         .take(limit)
@@ -156,10 +163,7 @@ fn union<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
 fn difference<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
     let (read, searched): (Vec<&Opened>, Vec<&Opened>) = sets[1..].iter().partition(|set| size(owner, set) < size(owner, &sets[0]));
     let gone: NameSet = read.into_iter().flat_map(|set| members(owner, set)).collect();
-    let searched: Vec<Test> = searched
-        .iter()
-        .map(|set| test_of(owner, set, size(owner, &sets[0])))
-        .collect();
+    let searched = tests_of(owner, &searched, size(owner, &sets[0]));
     members(owner, &sets[0])
         .filter(|member| !gone.contains(member) && !searched.iter().any(|has| has(member)))
         .collect()
