@@ -4,7 +4,7 @@ import itertools
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import shmcache
 
@@ -22,6 +22,8 @@ _SETTLE_S: Final = 0.005
 """The CPU clock of another process lags while that process runs, so the workers must be asleep."""
 _BYTES_PER_ELEMENT: Final = 2_000
 _FILLER: Final = bytes(1_000)
+_LARGE_FORM: Final[dict[str, Any]] = {f"{kind}_compact_bytes": 63 for kind in ("hash", "set", "zset")}
+"""With the defaults, the smaller collection of a short run would be compact by size, and far cheaper."""
 _FILLERS_MIN: Final = 5_000
 """A full cache has a filler for each element, and at least so many: each worker needs a megabyte."""
 
@@ -34,7 +36,7 @@ def run(
     for workers in worker_counts:
         memory = max(64 << 20, elements * _BYTES_PER_ELEMENT) * workers
         with (
-            temporary.instance(workers=workers, memory=memory) as instance,
+            temporary.instance(workers=workers, memory=memory, **_LARGE_FORM) as instance,
             shmcache.connect(f"shm://{instance}", timeout=_TIMEOUT_S) as client,
         ):
             clock = _cpu_clock(instance)
