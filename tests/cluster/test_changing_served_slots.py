@@ -106,7 +106,7 @@ def test_blocked_commands_end_with_their_slot(one):
 
 @pytest.mark.parametrize("loss", ["slot", "lease"])
 def test_a_write_that_waits_for_room_is_checked_again(one, loss):
-    grow = ("SETRANGE", LOW, ask_workers(one.node, "stats")[0]["memory_bytes"], "x")
+    grow = ("SETRANGE", LOW, sum(shard["share_bytes"] for shard in ask_workers(one.node, "stats")), "x")
     with waiting(one.node, ("INCR", LOW + "n"), grow) as (sender, number):
         if loss == "slot":
             one.serve(ALL_SLOTS & ~(1 << _engine.key_slot(LOW)))

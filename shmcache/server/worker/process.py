@@ -29,7 +29,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     take_short_turns()
     directory = Directory.open(settings.instance)
     snapshot = directory.snapshot()
-    slots = snapshot.slots
+    slots, peers = snapshot.slots, PeerLines(directory)
     try:
         begin_restoring(settings)
         fds = open_regions(settings)
@@ -40,6 +40,8 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
             owner.configure(replica=True)
             owner.set_primary(settings.replica_of)
         loaded = restore_shard(owner, settings, slots, log)
+        if settings.pools_memory:
+            owner.join_pool(peers)
         prepare_for_peers(owner, settings)
     except (_engine.EngineError, ShmcacheError, OSError) as error:
         return start_failed(settings, f"shard {settings.shard}: {error}")
@@ -48,10 +50,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         os.close(fd)
     if settings.shards > 1:
         owner.set_slots(slot_bitmap(slot_ranges(slots), settings.shard))
-        peers = PeerLines(directory)
         owner.set_peers(settings.shard, slots, MESSAGE_BYTES_MAX, peers, peers.is_stopped, peers.open_log)
-        if settings.pools_memory:
-            owner.join_pool(peers)
     recovery = owner.recovery
     if loaded is not None:
         # Before `set_cluster`: a sharded node counts only served keys, and serves none yet.

@@ -91,6 +91,15 @@ impl Owner {
         }
     }
 
+    /// For housekeeping: draw up to `bytes` of headroom. False if only eviction can make it.
+    pub(in crate::owner) fn draw_headroom(&mut self, bytes: u64) -> bool {
+        let has_room = self.may_draw(0) && (self.draw_limit(0, self.used_bytes() + bytes, true) || self.cache_has_room(0));
+        if !has_room {
+            self.note_full(true);
+        }
+        has_room
+    }
+
     #[cold]
     fn draw_or_wait(&mut self, wanted: u64, bytes: u64) -> Result<(), Refused> {
         if bytes > self.instance_bytes() {

@@ -125,11 +125,7 @@ impl Owner {
     pub(in crate::owner) fn cache_has_room(&mut self, bytes: u64) -> bool {
         self.draws() && self.budget.pool.full_at_ms != self.now_ms && {
             let sums = self.sums(false);
-            let has_room = self.has_room_with(&sums, bytes);
-            if bytes == 0 && sums.claims + self.budget.limit_bytes >= sums.shares + self.share_bytes() && !has_room {
-                self.note_full(true);
-            }
-            has_room
+            self.has_room_with(&sums, bytes)
         }
     }
 

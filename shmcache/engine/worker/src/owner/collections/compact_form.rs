@@ -86,7 +86,7 @@ impl Owner {
     pub(in crate::owner) fn should_enlarge(&self, kind: Kind, value: Compact, gone: usize) -> bool {
         let large_bytes = value.bytes() as u64 + value.count as u64 * PART_BYTES;
         self.floods_log(value.bytes(), gone, 0)
-            && self.used_bytes() + 2 * large_bytes <= self.memory_bytes()
+            && self.used_bytes() + 2 * large_bytes <= self.nominal_bytes()
             && self.is_compact_by_size(kind, value)
     }
 

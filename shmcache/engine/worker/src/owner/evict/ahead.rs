@@ -37,7 +37,7 @@ impl Owner {
             self.evictor.pressure = Pressure::Full;
             return false;
         }
-        if self.try_draw(headroom) || self.cache_has_room(0) {
+        if self.draw_headroom(headroom) {
             self.evictor.pressure = Pressure::None;
             return false;
         }
