@@ -267,7 +267,9 @@ class TestWhileAWriteWaits:
         with connect(instance) as client:
             assert client.get(LOW + "n") == b"1"
             wait_until(lambda: Sender(instance).run(GROW) == [len(VALUE)], PATIENCE_S)
-        wait_until(lambda: 15 * MB < total(instance, "memory_bytes") <= 16 * MB, PATIENCE_S, "no memory is lost")
+        wait_until(
+            lambda: 15 * MB < total(instance, "memory_bytes") <= 16 * MB, PATIENCE_S, "no memory is lost"
+        )
 
     def test_the_supervisor_is_killed(self, instance):
         with waiting(instance, ("SET", LOW + "n", 1), GROW) as (sender, number):

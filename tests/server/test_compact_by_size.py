@@ -1,4 +1,4 @@
-"""Collections that are compact by size in real instances: local reads, the AOF, peers and earlier releases."""
+"""Collections that are compact by size in servers: local reads, the AOF, peers and earlier releases."""
 
 import os
 import signal

@@ -89,7 +89,10 @@ class Balancer:
         elif report["memory"] == "borrow":
             now = time.monotonic()
             self._requests[number] = _Request(
-                report["needed_bytes"], report["wanted_bytes"], now + report["wait_s"], now + BORROW_PATIENCE_S
+                report["needed_bytes"],
+                report["wanted_bytes"],
+                now + report["wait_s"],
+                now + BORROW_PATIENCE_S,
             )
         if all(worker.child.was_ready for worker in self._workers):
             self._due = min(self._due, self._looked_at + self._pause_s)
