@@ -39,10 +39,11 @@ def test_a_release_is_compared_with_another():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("durability", scaled(["memory"], ["memory", "aof", "ack"]))
+@pytest.mark.parametrize("durability", scaled(["memory"], ["memory", "aof", "ack", "full"]))
 def test_pipelines_are_compared_with_another_release(durability):
     rows = bench("against", sys.executable, "--pairs", "2", "--pipelines", durability)["rows"]
-    assert {"SET (port)", "HSET and LPUSH (shm)"} <= {row["work"] for row in rows if row["ratio"] > 0}
+    expected = {"SET (port)"} if durability == "full" else {"SET (port)", "HSET and LPUSH (shm)"}
+    assert expected <= {row["work"] for row in rows if row["ratio"] > 0}
 
 
 def test_the_interval_narrows_with_more_pairs():

@@ -41,6 +41,7 @@ class Durability(StrEnum):
     MEMORY = "memory"
     AOF = "aof"
     ACK = "ack"
+    FULL = "full"
 
 
 def against(
@@ -60,7 +61,8 @@ def against(
         Durability | None,
         typer.Option(
             "--pipelines",
-            help="Compare pipelines on four workers instead: in memory, with `--aof always` or `--ack 1`.",
+            help="Compare pipelines on four workers instead: in memory, with `--aof always`, with `--ack 1`, "
+            "or of new keys in a full cache.",
         ),
     ] = None,
     as_json: Json = False,
@@ -138,6 +140,9 @@ def _probe(python: str | None, pipelines: Durability | None) -> Iterator[_Probe]
         if pipelines:
             command.append(f"{directory}/resp")
             options |= {"workers": 4, "memory": 256 << 20, "resp": f"unix://{command[-1]}"}
+        if pipelines is Durability.FULL:
+            command.append("full")
+            options |= {"memory": 96 << 20}
         if pipelines is Durability.AOF:
             options |= {"data_dir": f"{directory}/data", "aof": "always"}
         if pipelines is Durability.ACK:

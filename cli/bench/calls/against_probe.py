@@ -1,8 +1,8 @@
 """The client of `shmcache bench against`. It runs by its path in either release, so it uses public API only.
 
-Its arguments are an instance's URL and, to measure pipelines, the Unix socket of its Redis port. It prints a
-line of JSON that describes it, then answers each input line "CALL SECONDS" with the median nanoseconds of one
-such call.
+Its arguments are an instance's URL and, to measure pipelines, the Unix socket of its Redis port; then "full"
+to fill the cache first. It prints a line of JSON that describes it, then answers each input line
+"CALL SECONDS" with the median nanoseconds of one such call.
 """
 
 import json
@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import repeat
+from itertools import count, repeat
 from typing import Any
 
 import shmcache
@@ -76,7 +76,7 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
     return found | member_batches(client)
 
 
-def pipeline_batches(url: str, path: str) -> dict[str, Callable[[], Any]]:
+def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[[], Any]]:
     """Each batch is one or two commands per key. The port's requests are encoded beforehand."""
     client, port = shmcache.connect(url), socket.socket(socket.AF_UNIX)
     port.connect(path)
@@ -102,6 +102,12 @@ def pipeline_batches(url: str, path: str) -> dict[str, Callable[[], Any]]:
     def for_keys(*lines: str) -> list[list[str]]:
         return [line.format(key).split() for key in KEYS for line in lines]
 
+    if full:
+        sets = encoded([*for_keys("SET ########{} " + "v" * 300), ["PING"]])
+        new_keys = (sets.replace(b"########", b"%08d" % number) for number in count())
+        while client.info()["evicted_keys"] <= client.dbsize() // 2:
+            by_port(next(new_keys))
+        return {"SET (port)": lambda: map(by_port, [next(new_keys)])}
     jobs = [*for_keys("HSET job:{} state new", "LPUSH jobs {}"), ["DEL", "jobs"]]
     found: dict[str, Callable[[], Any]] = {}
     for name, pipelines in {
