@@ -1,5 +1,6 @@
 """Housekeeping keeps headroom in a shard that has had to evict, and only there."""
 
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -63,3 +64,16 @@ def test_a_value_that_fills_the_shard_is_not_evicted_for_headroom(owner):
     assert evicted_by_housekeeping(owner) == 0
     write(owner, "next", 1)
     assert not owner.command("EXISTS", "all")
+
+
+def test_a_shard_that_lends_memory_deletes_expired_keys_before_it_evicts():
+    with regions() as made:
+        owner = made.create(LIMIT_BYTES, policy="allkeys-lru")
+        write(owner, "live", 5)
+        for number in range(4000):
+            owner.command("SET", number, bytes(1000), "PX", 1)
+        time.sleep(0.2)
+        owner.lower_limit(2 << 20, LIMIT_BYTES, False)
+        owner.tick(0)
+        settle(owner)
+        assert (owner.stats()["keys"], owner.stats()["evicted"]) == (5, 0)

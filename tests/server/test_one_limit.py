@@ -106,6 +106,15 @@ class TestWithRoom:
         assert (replies, client.llen(THERE + "queue")) == ([1, *[10 * MB + 1] * 4], length)
         assert taken_bytes(started) <= 8 * taken_bytes_max(8 * MB)
 
+    def test_xreadgroup_delivers_all_entries_right_after_a_deletion(self, client):
+        """The consumer's long name makes the pending entries take about 20 MB."""
+        client.eval("for id = 1, 5000 do redis.call('XADD', KEYS[1], id, 'a', 1) end", 1, THERE)
+        client.xgroup_create(THERE, "group", 0)
+        client.setrange(HERE, 45 * MB, "x")
+        client.delete(HERE)
+        client.xreadgroup("group", "c" * 3900, {THERE: ">"})
+        assert client.xpending(THERE, "group")["pending"] == 5000
+
     def test_statistics_show_the_free_memory_as_part_of_the_limits(self, started, client):
         """Dashboards divide the used memory by the sum of the limits."""
         push(client, THERE, 12)
@@ -149,6 +158,19 @@ def test_views_of_one_shard_may_take_a_quarter_of_the_memory():
             views.append(cache.view(f"{HERE}{number}"))
             assert is_shared(views[-1]), f"view {number} is a copy"
             wait_until(is_counted, PATIENCE_S, "one shard counts all views")
+
+
+@pytest.mark.slow
+def test_a_copy_in_a_full_cache_evicts_in_its_own_shard_and_borrows_the_rest():
+    with (
+        patient_instance(2, 32 * MB) as instance,
+        shmcache.connect(instance.url, timeout=PATIENCE_S) as client,
+    ):
+        length = push(client, HERE, 11)
+        for tag, count in ((HERE, 32), (THERE, 40)):
+            client.mset({f"{tag}{number}": ELEMENT for number in range(count)})
+        assert client.copy(HERE, HERE + "copy")
+        assert (client.llen(HERE), client.llen(HERE + "copy")) == (length, length)
 
 
 MEMORY_MB, VALUE_MB, SOURCE_MB = 8, 9, 5

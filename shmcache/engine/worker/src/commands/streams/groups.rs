@@ -343,7 +343,7 @@ fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: us
     }
     if !reads.no_ack {
         // Pending entries are new data: a full shard delivers fewer, until the consumer acknowledges some.
-        ids.truncate(owner.parts_that_fit(ids.len(), name.len() + consumer.len() + PENDING_BYTES));
+        ids.truncate(owner.parts_that_fit(ids.len(), name.len() + consumer.len() + PENDING_BYTES)?);
     }
     if ids.is_empty() {
         return Err(Refused::OutOfMemory.into());

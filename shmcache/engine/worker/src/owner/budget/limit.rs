@@ -132,6 +132,7 @@ impl Owner {
             && (0..STEP_VICTIMS).all(|_| {
                 self.used_bytes() + headroom > goal.limit_bytes
                     && (self.free_dying()
+                        || self.expire_some()
                         || self.shrink_index(1)
                         || self.tally.keys > 0 && self.evict_smaller_than(goal.victim_bytes_max))
             });

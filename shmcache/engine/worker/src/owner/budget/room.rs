@@ -132,13 +132,16 @@ impl Owner {
     }
 
     /// How many of `count` new parts fit into the reserve for growth. Each has `bytes` of name and value.
-    pub fn parts_that_fit(&mut self, mut count: usize, bytes: usize) -> usize {
-        self.try_draw(count as u64 * part_footprint(bytes));
+    pub fn parts_that_fit(&mut self, mut count: usize, bytes: usize) -> Result<usize, Refused> {
+        let all_bytes = count as u64 * part_footprint(bytes);
+        if !self.try_draw(all_bytes) {
+            self.draw(all_bytes.min(self.instance_bytes()))?;
+        }
         let limit = self.limit_with(Reserve::Growth);
         while count > 0 && !self.can_make_room(count as u64 * part_footprint(bytes), limit) {
             count /= 2;
         }
-        count
+        Ok(count)
     }
 
     /// Why so many bytes have no room.
@@ -370,13 +373,18 @@ impl Owner {
 
     /// Whether `needed` bytes fit into `limit` after evicting all that may go. The look at the index costs at most as much as filling the memory
     /// that is wanted; if it does not come to an end by then, the answer is yes.
-    pub(super) fn can_make_room(&self, needed: u64, limit: u64) -> bool {
+    fn can_make_room(&self, needed: u64, limit: u64) -> bool {
+        self.shortfall(needed, limit) == 0
+    }
+
+    /// The most that would still be missing then.
+    pub(super) fn shortfall(&self, needed: u64, limit: u64) -> u64 {
         let missing = self.used_bytes().saturating_add(needed).saturating_sub(limit);
         if missing == 0 {
-            return true;
+            return 0;
         }
         if needed > limit || !self.evicts() && self.tally.tombstones == 0 && !self.collections.is_any_dying() {
-            return false;
+            return missing;
         }
         let buckets = self.index.state.buckets();
         let seen = buckets.min(needed / 8);
@@ -384,10 +392,10 @@ impl Owner {
         for bucket in 0..seen {
             self.survey_bucket(bucket, &mut survey);
             if survey.evictable_bytes >= missing {
-                return true;
+                return 0;
             }
         }
-        seen < buckets || survey.staying_bytes + needed <= limit
+        if seen < buckets || survey.staying_bytes + needed <= limit { 0 } else { missing - survey.evictable_bytes }
     }
 
     pub(super) fn begin_survey(&self) -> Survey {

@@ -232,15 +232,15 @@ impl Owner {
                 run_bytes,
                 ..self.shortage(bytes, missing)
             })
-        } else if self.can_make_room(bytes, limit) {
-            None
-        } else {
+        } else if let shortfall @ 1.. = self.shortfall(bytes, limit) {
             let rounding = if shape == Shape::Run { 0 } else { bytes / 4 };
-            let mut shortage = self.shortage(bytes, missing);
+            let mut shortage = self.shortage(bytes, shortfall);
             // Without eviction that is only wanted, because the write may fit without it.
             shortage.needed_bytes += if self.evicts() { rounding } else { 0 };
-            shortage.wanted_bytes += rounding;
+            shortage.wanted_bytes += rounding + missing - shortfall;
             Some(shortage)
+        } else {
+            None
         };
         self.budget.shortages.latest.is_none()
     }
