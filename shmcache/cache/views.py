@@ -20,7 +20,7 @@ from .store import Store
 _MALLOC_ALIGNMENT: Final = 16
 _NOTED_COPY_BYTES: Final = 1 << 20
 _COPIED: Final = (
-    "a view is a private copy, because over a quarter of its shard or too many values are viewed: "
+    "a view is a private copy, because over a quarter of the memory or too many values are viewed: "
     "drop old views first, or give the server more memory"
 )
 
