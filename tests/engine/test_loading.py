@@ -136,3 +136,17 @@ def test_a_load_returns_scattered_pages_and_its_reserved_index(source, writers):
     owner.shed_pages()
     assert all(owner.stats()[name] < before[name] / 4 for name in ("taken_bytes", "buckets"))
     assert (owner.verify()["keys"], owner.digest()) == (KEYS // 20, digest)
+
+
+def test_loaded_data_that_fit_are_not_evicted_for_partly_filled_slabs(writers):
+    source, keys = writers(memory_bytes=32 << 20), 6_000
+    for size in range(keys):
+        source.command("SET", f"key:{size}", bytes(size))
+    owner = writers(memory_bytes=source.owner.memory[0] + (1 << 20), policy="allkeys-lru").owner
+    owner.use_short_headers()
+    owner.begin_load()
+    for records in frames(source):
+        owner.apply(records, is_logged=False)
+    assert owner.end_load() and owner.stats()["keys"] == keys
+    settle(owner)
+    assert owner.stats()["keys"] == keys

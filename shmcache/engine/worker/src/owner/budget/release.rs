@@ -129,6 +129,7 @@ impl Owner {
         let is_strict = self.memory_bytes() >= STRICT_LIMIT_BYTES_MIN && self.evicts() && self.removes_keys();
         self.free_dying()
             || is_strict
+                && !self.is_loading()
                 && !self.cache_has_room(SLAB_BYTES)
                 && (self.draw_pages(SLAB_BYTES) == Ok(true) || self.evict_smaller_than(self.memory_bytes() / SLACK_DIVISOR))
     }
@@ -244,7 +245,8 @@ impl Owner {
             }
         }
         self.budget.release.is_shedding = false;
-        excess > 0 && spare == 0 && self.has_holes() && self.evict_for_bound()
+        // Loaded data that fit the limit stay whole until a write has to evict.
+        excess > 0 && spare == 0 && self.has_holes() && !self.budget.has_loaded_data && self.evict_for_bound()
     }
 
     /// One step of a release: begin a grace period, or punch a hole after it. False while there is none, or it lasts.
