@@ -7,9 +7,10 @@ import pytest
 import shmcache
 from tests.support.instance import remove_objects, running_instance, wait_until
 from tests.support.large_collections import additions
+from tests.support.memory_oracle import tag_of
 from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
-from tests.support.room import PATIENCE_S
+from tests.support.room import MB, PATIENCE_S
 
 KEYS, FIELDS = 120, 200
 """Of 1 KB each: 25 MB."""
@@ -89,3 +90,14 @@ def test_queues_that_came_and_went_need_no_larger_dev_shm(tmp_path):
             finally:
                 server.terminate()
         assert "keys were evicted" not in instance.log()
+
+
+@pytest.mark.slow
+def test_shards_divide_the_excess_of_an_aof_among_them(tmp_path):
+    """Three shards have 39 MB, which the replay's reserve admits."""
+    with running_instance(workers=4, data_dir=str(tmp_path), aof="everysec") as instance:
+        with shmcache.connect(instance.url, timeout=PATIENCE_S) as client:
+            for number in range(39 * 8):
+                client.set(f"{tag_of(number % 3, 4)}{number}", bytes(MB // 8 - 200))
+        with cold_start(instance, memory="32MB") as client:
+            assert 29 * 8 <= client.dbsize() < 39 * 8

@@ -80,7 +80,10 @@ class LoadMemory:
         """Only the final data of all shards show whether any keys have to go."""
         if self._has_reserve:
             self._await_slowest(0)
-            self._owner.set_limit(min(self._owner.memory[1], max(self._share, self._free(self.total))))
+            used, limit, share = self._owner.memory
+            # All shards get here together, so each evicts only its part of an excess.
+            part = self.total * used // max(1, used + self._used_by_others())
+            self._owner.set_limit(min(limit, max(share, part, self._free(self.total))))
 
     def _set_limit(self, limit: int) -> None:
         # Setting a fixed limit again would move its reserve up, and admit data that do not fit.
@@ -92,8 +95,10 @@ class LoadMemory:
         return _engine.taken_bytes_max(size, True) if self._has_reserve else size
 
     def _free(self, total: int) -> int:
-        others = used_by_others(self._settings) if self._settings.moves_memory else 0
-        return min(total, total * (1 if self._evicts else RESTORE_PEAKS_MAX) - others)
+        return min(total, total * (1 if self._evicts else RESTORE_PEAKS_MAX) - self._used_by_others())
+
+    def _used_by_others(self) -> int:
+        return used_by_others(self._settings) if self._settings.moves_memory else 0
 
     def _await_slowest(self, left_bytes: float) -> None:
         row, shards, advanced_at = self._region.row, range(self._settings.shards), time.monotonic()
