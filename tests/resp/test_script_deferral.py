@@ -107,6 +107,14 @@ def test_nothing_runs_after_a_failed_write(instance, ours, way, rest):
     assert "unreachable" not in instance.log()
 
 
+@pytest.mark.parametrize("loop", ["n = 1, 2", "n in ipairs({1})", "n in pairs({1})"])
+@pytest.mark.parametrize("body", ["local r = $ return r", "return ($)", "return tonumber($, 10)"])
+def test_a_loop_returns_a_result_although_a_closure_follows(ours, loop, body):
+    body = body.replace("$", "redis.call('INCR', ARGV[1])")
+    script = f"for {loop} do {body} end table.sort(ARGV, function(a, b) return a < b end)"
+    assert [ours.eval(script, 0, f"count{number}") for number in range(6)] == [1] * 6
+
+
 PRELUDE = """local seen, outer = {}
 local function see(...)
     for n = 1, select('#', ...) do

@@ -6,6 +6,13 @@
 
 #define SCANNED_INSTRUCTIONS_MAX 64
 
+/* The parser moves a return that precedes a closure to the function's end, and leaves a jump. This undoes that move. */
+static BCIns original_instruction(const BCIns *pc)
+{
+  const BCIns *target = bc_op(*pc) == BC_UCLO ? pc + 1 + bc_j(*pc) : pc;
+  return bc_isret_or_tail(bc_op(*target)) ? *target : *pc;
+}
+
 /*
 ** Whether the code from `pc` on may read the slot that a call has just filled. That slot is a temporary or a new local
 ** variable, so all its uses follow the call, within the enclosing `for` loop or function. Jumps do not matter.
@@ -14,8 +21,9 @@ static int may_read_slot(GCproto *function, const BCIns *pc, BCReg slot)
 {
   const BCIns *first = pc;
   for (; pc < proto_bc(function) + function->sizebc; pc++) {
-    BCOp op = bc_op(*pc);
-    BCReg a = bc_a(*pc), b = bc_b(*pc), c = bcmode_hasd(op) ? bc_d(*pc) : bc_c(*pc);
+    BCIns code = original_instruction(pc);
+    BCOp op = bc_op(code);
+    BCReg a = bc_a(code), b = bc_b(code), c = bcmode_hasd(op) ? bc_d(code) : bc_c(code);
     /* A closure may capture the slot. */
     if (op == BC_FNEW || pc - first == SCANNED_INSTRUCTIONS_MAX) return 1;
     switch (op) {
