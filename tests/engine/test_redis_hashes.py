@@ -262,6 +262,14 @@ def test_fields_expire(sized: Differential):
     assert run("HTTL", "h", "FIELDS", 1, "a") == [-1]
 
 
+def test_a_repeated_field_is_taken_only_once(sized: Differential):
+    run = sized.engine_answer
+    run("HSET", "h", "a", "1", "b", "2")
+    assert run("HGETEX", "h", "FIELDS", 2, "a", "a") == [b"1", b"1"]
+    assert run("HGETDEL", "h", "FIELDS", 2, "a", "a") == [b"1", None]
+    assert run("HGETEX", "h", "PXAT", 1, "FIELDS", 2, "b", "b") == [b"2", None]
+
+
 def test_get_and_set_with_deadlines(sized: Differential):
     countdown = Countdown()
     run = sized.engine_answer

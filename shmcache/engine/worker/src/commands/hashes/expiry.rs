@@ -84,7 +84,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         }
         Command::Hgetdel => {
             let fields = fields_at(args, 2, 1)?;
-            write_values(owner, args[1], fields, out)?;
+            write_values(owner, args[1], fields, true, out)?;
             delete_fields(owner, args[1], fields)?;
             Ok(())
         }
@@ -113,11 +113,14 @@ fn write_codes(codes: &[i64], out: &mut impl Sink) {
     codes.iter().for_each(|&code| out.int(code));
 }
 
-fn write_values(owner: &mut Owner, key: &[u8], fields: &[&[u8]], out: &mut impl Sink) -> Result<(), Fail> {
+/// If the command `deletes` the fields, a repeated one is returned only once.
+fn write_values(owner: &mut Owner, key: &[u8], fields: &[&[u8]], deletes: bool, out: &mut impl Sink) -> Result<(), Fail> {
+    let mut seen = (deletes && fields.len() > 1).then(NameSet::default);
     let opened = owner.open(key, Kind::Hash)?;
     out.array(fields.len());
     for field in fields {
         match &opened {
+            _ if seen.as_mut().is_some_and(|seen| !seen.insert(*field)) => out.nil(),
             Opened::Missing => out.nil(),
             Opened::Compact(entry) => write_value(owner.small(entry).field(field), out),
             Opened::Large(large) => {
@@ -343,7 +346,8 @@ fn get_and_expire(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result
     let options = Options::parse(args, &[b"ex", b"px", b"exat", b"pxat", b"persist"])?;
     let fields = fields_at(args, options.end, 1)?;
     let deadline = options.deadline(owner.now_ms, "hgetex")?;
-    write_values(owner, args[1], fields, out)?;
+    let deletes = deadline.is_some_and(|deadline| deadline <= owner.expiry_ms());
+    write_values(owner, args[1], fields, deletes, out)?;
     if let Some(deadline) = deadline {
         change_fields(owner, args[1], fields, change_of(deadline, owner.expiry_ms(), Condition::Always))?;
     } else if options.persist {
