@@ -11,6 +11,7 @@ import pytest
 import shmcache
 from shmcache._engine import key_slot
 from tests.resp.test_command_events import Observer, wrapped
+from tests.resp.test_script_deferral import round_trips
 from tests.support.instance import RunningInstance, running_instance
 from tests.support.real_redis import real_redis
 
@@ -86,6 +87,21 @@ def test_results_errors_ttls_and_events_do_not_depend_on_the_shards(observers, o
             ours, *others = (outcome(observer, line, order, how) for observer in compared)
             for other in others:
                 assert ours == other, line
+
+
+@pytest.mark.slow
+def test_bitop_fetches_small_sources_together(three):
+    sizes = [*range(600), 16_383, 16_384, 16_385, 50_000, 700]
+    sources = {f"{{{'bca'[size % 3]}}}day{size}": b"\1".rjust(size, b"\0")[:size] for size in sizes}
+    expected = bytearray(max(sizes))
+    for size in sizes[1:]:
+        expected[size - 1] = 1
+    with shmcache.connect(three.url, timeout=60) as client:
+        client.mset(sources)
+        before = round_trips(three)
+        client.execute_command("BITOP", "XOR", "days", *sources)
+        assert round_trips(three) - before < 50
+        assert client.get("days") == expected
 
 
 def peak_bytes(pid: int) -> int:

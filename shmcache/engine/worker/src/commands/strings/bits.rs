@@ -53,11 +53,11 @@ pub fn own_source<'a>(owner: &'a mut Owner, key: &[u8]) -> Result<Cow<'a, [u8]>,
     Ok(Cow::Borrowed(entry.map_or(&b""[..], |entry| owner.value(&entry))))
 }
 
-/// The value that BITOP stores. It reads one source at a time.
+/// The value that BITOP stores. It reads one source at a time, in their order.
 pub fn combined(
     owner: &mut Owner,
     args: &Args,
-    read: impl for<'a> Fn(&'a mut Owner, &[u8]) -> Result<Cow<'a, [u8]>, Fail>,
+    mut read: impl for<'a> FnMut(&'a mut Owner, &[u8]) -> Result<Cow<'a, [u8]>, Fail>,
 ) -> Result<Vec<u8>, Fail> {
     let name = String::from_utf8_lossy(args[1]).to_ascii_uppercase();
     // DIFF, DIFF1 and ANDOR combine the first source with the union of the others.

@@ -1,6 +1,7 @@
 //! Geospatial searches, SORT without patterns, and BITOP across shards: each source is read in its own shard, and the destination is only written.
 
 use super::algebra::{encode, probe, select, store, strings};
+use super::each;
 use crate::commands::sort;
 use crate::commands::strings::bits;
 use crate::cross::Answer;
@@ -12,6 +13,11 @@ use protocol::{Args, Fail};
 use reads::geo_search::Query;
 use shm::layout::Kind;
 use std::borrow::Cow;
+use std::collections::VecDeque;
+
+/// BITOP fetches the prefixes of so many sources together. Only a source that fills its prefix takes a round trip of its own.
+const BATCH_SOURCES: usize = 256;
+const PREFIX_BYTES: usize = 16 << 10;
 
 pub fn geo(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let (name, key_at) = match spec.command {
@@ -52,12 +58,26 @@ pub fn sort(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) ->
 }
 
 pub fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-    let result = bits::combined(owner, args, |owner, key| match owner.shard_of(key) {
-        shard if shard == owner.own_shard() => bits::own_source(owner, key),
-        shard => Ok(match owner.at(shard, &[b"GET", key])? {
-            Answer::Bytes(value) => Cow::Owned(value),
-            _ => Cow::default(),
-        }),
+    let is_remote = |owner: &Owner, key: &[u8]| owner.shard_of(key) != owner.own_shard();
+    let remote: Vec<&[u8]> = args[3..].iter().copied().filter(|key| is_remote(owner, key)).collect();
+    let (mut batches, mut prefixes) = (remote.chunks(BATCH_SOURCES), VecDeque::new());
+    let last_byte = (PREFIX_BYTES - 1).to_string();
+    let result = bits::combined(owner, args, |owner, key| {
+        if !is_remote(owner, key) {
+            return bits::own_source(owner, key);
+        }
+        if prefixes.is_empty() {
+            let keys = batches.next().unwrap_or_default().iter();
+            let reads = keys.map(|&key| vec![&b"GETRANGE"[..], key, b"0", last_byte.as_bytes()]);
+            prefixes.extend(each(owner, reads.collect())?);
+        }
+        Ok(match prefixes.pop_front() {
+            Some(Answer::Bytes(value)) if value.len() < PREFIX_BYTES => Cow::Owned(value),
+            _ => match owner.at(owner.shard_of(key), &[b"GET", key])? {
+                Answer::Bytes(value) => Cow::Owned(value),
+                _ => Cow::default(),
+            },
+        })
     })?;
     let write: &Args = match result.len() {
         0 => &[b"DEL", args[2]],
