@@ -1,6 +1,7 @@
 """Only `--memory` decides whether a write fits. The shards of its keys do not matter."""
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
@@ -114,6 +115,18 @@ class TestWithRoom:
         client.delete(HERE)
         client.xreadgroup("group", "c" * 3900, {THERE: ">"})
         assert client.xpending(THERE, "group")["pending"] == 5000
+
+    @pytest.mark.slow
+    def test_a_blocked_move_gets_more_freed_memory_than_the_overdraft(self, started, client):
+        source, other = HERE + "jobs", tag_of(3, 8)
+        client.rpush(HERE, bytes(25 * MB))
+        client.setrange(other, 33 * MB, "x")
+        with ThreadPoolExecutor(1) as pool:
+            move = pool.submit(client.blmove, source, THERE, PATIENCE_S, "LEFT", "RIGHT")
+            wait_until(lambda: total(started, "blocked_commands"), PATIENCE_S)
+            client.delete(other)
+            client.rename(HERE, source)
+            assert len(move.result()) == 25 * MB
 
     def test_statistics_show_the_free_memory_as_part_of_the_limits(self, started, client):
         """Dashboards divide the used memory by the sum of the limits."""

@@ -20,6 +20,8 @@ const GROWTH_FACTOR: u64 = 4;
 const STALL: Duration = Duration::from_secs(5);
 /// The same if there is enough for what the unit is known to need.
 const SHORT_STALL: Duration = Duration::from_millis(250);
+/// The same for a unit that blocks its worker. The pages may lie in a shard that it has locked.
+const BLOCKED_STALL: Duration = Duration::from_secs(1);
 
 /// What the refused units of this shard wait for.
 #[derive(Clone, Copy, Default)]
@@ -115,7 +117,7 @@ impl Owner {
                     self.note_full(bytes < LARGE_WRITE_BYTES);
                     return Ok(());
                 }
-                self.wait_or_overdraw(wanted, bytes, sums.claims)?;
+                self.wait_or_overdraw(wanted, bytes)?;
             }
         }
         // The other shards of a large unit must not wait for memory that this one is filling.
@@ -123,7 +125,7 @@ impl Owner {
         Ok(())
     }
 
-    fn wait_or_overdraw(&mut self, wanted: u64, bytes: u64, others_claims: u64) -> Result<(), Refused> {
+    fn wait_or_overdraw(&mut self, wanted: u64, bytes: u64) -> Result<(), Refused> {
         self.ask_for_pages();
         let has_pages = wanted <= self.held_bytes();
         if !has_pages && self.waits_for_pages() {
@@ -133,11 +135,29 @@ impl Owner {
             (awaited.needed_bytes, awaited.shards) = (awaited.needed_bytes.max(needed_bytes), awaited.shards.max(shards));
             return Err(Refused::OutOfMemory);
         }
-        if has_pages || others_claims + wanted <= page_limit(self.instance_bytes()) * PAGE_BYTES {
+        if has_pages || self.block_for_overdraft(wanted) {
             self.move_limit((wanted + SLAB_BYTES).min(self.capacity_bytes()));
             self.publish_limit();
         }
         Ok(())
+    }
+
+    /// Whether this limit is within the overdraft. If not, block the worker while the others return pages.
+    fn block_for_overdraft(&mut self, wanted: u64) -> bool {
+        let (mut least, mut since) = (u64::MAX, Instant::now());
+        while since.elapsed() < BLOCKED_STALL {
+            let claims = self.sums(false).claims;
+            if claims + wanted <= page_limit(self.instance_bytes()) * PAGE_BYTES {
+                return true;
+            }
+            if claims < least {
+                (least, since) = (claims, Instant::now());
+            }
+            self.ask_for_pages();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.budget.pool.neighbours.iter_mut().for_each(|all| all.note_stall());
+        false
     }
 
     /// Whether the units that were refused for lack of pages should go on waiting. The worker polls this.
