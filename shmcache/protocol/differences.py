@@ -172,7 +172,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "XREADGROUP, XCLAIM, XAUTOCLAIM",
-        "A claim or a read with `>` that delivers nothing neither creates its consumer nor resets its idle time.",
+        "A claim or a read with `>` that delivers nothing neither creates its consumer nor resets its "
+        "idle time.",
     ),
     ("XINFO GROUPS, XINFO STREAM", "`lag` is nil where Redis reports a negative number."),
     ("XINFO STREAM", "`radix-tree-keys` and `radix-tree-nodes` are made up: there is no radix tree."),

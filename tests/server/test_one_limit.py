@@ -116,18 +116,6 @@ class TestWithRoom:
         client.xreadgroup("group", "c" * 3900, {THERE: ">"})
         assert client.xpending(THERE, "group")["pending"] == 5000
 
-    @pytest.mark.slow
-    def test_a_blocked_move_gets_more_freed_memory_than_the_overdraft(self, started, client):
-        source, other = HERE + "jobs", tag_of(3, 8)
-        client.rpush(HERE, bytes(25 * MB))
-        client.setrange(other, 33 * MB, "x")
-        with ThreadPoolExecutor(1) as pool:
-            move = pool.submit(client.blmove, source, THERE, PATIENCE_S, "LEFT", "RIGHT")
-            wait_until(lambda: total(started, "blocked_commands"), PATIENCE_S)
-            client.delete(other)
-            client.rename(HERE, source)
-            assert len(move.result()) == 25 * MB
-
     def test_statistics_show_the_free_memory_as_part_of_the_limits(self, started, client):
         """Dashboards divide the used memory by the sum of the limits."""
         push(client, THERE, 12)
@@ -153,6 +141,20 @@ def test_a_long_queue_survives_mset_and_rename():
         assert client.rename(THERE, HERE)
         await_housekeeping(instance)
         assert client.llen(HERE) == length
+
+
+@pytest.mark.slow
+def test_a_blocked_move_gets_more_freed_memory_than_the_overdraft():
+    source, other, target = (tag_of(shard, 3) for shard in range(3))
+    with patient_instance(3, 128 * MB) as instance, evicting_nothing(instance) as client:
+        client.rpush(source + "new", bytes(52 * MB))
+        client.setrange(other, 55 * MB, "x")
+        with ThreadPoolExecutor(1) as pool:
+            move = pool.submit(client.blmove, source, target, PATIENCE_S, "LEFT", "RIGHT")
+            wait_until(lambda: total(instance, "blocked_commands"), PATIENCE_S)
+            client.delete(other)
+            client.rename(source + "new", source)
+            assert len(move.result()) == 52 * MB
 
 
 @pytest.mark.slow

@@ -485,7 +485,8 @@ def memory_oracle(instance, redis_port, seed):
         except Exception as error:
             lines = [
                 f"{type(error).__name__}: {error}",
-                f"{SEED_VARIABLE}={seed}; 85 % are {oracle.room_bytes / MB:.1f} MB; the last steps (data + need):",
+                f"{SEED_VARIABLE}={seed}; 85 % are {oracle.room_bytes / MB:.1f} MB",
+                "The last steps (data + need):",
                 *[f"{number:4} {step}" for number, step in enumerate(oracle.steps)][-STEPS_SHOWN:],
                 shard_table(instance),
             ]

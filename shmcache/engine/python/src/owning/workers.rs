@@ -55,7 +55,9 @@ impl Workers for PyWorkers {
         // SAFETY: Python gives the descriptor away, as `_engine.pyi` requires.
         let (file, mut state) = (File::from(unsafe { owned_fd(fd) }), [0; 8]);
         // The header of a new region may have no memory yet, and reading its mapping could raise SIGBUS.
-        file.read_exact_at(&mut state, header::STATE).ok().filter(|()| state != [0; 8])?;
+        file.read_exact_at(&mut state, header::STATE)
+            .ok()
+            .filter(|()| state != [0; 8])?;
         ReaderMap::new(file.as_fd(), header::BYTES).ok()
     }
 }

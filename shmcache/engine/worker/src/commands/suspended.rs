@@ -220,7 +220,8 @@ impl Owner {
             None => {
                 lack.shards = lack.keys.keys().copied().filter(|&shard| shard != self.own_shard()).collect();
                 // A script may write keys that it has not declared.
-                lack.shards.extend(self.shards_without_pages().filter(|shard| !lack.keys.contains_key(shard)));
+                lack.shards
+                    .extend(self.shards_without_pages().filter(|shard| !lack.keys.contains_key(shard)));
             }
         }
         job.lack = Some(Box::new(lack));

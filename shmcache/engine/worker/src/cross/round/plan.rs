@@ -44,10 +44,16 @@ fn check_unit(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
 fn check_size(owner: &Owner, job: &Job, unit: &Unit) -> Result<(), Fail> {
     let stores = |&number: &usize| {
         let args = job.batch.args(number);
-        let has_parts = |spec: &Spec| unit.is_transaction || matches!(spec.command, Command::Mset | Command::Msetnx | Command::Msetex);
+        let has_parts =
+            |spec: &Spec| unit.is_transaction || matches!(spec.command, Command::Mset | Command::Msetnx | Command::Msetex);
         resolve(&args).is_ok_and(|spec| has_parts(spec) && spec.denies_oom(&args))
     };
-    let bytes: usize = unit.commands.clone().filter(stores).map(|number| job.batch.command_bytes(number)).sum();
+    let bytes: usize = unit
+        .commands
+        .clone()
+        .filter(stores)
+        .map(|number| job.batch.command_bytes(number))
+        .sum();
     match bytes as u64 > owner.instance_bytes().max(LARGE_WRITE_BYTES) && owner.evicts() {
         true => Err(Refused::LargerThanMemory.into()),
         false => Ok(()),
@@ -59,7 +65,11 @@ impl Round {
     fn add(&mut self, owner: &Owner, at: usize, job: &Job, unit: Unit, written: &mut [usize]) -> Needs {
         let (mut needs, own, reaches) = (Needs::default(), owner.own_shard(), owner.reaches());
         let is_large = job.batch.bytes() as u64 > LARGE_WRITE_BYTES && job.batch.bytes() as u64 > owner.instance_bytes();
-        let served = if owner.is_sharded() { check_unit(owner, job, &unit) } else { Ok(()) };
+        let served = if owner.is_sharded() {
+            check_unit(owner, job, &unit)
+        } else {
+            Ok(())
+        };
         if let Err(fail) = served.and_then(|()| if is_large { check_size(owner, job, &unit) } else { Ok(()) }) {
             // Behind other units it ends the round, and begins the next one.
             self.refusal = self.units.is_empty().then_some(fail);

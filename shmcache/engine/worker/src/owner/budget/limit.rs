@@ -79,7 +79,11 @@ impl Owner {
             return Err(format!("memory_bytes is {share_bytes}, this region allows {most}"));
         }
         let scaled = (u128::from(self.memory_bytes()) * u128::from(share_bytes)).checked_div(self.share_bytes().into());
-        let scaled = if self.draws() { Some(self.limit_for_share(share_bytes).into()) } else { scaled };
+        let scaled = if self.draws() {
+            Some(self.limit_for_share(share_bytes).into())
+        } else {
+            scaled
+        };
         self.reserve_limit(0);
         self.budget.has_loaded_data &= share_bytes >= self.share_bytes();
         self.map.store(header::MEMORY_BYTES, share_bytes);

@@ -45,7 +45,11 @@ impl Owner {
     #[cold]
     pub(in crate::owner) fn dying_bytes(&self) -> u64 {
         let bytes_of = |id: &CollectionId| {
-            let known = self.collections.by_id.get(id).filter(|known| known.roots.is_empty() && !known.order.is_empty())?;
+            let known = self
+                .collections
+                .by_id
+                .get(id)
+                .filter(|known| known.roots.is_empty() && !known.order.is_empty())?;
             let order = Order::new(&known.order, &self.collections.blocks);
             let item = order.get(order.at_rank(order.len() / 2))?;
             let parts = order.len().div_ceil(item.elements().max(1)) as u64;

@@ -141,7 +141,12 @@ impl Owner {
 
     /// Give up the ghosts when most keys have gone, or the limit was lowered.
     pub(in crate::owner) fn review_ghosts(&mut self) {
-        if self.evictor.density.ghosts.is_too_large(self.tally.keys, self.nominal_bytes()) {
+        if self
+            .evictor
+            .density
+            .ghosts
+            .is_too_large(self.tally.keys, self.nominal_bytes())
+        {
             self.evictor.density.ghosts.clear();
         }
     }

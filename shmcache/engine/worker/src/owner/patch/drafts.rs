@@ -260,7 +260,8 @@ impl Owner {
             let is_viewed = overwrites && self.heap.is_viewed(found.offset, found.meta.entry_bytes());
             // A slow reader is no reason to refuse the group.
             let bytes = found.meta.entry_bytes();
-            let fits_twice = bytes + if self.evicts() { bytes } else { self.used_bytes() } < self.memory_limit().max(self.nominal_bytes());
+            let fits_twice =
+                bytes + if self.evicts() { bytes } else { self.used_bytes() } < self.memory_limit().max(self.nominal_bytes());
             if is_viewed || fits_twice && self.must_leave(&found.into(), found.place) {
                 let key = self.key_at(found.offset).to_vec();
                 let offset = self.roomy_entry(&key, &self.pending_entry(found.offset), 0, &[])?;
