@@ -327,7 +327,8 @@ class Oracle:
         return Write([(name, *words)], [source, target], self.sizes[source])
 
     def _store(self, family):
-        kind, line = self._deal(*STORES[family])
+        # SORT with STORE may lock all shards, also a stopped one.
+        kind, line = self._deal(*STORES["sets" if self.absent and family == "others" else family])
         sources = [self._source(kind) for _ in range(1 + ("{2}" in line))]
         keys = [self._target(kind), *sources]
         command = line.format(*(key.name for key in keys)).split()
