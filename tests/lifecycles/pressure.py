@@ -81,7 +81,7 @@ class PressureLifecycle(Lifecycle):
         shards = read_vitals(self.primary.name, self.primary.options["workers"]).shards
         self.counts["seen evicting"] += any(shard["evicted"] for shard in shards)
         self.counts["seen releasing"] += any(shard["released_bytes"] for shard in shards)
-        self.counts["seen lending"] += any(shard["limit_bytes"] != shard["memory_bytes"] for shard in shards)
+        self.counts["seen lending"] += any(shard["limit_bytes"] > shard["memory_bytes"] for shard in shards)
 
     def _write(self) -> None:
         pick = self.pick

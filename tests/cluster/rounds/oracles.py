@@ -13,6 +13,7 @@ from shmcache._engine import SLOT_COUNT, Busy
 from shmcache.cli.cluster.probes import check_ready
 from shmcache.errors import OutOfMemory, ShmcacheError
 from shmcache.limits import BALANCE_REST_S
+from shmcache.observation.shares import nominal_bytes
 from shmcache.observation.vitals import read_vitals
 from shmcache.protocol.attach import open_reader
 from tests.cluster.rounds import data
@@ -62,15 +63,15 @@ def wait_for(oracle, complaint, seconds):
 
 
 def await_returned_loans(site):
-    """After a full cache was emptied. A shard that has lent its memory may evict during a burst of writes."""
+    """After a full cache was emptied, its memory returns to the pool."""
 
     def complaint():
         for machine in site.machines.values():
             if machine.has_lease():
                 with machine.inside():
                     shards = read_vitals(machine.node.name, machine.node.options["workers"]).shards
-                if any(shard["limit_bytes"] < shard["memory_bytes"] // 2 for shard in shards):
-                    return f"{machine} has the limits {[shard['limit_bytes'] for shard in shards]}"
+                if any(nominal_bytes(shard) < shard["memory_bytes"] // 2 for shard in shards):
+                    return f"{machine} has the limits {[nominal_bytes(shard) for shard in shards]}"
         return ""
 
     wait_for("liveness", complaint, SETTLE_S + BALANCE_REST_S)
