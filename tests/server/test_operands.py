@@ -4,8 +4,8 @@ import pytest
 
 import shmcache
 from shmcache.errors import OutOfMemory
-from tests.server.test_shares import tag_of
 from tests.support.instance import running_instance
+from tests.support.memory_oracle import tag_of
 from tests.support.room import MB, PATIENCE_S
 
 SMALL_KEYS = 4_000

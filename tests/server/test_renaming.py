@@ -8,8 +8,8 @@ import pytest
 
 import shmcache
 from shmcache.errors import OutOfMemory
-from tests.server.test_shares import tag_of
 from tests.support.instance import running_instance
+from tests.support.memory_oracle import tag_of
 from tests.support.room import MB, PATIENCE_S
 
 pytestmark = pytest.mark.slow

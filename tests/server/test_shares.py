@@ -1,6 +1,5 @@
 """Memory moves between the shards of real instances."""
 
-import itertools
 import random
 import sys
 import time
@@ -10,12 +9,11 @@ import pytest
 
 import shmcache
 from cli.stats.figures import total
-from shmcache._engine import key_slot, taken_bytes_max
+from shmcache._engine import taken_bytes_max
 from shmcache.errors import OutOfMemory
 from shmcache.observation.history import read_history
 from shmcache.observation.shares import nominal_bytes
 from shmcache.observation.vitals import read_vitals
-from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.wire import control
 from shmcache.server.supervisor.regions import list_objects
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
@@ -23,6 +21,7 @@ from tests.replication.test_two_way import mesh
 from tests.support import preloaded
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
+from tests.support.memory_oracle import tag_of
 from tests.support.room import stats
 from tests.support.seeds import run_seed
 from tests.support.sharded import sharded_cluster
@@ -32,11 +31,6 @@ from tests.support.tiers import scaled
 MB = 1 << 20
 VALUE = bytes(20_000)
 WAIT_S = 60
-
-
-def tag_of(shard: int, shards: int) -> str:
-    tags = (f"{{{number}}}" for number in itertools.count())
-    return next(tag for tag in tags if SlotTable(shards).shard_of(key_slot(tag)) == shard)
 
 
 def figures(instance: RunningInstance, name: str) -> list[int]:

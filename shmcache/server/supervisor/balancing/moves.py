@@ -2,7 +2,7 @@
 
 Workers draw free memory themselves. Moves are for full caches, replicas and workers of earlier releases.
 A move lowers the limits of its givers. Takers are raised only by `raises`, from memory that no shard claims.
-So the sum of the limits never exceeds the sum of the shares, and a kill leaves nothing to repair.
+So no move raises the sum of the limits above the sum of the shares, and a kill leaves nothing to repair.
 """
 
 from collections import Counter
