@@ -1,6 +1,6 @@
 """The append-only file as it is being written: which segment, what is durable, what to do when the disk does not take it.
 
-Decides and writes; when it is called, and with which frames, is the keeper's business (shmcache/server/keeper/process.py).
+Decides and writes; when it is called, and with which frames, is the keeper's business (shmcache/server/keeper/executor.py).
 """
 
 import contextlib

@@ -17,7 +17,7 @@ from shmcache.persistence.appending import Appender
 from shmcache.persistence.segments import SegmentWriter
 from shmcache.persistence.walking import Walk
 from shmcache.protocol.shm.rounds import Rounds
-from shmcache.server.keeper.process import Keeper
+from shmcache.server.keeper.executor import KeeperExecutor
 from tests.support.disk_lives import FAULTS, Life
 from tests.support.durability_oracle import BrokenPromise
 from tests.support.tiers import scaled
@@ -222,9 +222,9 @@ def test_cuts_in_random_lives(base: Path, policy: str, number: int) -> None:
         (Appender, "end", "no", stop, "graceful stop"),
         (SegmentWriter, "sync", "always", writes, "acknowledged as synced"),
         (TornDisk, "sync_folder", "off", save, "SAVE had succeeded"),
-        (Keeper, "_follow_syncs", "always", full_sync, "no complete state|acknowledged as synced"),
-        (Keeper, "_follow_syncs", "off", full_sync, "no complete state"),
-        (Keeper, "_finish", "off", stop, "graceful stop"),
+        (KeeperExecutor, "_follow_syncs", "always", full_sync, "no complete state|acknowledged as synced"),
+        (KeeperExecutor, "_follow_syncs", "off", full_sync, "no complete state"),
+        (KeeperExecutor, "_finish", "off", stop, "graceful stop"),
     ],
 )
 def test_a_skipped_step_is_detected(base, monkeypatch, owner, skipped, policy, event, message) -> None:

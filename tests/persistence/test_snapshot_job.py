@@ -143,7 +143,7 @@ def test_the_aof_does_not_continue_across_writes_that_only_a_snapshot_has(tmp_pa
         life.save()
         life.command("DEL", "deleted")
         while snapshot_numbers(tmp_path) != [1, 2]:
-            life.keeper.real._snapshots.job.publish()
+            life.keeper.real.storage.snapshots.job.publish()
             life.keeper.step_threads() if is_ahead else life.keeper.turn()
     with contextlib.closing(Life(tmp_path, 0, "always", 1)) as life:
         life.command("SET", "later", 1)

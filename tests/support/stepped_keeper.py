@@ -3,13 +3,12 @@
 import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future
-from types import SimpleNamespace
 from typing import Any
 
 from shmcache.persistence.walking import Steps
 from shmcache.server.common.settings import KeeperSettings
+from shmcache.server.keeper.executor import KeeperExecutor
 from shmcache.server.keeper.host import Host
-from shmcache.server.keeper.process import Keeper
 from tests.support.torn_disk import Killed, TornDisk
 
 _STARTS_MAX = 10
@@ -56,24 +55,20 @@ class SteppedKeeper:
     def __init__(self, settings: KeeperSettings, disk: TornDisk, log: Any) -> None:
         self._settings, self._disk, self._log = settings, disk, log
         self.now = 1.0
-        self.real: Keeper | None = None
-        self._is_stopping = False
+        self.real: KeeperExecutor | None = None
 
-    def _clock(self) -> float:
-        if self._is_stopping:
-            # A stop is one call, within which time and threads must advance.
-            self.now += _STOP_TICK_S
-            self.step_threads()
-        return self.now
+    def _wait(self, _ms: float) -> None:
+        self.now += _STOP_TICK_S
+        self.step_threads()
 
     def restart(self) -> None:
         for _ in range(_STARTS_MAX):
             self.kill()
             self._threads = SteppedThreads()
-            host = Host(self._disk, self._clock, self._threads.start, self._threads)
-            self.real = Keeper(self._settings, self._log, host)
+            host = Host(self._disk, lambda: self.now, self._threads.start, self._threads)
+            self.real = KeeperExecutor(self._settings, self._log, host)
             with contextlib.suppress(Killed, OSError):
-                assert self.real.start(SimpleNamespace(set=False))
+                self.real.start()
                 return
         raise AssertionError("the keeper does not start")
 
@@ -93,23 +88,21 @@ class SteppedKeeper:
         """Let time pass, and run the keeper's loop once."""
         self.now += seconds
         with self._supervised():
-            self.real._turn()
+            self.real.turn()
             for _ in range(thread_steps):
                 self.step_threads()
 
     def save(self, reply: Callable[[Any], None]) -> None:
         with self._supervised():
-            self.real._save(reply, waits=True, is_repeated=False)
+            self.real.call("save", {}, reply)
 
     def stop(self) -> int | None:
         """Returns the exit code, or None if the keeper was killed."""
-        self._is_stopping = True
         try:
-            return self.real.run(SimpleNamespace(set=True))
+            return self.real.stop(self._wait)
         except Killed:
             return None
         finally:
-            self._is_stopping = False
             self.kill()
 
     def kill(self) -> None:
@@ -119,8 +112,8 @@ class SteppedKeeper:
             return
         self._disk.is_killed = True
         with contextlib.suppress(Killed):
-            keeper._snapshots.close()
+            keeper.storage.snapshots.close()
         keeper.close()
-        for tailer in keeper._tailers._tailers if hasattr(keeper, "_tailers") else ():
+        for tailer in keeper.storage.tailers._tailers if hasattr(keeper.storage, "tailers") else ():
             tailer.close()
         self._disk.end_process()
