@@ -1,0 +1,37 @@
+"""What a start does with each combination of regions, data directory and options."""
+
+import contextlib
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.support.starts import Scene, write_template
+
+pytestmark = pytest.mark.slow
+RECORD = Path(__file__).parents[1] / "fixtures/starts.txt"
+LINES = RECORD.read_text().splitlines()
+ROWS = [line for line in LINES if not line.startswith("#")]
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory):
+    root = tmp_path_factory.mktemp("starts")
+    until_ms = write_template(root / "template")
+    with (
+        contextlib.closing(Scene(root, root / "template", until_ms)) as scene,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        # No power is cut here, and syncs would take most of the time.
+        patch.setattr(os, "fsync", lambda _: None)
+        patch.setattr(os, "fdatasync", lambda _: None)
+        yield scene
+
+
+def test_starts_do_what_the_record_says(scene, tmp_path):
+    found = [line for line in LINES if line.startswith("#")]
+    for row in ROWS:
+        scene.arrange(*(case := row.split()[:3]))
+        found.append("{:13} {:16} {:18} | {:52} | {:4} | {}".format(*case, *scene.start()))
+    (tmp_path / RECORD.name).write_text("\n".join(found) + "\n")
+    assert found == LINES, f"if the change is intended, copy {tmp_path / RECORD.name}"
