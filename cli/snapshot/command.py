@@ -217,11 +217,13 @@ def restore(
     data_key_file: DataKeyFile = "",
 ) -> None:
     """Make the next start of a stopped instance load an earlier snapshot. Newer files are moved to the subdirectory aside/."""
+    from shmcache.persistence.lifecycle.restore import prepare
     from shmcache.persistence.locking import folder_held
+    from shmcache.persistence.snapshots import read_manifest
+    from shmcache.server.common.slots_file import refuse_time_before_move
 
     from ..common.progress import progress_bar
     from .checking import bytes_to_check
-    from .restoring import prepare
 
     folder = existing_folder(data_dir)
     if (number is None) == (until is None):
@@ -231,6 +233,7 @@ def restore(
     assert number is not None
     cipher = data_cipher(folder, data_key_file)
     with folder_held(folder, "snapshot restore"), progress_bar("verify", bytes_to_check(folder, number)) as update:
+        refuse_time_before_move(str(folder), read_manifest(folder, number).ended_ms)
         done = prepare(folder, number, update, cipher)
     if done.aside is not None:
         print(f"moved to {done.aside}: {len(done.snapshots)} newer snapshot(s), {len(done.segments)} AOF segment(s)")

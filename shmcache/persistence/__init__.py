@@ -9,5 +9,6 @@
     encryption.py             what seals the blocks
     archive.py archiving.py fetching.py   an object store: its calls, what goes there, what comes from there
     aside/        files that other data have replaced
+    lifecycle/    which copy of the data survives
     recovery.py   what a start has to read, and reading it into a shard
 """

@@ -4,12 +4,11 @@ Each content is an object `slots/TIME`, named by the Unix millisecond at which t
 restore to a point in time finds the slot owners of that time.
 """
 
-import os
 from collections.abc import Iterable
 from pathlib import Path
 
 from .archive import Archive
-from .origin import SLOTS_FILE
+from .lifecycle.markers import SLOTS_FILE, read_slots_file
 
 
 def _name(time_ms: int) -> str:
@@ -28,11 +27,9 @@ def send_slots(archive: Archive, there: dict[str, int], folder: Path) -> None:
 
     Raises ArchiveError, OSError.
     """
-    try:
-        with (folder / SLOTS_FILE).open("rb") as file:
-            data, time_ms = file.read(), os.fstat(file.fileno()).st_mtime_ns // 1_000_000
-    except FileNotFoundError:
+    if (found := read_slots_file(folder)) is None:
         return
+    data, time_ms = found
     latest_ms = max(_times(there), default=0)
     if not latest_ms or archive.read(_name(latest_ms)) != data:
         # The previous host's clock may have been ahead.

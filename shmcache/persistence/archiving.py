@@ -32,7 +32,7 @@ from .archive_layout import (
 )
 from .archived_slots import outdated_slots, send_slots
 from .libraries import changes_among, logged_changes
-from .origin import SLOTS_FILE
+from .lifecycle.markers import SLOTS_FILE, read_slots_file
 from .retention import choose_kept
 from .segments import segment_path
 from .snapshots import MANIFEST, Manifest, read_manifest, snapshot_folder, snapshot_numbers
@@ -249,7 +249,7 @@ class Archiver:
 
     def _send_slots(self) -> None:
         """They are named by their time, so all histories share them."""
-        if (self._folder / SLOTS_FILE).exists():
+        if read_slots_file(self._folder):
             send_slots(self._root, self._root.list(SLOTS_FILE) if self._history else self._there, self._folder)
 
     def _send_segment(self, archive: Archive, number: int) -> None:

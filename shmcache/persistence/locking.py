@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ..errors import ConfigError
-from .origin import FILE as ORIGIN_FILE
+from .lifecycle.markers import FILE as ORIGIN_FILE
 from .segments import FOLDER as LOG_FOLDER
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
 

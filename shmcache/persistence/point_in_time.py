@@ -3,35 +3,14 @@
 A stamp alone does not date a snapshot: after a restore, a new snapshot has only old stamps.
 """
 
-import contextlib
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
 
 from ..errors import ConfigError
 from .blocks import Cipher
-from .files import Files, replace_durably
 from .recovery import Restore, restore_from, time_text
 from .segments import open_segment, scan, segment_numbers, segment_path
 from .snapshots import Manifest, Purpose, read_manifest, snapshot_numbers
-
-RECOVERING: Final = "recovering"
-"""A file with the time of a recovery, and the number of the newest snapshot before it."""
-
-
-def note_recovery(files: Files, folder: Path, until_ms: int) -> None:
-    """Until the next snapshot, a start from disk repeats this recovery. Raises OSError."""
-    replace_durably(
-        files, folder / RECOVERING, b"%d %d" % (until_ms, max(snapshot_numbers(folder), default=0))
-    )
-
-
-def unfinished_recovery_ms(folder: Path) -> int:
-    """0 if there is none."""
-    with contextlib.suppress(FileNotFoundError, ValueError):
-        until_ms, newest = map(int, (folder / RECOVERING).read_bytes().split())
-        return until_ms if newest >= max(snapshot_numbers(folder), default=0) else 0
-    return 0
 
 
 def _dated_ms(manifest: Manifest) -> int:

@@ -7,8 +7,8 @@ import time
 import pytest
 
 import shmcache
-from shmcache.persistence.epoch import save_epoch
 from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.lifecycle.markers import save_epoch
 from tests.cluster.load import Load, assert_same
 from tests.cluster.named_hosts import named_hosts
 from tests.cluster.simulation import settled

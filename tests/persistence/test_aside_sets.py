@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from shmcache.persistence import origin
 from shmcache.persistence.aside.saving import save_aside
 from shmcache.persistence.aside.sets import RECORD, list_sets
 from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.lifecycle import markers
 from shmcache.persistence.retention import retire
 from shmcache.persistence.snapshots import snapshot_numbers
 from tests.support.disk_lives import FAULTS, Life, NoLog, Shards, read_back
@@ -57,7 +57,7 @@ def test_a_replicas_sets_do_not_displace_a_former_primarys(life):
     for history in range(1, 5):
         life.command("SET", "key", b"copy" * 500 * history)
         life.settle()
-        origin.note_upstream(OS_FILES, life.folder, history)
+        markers.note_upstream(OS_FILES, life.folder, history)
         life.full_sync()
         life.settle()
     assert saved_values(life.folder) == [b"own", b"copy" * 1500, b"copy" * 2000]
@@ -87,12 +87,12 @@ def test_a_sync_on_a_full_disk_saves_its_set_when_there_is_room(life, restarts):
 
 
 def test_the_start_of_an_earlier_release_voids_the_noted_upstream(life):
-    origin.note_upstream(OS_FILES, life.folder, 7)
-    origin.join(OS_FILES, life.folder, life.region)
-    assert origin.upstream_of(life.folder) == 7
-    (life.folder / origin.FILE).write_text("0123456789abcdef")
-    origin.join(OS_FILES, life.folder, life.region)
-    assert not origin.upstream_of(life.folder)
+    markers.note_upstream(OS_FILES, life.folder, 7)
+    markers.join(OS_FILES, life.folder, life.region)
+    assert markers.upstream_of(life.folder) == 7
+    (life.folder / markers.FILE).write_text("0123456789abcdef")
+    markers.join(OS_FILES, life.folder, life.region)
+    assert not markers.upstream_of(life.folder)
 
 
 def test_a_full_disk_takes_the_largest_set_last_and_never_an_operators(life):

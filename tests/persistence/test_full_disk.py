@@ -9,7 +9,7 @@ import pytest
 import shmcache
 from shmcache.errors import NotDurable, ShmcacheError
 from shmcache.persistence.files import OS_FILES
-from shmcache.persistence.origin import say_restored
+from shmcache.persistence.lifecycle.markers import say_restored
 from tests.metrics.test_endpoint import scrape
 from tests.persistence.test_restart import begin_cold, keeper_call
 from tests.support import preloaded

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 import shmcache
-from cli.snapshot.restoring import prepare
 from shmcache.errors import DamagedFile, ResponseError, WrongKey
 from shmcache.persistence.encryption import generate_key_file, load_cipher
 from shmcache.persistence.files import OS_FILES
 from shmcache.persistence.libraries import NAME, load, pack, save, unpack
+from shmcache.persistence.lifecycle.restore import prepare
 from shmcache.persistence.snapshots import Manifest, read_manifest, snapshot_numbers
 from tests.persistence.calls import begin_cold, keeper_call, refusal
 from tests.support.instance import RunningInstance, running_instance, wait_until

@@ -173,28 +173,16 @@ class Scene:
             if word in words:
                 _overwrite(self.regions(name)[0], 8, b"\x63")
 
-    def _start(self):
-        from shmcache.server.supervisor.regions import had_relay
-
-        config, plan = self.config, self.plan
-        found = data_source.find_data(config, plan, LOG, PROGRESS)
-        data_source.refuse_incomplete_primary(config, plan, found)
-        workers = [found.begin(worker_settings(config, plan, n), config) for n in range(plan.workers)]
-        data_source.restore_libraries(config, plan, found, LOG)
-        relay = had_relay(plan.instance, bool(found.warm)) | data_source.restore_epoch(config, plan, found)
-        data_source.begin_as_replica(config, plan, found)
-        data_source.take_region(config, plan, found, LOG)
-        return found, workers, relay
-
     def start(self):
         """Start as the supervisor and its workers do. Returns the outcome, the regions and the files."""
         try:
-            found, workers, relay = self._start()
+            found = data_source.start_data(self.config, self.plan, LOG, PROGRESS)
         except ShmcacheError as error:
             code = exit_codes.BAD_CONFIG if isinstance(error, ConfigError) else exit_codes.START_FAILED
             text = re.sub(r"\S*(/\S+/|start-)\S*", "_", str(error))
             return f"exit {code} {' '.join(text.split()[:6])}", self._region_names(), self.file_names()
-        keys = ""
+        blank = (worker_settings(self.config, self.plan, shard) for shard in range(self.plan.workers))
+        keys, workers = "", [data_source.begin_worker(found, worker, self.config) for worker in blank]
         for worker in workers:
             begin_restoring(worker)
             with _owner(worker) as owner:
@@ -206,7 +194,7 @@ class Scene:
             "partial": found.warm and not found.is_complete,
             "rewound": restore and restore.rewound_ms,
             "gap": found.has_gap,
-            "relay": relay,
+            "relay": found.needs_relay,
             "readonly": workers[0].replica_of,
         } | self._stored_flags()
         words = [source, "".join(sorted(keys)) or "-", *filter(flags.get, flags)]

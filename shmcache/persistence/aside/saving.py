@@ -7,15 +7,14 @@ removed the originals. It gets its name when all of it is on disk.
 import contextlib
 import json
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from ...errors import DamagedFile, ShmcacheError
-from .. import epoch, libraries, segments, snapshots
+from .. import libraries, segments, snapshots
 from ..blocks import BlockKind
 from ..files import Files, write_synced
+from ..lifecycle.markers import KEPT_ASIDE, say_restored, upstream_of
 from ..locking import ASIDE
-from ..origin import SLOTS_FILE, say_restored, upstream_of
-from ..point_in_time import RECOVERING
 from ..recovery import find_restore
 from .sets import (
     RECORD,
@@ -28,9 +27,6 @@ from .sets import (
     surplus,
     unused_path,
 )
-
-_SMALL_FILES: Final = (libraries.NAME, epoch.FILE, SLOTS_FILE, RECOVERING)
-"""`private` is not among them: an instance that loads a set must not trust unsigned pickles."""
 
 
 def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes: int | None = None) -> None:
@@ -52,7 +48,7 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes:
         "file_bytes": sum(one.size for one in versions),
         "has_own_writes": not upstream_of(directory),
     }
-    names = [one.name for one in versions] + [Path(name) for name in _SMALL_FILES]
+    names = [one.name for one in versions] + [Path(name) for name in (libraries.NAME, *KEPT_ASIDE)]
     path = _write_set(files, directory, names, json.dumps(record).encode())
     log.warning("other data replace those on disk; the former files are kept", path=str(path), reason=reason)
     for old in surplus(automatic_sets(directory)):

@@ -69,7 +69,7 @@ class Word(IntEnum):
     SNAPSHOTTING = 6
     """Number of the snapshot that is being made; 0: none."""
     TOKEN = 7
-    """What the data folder has, too, if these data are its own (persistence/origin.py); 0: an earlier release began them."""
+    """What the data folder has, too, if these data are its own (persistence/lifecycle/markers.py); 0: an earlier release began them."""
     NEXT_TOKEN = 8
     """The one that is just being written there."""
     SNAPSHOTS_FAILED = 9

@@ -4,7 +4,7 @@ import threading
 from typing import Any
 
 from ...limits import AGENT_FILE_RETRY_S
-from ...persistence.origin import SLOTS_FILE
+from ...persistence.lifecycle.markers import SLOTS_FILE
 from ...protocol.shm.cluster import Memory
 from ..common.slots_file import Provenance
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Self
 
 from ...errors import ConfigError
-from ...persistence.files import OS_FILES, replace_durably
-from ...persistence.origin import SLOTS_FILE
+from ...persistence.files import OS_FILES
+from ...persistence.lifecycle.markers import SLOTS_FILE, read_slots_file, write_slots_file
 from ...protocol.shm.cluster import Memory
 from ...protocol.wire.membership import canonical
 from ...protocol.wire.slot_owners import SlotOwners
@@ -31,12 +31,12 @@ class Provenance:
     @classmethod
     def load(cls, data_dir: str) -> Self | None:
         """None without a directory or the file. Raises ConfigError, OSError."""
-        path = Path(data_dir, SLOTS_FILE)
-        if not data_dir or not path.is_file():
+        if not data_dir or not (found := read_slots_file(Path(data_dir))):
             return None
         try:
-            return cls.parse(path.read_bytes())
+            return cls.parse(found[0])
         except ValueError as error:
+            path = f"{Path(data_dir)}/{SLOTS_FILE}"
             raise ConfigError(f"data_dir: {path} is damaged ({error}): delete that file") from None
 
     @classmethod
@@ -59,7 +59,7 @@ class Provenance:
                     fields["moved_ms"] = moved_ms
         if self.owners.version > 1:
             fields.setdefault("moved_ms", 0)
-        replace_durably(OS_FILES, Path(data_dir, SLOTS_FILE), canonical(fields).encode())
+        write_slots_file(OS_FILES, Path(data_dir), canonical(fields).encode())
 
     def is_in(self, cluster: str, cluster_id: str, set_name: str) -> bool:
         return bool(cluster_id) and (self.cluster, self.cluster_id, self.set) == (
@@ -71,9 +71,9 @@ class Provenance:
 
 def _moved_ms(data_dir: str) -> int:
     """When the set last gained or lost slots; 0: never. For an earlier release's file, an upper bound."""
-    path = Path(data_dir, SLOTS_FILE)
-    found = json.loads(path.read_bytes())
-    return int(found.get("moved_ms", path.stat().st_mtime_ns // 1_000_000 if found["version"] > 1 else 0))
+    data, written_ms = read_slots_file(Path(data_dir)) or (b"{}", 0)
+    found = json.loads(data)
+    return int(found.get("moved_ms", written_ms if found.get("version", 0) > 1 else 0))
 
 
 def refuse_time_before_move(data_dir: str, time_ms: int) -> None:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from ...limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_HELD_SEGMENTS_MAX, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
 from ...persistence.appending import Appender
 from ...persistence.archiving import Archiver, Wanted
-from ...persistence.origin import SLOTS_FILE
+from ...persistence.lifecycle.markers import slots_changed_ns
 from ...persistence.segments import segment_numbers
 from ...persistence.snapshots import Manifest, snapshot_numbers
 from ...protocol.wire.moves import SaveReport
@@ -61,7 +61,7 @@ class KeeperArchive:
         if now >= self._slots_look_at:
             self._slots_look_at = now + ARCHIVE_SLOTS_LOOK_S
             with contextlib.suppress(OSError):
-                self._slots_changed_ns = (self._folder / SLOTS_FILE).stat().st_mtime_ns
+                self._slots_changed_ns = slots_changed_ns(self._folder)
         return self._slots_changed_ns != before
 
     def _offer(self, open_segment: int) -> None:

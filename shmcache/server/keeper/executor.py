@@ -11,12 +11,11 @@ from typing import Any
 from ...errors import ShmcacheError
 from ...limits import KEEPER_POLL_MS, LIBRARIES_LOOK_MS, PERSISTENCE_RETRY_MS
 from ...persistence.appending import Appender
-from ...persistence.epoch import save_epoch
 from ...persistence.lifecycle import keeper_steps as steps
 from ...persistence.lifecycle import messages
 from ...persistence.lifecycle.keeper import Keeper
 from ...persistence.lifecycle.keeper_steps import Do, On
-from ...persistence.origin import join
+from ...persistence.lifecycle.markers import join, save_epoch
 from ...persistence.recovery import prepare_folder
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.persistence import Word

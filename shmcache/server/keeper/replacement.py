@@ -13,8 +13,8 @@ from ...persistence.aside.saving import save_aside
 from ...persistence.aside.sets import UNFINISHED, list_sets
 from ...persistence.aside.space import ReclaimingFiles
 from ...persistence.files import Files
+from ...persistence.lifecycle.markers import forget_upstream, note_upstream, upstream_of
 from ...persistence.locking import ASIDE
-from ...persistence.origin import forget_upstream, note_upstream, upstream_of
 from ...protocol.shm.full_syncs import FullSyncs
 from ...protocol.shm.persistence import PersistenceRegion, Word
 

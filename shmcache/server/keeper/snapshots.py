@@ -10,7 +10,7 @@ from ... import _engine
 from ...errors import DamagedFile, ShmcacheError
 from ...limits import PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
-from ...persistence.point_in_time import RECOVERING, note_recovery, unfinished_recovery_ms
+from ...persistence.lifecycle.markers import forget_recovery, note_recovery, unfinished_recovery_ms
 from ...persistence.recovery import sync_names
 from ...persistence.retention import MayRemove, retire, trim_log
 from ...persistence.snapshot_job import SnapshotJob
@@ -93,8 +93,7 @@ class Snapshots:
         """Raises OSError."""
         if not self.is_recovering:
             self._region.store(Word.RECOVERED_TO_MS, 0)
-            if (self._folder / RECOVERING).exists():
-                self._host.files.unlink(self._folder / RECOVERING)
+            forget_recovery(self._host.files, self._folder)
         elif (until_ms := self._region.word(Word.RECOVERED_TO_MS)) != unfinished_recovery_ms(self._folder):
             note_recovery(self._host.files, self._folder, until_ms)
 

@@ -16,7 +16,7 @@ from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
 from ...limits import CLUSTER_PROBE_S
 from ...persistence.files import OS_FILES
-from ...persistence.origin import is_restored, note_rewind
+from ...persistence.lifecycle.markers import is_restored, note_rewind
 from ...protocol.connections import curve
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings

@@ -20,7 +20,6 @@ from ...protocol.shm.names import (
     history_name,
     instance_of,
     region_name,
-    replication_name,
     users_name,
 )
 from ...protocol.shm.regions import is_locked, opened, remove_region, unlink_region
@@ -108,18 +107,6 @@ def purge(instance: str) -> int:
             _retire(fd)
         unlink_region(directory_name(instance))
     return freed
-
-
-def had_relay(instance: str, warm: bool) -> bool:
-    """Whether a relay kept a role for the data that are there. What it kept for data that are gone is removed."""
-    name = replication_name(instance)
-    if not warm:
-        with contextlib.suppress(FileNotFoundError):
-            unlink_region(name)
-        return False
-    with contextlib.suppress(FileNotFoundError), opened(name):
-        return True
-    return False
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from ...config import Config, format_size
 from ...errors import ConfigError, InstanceExists, LayoutMismatch, NoSpace, ShmcacheError
 from ...limits import START_REPLACE_S
 from ...observation.demand import Demand
+from ...persistence.lifecycle import markers
 from ...persistence.locking import hold_folder
 from ...protocol.connections.security import Security, security_settings
 from ...protocol.shm.directory import DirectoryWriter, Trait, ask_to_end, new_snapshot
@@ -28,13 +29,12 @@ from ..common.logs import configure_logs, logger
 from ..common.network.operators import check_operator_keys
 from ..common.paths import figures_path, former_runtime_dirs, group_id, prepare_runtime_dir, runtime_dir
 from ..common.systemd import is_journal, notify_ready, with_priority
-from . import unsaved
 from .auto_start.launch import Launch
 from .auto_start.lifetime import Lifetime
 from .cgroups import Allowance, allowance
 from .children import Child
 from .early_stop import interrupt_at_signals, uninterrupted
-from .joining import check_cluster, lead_after_restore, ready_text, take_cluster_region, with_redis_ports
+from .joining import check_cluster, ready_text, with_redis_ports
 from .plan import Plan, data_folder, is_local_only, make_plan
 from .processes import AGENT, GATEWAY, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER, Kind
 from .progress import Steps
@@ -44,7 +44,6 @@ from .regions import (
     bound_cores,
     check_limit,
     check_space,
-    had_relay,
     list_objects,
     needed_bytes,
     remove_regions,
@@ -56,21 +55,13 @@ from .security_findings import doubtful_passwords, missing_files
 from .sizing import existing_sizes
 from .startup_data.data_source import (
     add_region,
-    begin_as_replica,
-    find_data,
-    refuse_incomplete_primary,
-    restore_epoch,
-    restore_libraries,
+    begin_worker,
     sign_off,
-    take_region,
+    start_data,
+    why_empty,
     with_slot_table,
 )
-from .startup_data.partial_data import (
-    check_partial_data,
-    disown_data,
-    forbidden_in_memory,
-    with_forbidden_slots,
-)
+from .startup_data.partial_data import with_forbidden_slots
 from .startup_data.privacy import Privacy
 from .watch import Supervisor
 
@@ -149,28 +140,16 @@ def _run(config: Config, launch: Launch | None) -> int:
         if joined is not None and joined.restored is not None:
             # Before the data, so that no interrupted start leaves them without it.
             joined.restored.store(config.persistence.data_dir)
-        found = find_data(config, plan, log, steps, forbidden_in_memory(config, joined))
-        refuse_incomplete_primary(config, plan, found)
-        settings[WORKER] = [found.begin(worker, config) for worker in settings[WORKER]]
+        found = start_data(config, plan, log, steps, (joined, settings[AGENT][0]) if joined else None)
+        settings[WORKER] = [begin_worker(found, worker, config) for worker in settings[WORKER]]
         if joined is not None:
-            check_partial_data(config, found, joined)
             settings[WORKER] = [with_forbidden_slots(config, joined, worker) for worker in settings[WORKER]]
-        else:
-            disown_data(config.persistence.data_dir)
         privacy.begin(found)
-        restore_libraries(config, plan, found, log)
-        begins[RELAY] |= had_relay(plan.instance, bool(found.warm))
-        begins[RELAY] |= restore_epoch(config, plan, found)
+        begins[RELAY] |= found.needs_relay
         if config.persistence.data_dir and (launch or config.instance.idle_timeout):
             settings[KEEPER] = [replace(keeper, saves_last=True) for keeper in settings[KEEPER]]
         if launch and is_local_only(config) and not begins[RELAY]:
             begins[ROUTER] = begins[HUB] = False
-        begin_as_replica(config, plan, found)
-        take_cluster_region(config, plan, is_warm=bool(found.warm), is_complete=found.is_complete, joined=joined)
-        if joined is not None and found.rewound_ms:
-            lead_after_restore(config, settings[AGENT][0], found.rewound_ms, log)
-        # After the last refusal, because it removes the mark of `snapshot restore`.
-        take_region(config, plan, found, log)
         if joined is not None and joined.is_sharded:
             directory.mark_sharded()
         with uninterrupted():
@@ -184,7 +163,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             if found.has_gap and not warning:
                 log.error("the append-only file has a gap; the writes after it are lost")
                 warning = " (INCOMPLETE: the append-only file has a gap, and the writes after it are lost)"
-            source = (found.text(keys) if keys else found.why_empty(config)) + warning
+            source = (found.text(keys) if keys else why_empty(found, config)) + warning
             recorder.begin(f"{source}; {plan.workers} worker(s), {format_size(config.memory.memory)}", not keys)
             if launch:
                 return launch.succeed()
@@ -254,9 +233,9 @@ def _run(config: Config, launch: Launch | None) -> int:
 
 def _warn_of_last_stop(config: Config, is_warm: bool, log: Any) -> str:
     """Log that the last stop left writes off the disk, if it did. Returns words for the ready line if they are lost."""
-    if not config.persistence.data_dir or not (cause := unsaved.read_note(data_folder(config))):
+    if not config.persistence.data_dir or not (cause := markers.unsaved_cause(data_folder(config))):
         return ""
-    unsaved.remove_note(data_folder(config))
+    markers.forget_unsaved(data_folder(config))
     if is_warm:
         log.warning("the last stop left writes off the disk; /dev/shm still has them", cause=cause)
         return ""

@@ -7,16 +7,13 @@ the operator of `serve` (exit code, stderr), `shmcache stop` (the persistence re
 
 import contextlib
 from pathlib import Path
-from typing import Final
 
 from ...errors import ShmcacheError
 from ...persistence.files import OS_FILES
+from ...persistence.lifecycle.markers import note_unsaved
 from ...protocol.shm.persistence import PersistenceRegion, State, Text, Word
 from ..common import exit_codes
 from .children import Child
-
-_FILE: Final = "unsaved"
-_UNKNOWN: Final = "the cause could not be recorded, probably because the disk was full"
 
 
 def progress(instance: str) -> int:
@@ -48,29 +45,5 @@ def settle(keeper: Child) -> str:
             region.store_unsaved(keeper.error or "the keeper process was killed before it had written them")
         cause = region.text(Text.SNAPSHOT_ERROR) if region.word(Word.UNSAVED) else ""
     if cause:
-        _write_note(Path(settings["data_dir"]) / _FILE, cause)
+        note_unsaved(OS_FILES, Path(settings["data_dir"]), cause)
     return cause
-
-
-def _write_note(path: Path, cause: str) -> None:
-    # A full disk usually still takes the name of an empty file, which is enough to warn the next start.
-    with contextlib.suppress(OSError):
-        path.unlink(missing_ok=True)
-        with contextlib.closing(OS_FILES.create(path)) as file:
-            OS_FILES.sync_folder(path.parent)
-            file.write(cause.encode())
-            file.sync()
-
-
-def read_note(folder: Path) -> str:
-    """Why the last stop left writes off the disk; empty if it did not."""
-    try:
-        return (folder / _FILE).read_text("utf-8", "replace") or _UNKNOWN
-    except FileNotFoundError:
-        return ""
-
-
-def remove_note(folder: Path) -> None:
-    """Called once a start has reported the note."""
-    with contextlib.suppress(OSError):
-        (folder / _FILE).unlink()

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 from ....config import Config
 from ....errors import ConfigError
+from ....persistence.lifecycle.start import Start
 from ....protocol.wire.slot_owners import ALL_SLOTS, SlotOwners, bitmap_of, text_of
 from ...common.settings import WorkerSettings
 from ...common.slots_file import Provenance
 from ..joining import Joined, former_memory
-from .data_source import Found
 
 
 def _forbidden_slots(config: Config, joined: Joined, provenance: Provenance | None) -> int:
@@ -48,18 +48,19 @@ def disown_data(data_dir: str) -> None:
             replace(stored, cluster_id="").store(data_dir)
 
 
-def check_partial_data(config: Config, found: Found, joined: Joined) -> None:
+def check_partial_data(config: Config, found: Start, joined: Joined) -> None:
     """One set's part of the keys must not become the data of a cluster with a single set.
 
     That would happen if etcd is empty and a node starts without `--initial-sets`.
     Raises ConfigError, OSError.
     """
+    data_dir = config.persistence.data_dir
+    stored = Provenance.load(data_dir) if found.restore else None
     if joined.is_sharded:
         return
-    data_dir = config.persistence.data_dir
     if found.warm and (former := former_memory(config)) and former.is_sharded:
         raise _refusal("/dev/shm", former.owners, "start with --cold")
-    if found.restore is not None and (stored := Provenance.load(data_dir)) and stored.owners.is_sharded:
+    if stored and stored.owners.is_sharded:
         raise _refusal(data_dir, stored.owners, "empty that directory")
 
 

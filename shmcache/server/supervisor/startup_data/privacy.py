@@ -4,13 +4,14 @@ import contextlib
 import hashlib
 import os
 from pathlib import Path
-from typing import Final
 
 from .... import _engine
 from ....config import Config
 from ....errors import InstanceNotFound
 from ....persistence.aside.sets import list_sets
 from ....persistence.files import OS_FILES
+from ....persistence.lifecycle import markers
+from ....persistence.lifecycle.start import Start
 from ....persistence.segments import segment_numbers
 from ....persistence.snapshots import snapshot_numbers
 from ....protocol.shm.names import private_name
@@ -18,9 +19,6 @@ from ....protocol.shm.private_mark import CLEARED, SET, is_users_alone
 from ....protocol.shm.regions import create_region, opened, remove_region
 from ..plan import needs_relay
 from ..regions import SHM
-from .data_source import Found
-
-_FILE: Final = "private"
 
 
 def lets_others_write(config: Config) -> bool:
@@ -69,15 +67,14 @@ class Privacy:
         if not self.is_private or not _is_guarded(folder):
             self._clear_folder()
         elif not snapshot_numbers(folder) and not segment_numbers(folder) and not list_sets(folder):
-            with contextlib.suppress(OSError):
-                (folder / _FILE).touch(0o600)
+            markers.note_private(folder)
 
-    def begin(self, found: Found) -> None:
+    def begin(self, found: Start) -> None:
         """Set the mark if the data of this start allow it. No worker runs yet. Raises OSError."""
         if found.warm:
             self.is_private &= self._has_private_regions
         elif found.restore is not None:
-            self.is_private &= self._folder is not None and (self._folder / _FILE).exists()
+            self.is_private &= self._folder is not None and markers.is_private(self._folder)
         if self.is_private:
             with contextlib.suppress(PermissionError):
                 self._fd = create_region(private_name(self._instance))
@@ -100,9 +97,8 @@ class Privacy:
             os.pwrite(self._fd, CLEARED, 0)
 
     def _clear_folder(self) -> None:
-        if self._folder is not None and (self._folder / _FILE).exists():
-            (self._folder / _FILE).unlink()
-            OS_FILES.sync_folder(self._folder)
+        if self._folder is not None:
+            markers.forget_private(OS_FILES, self._folder)
 
     def close(self) -> None:
         if self._fd >= 0:

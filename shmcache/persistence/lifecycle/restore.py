@@ -1,24 +1,22 @@
-"""Back to an earlier snapshot: what is newer in the data folder is moved aside, never deleted, so that the next start finds that snapshot.
+"""The steps of `snapshot restore`: newer files move to `aside/`, so that the next start loads that snapshot.
 
-The order keeps every moment of it sound, should it be interrupted: first what is in /dev/shm is said to be of no use any more; then newer snapshots go, newest first; then the chosen one's manifest says that
-no log follows; then the log behind it goes, newest first.
+After each step the directory holds a state that the instance once had. The data in /dev/shm are disowned
+first. Newer snapshots go, newest first; the manifest is detached from its AOF; the AOF goes, newest first.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from shmcache.persistence.aside.sets import unused_path
-from shmcache.persistence.blocks import Cipher
-from shmcache.persistence.files import OS_FILES, write_synced
-from shmcache.persistence.libraries import NAME as LIBRARIES
-from shmcache.persistence.origin import say_restored
-from shmcache.persistence.point_in_time import RECOVERING
-from shmcache.persistence.recovery import prepare_folder
-from shmcache.persistence.segments import FOLDER as LOG
-from shmcache.persistence.segments import segment_numbers, segment_path
-from shmcache.persistence.snapshots import FOLDER as SNAPSHOTS
-from shmcache.persistence.snapshots import (
+from ..aside.sets import unused_path
+from ..blocks import Cipher
+from ..files import OS_FILES, write_synced
+from ..libraries import NAME as LIBRARIES
+from ..recovery import prepare_folder
+from ..segments import FOLDER as LOG
+from ..segments import segment_numbers, segment_path
+from ..snapshots import FOLDER as SNAPSHOTS
+from ..snapshots import (
     MANIFEST,
     Manifest,
     detach_log,
@@ -27,7 +25,7 @@ from shmcache.persistence.snapshots import (
     snapshot_numbers,
     verify_shard,
 )
-from shmcache.server.common.slots_file import refuse_time_before_move
+from .markers import forget_recovery, say_restored
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,13 +38,14 @@ class Prepared:
     segments: tuple[int, ...]
 
 
-def prepare(folder: Path, number: int, progress: Callable[[float], None], cipher: Cipher | None = None) -> Prepared:
+def prepare(
+    folder: Path, number: int, progress: Callable[[float], None], cipher: Cipher | None = None
+) -> Prepared:
     """Make the next start begin with this snapshot and nothing behind it. The caller holds the folder.
 
     The snapshot is checked before anything is touched. Raises ConfigError, DamagedFile, OSError.
     """
     manifest = read_manifest(folder, number)
-    refuse_time_before_move(str(folder), manifest.ended_ms)
     done = 0
 
     def read(size: int) -> None:
@@ -56,7 +55,7 @@ def prepare(folder: Path, number: int, progress: Callable[[float], None], cipher
 
     for shard in manifest.shards:
         verify_shard(snapshot_folder(folder, number) / shard.file, shard, cipher, read)
-    (folder / RECOVERING).unlink(missing_ok=True)
+    forget_recovery(OS_FILES, folder)
     say_restored(OS_FILES, folder)
     newer = [n for n in snapshot_numbers(folder) if n > number]
     firsts = [first for n in (number, *newer) if (first := read_manifest(folder, n).first_segment)]
