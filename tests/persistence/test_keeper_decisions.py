@@ -9,6 +9,7 @@ import pytest
 
 from shmcache.errors import ProtocolError
 from shmcache.limits import FILES_CHECK_S, MOVE_SNAPSHOT_FAILURES_MAX
+from shmcache.persistence.lifecycle.keeper import Keeper
 from shmcache.persistence.segments import segment_numbers, segment_path
 from shmcache.persistence.snapshots import snapshot_numbers
 from shmcache.protocol.shm.persistence import Row, Word
@@ -192,3 +193,20 @@ def test_nosave_skips_the_last_snapshot_but_not_a_running_one(life: Life, calls,
 def test_a_stop_on_a_broken_disk_ends_and_reports_the_loss(life: Life, fault: str) -> None:
     break_disk(life, fault)
     assert stop(life) == exit_codes.UNSAVED
+
+
+@pytest.mark.parametrize("can_rotate", [True, False])
+def test_a_slot_move_ends_the_segment_for_the_archive(life: Life, can_rotate: bool) -> None:
+    executor = life.keeper.real
+    executor._core = Keeper(executor.storage, life.log, saves_last=True, refuses=True, archives=True)
+    if not can_rotate:
+        break_disk(life, "full", "create")
+    [report] = call(life, "save_move", attempt="a")
+    assert report["is_saved"] == can_rotate == (2 in segment_numbers(life.folder))
+    assert can_rotate or "No space" in report["trouble"]
+
+
+def test_each_limit_of_compactions_changes_alone(life: Life) -> None:
+    call(life, "compaction", rewrite_min_bytes=5)
+    call(life, "compaction", rewrite_percentage=0)
+    assert (status(life)["rewrite_percentage"], status(life)["rewrite_min_bytes"]) == (0, 5)
