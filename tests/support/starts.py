@@ -26,7 +26,7 @@ from shmcache.server.common.shard_regions import open_regions, own
 from shmcache.server.supervisor.plan import make_plan, worker_settings
 from shmcache.server.supervisor.startup_data import data_source
 from shmcache.server.worker.restore import begin_restoring, restore_shard
-from tests.support.instance import running_instance, wait_until
+from tests.support.instance import remove_objects, running_instance, wait_until
 
 PRIMARY = "tcp://127.0.0.1:1"
 TOKEN = 0x1234
@@ -93,8 +93,7 @@ class Scene:
         return sorted(Path("/dev/shm").glob(f"shmcache.{self.name}.{pattern}"))
 
     def close(self):
-        for path in self.regions():
-            path.unlink()
+        remove_objects(self.name)
         shutil.rmtree(self.root, ignore_errors=True)
 
     def arrange(self, memory, directory, options):
@@ -111,6 +110,7 @@ class Scene:
             "badurl": {"restore": f"file://{self.template}/log"},
             "replica": {"replica_of": PRIMARY},
             "workers": {"workers": 1},
+            "ephemeral": {"ephemeral": True},
             "-": {},
         }
         given = {} if directory == "-" else {"data_dir": str(self.folder), "aof": "always"}
@@ -173,10 +173,13 @@ class Scene:
             if word in words:
                 _overwrite(self.regions(name)[0], 8, b"\x63")
 
+    def prepare(self):
+        return data_source.start_data(self.config, self.plan, LOG, PROGRESS)
+
     def start(self):
         """Start as the supervisor and its workers do. Returns the outcome, the regions and the files."""
         try:
-            found = data_source.start_data(self.config, self.plan, LOG, PROGRESS)
+            found = self.prepare()
         except ShmcacheError as error:
             code = exit_codes.BAD_CONFIG if isinstance(error, ConfigError) else exit_codes.START_FAILED
             text = re.sub(r"\S*(/\S+/|start-)\S*", "_", str(error))

@@ -42,16 +42,16 @@ class Source(Enum):
 
 
 class Step(Enum):
-    """In the order of their execution."""
+    """In the order of their execution. The first four may refuse the start, so they replace no data."""
 
-    SAVE_FILES = auto()
+    CHECK_NODE = auto()
     CHECK_SLOTS = auto()
+    READ_LIBRARIES = auto()
+    SAVE_FILES = auto()
     REMOVE_REGIONS = auto()
     NEW_HISTORY = auto()
     MOVE_ALL_SHARDS = auto()
     MOVE_UNFIT_SHARDS = auto()
-    CHECK_NODE = auto()
-    READ_LIBRARIES = auto()
     RESTORE_LIBRARIES = auto()
     FORGET_ROLE = auto()
     RESTORE_EPOCH = auto()
@@ -197,10 +197,13 @@ def _warm(options: Options, facts: Facts) -> Refusal | Start:
             "they are. With --cold it loads its data directory instead, or starts empty"
         )
     stays = memory.fits and not _moves_all(options, memory)
+    is_complete = bool(options.data_dir) or min(memory.shard_counts) <= len(memory.shards)
+    if memory.replication_error and (options.in_cluster or not (stays and is_complete)):
+        return Refusal(memory.replication_error)
     return Start(
         Source.WARM,
         warm=memory.shards if stays else frozenset(range(options.workers)),
-        is_complete=bool(options.data_dir) or min(memory.shard_counts) <= len(memory.shards),
+        is_complete=is_complete,
         needs_relay=bool(identity or memory.replication_error),
     )
 

@@ -29,6 +29,7 @@ from ..common.logs import configure_logs, logger
 from ..common.network.operators import check_operator_keys
 from ..common.paths import figures_path, former_runtime_dirs, group_id, prepare_runtime_dir, runtime_dir
 from ..common.systemd import is_journal, notify_ready, with_priority
+from . import unsaved
 from .auto_start.launch import Launch
 from .auto_start.lifetime import Lifetime
 from .cgroups import Allowance, allowance
@@ -277,8 +278,8 @@ def _take_name(config: Config, plan: Plan, held: contextlib.ExitStack, traits: T
     def give_back(kind: type[BaseException] | None, *_: object) -> None:
         if directory.is_current:
             remove_sockets(plan.folder, plan.instance)
-        # A start that failed must not leave half-made regions; those of an earlier run are kept.
-        if kind is not None and config.instance.ephemeral:
+        # A start that failed must not leave half-made regions.
+        if kind is not None and config.instance.ephemeral and not unsaved.is_in_memory(plan.instance):
             remove_regions(plan.instance)
         with contextlib.suppress(OSError):
             directory.retire()

@@ -23,6 +23,13 @@ def progress(instance: str) -> int:
     return 0
 
 
+def is_in_memory(instance: str) -> bool:
+    """Whether the last stop left writes in /dev/shm that the disk lacks."""
+    with contextlib.suppress(ShmcacheError):
+        return bool(PersistenceRegion.open(instance).word(Word.UNSAVED))
+    return False
+
+
 def has_finished(keeper: Child) -> bool:
     """Whether the keeper's last process ended by its own decision, with or without success."""
     return keeper.exit_code in (exit_codes.STOPPED, exit_codes.UNSAVED)

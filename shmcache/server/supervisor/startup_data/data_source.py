@@ -129,8 +129,6 @@ class _Executor:
     def _memory(self) -> Memory:
         plan = self._plan
         if self._config.instance.cold:
-            if not self._config.persistence.until:
-                remove_regions(plan.instance, keep_history=True, progress=self._steps.begin("cleanup"))
             return Memory(exists=any(item.name.endswith(".data") for item in list_objects(plan.instance)))
         undo_half_set_aside(plan.instance)
         try:
