@@ -28,7 +28,9 @@ from .archive_layout import (
     snapshot_name,
 )
 from .files import OS_FILES, Files, write_synced
+from .libraries import NAME as LIBRARIES
 from .libraries import changes_among
+from .lifecycle.markers import forget_recovery
 from .point_in_time import choose_snapshot, find_restore_at
 from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
@@ -281,7 +283,10 @@ class Fetching:
         for name in plan.sizes:
             if name.startswith("log/") and (self._into / name).exists():
                 self._files.rename(self._into / name, self._folder / name)
-        for parent in ("snapshots", "log"):
+        # Both describe whatever was here before. The archive's libraries are in its snapshot and its log.
+        (self._folder / LIBRARIES).unlink(missing_ok=True)
+        forget_recovery(self._files, self._folder)
+        for parent in ("snapshots", "log", ""):
             self._files.sync_folder(self._folder / parent)
         self._files.unlink(self._into / _PLAN)
         self._files.sync_folder(self._into)

@@ -11,13 +11,14 @@ from typing import Final
 
 from ..errors import ConfigError
 from .lifecycle.markers import FILE as ORIGIN_FILE
+from .lifecycle.markers import RESTORING_FILE
 from .segments import FOLDER as LOG_FOLDER
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
 
 FILE: Final = "lock"
 ASIDE: Final = "aside"
 """For the files that a restore or other data have replaced."""
-_CHANGED_BY_COMMANDS: Final = frozenset({FILE, ASIDE, ORIGIN_FILE, LOG_FOLDER, SNAPSHOT_FOLDER})
+_CHANGED_BY_COMMANDS: Final = frozenset({FILE, ASIDE, ORIGIN_FILE, RESTORING_FILE, LOG_FOLDER, SNAPSHOT_FOLDER})
 _NAME_BYTES_MAX: Final = 200
 _TRIES: Final = 10
 _PAUSE_S: Final = 0.02

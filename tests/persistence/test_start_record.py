@@ -1,16 +1,23 @@
 """What a start does with each combination of regions, data directory and options."""
 
 import contextlib
+import itertools
 import os
+import re
+import threading
 from pathlib import Path
 
+import posix_ipc
 import pytest
 
-from shmcache.errors import WrongKey
+from shmcache.errors import DamagedFile, WrongKey
+from shmcache.persistence.lifecycle.restore import prepare
 from shmcache.protocol.shm.directory import Trait
 from shmcache.protocol.shm.persistence import PersistenceRegion
+from shmcache.protocol.shm.replication import ReplicationRegion
 from shmcache.server.supervisor.start import _take_name
 from tests.support.starts import Scene, write_template
+from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
 RECORD = Path(__file__).parents[1] / "fixtures/starts.txt"
@@ -72,3 +79,85 @@ def test_a_refused_ephemeral_start_keeps_unsaved_writes(scene):
         _take_name(scene.config, scene.plan, held, Trait.NONE)
         scene.prepare()
     assert len(scene.regions("*.data")) == 2
+
+
+def test_a_refused_restore_changes_no_data(scene):
+    scene.arrange("-", "corrupt+recovering", "-")
+    before = contents(scene.folder)
+    with pytest.raises(DamagedFile):
+        prepare(scene.folder, 1, lambda _: None)
+    assert contents(scene.folder) == before
+
+
+class Killed(BaseException):
+    pass
+
+
+CHANGES = {
+    os: ("rename", "replace", "unlink", "fsync"),
+    posix_ipc: ("unlink_shared_memory",),
+    PersistenceRegion: ("store",),
+    ReplicationRegion: ("store_identity",),
+}
+
+
+def is_killed(work, point):
+    """All changes from that one on fail, so that no exception handler cleans up."""
+    calls, thread = itertools.count(), threading.get_ident()
+
+    def failing(real):
+        def call(*arguments, **options):
+            if threading.get_ident() == thread and next(calls) >= point:
+                raise Killed
+            return real(*arguments, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch, contextlib.suppress(Killed):
+        for owner, names in CHANGES.items():
+            for name in names:
+                patch.setattr(owner, name, failing(getattr(owner, name)))
+        work()
+        return False
+    return True
+
+
+def results_after_kills(scene, case, work, repeat):
+    """Each result, with the points of the kills that led to it. None stands for a run without a kill."""
+    scene.arrange(*case.split())
+    results = {repeat(): [None]}
+    for point in itertools.count():
+        scene.arrange(*case.split())
+        if not is_killed(work, point):
+            return results
+        results.setdefault(repeat(), []).append(point)
+
+
+INTERRUPTED = ["plain own -", "warm restored -"]
+
+
+@pytest.mark.parametrize("case", scaled(INTERRUPTED, cases(refused=False)))
+def test_an_interrupted_start_is_completed_by_the_next(scene, case):
+    """A kill may leave temporary files, and cost a set in `aside/`: at once, or by voiding `upstream`."""
+    harmless = {"upstream", "upstream.new", "fetching", "1aside" if "workers" in case else ""}
+
+    def repeat():
+        return " ".join(word for word in " ".join(scene.start()).split() if word not in harmless)
+
+    results = results_after_kills(scene, case, scene.prepare, repeat)
+    assert len(results) == 1, "\n".join(map(str, results.items()))
+
+
+def test_an_interrupted_restore_is_completed_by_the_next(scene):
+    def restore():
+        prepare(scene.folder, 1, lambda _: None)
+
+    def repeat():
+        restore()
+        files = sorted(
+            (re.sub(r"aside/[^/]+", "aside", name), data) for name, data in contents(scene.folder).items()
+        )
+        return scene.file_names(), hash(tuple(files))
+
+    results = results_after_kills(scene, "- badlibs+recovering -", restore, repeat)
+    assert len(results) == 1, "\n".join(map(str, results.items()))

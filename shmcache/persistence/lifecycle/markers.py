@@ -20,6 +20,7 @@ from ..snapshots import MANIFEST, Manifest, snapshot_folder, snapshot_numbers
 FILE: Final = "memory"
 SLOTS_FILE: Final = "slots"
 """Of a cluster node: the replica set that wrote the data, and the latest slot owners."""
+RESTORING_FILE: Final = "restoring"
 _RESTORED: Final = "restored"
 _REWOUND_FILE: Final = "rewound"
 _UPSTREAM_FILE: Final = "upstream"
@@ -43,8 +44,28 @@ def say_restored(files: Files, folder: Path) -> None:
     replace_durably(files, folder / FILE, _RESTORED.encode())
 
 
+def begin_restore(files: Files, folder: Path, snapshot: int, first_segment: int, aside: str) -> None:
+    """Keep the plan of a `snapshot restore`, whose steps remove the manifests behind it. Raises OSError."""
+    replace_durably(files, folder / RESTORING_FILE, f"{snapshot} {first_segment} {aside}".encode())
+
+
+def unfinished_restore(folder: Path, snapshot: int) -> tuple[int, str] | None:
+    """The first segment and the set of an interrupted restore of this snapshot. A start voids them."""
+    with contextlib.suppress(FileNotFoundError):
+        text = (folder / RESTORING_FILE).read_text("ascii", "replace")
+        if is_restored(folder) and (found := re.fullmatch(rf"{snapshot} (\d+) ([\w-]+)", text)):
+            return int(found[1]), found[2]
+    return None
+
+
+def end_restore(files: Files, folder: Path) -> None:
+    """Raises OSError."""
+    if (folder / RESTORING_FILE).exists():
+        files.unlink(folder / RESTORING_FILE)
+
+
 def note_rewind(files: Files, folder: Path, unix_ms: int) -> None:
-    """From now on, a node's data count as at least that new when its set chooses a primary. Raises OSError."""
+    """From now on, the data count as at least that new, as in an election. Raises OSError."""
     replace_durably(files, folder / _REWOUND_FILE, b"%d" % unix_ms)
 
 
@@ -85,7 +106,7 @@ def tokens_of(region: PersistenceRegion) -> tuple[str, ...]:
 
 
 def newest_files(folder: Path) -> int:
-    """A checksum of the newest manifest and segment header, which have random ids. 0 if they cannot be read."""
+    """A checksum of the newest manifest and segment header, which have random ids; 0: unreadable."""
     paths = [snapshot_folder(folder, number) / MANIFEST for number in snapshot_numbers(folder)[-1:]]
     checksum = 0
     try:
@@ -97,14 +118,20 @@ def newest_files(folder: Path) -> int:
     return 1 + checksum
 
 
+def adopt_token(files: Files, folder: Path) -> int:
+    """The directory's token; 0: none. Anything else in its place is removed. Raises OSError."""
+    if re.fullmatch("([0-7][0-9a-f]{15})?", found := token_of(folder)):
+        return int(found or "0", 16)
+    end_restore(files, folder)
+    files.unlink(folder / FILE)
+    return 0
+
+
 def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     """From now on they belong together. Raises OSError: then they share the folder's old token, or none."""
     # These steps need no disk space. Without them, a cold start on a full disk would disown its own data.
-    found, upstream = token_of(folder), upstream_of(folder)
-    if found and not re.fullmatch("[0-7][0-9a-f]{15}", found):
-        files.unlink(folder / FILE)
-        found = ""
-    region.store(Word.TOKEN, int(found or "0", 16))
+    upstream = upstream_of(folder)
+    region.store(Word.TOKEN, adopt_token(files, folder))
     token = secrets.randbits(63) | 1
     region.store(Word.NEXT_TOKEN, token)
     replace_durably(files, folder / FILE, _text(token).encode())

@@ -12,6 +12,7 @@ from ..aside.sets import unused_path
 from ..blocks import Cipher
 from ..files import OS_FILES, write_synced
 from ..libraries import NAME as LIBRARIES
+from ..locking import ASIDE
 from ..recovery import prepare_folder
 from ..segments import FOLDER as LOG
 from ..segments import segment_numbers, segment_path
@@ -25,7 +26,7 @@ from ..snapshots import (
     snapshot_numbers,
     verify_shard,
 )
-from .markers import forget_recovery, say_restored
+from .markers import begin_restore, end_restore, forget_recovery, say_restored, unfinished_restore
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,15 +56,19 @@ def prepare(
 
     for shard in manifest.shards:
         verify_shard(snapshot_folder(folder, number) / shard.file, shard, cipher, read)
-    forget_recovery(OS_FILES, folder)
-    say_restored(OS_FILES, folder)
     newer = [n for n in snapshot_numbers(folder) if n > number]
     firsts = [first for n in (number, *newer) if (first := read_manifest(folder, n).first_segment)]
-    segments = [n for n in segment_numbers(folder) if firsts and n >= min(firsts)]
+    begun = unfinished_restore(folder, number)
+    first, name = begun or (min(firsts, default=0), unused_path(folder).name)
+    segments = [n for n in segment_numbers(folder) if n >= first > 0]
     has_libraries = (folder / LIBRARIES).exists()
-    if not newer and not segments and not manifest.first_segment and not has_libraries:
+    if moves_files := bool(begun or newer or first or has_libraries):
+        begin_restore(OS_FILES, folder, number, first, name)
+    forget_recovery(OS_FILES, folder)
+    say_restored(OS_FILES, folder)
+    if not moves_files:
         return Prepared(manifest, None, (), ())
-    aside = _new_aside(folder)
+    prepare_folder(aside := folder / ASIDE / name)
     # Moving these files back is a restore too, so the data in /dev/shm must not win then.
     say_restored(OS_FILES, aside)
     for n in reversed(newer):
@@ -75,19 +80,13 @@ def prepare(
     if has_libraries:
         # They may be newer; the snapshot has its own.
         _move(folder / LIBRARIES, aside)
+    end_restore(OS_FILES, folder)
     return Prepared(manifest, aside, tuple(newer), tuple(segments))
 
 
-def _new_aside(folder: Path) -> Path:
-    """A folder for what is taken out of the data folder, with places for snapshots and for the log. Raises OSError."""
-    path = unused_path(folder)
-    prepare_folder(path)
-    return path
-
-
 def _move_segment(folder: Path, number: int, aside: Path) -> None:
-    """With what was kept beside it. Raises OSError."""
-    for path in sorted((folder / LOG).glob(f"{segment_path(folder, number).stem}.*")):
+    """After the files that were kept beside it, which only the segment leads to. Raises OSError."""
+    for path in sorted((folder / LOG).glob(f"{segment_path(folder, number).stem}.*"), reverse=True):
         _move(path, aside / LOG)
 
 
@@ -102,7 +101,7 @@ def _without_log(folder: Path, manifest: Manifest, aside: Path) -> None:
     """Let the manifest say that no log follows; the manifest as it was is kept aside."""
     path = snapshot_folder(folder, manifest.number)
     kept = aside / SNAPSHOTS / path.name
-    OS_FILES.make_folder(kept)
+    kept.mkdir(0o700, exist_ok=True)
     write_synced(OS_FILES, kept / MANIFEST, (path / MANIFEST).read_bytes())
     OS_FILES.sync_folder(kept)
     detach_log(OS_FILES, folder, manifest)

@@ -58,8 +58,10 @@ class Step(Enum):
     BEGIN_AS_REPLICA = auto()
     SET_MEMBERSHIP = auto()
     LEAD_SET = auto()
+    NOTE_REWIND = auto()
     FORGET_DIRECTORY = auto()
     JOIN_DIRECTORY = auto()
+    """Last, because it removes the mark of `snapshot restore`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,6 +280,7 @@ def _with_steps(options: Options, facts: Facts, start: Start) -> Start:
         Step.BEGIN_AS_REPLICA: start.followed is not None,
         Step.SET_MEMBERSHIP: True,
         Step.LEAD_SET: options.in_cluster and start.rewound_ms > 0,
+        Step.NOTE_REWIND: facts.disk.is_restored and not is_warm and not options.in_cluster,
         Step.FORGET_DIRECTORY: not has_disk,
         Step.JOIN_DIRECTORY: has_disk,
     }

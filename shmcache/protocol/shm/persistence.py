@@ -149,11 +149,14 @@ class PersistenceRegion:
             return cls(instance, fd, writable=writable)
 
     @classmethod
-    def take(cls, instance: str, shards: int, *, gid: int = -1) -> Self:
-        """The supervisor's view: as an earlier run left it, or a new one with a new lineage. Raises NoSpace, LayoutMismatch."""
+    def take(cls, instance: str, shards: int, *, gid: int = -1, token: int = 0, base: int = 0) -> Self:
+        """The supervisor's view: as an earlier run left it, or a new one with a new lineage, this token and this `Row.BASE`. Raises NoSpace, LayoutMismatch."""
         def form(region: Pages) -> None:
             region.write(0, _HEADER.pack(bytes(8), PERSISTENCE_LAYOUT_VERSION, shards))
             region.store(_WORDS_AT + 8 * Word.LINEAGE, secrets.randbits(63) | 1)
+            region.store(_WORDS_AT + 8 * Word.TOKEN, token)
+            for shard in range(shards):
+                region.store(_ROWS_AT + _ROW_BYTES * shard + 8 * Row.BASE, base)
 
         with taken(persistence_name(instance), _MAGIC, _BYTES, gid, "the persistence region", form) as fd:
             return cls(instance, fd, writable=True)

@@ -12,7 +12,6 @@ from ....errors import ConfigError, LayoutMismatch, NoSpace
 from ....persistence.aside.saving import save_aside
 from ....persistence.blocks import Cipher, open_cipher
 from ....persistence.files import OS_FILES
-from ....persistence.libraries import NAME as LIBRARIES
 from ....persistence.libraries import load as load_libraries
 from ....persistence.libraries import logged_changes, of_manifest, unpack
 from ....persistence.lifecycle import markers
@@ -26,8 +25,8 @@ from ....persistence.recovery import (
     prepare_folder,
 )
 from ....protocol.shm.names import persistence_name, replication_name
-from ....protocol.shm.persistence import PersistenceRegion, Row, State, Word
-from ....protocol.shm.regions import opened, unlink_region
+from ....protocol.shm.persistence import PersistenceRegion, State, Word
+from ....protocol.shm.regions import unlink_region
 from ....protocol.shm.replication import ReplicationRegion, new_identity
 from ...common.foreign_keys import refuse_foreign_keys
 from ...common.function_libraries import NONE, LibrariesFile
@@ -43,7 +42,7 @@ from .restored_slots import has_no_backup_yet
 
 
 def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
-    """A sharded node spreads its slots, unless only that would move its data and cost its replicas a full sync."""
+    """A sharded node spreads its slots, unless only that would move its data and force full syncs."""
     if not is_sharded or plan.workers == 1:
         return plan
     with contextlib.suppress(LayoutMismatch):
@@ -219,6 +218,10 @@ class _Executor:
             case Step.LEAD_SET:
                 assert self._agent is not None
                 lead_after_restore(config, self._agent, start.rewound_ms, log)
+            case Step.NOTE_REWIND:
+                # A full disk must not stop a restore.
+                with contextlib.suppress(OSError):
+                    markers.note_rewind(OS_FILES, self._folder, start.rewound_ms)
             case Step.JOIN_DIRECTORY:
                 _take_region(config, plan, start, log)
             case _:
@@ -231,7 +234,7 @@ def _store_identity(plan: Plan, **fields: Any) -> None:
 
 
 def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
-    """Fill an empty data folder from the archive, if one is given; whether it did. Raises ArchiveError, ConfigError, DamagedFile, OSError."""
+    """Returns whether it has filled an empty data directory. Raises ShmcacheError, OSError."""
     url = restore_url(config)
     if not url and not (folder / FETCHING).exists():
         return False
@@ -241,19 +244,19 @@ def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
     begun = unfinished(folder)
     if begun and not url:
         raise ConfigError(
-            f"restore: a restore from {begun} into {folder} is not finished: specify --restore {begun} again, or empty the directory"
+            f"restore: a restore from {begun} into {folder} is not finished: specify --restore {begun} "
+            "again, or empty the directory"
         )
     if url and (begun or is_empty(folder)):
         if not begun and has_no_backup_yet(config):
             log.warning("this instance's archive has no backup yet: nothing is restored", restore=url)
             return False
         Fetching(url, folder, OS_FILES, log, config.persistence.until, steps.begin("download")).run()
-        # Of whatever was here before; those of the archive are in its snapshot and its log.
-        (folder / LIBRARIES).unlink(missing_ok=True)
         return True
     if url:
         log.info(
-            "the data directory has data: nothing is fetched from the archive; that needs an empty one, and --cold",
+            "the data directory has data: nothing is fetched from the archive; that needs an empty one, "
+            "and --cold",
             data_dir=str(folder),
             restore=url,
         )
@@ -273,11 +276,10 @@ def _libraries_on_disk(folder: Path, restore: Restore | None, cipher: Cipher | N
     return data or (NONE if goes_back or markers.is_restored(folder) else None)
 
 
-def _has_region(instance: str) -> bool:
-    """Whether the data in /dev/shm were last served with a data directory."""
-    with contextlib.suppress(FileNotFoundError), opened(persistence_name(instance)):
-        return True
-    return False
+def _region_of_warm_data(plan: Plan, folder: Path) -> PersistenceRegion:
+    """A new one has the directory's token at once, or a start after a kill would discard these data."""
+    token = markers.adopt_token(OS_FILES, folder)
+    return PersistenceRegion.take(plan.instance, plan.workers, gid=plan.gid, token=token, base=NOWHERE)
 
 
 def _save_files(folder: Path, log: Any) -> None:
@@ -286,40 +288,32 @@ def _save_files(folder: Path, log: Any) -> None:
         save_aside(OS_FILES, folder, "other data in /dev/shm", log)
     except OSError as error:
         raise NoSpace(
-            f"the data in /dev/shm would replace the files in {folder}, which cannot be kept in aside/: {error}"
+            f"the data in /dev/shm would replace the files in {folder}, "
+            f"which cannot be kept in aside/: {error}"
         ) from None
 
 
-def _take_region(config: Config, plan: Plan, found: Start, log: Any) -> None:
-    """Make the persistence region, or take the one that belongs to the warm data, before any worker starts."""
-    is_known = _has_region(plan.instance)
-    region = PersistenceRegion.take(plan.instance, plan.workers, gid=plan.gid)
-    try:
-        aof = config.persistence.aof
-        if found.warm and not is_known:
-            for shard in range(plan.workers):
-                region.store_row(shard, Row.BASE, NOWHERE)
-        if not found.warm:
-            region.store(Word.CONTINUES, found.restore.last_segment if found.restore else 0)
-        # The disk knows of a recovery only once its keeper has started, and another --workers gives a new region.
-        if (
-            until_ms := found.restore.until_ms
-            if found.restore
-            else markers.unfinished_recovery_ms(Path(config.persistence.data_dir))
-        ):
-            region.store(Word.RECOVERED_TO_MS, until_ms)
-        region.store(Word.UNSAVED, 0)
-        region.store(Word.FILES_AT_STOP, 0)
-        region.store(Word.ALWAYS, int(aof == "always"))
-        region.store(Word.REFUSES, int(aof != "off" and config.persistence.aof_on_error == "refuse"))
-        if aof == "off":
-            region.store(Word.STATE, State.OFF)
-        elif not (found.warm and region.state in (State.BASING, State.FAILED)):
-            # That what is on disk leads nowhere is still so for data that were found warm.
-            region.store(Word.STATE, State.STARTING)
-        _join(region, Path(config.persistence.data_dir), log)
-    finally:
-        region.close()
+def _take_region(config: Config, plan: Plan, start: Start, log: Any) -> None:
+    """Make the persistence region, or take the one that belongs to the warm data."""
+    aof, folder = config.persistence.aof, Path(config.persistence.data_dir)
+    if start.warm:
+        region = _region_of_warm_data(plan, folder)
+    else:
+        region = PersistenceRegion.take(plan.instance, plan.workers, gid=plan.gid)
+        region.store(Word.CONTINUES, start.restore.last_segment if start.restore else 0)
+    # The disk knows of a recovery only once its keeper has started, and another --workers gives a new region.
+    if until_ms := start.restore.until_ms if start.restore else markers.unfinished_recovery_ms(folder):
+        region.store(Word.RECOVERED_TO_MS, until_ms)
+    region.store(Word.UNSAVED, 0)
+    region.store(Word.FILES_AT_STOP, 0)
+    region.store(Word.ALWAYS, int(aof == "always"))
+    region.store(Word.REFUSES, int(aof != "off" and config.persistence.aof_on_error == "refuse"))
+    if aof == "off":
+        region.store(Word.STATE, State.OFF)
+    elif region.state not in (State.BASING, State.FAILED):
+        # Files that did not lead to the warm data still do not.
+        region.store(Word.STATE, State.STARTING)
+    _join(region, folder, log)
 
 
 def _join(region: PersistenceRegion, folder: Path, log: Any) -> None:
@@ -331,7 +325,7 @@ def _join(region: PersistenceRegion, folder: Path, log: Any) -> None:
 
 
 def sign_off(config: Config, plan: Plan, log: Any) -> None:
-    """At an ordered stop: copies of the folder that were made while the instance ran are of an earlier state than what stays in /dev/shm."""
+    """At a graceful stop: copies of the directory from while the instance ran are older than the regions."""
     if config.persistence.data_dir:
         region = PersistenceRegion.open(plan.instance, writable=True)
         region.store(Word.FILES_AT_STOP, markers.newest_files(Path(config.persistence.data_dir)))
@@ -342,8 +336,4 @@ def sign_off(config: Config, plan: Plan, log: Any) -> None:
 def add_region(plan: Plan, folder: Path, log: Any) -> None:
     """Make the persistence region while workers serve: nothing on disk leads to the data. Raises NoSpace."""
     _save_files(folder, log)
-    region = PersistenceRegion.take(plan.instance, plan.workers, gid=plan.gid)
-    for shard in range(plan.workers):
-        region.store_row(shard, Row.BASE, NOWHERE)
-    markers.join(OS_FILES, folder, region)
-    region.close()
+    markers.join(OS_FILES, folder, _region_of_warm_data(plan, folder))
