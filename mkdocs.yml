@@ -100,6 +100,7 @@ nav:
       - internals/gateway.md
       - internals/library.md
       - internals/starts.md
+      - internals/data-lifecycle.md
       - internals/log-and-files.md
       - internals/export-format.md
       - internals/observation.md

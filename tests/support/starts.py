@@ -117,7 +117,7 @@ class Scene:
         self._configure(given | {k: v for word in options.split("+") for k, v in words[word].items()})
 
     def _configure(self, given):
-        sizes = {"name": self.name, "workers": 2, "memory": "16MB", "log_size": "1MB"}
+        sizes = {"name": self.name, "workers": 2, "memory": "16MB", "log_size": "256KB"}
         # Workers that share their memory wait for each other, but here they load in turn.
         self.config = load(sizes | given | {"fixed_shares": True}, environ={})
         self.plan = make_plan(self.config, {0}, self.root, -1, 1)

@@ -232,7 +232,7 @@ def _from_disk(
     if restore is None and options.is_cold and options.until_ms and facts.memory.exists:
         return _refuse(
             f"until: {options.data_dir} has no snapshot or append-only file to recover from; the data in "
-            "/dev/shm are kept"
+            "/dev/shm are kept. Specify another --data-dir, or omit --cold and --until"
         )
     goes_back = bool(options.until_ms or facts.disk.is_restored)
     resuming = f"repeating a point-in-time recovery whose snapshot had not finished: {time_text(resumed_ms)}"
