@@ -50,14 +50,19 @@ class Instance:
         self.relay, self.effects_left, self.awaits_change, self.stored = None, 0, False, None
         self.is_rung = self.is_tick_due = False
         self.inbox, self.connections, self.callers, self.subscribers = deque(), {}, {}, []
-        self.info = self.warning = self.error = self.log
+        self.debug = self.info = self.warning = self.error = self.log
+        self.boot(replica_of)
+
+    def boot(self, replica_of):
+        """Empty, and without files. `Server` runs the real start instead."""
+        world = self.world
         self.options = RelayOptions(
             **{"replica_of": replica_of, "announce": self.address, "in_cluster": self.cluster is not None},
             **{"peers": (), "node": 0, "forward_writes": False, "compress": world.random.random() < 0.2},
             **{"replicas": 0, "lag_bytes_max": 1 << 20, "lost_writes_folder": "", "slot_ranges": ()},
         )
         shards = world.random.choice((1, 2, 2, 3))
-        self.snapshot = new_snapshot(f"{name}{life}", shards, 1)
+        self.snapshot = new_snapshot(f"{self.name}{self.life}", shards, 1)
         self.region = ReplicationRegion.take(self.snapshot.instance, shards)
         self.region.store_identity(replace(self.region.identity(), replica_id=self.replica_id))
         self.owners, self.workers, self.queues = [None] * shards, [None] * shards, [None] * shards
@@ -75,7 +80,7 @@ class Instance:
     def log(self, event, **fields):
         self.world.logged[event] += 1
         if IS_VERBOSE:
-            print(self.world.t, self.snapshot.instance, event, fields)
+            print(self.world.t, f"{self.name}{self.life}", event, fields)
 
     def bind(self, **_):
         return self

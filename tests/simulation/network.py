@@ -10,7 +10,6 @@ import os
 import random
 import secrets
 from collections import Counter
-from unittest import mock
 
 from shmcache import _engine
 from shmcache.protocol.shm import regions
@@ -35,17 +34,21 @@ class Network:
         """No message is late or lost, so that pauses can be compared with the documented times."""
         self.story, self.logged, self.trace = [], Counter(), 0
         """The faults, the relays' log events, and a checksum of their messages."""
-        for owner, name, value in (
-            (secrets, "randbits", self.random.getrandbits),
-            (regions, "open_region", self.open_region),
-            (regions, "create_region", self.create_region),
-            # A small shard then takes many slices and steps, like a large one.
-            (copying, "SLICE_BYTES_MAX", 2_000),
-            (worker, "MARK_SLICE_US", 0),
-        ):
-            current.enter_context(mock.patch.object(owner, name, value))
+        self.patch(secrets, randbits=self.random.getrandbits)
+        # A small shard then takes many slices and steps, like a large one.
+        self.patch(copying, SLICE_BYTES_MAX=2_000)
+        self.patch(worker, MARK_SLICE_US=0)
+        self.replace_system()
         current.callback(_engine.seed_entropy, None)
         current.callback(lambda: [node.destroy() for node in self.nodes.values()])
+
+    def patch(self, owner, **values):
+        for name, value in values.items():
+            current.callback(setattr, owner, name, getattr(owner, name))
+            setattr(owner, name, value)
+
+    def replace_system(self):
+        self.patch(regions, open_region=self.open_region, create_region=self.create_region)
 
     def open_region(self, name, **_):
         if name not in self.objects:
