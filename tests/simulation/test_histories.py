@@ -10,9 +10,12 @@ from shmcache.replication.receiving.stream import Stream
 from shmcache.replication.receiving.walks import Walk
 from shmcache.replication.state import State
 from tests.cluster import simulation
-from tests.cluster.test_roles import HISTORIES, rewrite
+from tests.cluster.test_roles import rewrite
 from tests.simulation import operators
 from tests.simulation.network import Violation
+from tests.support.tiers import scaled
+
+HISTORIES = int(os.environ.get("HISTORIES", scaled(3, 2_000)))
 
 
 def cluster(seed):
@@ -31,7 +34,7 @@ def test_a_seed_repeats_its_history(history):
 @pytest.mark.timeout(180 + HISTORIES * 5)
 def test_operators_change_roles_under_random_faults():
     first, findings = int(os.environ.get("HISTORY_SEED", 100)), []
-    for seed in range(first, first + max(1, HISTORIES * 2 // 5)):
+    for seed in range(first, first + HISTORIES):
         try:
             operators.history(seed)
         except Violation as error:
