@@ -58,14 +58,19 @@ def as_text(found: dict[str, Any]) -> str:
             f"  replica {shown(replica['name'])}  {state}  behind {replica['lag_ms']} ms, "
             f"{replica['lag_records']} records, {format_size(replica['lag_bytes'])}  {shown(replica['router'])}"
         )
-    lines += [f"  {split_line(split)}" for split in found.get("splits", ())]
+    lines += role_lines(found)
     lines += [f"  {progress_line(progress)}" for progress in found.get("progress", ())]
     return "\n".join(lines)
 
 
-def split_line(split: dict[str, Any]) -> str:
-    when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(split["time_ms"] / 1000))
-    return f"split   from its former {split['was']} {shown(split['instance'])} at {when}, by REPLICAOF NO ONE"
+def role_lines(found: dict[str, Any]) -> list[str]:
+    lines = [f"  CONFLICT with {shown(one['instance'])}: {one['reason']}" for one in found.get("conflicts", ())]
+    if found.get("role_error"):
+        lines.append(f"  role    NOT STORED in the data directory: {shown(found['role_error'])}")
+    for split in found.get("splits", ()):
+        when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(split["time_ms"] / 1000))
+        lines.append(f"  split   from its former {split['was']} {shown(split['instance'])} at {when}, as by REPLICAOF NO ONE")
+    return lines
 
 
 def replicate(primary: Address, name: Instance = "default", timeout: Timeout = 30.0) -> None:

@@ -70,8 +70,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
             for record in snapshot.shards
         ],
     }
-    if relay.get("splits"):
-        found["splits"] = relay["splits"]
+    found |= {field: relay[field] for field in ("splits", "conflicts", "role_error") if relay.get(field)}
     if found["running"] and (cluster := read_status(name)):
         found["cluster"] = cluster
     if found["state"] == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:
@@ -211,7 +210,7 @@ def as_text(found: dict[str, Any]) -> str:
     """One instance in a few lines."""
     from shmcache.observation.cluster_text import report
 
-    from .replication import split_line
+    from .replication import role_lines
 
     memory = format_size(found["memory_bytes"])
     if not found["running"]:
@@ -249,7 +248,7 @@ def as_text(found: dict[str, Any]) -> str:
             + (", NOT READY for reads: it has no data yet" if replica["lacks_data"] else "")
             + (f"  {replica['error']}" if replica["error"] else "")
         )
-    lines += [f"  {split_line(split)}" for split in found.get("splits", ())]
+    lines += role_lines(found)
     lines += [f"  shard {s['shard']}  pid {s['owner_pid']}" for s in shards]
     return "\n".join(lines)
 

@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports a replication lag of {{ $value | humanizeDuration }}. Run `shmcache replicas`."
 
+      - alert: ShmcacheReplicationConflict
+        expr: shmcache_replication_conflicts > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has met a second primary, or keeps data that its primary lacks. Run `shmcache doctor`."
+
       - alert: ShmcacheHitRatioFell
         expr: shmcache:hit_ratio:10m < 0.8 * (shmcache:hit_ratio:10m offset 1d)
         for: 10m

@@ -7,6 +7,8 @@ from typing import Any, Generic, Literal, NamedTuple, final
 from shmcache.protocol.shm.replication import Completeness, Identity, ReplicationRegion, Word
 
 from .messages import Message, T, decode
+from .succession import legacy
+from .succession.ancestry import Ancestry, pack
 
 Lane = Literal["router", "relay"] | int
 """A connection to a peer. Numbers are those for slices. Each keeps the order of its messages."""
@@ -69,15 +71,22 @@ class Wake:
 class Store(NamedTuple):
     identity: Identity
     completeness: Completeness
-    offered_epoch: int
-    successor: int
+    ancestry: Ancestry
     upstream_history: int
+    contained_history: int
 
     def write(self, region: ReplicationRegion) -> None:
-        region.store_identity(self.identity, self.completeness)
+        region.store_identity(self.identity, self.completeness, pack(self.ancestry))
+        region.store(Word.CONTAINED_HISTORY, self.contained_history)
         region.store(Word.UPSTREAM_HISTORY, self.upstream_history)
-        region.store(Word.SUCCESSOR, self.successor)
-        region.store(Word.OFFERED_EPOCH, self.offered_epoch)
+        legacy.store_offer(region, self.ancestry.grant)
+
+
+class Persist(NamedTuple):
+    """Replace the file `ancestry`, in a thread of its own. It ends with `Completed`: None or an OSError."""
+
+    data: bytes
+    future: Future[None]
 
 
 class Connect(NamedTuple):
@@ -137,10 +146,11 @@ class Notify(NamedTuple):
 
 
 class SaveLost(NamedTuple):
-    """The new primary lacks the own logs from these positions on."""
+    """The new primary lacks the own logs from these positions on, or else their records after this stamp."""
 
     upstream: str
     positions: dict[int, int]
+    stamp: int = 0
 
 
 class Ready(NamedTuple):
@@ -151,6 +161,6 @@ class Ready(NamedTuple):
 
 
 ControlEffect = (
-    Connect | Subscribe | Disconnect | Send | Store | Ask | Run | Answer | Notify | SaveLost | Ready
+    Connect | Subscribe | Disconnect | Send | Store | Persist | Ask | Run | Answer | Notify | SaveLost | Ready
 )
 Effect = Publish | ToWorker | Acknowledge | Wake | ControlEffect

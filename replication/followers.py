@@ -13,6 +13,7 @@ from .copying import HISTORY_CHANGED, Copies
 from .effects import Answer, Caller, Wake
 from .messages import GetSyncSlice, Hello, Welcome
 from .node import Node
+from .succession.rules import Verdict, judge
 from .timeline import Timeline
 
 
@@ -35,16 +36,14 @@ class Followers:
     def welcome(self, route: list[bytes], hello: Hello) -> Welcome:
         """Raises ResponseError."""
         node, own, now = self._node, self._node.state.identity(), self._context.now
-        if not hello.merge and hello.epoch > own.epoch:
-            self._context.log.error(
-                "a replica has seen a newer primary than this instance", epoch=hello.epoch
-            )
-            text = f"a newer primary exists, with epoch {hello.epoch}; this instance has epoch {own.epoch}"
-            raise ResponseError("FENCED", text)
+        if not hello.merge:
+            self._guard(hello)
         names = hello.replica, hello.name, hello.router
         if not self._acks.hello(*names, route, now, hello.log, is_read_replica=hello.read_replica):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         node.splits.remove(hello.router or hello.name)
+        node.conflicts.remove(hello.router or hello.name)
+        node.state.ancestry = node.state.ancestry.with_members(hello.router)
         node.logs.whole = any(one.log < RECORDS_VERSION for one in self._acks.followers.values())
         # A replica that repeats the handshake begins its copies again.
         self._copies.forget(hello.replica)
@@ -63,7 +62,28 @@ class Followers:
             backlog=node.backlog is not None,
             coordinates=all(record.reaches and record.sweeps for record in node.logs.snapshot.shards),
             entries=tuple(node.logs.entries()),
+            terms=node.state.terms or None,
+            members=node.state.ancestry.members,
         )
+
+    def _guard(self, hello: Hello) -> None:
+        """Before the replica counts for acknowledgements. Raises ResponseError."""
+        state = self._node.state
+        if hello.data is None or not state.terms:
+            is_conflict = hello.epoch > state.epoch
+        else:
+            is_conflict = judge(hello.data, state.terms) is Verdict.CONFLICT
+        if not is_conflict:
+            return
+        if state.terms and state.is_primary:
+            advice = (
+                "run `shmcache replicate` there to replace them, or `shmcache promote` there to keep them"
+            )
+            self._node.conflicts.add(
+                hello.router or hello.name, f"this replica has data of another promotion: {advice}"
+            )
+        text = f"a newer primary exists, with epoch {hello.epoch}; this instance has epoch {state.epoch}"
+        raise ResponseError("FENCED", text)
 
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> None:
         if (acks := unpack_acks(data)) is None:

@@ -19,17 +19,12 @@ class Cycle(Refusal):
     """The upstream follows this instance."""
 
 
-def check(welcome: Welcome, own: Identity, *, merge: bool) -> None:
+def check(welcome: Welcome, own: Identity) -> None:
     """Raises Refusal if this upstream must not be followed (yet)."""
     if welcome.replica_id == own.replica_id:
         raise Refusal("the address is this instance's own")
     if welcome.syncing:
         raise Refusal(f"{welcome.instance!r} is in the middle of a full sync itself; waiting for it to finish")
-    if not merge and welcome.epoch < own.epoch:
-        raise Refusal(
-            f"{welcome.instance!r} has epoch {welcome.epoch}, but this instance has seen epoch "
-            f"{own.epoch}: it is a former primary that was replaced"
-        )
 
 
 def positions_to_follow(welcome: Welcome, own: Identity, own_heads: dict[int, int]) -> dict[int, int]:
@@ -79,6 +74,14 @@ def lost_writes(fork: Fork, own: Identity, own_heads: dict[int, int]) -> dict[in
     if fork.history != own.history:
         return None
     return {shard: fork.positions.get(shard, 0) for shard, head in own_heads.items() if fork.positions.get(shard, 0) < head}
+
+
+def is_behind(welcome: Welcome, own: Identity) -> bool:
+    """Whether log positions show that the upstream has every write that this replica has."""
+    fork, direct = welcome.fork, followed_directly(own)
+    if fork and direct and direct.exact and fork.history == direct.history:
+        return all(position <= fork.positions.get(shard, -1) for shard, position in direct.positions.items())
+    return any(followed.history == welcome.history for followed in own.followed.values())
 
 
 def reachable(endpoint: str, through: str) -> str:

@@ -23,7 +23,7 @@ def objection(own_id: str, address: str, reply: object) -> str:
         return ""
     if reply.ids[0] == own_id:
         return f"{address} is this instance's own address"
-    return f"{address} is a replica of this instance; use switchover"
+    return f"{address} is a replica of this instance; use switchover, or `shmcache promote` there"
 
 
 class Lineage:

@@ -5,10 +5,9 @@ have defaults, so releases can be mixed.
 """
 
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass
-from functools import cache
 from typing import Annotated, Any, ClassVar, TypeVar, dataclass_transform
 
-from pydantic import ConfigDict, Field, InstanceOf, StrictBytes, TypeAdapter, ValidationError
+from pydantic import ConfigDict, Field, InstanceOf, StrictBytes, ValidationError
 
 from shmcache.errors import ProtocolError
 from shmcache.limits import RELAY_TEXT_CHARS_MAX
@@ -16,9 +15,10 @@ from shmcache.protocol.shm.directory import SHARDS_MAX, SLOTS
 from shmcache.protocol.shm.replication import Followed, Fork
 from shmcache.protocol.wire.moves import MoveReport
 
+from .succession.ancestry import U32, U64, Address, Members, Name, Term, Terms, adapter
+from .succession.rules import Copy, Meeting
+
 T = TypeVar("T")
-U32 = Annotated[int, Field(ge=0, lt=1 << 32)]
-U64 = Annotated[int, Field(ge=0, lt=1 << 64)]
 Shard = Annotated[int, Field(ge=0, lt=SHARDS_MAX)]
 Slot = Annotated[int, Field(ge=0, lt=SLOTS)]
 Text = Annotated[str, Field(max_length=RELAY_TEXT_CHARS_MAX)]
@@ -44,16 +44,15 @@ def encode(value: Any) -> Any:
     if is_dataclass(value):
         present = (one.name for one in fields(value) if not one.default is getattr(value, one.name) is None)
         return {name.rstrip("_"): encode(getattr(value, name)) for name in present}
+    if isinstance(value, tuple) and value and is_dataclass(value[0]):
+        return [*map(encode, value)]
     return {str(key): item for key, item in value.items()} if isinstance(value, dict) else value
-
-
-_adapter: Any = cache(TypeAdapter)
 
 
 def decode(kind: type[T], value: object) -> T | Exception:
     """An error reply stays what it is, and a malformed message becomes a ProtocolError."""
     try:
-        return value if isinstance(value, Exception) else _adapter(kind).validate_python(value)
+        return value if isinstance(value, Exception) else adapter(kind).validate_python(value)
     except ValidationError as error:
         first = error.errors()[0]
         where = ".".join(map(str, (getattr(kind, "CALL", kind.__name__), *first["loc"])))
@@ -89,6 +88,8 @@ class Hello(Message, call="hello"):
     """The newest version of log records that the sender knows."""
     read_replica: bool = False
     followed: Followed | None = None
+    data: Copy | None = None
+    """If both sides have an ancestry, it decides instead of `epoch`."""
 
 
 class Welcome(Message):
@@ -112,6 +113,8 @@ class Welcome(Message):
     coordinates: bool = False
     """See `Word.UPSTREAM_COORDINATES`."""
     entries: tuple[U64, ...] = ()
+    terms: Terms | None = None
+    members: Members = ()
 
     def __post_init__(self) -> None:
         tables = self.heads, self.oldest, (self.fork or self).heads
@@ -297,6 +300,7 @@ class Confirm(Message, call="confirm"):
 
 class Confirmed(Message):
     is_valid: bool
+    term: Term | None = None
 
 
 class Promoted(Message, call="promoted"):
@@ -304,7 +308,25 @@ class Promoted(Message, call="promoted"):
     epoch: U32
 
 
+class Announce(Message, call="announce"):
+    replica: Text
+    router: Address
+    address: Address
+    """Where the sender has sent it."""
+    terms: Terms
+
+
+class Announced(Message):
+    name: Name
+    epoch: U32
+    members: Members
+    meeting: Meeting | None = None
+    """Only from a primary."""
+
+
 class Fence(Message, call="fence"):
+    """An announcement from or to an earlier release."""
+
     epoch: U32
     router: Text
     replica: Text = ""

@@ -1,9 +1,11 @@
 """This instance, as the roles, the links and the slot moves share it."""
 
+import secrets
+
 from shmcache.errors import InstanceNotFound
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.shm.persistence import PersistenceRegion
-from shmcache.protocol.shm.replication import ReplicationRegion
+from shmcache.protocol.shm.replication import ReplicationRegion, Word
 
 from .acks import Acknowledgements
 from .backlog import Backlog
@@ -14,7 +16,12 @@ from .receiving.applying import Applier, Batch
 from .receiving.arrivals import Arrivals
 from .settings import RelayOptions
 from .shipping import OwnLogs, Publisher
-from .state import Promotion, Splits, State
+from .state import Promotion, State
+from .succession import legacy
+from .succession.ancestry import Ancestry, Kind, Stored, Term, unpack, usable
+from .succession.findings import Conflicts, Splits
+from .succession.role_file import RoleFile
+from .succession.rules import Copy
 
 
 class Node:
@@ -31,18 +38,52 @@ class Node:
         self.acks = Acknowledgements(region, logs.shards, settings.replicas, settings.lag_bytes_max)
         self.libraries = Libraries(store, self.state.replica_id, context.log)
         self.arrivals = Arrivals(region, context)
-        self.splits = Splits(context)
+        self.splits, self.conflicts = Splits(context, self.state), Conflicts(context)
+        at_start = unpack(Stored, settings.ancestry.encode())
+        self.state.ancestry = self._first_ancestry(at_start)
+        self.role_file = RoleFile(context, self.state, at_start)
         self.pool = CopyPool(context, compress=settings.compress)
         self.backlog = Backlog() if settings.in_cluster else None
         self.memory = logs.cluster.memory() if logs.cluster else Memory()
         """In a cluster: the agent's, with its orders."""
         self.needs_sync = False
         """The link refuses a full sync, because this node is the standby."""
-        self.is_paused = self.state.may_be_replaced
+        self.is_paused = self.state.ancestry.grant is not None
         """Writes are refused because of a switchover, or by the agent's orders."""
         self.stamp_floor = 0
         self.told = Batch()
         """Done when all workers have the current role."""
+
+    def _first_ancestry(self, at_start: Stored | None) -> Ancestry:
+        state, identity = self.state, self.region.identity()
+        if self.settings.in_cluster:
+            return Ancestry()
+        if state.terms or not state.is_primary:
+            return state.ancestry
+        assert identity is not None
+        # Only a relay stores this word.
+        is_first = not self.region.word(Word.EPOCH)
+        if is_first and self.settings.replica_of:
+            return Ancestry()
+        if is_first and at_start and at_start.ancestry.terms:
+            return at_start.ancestry
+        found = legacy.ancestry_of(identity, self.region.word(Word.OFFERED_EPOCH), self.name, self.created_ms)
+        return found.with_last(kind="start") if is_first and state.epoch == 1 else found
+
+    @property
+    def created_ms(self) -> int:
+        return min(self.logs.figures("created_ms"))
+
+    def new_term(self, kind: Kind, epoch: int) -> Term:
+        address, stamp = usable(self.settings.announce), max(self.logs.figures("last_stamp"))
+        return Term(secrets.randbits(63), kind, epoch, self.name, address, self.context.unix_ms, stamp)
+
+    def copy(self) -> Copy:
+        """The own data, for the guard. In a cluster, etcd has chosen the upstream."""
+        state, is_forced = self.state, self.state.ancestry.is_forced or self.settings.in_cluster
+        stamp = None if state.is_syncing else max(self.logs.figures("last_stamp"))
+        is_empty = not (state.is_syncing or any(self.logs.keys()))
+        return Copy(state.terms, stamp, is_empty, is_forced, has_files=bool(self.settings.ancestry))
 
     def heads(self) -> dict[int, int]:
         """The ends of the own logs."""

@@ -97,12 +97,17 @@ class Relay:
     def _store_identity(self) -> None:
         state = self._state
         store = Store(
-            state.identity(), state.completeness, state.offered_epoch, state.successor, state.upstream_history
+            state.identity(),
+            state.completeness,
+            state.ancestry,
+            state.upstream_history,
+            state.contained_history,
         )
         if store != self._stored:
             self._stored, effects = store, self._context.effects
             # Only the former identity shows which writes were lost, so those are saved first.
             effects.insert(int(bool(effects) and isinstance(effects[0], SaveLost)), store)
+        self.node.role_file.update()
 
     def _link(self, peer: Peer) -> Link | None:
         link = self.roles.links.get(peer.address)
@@ -214,6 +219,7 @@ class Relay:
                 # With the links closed, the positions are exact once the workers have answered.
                 self.roles.close_links()
                 self._state.note_positions()
+                self.node.role_file.update(is_last=True)
                 for follower in self.node.acks.followers.values() if self.steering and not is_drained else ():
                     # Otherwise it notices the next relay only when that refuses an acknowledgement.
                     self._context.emit(Notify(follower.route, messages.Goodbye()))
@@ -268,13 +274,15 @@ class Relay:
                 roles.admit()
                 roles.promote(caller, messages.Promote(call.needs_complete, detaches=call.detaches))
             case messages.SwitchTo(to):
-                roles.switch_to(caller, to)
+                roles.switchovers.begin(caller, to)
             case messages.Confirm():
-                return roles.on_confirm(call)
+                return roles.switchovers.on_confirm(call)
             case messages.Promoted():
                 roles.on_promoted(call)
             case messages.Fence():
-                return roles.on_fence(call)
+                return roles.announcer.on_fence(call)
+            case messages.Announce():
+                return roles.announcer.on_announce(call)
             case _:
                 raise ResponseError("PROTOCOL", f"unknown control call {call.CALL!r}")
         return None

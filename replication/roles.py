@@ -1,45 +1,34 @@
-"""Role changes, by an operator or on an agent's orders. A new request replaces the change in progress.
+"""Role changes, by an operator or on an agent's orders. A new request replaces the change in progress."""
 
-A switchover is not a role: its pause must outlast a tentative demotion, because the replica that it asked may
-be a primary by then.
-"""
-
+from dataclasses import replace
 from math import inf
 from typing import NamedTuple
-from zlib import crc32
 
-from shmcache.errors import ConfigError, LimitExceeded, ResponseError
+from shmcache.errors import CacheTimeout, ConfigError, LimitExceeded
 from shmcache.limits import (
     DETACH_TIMEOUT_MS,
-    FENCE_RETRY_S,
     PEERS_MAX,
     ROLE_CHANGE_WAIT_S,
     ROLE_CHANGES_MAX,
-    SWITCHOVER_S_MAX,
 )
 from shmcache.protocol.shm.full_syncs import INCOMPLETE, NEVER_SYNCED
 from shmcache.protocol.shm.names import check_address
-from shmcache.protocol.shm.replication import Completeness
+from shmcache.protocol.shm.replication import Completeness, Word
 from shmcache.protocol.wire.membership import Orders
 
 from . import lineage
-from .effects import Answer, Caller, Future, Notify, Ready
-from .fencing import Fencing
-from .messages import Ancestors, Confirm, Confirmed, Detach, Fence, Fenced, LibraryData, Promote, Promoted
+from .effects import Answer, Caller, Future, Ready
+from .messages import Ancestors, Confirm, Confirmed, Detach, LibraryData, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
 from .receiving.link import Link
 from .receiving.stream import Stream
 from .receiving.walks import Walk
 from .state import Primary, Promotion, Replica
-from .switchover import Switchover
-
-_HAS_PEERS = "this instance has active-active peers, so it cannot also be a replica"
-
-
-def _word_of(replica_id: str) -> int:
-    """As in `Word.SUCCESSOR`."""
-    return 1 + crc32(replica_id.encode())
+from .succession import legacy, rules
+from .succession.ancestry import Ancestry, Term, usable
+from .succession.announcing import Announcer
+from .switchover import HAS_PEERS, Switchovers
 
 
 class CycleCheck(NamedTuple):
@@ -57,10 +46,10 @@ class Roles:
         self.links: dict[str, Link] = {}
         self.check: CycleCheck | None = None
         self._replies: list[tuple[Caller | str, Batch, float]] = []
-        """They wait for the workers, but only until then: one stuck worker must not prevent a change."""
-        self._switchover: Switchover | None = None
+        """They wait for the workers and the disk, but only until then: neither may prevent a change."""
+        self.switchovers = Switchovers(node)
         self._handover: tuple[int, Future[LibraryData], Future[Confirmed]] | None = None
-        self._fencing = Fencing(node)
+        self.announcer = Announcer(node, self._yield_to)
 
     @property
     def stream(self) -> Stream | None:
@@ -75,26 +64,29 @@ class Roles:
 
     @property
     def is_idle(self) -> bool:
-        return self.is_settled and not self._switchover
+        return self.is_settled and not self.switchovers.current
 
     def start(self) -> None:
         state, settings = self._state, self._node.settings
         role, address = state.settled_role, settings.replica_of
         if settings.in_cluster:
             # Until the agent's orders arrive, the workers keep their role.
-            state.fences = []
             state.role, state.configured = Primary() if state.is_primary else role, ""
             return
-        if address != state.configured:
+        if address != state.configured or settings.peers:
             if address:
                 self._check_cycle(address, (role, state.configured))
+                state.ancestry = replace(state.ancestry, is_forced=True, is_tentative=False)
+            elif not state.is_primary:
+                state.epoch += 1
+                self._split(state.epoch)
             role, state.configured = Replica(address) if address else Primary(), address
-            state.fences = []
         elif address and state.is_primary:
             text = "ignoring --replica-of: this instance was promoted and stays the primary"
             self._log.warning(text, replica_of=address, epoch=state.epoch)
         if isinstance(role, Replica):
             return self._follow(role)
+        state.ancestry = state.ancestry.with_last(name=self._node.name, address=usable(settings.announce))
         if settings.peers:
             state.role = role
             self.links = {peer: Link(self._node, peer, Batch()) for peer in settings.peers[:PEERS_MAX]}
@@ -108,19 +100,23 @@ class Roles:
             self._end_check(check)
         if self._handover is not None:
             self._continue_handover(*self._handover)
-        while self._replies and (self._replies[0][1].is_done or now >= self._replies[0][2]):
+        while self._replies and (
+            (self._replies[0][1].is_done and self._node.role_file.is_settled) or now >= self._replies[0][2]
+        ):
             self._reply(self._replies.pop(0)[0])
         match role := self._state.role:
-            case Promotion(detach=Future(is_done=False)):
+            case Promotion() if (
+                role.detach and not self._is_split(role) and not all(one.is_done for one in role.detach)
+            ):
                 pass
             case Promotion() if self._node.told.is_done or now >= role.until:
                 self._continue_promotion(role)
             case Replica() if role.upstream in self.links:
                 self._watch_link(role, self.links[role.upstream])
-        if self._state.fences and not self._replies and (self._state.is_primary or self.stream):
-            self._fencing.tick(now)
-        if self._switchover is not None:
-            self._continue_switchover(self._switchover, now)
+            case Primary() if self._state.terms and not self._replies:
+                self.announcer.tick(now)
+        if self.switchovers.current is not None:
+            self.switchovers.advance(self.switchovers.current, now)
 
     def admit(self) -> None:
         """Before a request that waits for the workers. Raises LimitExceeded."""
@@ -136,7 +132,6 @@ class Roles:
         if isinstance(caller, Caller):
             return self._context.emit(Answer(caller))
         self._context.ask(caller, Promoted(self._state.replica_id, self._state.epoch), object)
-        self._fencing.due_at = self._context.now + FENCE_RETRY_S
 
     def close_links(self) -> None:
         for link in self.links.values():
@@ -176,7 +171,7 @@ class Roles:
             raise ConfigError("a replica needs a primary to follow")
         check_address(address)
         if self._node.settings.peers:
-            raise ConfigError(_HAS_PEERS)
+            raise ConfigError(HAS_PEERS)
         if self.check:
             raise ConfigError(f"this instance is already becoming a replica of {self.check.address}")
         self.admit()
@@ -192,18 +187,12 @@ class Roles:
         error = lineage.objection(state.replica_id, check.address, result)
         error = str(result) if isinstance(result, ConfigError) else error
         if isinstance(check.origin, Caller):
-            epoch = result.epoch if isinstance(result, Ancestors) and state.is_primary else None
-            if not error and epoch is not None and epoch < state.epoch:
-                error = (
-                    f"{check.address} has epoch {epoch}, which is older than this primary's {state.epoch}; "
-                    "to discard the data here, restart with --cold and --replica-of"
-                )
             if error:
                 return self._context.emit(Answer(check.origin, ConfigError(error)))
-            if check.address != state.upstream:
-                # The new upstream may have nothing to do with the former primaries.
-                state.fences = []
-            self._replicate(Replica(check.address, is_tentative=state.is_primary))
+            if is_new := check.address != state.upstream or self.stream is None:
+                is_tentative = state.is_primary or state.ancestry.is_tentative
+                state.ancestry = replace(state.ancestry, is_forced=True, is_tentative=is_tentative)
+            self._replicate(Replica(check.address), reconnects=is_new)
             self.reply_when_told(check.origin)
         elif error and (link := self.links.get(check.address)) and link.latest is None:
             self._drop_links()
@@ -225,55 +214,61 @@ class Roles:
 
     def _follow(self, role: Replica) -> None:
         self._drop_links()
+        self._node.conflicts.clear()
         self._state.become_replica(role)
+        self._assume_ancestry(role.upstream)
         told = self._node.tell_workers()
         # A successor that announces no address cannot be followed.
         if role.upstream:
             self.links = {role.upstream: Link(self._node, role.upstream, told)}
 
+    def _assume_ancestry(self, upstream: str) -> None:
+        """Until a replica without an ancestry reaches its upstream, its data count as that one's."""
+        node, state = self._node, self._state
+        if not node.settings.in_cluster and not any(term.name for term in state.terms):
+            history = next((one.history for one in state.followed.values()), state.history)
+            term = legacy.unknown_term(history, state.epoch, "", upstream, node.created_ms)
+            state.ancestry = replace(state.ancestry, terms=(term,))
+
     def _watch_link(self, role: Replica, link: Link) -> None:
+        ancestry = self._state.ancestry
         if link.latest is not None:
             self._state.role = Replica(role.upstream)
-            self._resume()
-        elif role.is_tentative and link.has_met_cycle:
+            self.switchovers.resume()
+        elif ancestry.is_tentative and link.has_met_cycle:
             text = "staying the primary: the requested upstream is a replica of this instance"
             self._log.error(text, upstream=role.upstream)
             self._drop_links()
             self._state.become_primary()
+            if ancestry.grant and ancestry.grant.term.address == role.upstream:
+                self._state.epoch = self._begin_term()
+                self.switchovers.resume()
             self._node.tell_workers()
 
-    def on_fence(self, call: Fence) -> Fenced:
-        """Another instance claims to have replaced this one. Raises ConfigError."""
-        router = call.router and check_address(call.router)
-        if isinstance(self._state.role, Promotion):
-            return Fenced(understood=False)
-        if not self._state.is_primary:
-            return self._fencing.forward(call)
-        if self._state.merges:
-            self._log.warning("a replica of this peer was promoted, and is now independent", replica=router)
-            return Fenced(understood=True)
-        if call.epoch > self._state.epoch:
-            self._log.warning("replaced by another primary", primary=router, epoch=call.epoch)
-            self._yield_to(router, call.epoch)
-        elif call.epoch < self._state.epoch and self._state.successor == _word_of(call.replica):
-            self._state.add_fence(router)
-        return Fenced(not self._state.is_primary)
-
     def on_promoted(self, call: Promoted) -> None:
-        target = self._switchover.target if self._switchover else None
-        if target is not None and target.replica_id == call.replica and call.epoch > self._state.epoch:
-            self._yield_to(target.router, call.epoch)
+        grant = self._state.ancestry.grant
+        if (
+            grant
+            and self._state.is_primary
+            and (call.replica, call.epoch) == (grant.replica_id, grant.term.epoch)
+        ):
+            self._yield_to(grant.term.address, call.epoch)
 
     def _yield_to(self, router: str, epoch: int) -> None:
-        role = Replica(router, has_handed_over=self._state.may_be_replaced)
-        self._node.is_paused, self._state.offered_epoch, self._state.successor = False, 0, 0
+        grant = self._state.ancestry.grant
+        role = Replica(router, has_handed_over=grant is not None and grant.term.address == router)
+        if not role.has_handed_over:
+            self._log.warning("replaced by another primary", primary=router, epoch=epoch)
+        # The announcement may be late, and its sender a replica of this instance by now.
+        self._state.ancestry = replace(self._state.ancestry, grant=None, is_tentative=True)
+        self._node.is_paused = False
         self._replicate(role)
-        if self._switchover is not None and self._switchover.target.router == router:
-            self._end_switchover({"primary": router, "epoch": epoch})
-        self._end_switchover(ConfigError(f"{router} became the primary during the switchover"))
+        if role.has_handed_over:
+            self.switchovers.end({"primary": router, "epoch": epoch})
+        self.switchovers.end(ConfigError(f"{router} became the primary during the switchover"))
 
     # --- becoming the primary -----------------------------------------------------------------------
-    def promote(self, caller: Caller | str, call: Promote) -> None:
+    def promote(self, caller: Caller | str, call: Promote, term: Term | None = None) -> None:
         """Outside a cluster. Raises ConfigError."""
         state = self._state
         if call.needs_complete:
@@ -281,29 +276,29 @@ class Roles:
         if self.check and isinstance(self.check.origin, Caller):
             self._context.emit(Answer(self.check.origin, ConfigError("the instance was promoted meanwhile")))
             self.check = None
-        if state.is_primary and state.may_be_replaced and state.successor:
-            # The target may take the offered epoch at any time, and must then yield.
-            state.epoch = state.offered_epoch + 1
-            for follower in self._node.acks.followers.values():
-                state.add_fence(follower.router if _word_of(follower.replica_id) == state.successor else "")
-        self._resume()
+        if state.role == Primary():
+            if state.ancestry.grant or self._may_be_overruled:
+                state.epoch = self._begin_term()
+            self.announcer.release_unrelated()
+        self.switchovers.resume()
         match role := state.role:
             case Primary():
                 self._node.tell_workers()
                 self.reply_when_told(caller)
             case Promotion():
                 role.callers.append(caller)
-                role.detach = role.detach if call.detaches else None
+                role.detach = role.detach if call.detaches else []
             case Replica():
                 until = self._context.now + ROLE_CHANGE_WAIT_S
-                promotion = Promotion(role, call.epoch or state.epoch + 1, until, [caller])
+                promotion = Promotion(role, call.epoch or state.epoch + 1, until, [caller], term=term)
                 self._begin_promotion(promotion)
                 if call.detaches and role.upstream:
                     name = self._node.settings.announce or self._node.name
                     detach = Detach(state.replica_id, name, DETACH_TIMEOUT_MS)
-                    promotion.detach = self._context.ask(role.upstream, detach, object)
-        if isinstance(caller, Caller) and state.successor == _word_of(state.replica_id):
-            self._outrank_former_primary()
+                    # In a chain, the primary may run although the upstream does not.
+                    for address in dict.fromkeys(filter(None, (role.upstream, state.terms[-1].address))):
+                        if address != self._node.settings.announce or address == role.upstream:
+                            promotion.detach.append(self._context.ask(address, detach, object))
 
     def _check_complete(self) -> None:
         """A cache without a data directory must recover without an operator. Raises ConfigError."""
@@ -313,30 +308,46 @@ class Roles:
         if self._node.has_never_synced and self._node.persistence() is not None:
             raise ConfigError(f"{NEVER_SYNCED}: start the primary, {advice}")
 
-    def _outrank_former_primary(self) -> None:
-        """It may have overruled its switchover to this instance, and died. This promotion must last."""
-        state, self._state.successor = self._state, 0
-        if isinstance(state.role, Promotion):
-            state.role.epoch += 2
-        elif state.fences:
-            state.epoch += 2
-            self._node.tell_workers()
+    @property
+    def _may_be_overruled(self) -> bool:
+        """Whether this primary has its term from a switchover, and has not reached the former one since."""
+        *former, term = self._state.terms
+        return term.kind == "promotion" and term.is_exact and not all(one.has_ended for one in former[-1:])
+
+    def _begin_term(self, granted: Term | None = None) -> int:
+        """Returns its epoch."""
+        node, state = self._node, self._state
+        term = node.new_term("promotion", state.epoch + 1)
+        term = replace(granted, began_ms=term.began_ms) if granted else term
+        seen_ms = 0 if state.is_primary else node.region.word(Word.CURRENT_AS_OF_MS)
+        state.ancestry = rules.after_promotion(state.ancestry, term, seen_ms).with_members(state.upstream)
+        return state.terms[-1].epoch
+
+    def _is_split(self, promotion: Promotion) -> bool:
+        """Whether the upstream keeps its role. A tentative replica has none of its data to take over with."""
+        answers = any(one.is_done and not isinstance(one.result, CacheTimeout) for one in promotion.detach)
+        return answers or (bool(promotion.detach) and self._state.ancestry.is_tentative)
+
+    def _split(self, epoch: int) -> None:
+        """The new epoch makes the own replicas repeat their handshake, and so adopt the new ancestry."""
+        node, state = self._node, self._state
+        state.ancestry = Ancestry((node.new_term("split", epoch),), splits=state.ancestry.splits)
+        node.is_paused = False
+        node.splits.add(state.upstream, "primary")
 
     def on_handover(self, call: Promote) -> None:
         """The primary's request in a switchover, which it repeats. Its function libraries come first."""
         if (stream := self.stream) is not None:
             libraries = self._node.libraries.request(stream.remote)
-            self._state.successor = _word_of(self._state.replica_id)
             confirm = Confirm(self._state.replica_id, call.epoch, stream.positions.followed())
             self._handover = call.epoch, libraries, stream.remote.request(confirm, Confirmed)
 
     def _continue_handover(
         self, epoch: int, libraries: Future[LibraryData], reply: Future[Confirmed]
     ) -> None:
-        # An earlier release denies a call that it does not know.
-        is_valid = reply.result == Confirmed(is_valid=True) or getattr(reply.result, "code", "") == "DENIED"
-        if is_valid and libraries.is_done:
-            self.promote(self._state.upstream, Promote(epoch=epoch))
+        result = Confirmed(is_valid=True) if legacy.is_unknown_call(reply.result) else reply.result
+        if isinstance(result, Confirmed) and result.is_valid and libraries.is_done:
+            self.promote(self._state.upstream, Promote(epoch=epoch), result.term)
 
     def _begin_promotion(self, promotion: Promotion) -> None:
         self.close_links()
@@ -349,21 +360,19 @@ class Roles:
             return
         if state.is_syncing:
             self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")
-        # In a cluster the lease has fenced the former primary.
-        fence = "" if in_cluster or promotion.is_split else state.upstream
-        if promotion.is_split:
-            # With an unchanged epoch, either side can follow the other again.
-            promotion.epoch, state.fences = state.epoch, []
-            node.splits.add(state.upstream, "primary")
-        elif fence and node.has_never_synced:
-            self._log.warning(NEVER_SYNCED)
+        if self._is_split(promotion):
+            self._split(promotion.epoch)
+        elif not in_cluster:
+            if node.has_never_synced:
+                self._log.warning(NEVER_SYNCED)
+            promotion.epoch = self._begin_term(promotion.term)
         self._drop_links()
         if state.is_primary:
             state.forget_positions()
         else:
             self._log.info("promoted", epoch=promotion.epoch)
-        state.take_over(promotion.epoch, node.heads(), fence)
-        self._fencing.restart()
+        state.take_over(promotion.epoch, node.heads())
+        node.conflicts.clear()
         node.tell_workers()
         for caller in promotion.callers:
             self.reply_when_told(caller)
@@ -377,77 +386,3 @@ class Roles:
             self._state.forget_positions()
             self._state.begin_history(Completeness.COMPLETE)
         return not self._state.is_syncing
-
-    # --- switchover ---------------------------------------------------------------------------------
-    def switch_to(self, caller: Caller, to: str) -> None:
-        """Hand the role over to a replica, given by its name, id or address. Raises ConfigError."""
-        node, now = self._node, self._context.now
-        if not self._state.is_primary:
-            raise ConfigError("only a primary can start a switchover")
-        if node.settings.peers:
-            raise ConfigError(_HAS_PEERS)
-        connected = [one for one in node.acks.followers.values() if one.is_connected(now)]
-        found = [one for one in connected if to in (one.replica_id, one.name, one.router)]
-        # After a cold start, a replica's former id counts as connected for a moment.
-        found = list({one.router: one for one in sorted(found, key=lambda one: one.heard_at)}.values())
-        if len(found) != 1:
-            raise ConfigError(
-                f"{len(found)} connected replicas are named {to!r}; a switchover needs exactly one"
-            )
-        if not found[0].router:
-            raise ConfigError(f"{to!r} does not announce an address: start it with --listen or --announce")
-        if not self._state.may_be_replaced:
-            self._state.successor = 0
-        elif self._state.successor not in (0, _word_of(found[0].replica_id)):
-            advice = "wait for it, or `shmcache promote` this instance first"
-            raise ConfigError(f"the target of an earlier switchover may be the primary by now: {advice}")
-        heads = node.heads()
-        close = [one for one in connected if node.acks.is_close(one, heads)]
-        self._end_switchover(ConfigError("another switchover has replaced this one"))
-        self._switchover = Switchover(found[0], now + SWITCHOVER_S_MAX, caller, close)
-        node.is_paused = True
-        self._log.info("switchover started", to=found[0].name)
-        node.tell_workers()
-
-    def _continue_switchover(self, switchover: Switchover, now: float) -> None:
-        node, target = self._node, switchover.target
-        switchover.stopped |= node.told.is_done
-        if self._state.is_primary and switchover.ready_to_hand_over(node.heads(), now):
-            call = Promote(epoch=self._state.epoch + 1, libraries=node.libraries.digest())
-            self._context.emit(Notify(target.route, call))
-            switchover.asked_at, self._state.offered_epoch = now, call.epoch
-        if now > switchover.until and not self._state.may_be_replaced:
-            text = "the replica did not catch up in time"
-            self._log.warning(f"switchover aborted: {text}", to=target.name)
-            self._end_switchover(ResponseError("TIMEOUT", f"{text}; nothing has changed"))
-            self._resume()
-        elif now > switchover.until:
-            # The replica may have taken the role, so writes stay paused until it says so.
-            text = "the replica has not answered"
-            refused = "writes are refused until its role is known"
-            self._log.error(f"{text} the switchover request; {refused}", to=target.name)
-            advice = "repeat the switchover, or `shmcache promote` makes this instance the primary again"
-            self._end_switchover(ResponseError("UNAVAILABLE", f"{text}; {advice}"))
-
-    def on_confirm(self, call: Confirm) -> Confirmed:
-        """At most one replica gets the role, and only with every write."""
-        state, followed, switchover = self._state, call.followed, self._switchover
-        is_offered = state.is_primary and state.may_be_replaced and call.epoch == state.offered_epoch
-        has_all = followed and (followed.history, followed.positions) == (state.history, self._node.heads())
-        caller = _word_of(call.replica)
-        is_target = switchover is None or switchover.target.replica_id == call.replica
-        is_chosen = state.successor == caller if state.successor else is_target
-        if is_valid := bool(is_offered and has_all and is_chosen):
-            state.successor = caller
-        return Confirmed(is_valid)
-
-    def _end_switchover(self, result: object) -> None:
-        if self._switchover is not None:
-            self._context.emit(Answer(self._switchover.caller, result))
-        self._switchover = None
-
-    def _resume(self) -> None:
-        if self._node.is_paused:
-            self._node.is_paused, self._state.offered_epoch = False, 0
-            self._end_switchover(ConfigError("another role change has cancelled the switchover"))
-            self._node.tell_workers()

@@ -24,5 +24,7 @@ class RelayOptions:
     min_replicas: int = 0
     min_replicas_silence_ms: int = LINK_SILENCE_MS_MAX
     lost_writes_folder: str
+    ancestry: str = ""
+    """The file `ancestry` as of the instance's start. Empty in a cluster, and without a data directory."""
     slot_ranges: tuple[list[int], ...]
     """For the relay of an earlier release, after a rolling restart."""

@@ -61,7 +61,11 @@ class OwnLogs:
 
     def keys(self) -> list[int]:
         """How many there are in each shard."""
-        return [int(self.reader.shard_info(shard)["keys"]) for shard in range(self.shards)]
+        return self.figures("keys")
+
+    def figures(self, name: str) -> list[int]:
+        """A field of each shard's header."""
+        return [int(self.reader.shard_info(shard)[name]) for shard in range(self.shards)]
 
     def entries(self) -> list[int]:
         """The size of each shard's index: keys, subkeys and tombstones."""

@@ -1,10 +1,7 @@
 """The role of an instance and the state of its data. Its stored `Identity` is derived from them."""
 
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass, field, replace
 
-from shmcache.errors import CacheTimeout
-from shmcache.limits import FENCES_MAX, REPLICAS_MAX
 from shmcache.protocol.shm.replication import (
     INDIRECT,
     Completeness,
@@ -15,11 +12,12 @@ from shmcache.protocol.shm.replication import (
     new_identity,
 )
 
-from .context import Context
 from .effects import Caller, Future
 from .greeting import followed_directly
 from .receiving.positions import Positions
 from .receiving.walks import Walk
+from .succession import legacy
+from .succession.ancestry import Ancestry, Term, Terms, unpack
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,8 +28,6 @@ class Primary:
 @dataclass(frozen=True, slots=True)
 class Replica:
     upstream: str
-    is_tentative: bool = False
-    """It was the primary, and is that again if the upstream turns out to follow it."""
     has_handed_over: bool = False
     """It has just given its role to the upstream, in a switchover."""
 
@@ -47,44 +43,10 @@ class Promotion:
     """Operators, or the address of the primary in a switchover."""
     emptying: Walk | None = None
     """In a cluster: deletes the data of an unfinished sync."""
-    detach: Future[object] | None = None
-    """The upstream's reply to `Detach`."""
-
-    @property
-    def is_split(self) -> bool:
-        """Whether the upstream keeps its role. A tentative replica has none of its data to take over with."""
-        if self.detach is None:
-            return False
-        is_tentative = isinstance(self.former, Replica) and self.former.is_tentative
-        return is_tentative or not isinstance(self.detach.result, CacheTimeout)
-
-
-class Split(NamedTuple):
-    instance: str
-    """The other side's address, or its name if it announces none."""
-    was: str
-    """What it was to this instance: "primary" or "replica"."""
-    time_ms: int
-
-
-class Splits:
-    """The instances that REPLICAOF NO ONE has separated from this one, until the relay restarts."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
-        self.latest: list[Split] = []
-
-    def add(self, instance: str, was: str) -> None:
-        self._context.log.warning(
-            f"REPLICAOF NO ONE has split this instance from its {was}: their data are independent now",
-            other=instance,
-        )
-        self.remove(instance)
-        self.latest = [*self.latest, Split(instance, was, self._context.unix_ms)][-REPLICAS_MAX:]
-
-    def remove(self, *instances: str) -> None:
-        """One side replicates from the other again."""
-        self.latest = [split for split in self.latest if split.instance not in instances]
+    term: Term | None = None
+    """The one that a switchover has granted."""
+    detach: list[Future[object]] = field(default_factory=list)
+    """The replies to `Detach`."""
 
 
 class State:
@@ -96,10 +58,9 @@ class State:
         )
         self.replica_id, self.epoch, self.configured = stored.replica_id, stored.epoch, stored.configured
         self.endpoints = stored.relay_endpoint, stored.log_endpoint
-        self._has_peers, self.offered_epoch = has_peers, region.word(Word.OFFERED_EPOCH)
-        self.successor = region.word(Word.SUCCESSOR)
+        self._has_peers, self.ancestry = has_peers, unpack(Ancestry, region.ancestry()) or Ancestry()
         self.upstream_history = region.upstream_history() if stored.role == "replica" else 0
-        self.fences = stored.fence.splitlines()
+        self.contained_history = region.word(Word.CONTAINED_HISTORY)
         self.completeness, self.history, self.fork = region.completeness(), stored.history, stored.fork
         self.followed = stored.followed
         self._sources: dict[str, Positions] = {}
@@ -116,7 +77,7 @@ class State:
             self.followed,
             self.is_syncing,
             self.fork,
-            "\n".join(self.fences),
+            "\n".join(legacy.unfenced(self.terms)) if isinstance(role, Primary) else "",
             self.configured,
             *self.endpoints,
         )
@@ -135,9 +96,8 @@ class State:
         return self._has_peers and self.is_primary
 
     @property
-    def may_be_replaced(self) -> bool:
-        """A switchover has asked a replica to take the role, and the outcome is unknown."""
-        return self.offered_epoch > self.epoch
+    def terms(self) -> Terms:
+        return self.ancestry.terms
 
     @property
     def upstream(self) -> str:
@@ -169,21 +129,17 @@ class State:
         if completeness is Completeness.COMPLETE:
             self.note_positions()
 
-    def take_over(self, epoch: int, heads: dict[int, int], fence: str) -> None:
+    def take_over(self, epoch: int, heads: dict[int, int]) -> None:
         """`heads`: the ends of the own logs."""
         self.note_positions()
         if (followed := followed_directly(self.identity())) is not None:
             self.fork = Fork(followed.history, epoch, followed.positions, heads, followed.exact)
         self.epoch = epoch
-        self.add_fence(fence)
         self.become_primary()
-
-    def add_fence(self, address: str) -> None:
-        if address and address not in self.fences:
-            self.fences = [*self.fences, address][-FENCES_MAX:]
 
     def become_primary(self) -> None:
         self.role, self.upstream_history = Primary(), 0
+        self.ancestry = replace(self.ancestry, source=0, is_forced=False, is_tentative=False)
         self.forget_positions()
         if self.is_syncing:
             self.completeness = Completeness.MIXED

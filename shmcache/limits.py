@@ -540,8 +540,20 @@ RELAY_TEXT_CHARS_MAX: Final = 1_024
 """Of a name, address or digest in a message between relays."""
 HEARTBEATS_KEPT_MAX: Final = 64
 """Of one shard, at a replica that has not applied its log up to them yet."""
-FENCES_MAX: Final = 16
-"""Unreachable former primaries that an instance still tries to fence. It forgets the oldest."""
+TERMS_MAX: Final = 64
+"""Terms in an ancestry. An instance that has missed more promotions counts as unrelated."""
+MEMBERS_MAX: Final = 64
+"""Addresses of other copies that an instance remembers. It forgets the oldest."""
+ADDRESS_CHARS_MAX: Final = 272
+"""Of an address in an ancestry. A DNS name has up to 253."""
+ANNOUNCEMENTS_MAX: Final = 16
+"""Unanswered announcements of a primary. Well below QUESTIONS_MAX."""
+ANNOUNCE_PAUSE_S_MAX: Final = 8.0
+"""Between two announcements to an instance that has never been the primary."""
+CONFLICT_LIFE_S: Final = 5.0
+"""The status shows a conflict for so long after the other side's last message. Above LINK_RETRY_MS_MAX."""
+LOST_TAIL_BYTES_MAX: Final = 32 << 20
+"""The newest part of all write logs that is searched for lost writes, if only their stamps identify them."""
 FENCE_RETRY_S: Final = 1.0
 """Between two attempts to tell a former primary of its successor."""
 DETACH_TIMEOUT_MS: Final = 2_000

@@ -228,6 +228,12 @@ def check_aside(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
 def check_replication(instance: str, relay: Mapping[str, Any]) -> Check:
     """`relay`: its answer to `replicas`."""
     name, troubles = f"replication of {instance}", []
+    if conflicts := relay.get("conflicts"):
+        text = f"in conflict with {', '.join(one['instance'] for one in conflicts)}"
+        return Check(name, "fail", text, conflicts[0]["reason"], command_for(instance, "replicas"))
+    if relay.get("role_error"):
+        advice = "repair the data directory's disk, or a reboot brings an earlier role back"
+        return Check(name, "fail", f"the role is not stored: {relay['role_error']}", advice, command_for(instance, "replicas"))
     # Only a cluster node reports "move". Its agent ends a pause.
     if relay.get("paused") and "move" not in relay:
         advice = "wait for its target, repeat the switchover, or promote one of the two"

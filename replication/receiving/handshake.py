@@ -25,6 +25,10 @@ CatchUp           a promoted sibling that was ahead: the missing records
 Batch             the workers, which apply those records. `Hello` is then repeated
 Welcome, Refusal  the upstream's lineage. This is the outcome, unless that shows a cycle
 """
+_CONFLICT = (
+    "the data here are of a later or rival promotion, so this replica does not follow it: "
+    "`shmcache replicate {}` replaces them, and `shmcache promote` keeps them"
+)
 
 
 def plan_sync(
@@ -104,6 +108,8 @@ class Handshake:
                 if reason := lineage.objection(self._node.state.replica_id, remote.address, ancestors):
                     raise Cycle(reason)
                 if isinstance(stage, Refusal):
+                    if self._node.state.terms:
+                        self._node.conflicts.add(remote.address, _CONFLICT.format(remote.address))
                     raise stage
                 return self._accept(stage)
         return None
@@ -115,14 +121,17 @@ class Handshake:
     def _greet(self) -> None:
         node, state = self._node, self._node.state
         state.note_positions()
+        # An earlier release refuses a later epoch, even against an operator's will.
+        epoch = 0 if state.ancestry.is_forced else state.epoch
         hello = Hello(
-            *(node.name, node.settings.announce, state.replica_id, state.history, state.epoch, state.merges),
+            *(node.name, node.settings.announce, state.replica_id, state.history, epoch, state.merges),
             node=node.settings.node,
             # A peer may not have the value that a patch was made for, so it gets whole values.
             log=1 if state.merges else RECORDS_VERSION,
             # The primary may not have read this node's record yet.
             read_replica=node.memory.node.is_read_replica,
             followed=None if state.merges else followed_directly(state.identity()),
+            data=node.copy() if state.terms else None,
         )
         self._ask(hello, hello)
 
@@ -134,7 +143,7 @@ class Handshake:
             # Its epoch may be older because it has just begun to follow this instance.
             self._ask(Refusal(str(welcome)), lineage.question(own.replica_id))
             return None
-        check(welcome, own, merge=node.state.merges)
+        check(welcome, own)
         differs = len(positions_to_follow(welcome, own, node.heads())) < welcome.shards
         catch_up = CatchUp.plan(welcome, own) if differs and self._catch_ups_left > 0 else None
         check_orders(node, welcome, needs_sync=differs and catch_up is None)

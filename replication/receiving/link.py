@@ -12,15 +12,13 @@ from math import inf
 from typing import Literal, NamedTuple
 
 from shmcache.limits import AWAY_MS, CLUSTER_LINK_RETRY_MS, LINK_RETRY_MS, LINK_RETRY_MS_MAX
-from shmcache.protocol.shm.replication import INDIRECT
 
 from ..context import Remote
-from ..effects import SaveLost
 from ..events import Corrupted, PeerEvent, Replied, Unreachable
-from ..greeting import Cycle, LinkError, Refusal, lost_writes
+from ..greeting import Cycle, LinkError, Refusal
 from ..messages import Locate, Welcome
 from ..node import Node
-from ..state import Replica
+from ..succession.adopting import adopt
 from .applying import Batch
 from .handshake import Handshake
 from .stream import Stream
@@ -121,31 +119,14 @@ class Link:
 
     def _follow(self, welcome: Welcome) -> None:
         node, state = self._node, self._node.state
-        # Once it has followed that history, its logs beyond the fork no longer hold its own writes.
-        is_new = all(one.history != welcome.history for one in state.followed.values())
-        if (
-            welcome.fork
-            and is_new
-            and not state.merges
-            and (lost := lost_writes(welcome.fork, state.identity(), node.heads()))
-        ):
-            node.context.emit(SaveLost(self.remote.address, lost))
-        is_own_successor = (
-            welcome.fork and welcome.fork.history == state.history and welcome.epoch > state.epoch
-        ) and not (state.merges or node.settings.in_cluster)
-        if is_own_successor:
-            # This was the middle of a chain, so only it knows the former primary.
-            for address in state.followed.keys() - {INDIRECT}:
-                state.add_fence(address)
+        must_save = not state.merges and adopt(node, self.remote.address, welcome)
         self._failures, self._earlier_copies = 0, self.copies
         self._stage = self.latest = Stream(node, self.remote, welcome)
-        has_handed_over = isinstance(state.role, Replica) and state.role.has_handed_over
-        if is_own_successor and not (has_handed_over or state.upstream_history or state.is_syncing):
-            # A deposed primary keeps its files even without a sync: the successor may erase the data.
+        if must_save and not state.is_syncing:
             node.region.count_empty_sync()
         node.splits.remove(self.remote.address, welcome.router or welcome.instance)
+        node.conflicts.clear()
         if not state.merges:
-            state.upstream_history = welcome.history
             node.arrivals.follow(welcome, self.latest.positions)
             if welcome.epoch != state.epoch:
                 state.epoch = welcome.epoch

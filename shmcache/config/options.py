@@ -374,7 +374,7 @@ class ReplicationConfig(Group):
     compress: bool = Field(default=False, description="Compress the replication stream with zstd.")
     lost_writes_folder: str = Field(
         default="",
-        description="Directory where a former primary saves the writes that its successor never received; empty: only count them, or in a cluster `lost-writes` in the state directory.",
+        description="Directory where an instance saves the writes that its new or restarted primary lacks; empty: only count them, or in a cluster `lost-writes` in the state directory.",
     )
 
     @field_validator("relay_listen", "replica_of", "announce")

@@ -46,6 +46,7 @@ CASES = [
     ("SnapshotOverdue", 10, 11, {"shmcache_snapshot_overdue": "0 1x15"}),
     ("ReplicaBehind", 6, 7, {"shmcache_replica_lag_seconds": "4x4 6x5"}),
     ("ReplicaBehind", 6, 7, {"shmcache_replica_age_seconds": "4x4 6x5"}),
+    ("ReplicationConflict", 5, 6, {"shmcache_replication_conflicts": "0x4 1x5"}),
     ("HitRatioFell", 1465, 1485, {
         "shmcache_hits_total": "0+900x1490",
         "shmcache_misses_total": "0+100x1459 146000+900x30",

@@ -12,6 +12,7 @@ from shmcache.replication.messages import encode
 from shmcache.replication.receiving.applying import Batch, Steps, WorkerReply
 from shmcache.replication.receiving.link import Link
 from shmcache.replication.state import State
+from shmcache.replication.succession.rules import Copy
 
 HISTORY, EPOCH, SHARDS = 77, 1, 2
 UPSTREAM = "tcp://127.0.0.1:1"
@@ -81,9 +82,11 @@ class Following:
             completeness=lambda: Completeness.COMPLETE,
             word=lambda _: 0,
             upstream_history=lambda: 0,
+            ancestry=bytes,
         )
         node.state = State(stored, has_peers=False)
         node.name, node.arrivals.is_chained = "no-such-instance", False
+        node.copy.return_value = Copy((), 0, is_empty=True, is_forced=False, has_files=False)
         node.persistence.return_value = None
         self.link = Link(node, UPSTREAM, Batch())
         self.tick()

@@ -35,15 +35,12 @@ def test_a_former_primary_goes_on_only_if_nothing_of_it_was_lost():
     assert lost_writes(replace(fork, history=7), OWN, {0: 41}) is None
 
 
-def test_an_old_primary_is_not_followed():
-    check(WELCOME, OWN, merge=False)
-    with pytest.raises(Refusal, match="replaced"):
-        check(WELCOME, replace(OWN, epoch=4), merge=False)
-    check(WELCOME, replace(OWN, epoch=4), merge=True)
+def test_neither_the_instance_itself_nor_an_unfinished_copy_is_followed():
+    check(WELCOME, OWN)
     with pytest.raises(Refusal, match="instance's own"):
-        check(WELCOME, replace(OWN, replica_id="aa"), merge=False)
+        check(WELCOME, replace(OWN, replica_id="aa"))
     with pytest.raises(Refusal, match="full sync"):
-        check(replace(WELCOME, syncing=True), OWN, merge=False)
+        check(replace(WELCOME, syncing=True), OWN)
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import posix_ipc
 
 from shmcache.protocol.shm import directory, regions, rounds
+from shmcache.replication.node import Node
 from shmcache.server.supervisor import regions as supervisor_regions
 from tests.simulation.instance import UNIX_MS
 from tests.simulation.network import Network, current
@@ -43,6 +44,8 @@ class Hosts(Network):
         self.patch(directory, _SHM=None)
         self.patch(supervisor_regions, SHM=None)
         self.patch(secrets, token_bytes=self.random.randbytes)
+        # The engine dates its regions by the real clock.
+        self.patch(Node, created_ms=property(lambda _: self.host.created_ms))
         clock = SimpleNamespace(**vars(time))
         clock.time_ns = lambda: (UNIX_MS + self.t + self.host.skew_ms) * 1_000_000
         clock.time = lambda: clock.time_ns() / 1e9

@@ -194,8 +194,9 @@ class Oracle:
             descent if is_known else Descent(family, is_detached=is_detached or descent.is_detached)
         )
         record.must_announce, record.is_promoted, record.led_at = is_known, True, self.world.t
-        if "stranger" in self._families(keys):
-            # It has followed the stranger, and so is its legitimate successor.
+        named = self.world.at(upstream)
+        if "stranger" in self._families(keys) or (not keys and named and named.host in self.strangers):
+            # It has followed the stranger, or has nothing but a `--replica-of` that names it.
             self.strangers.clear()
 
     def watch_switchover(self):

@@ -3,6 +3,7 @@
 import fcntl
 import os
 from contextlib import ExitStack, closing
+from dataclasses import replace
 
 from shmcache import _engine
 from shmcache.config import load
@@ -12,6 +13,7 @@ from shmcache.protocol.shm.persistence import PersistenceRegion, Word
 from shmcache.protocol.shm.replication import ReplicationRegion
 from shmcache.replication import events
 from shmcache.server.common.shard_regions import open_regions, own
+from shmcache.server.relay.process import store_ancestry
 from shmcache.server.supervisor.plan import keeper_settings, make_plan, relay_settings, worker_settings
 from shmcache.server.supervisor.progress import Steps
 from shmcache.server.supervisor.startup_data.data_source import begin_worker, sign_off, start_data
@@ -71,10 +73,12 @@ class Server(Instance):
             self.directory = DirectoryWriter.create(new_snapshot(plan.instance, plan.workers, 1))
             held.callback(self.directory.close)
             found = start_data(config, plan, self, Steps(self.directory, self))
+            host.created_ms = host.created_ms if found.warm else self.unix_ms
             self.owners, self.workers, self.queues = [], [], [None] * plan.workers
             for shard in range(plan.workers):
                 self._start_worker(begin_worker(found, worker_settings(config, plan, shard), config), held)
-            self.snapshot, self.options = self.directory.current, relay_settings(config, plan)
+            self.snapshot = self.directory.current
+            self.options = replace(relay_settings(config, plan), ancestry=found.ancestry)
             self._held = held.pop_all()
 
     def _start_worker(self, settings, held):
@@ -140,8 +144,14 @@ class Server(Instance):
         if "/aside/" in str(fields.get("path")):
             self.world.oracle.watch_sets(self.host)
 
+    def do_persist(self, data, future):
+        self.world.later(
+            0, self.post, self.complete, self.relay, future, store_ancestry(self.options.data_dir, data)
+        )
+
     def do_ready(self, lacks_data, error):
-        self.is_ready, self.start_error = not error, error
+        self.start_error = self.start_error or error
+        self.is_ready = not self.start_error
 
     def restart_keeper(self):
         self.world.enter(self.host)

@@ -57,7 +57,7 @@ def test_the_target_of_a_cancelled_switchover_does_not_replace_the_primary(world
     written = dict([world.data.write(a)])
     world.pause(b, 0)
     world.run(4_000)
-    assert not world.logged["promoted"] and a.stored.epoch == 1
+    assert not world.logged["promoted"]
     assert world.writers() == [a] and world.data.has(a, written)
     world.converge(a)
 
@@ -161,16 +161,16 @@ def test_a_peer_stays_a_peer_when_its_replica_is_promoted(world):
     assert list(a.relay.roles.links) == ["tcp://peer:1"] and not b.stored.fence
 
 
-def test_a_primary_refuses_to_follow_an_older_epoch(world):
+def test_an_operator_can_make_a_primary_follow_an_older_epoch(world):
     a, b, c = world.nodes.values()
     world.call(a, "switchover", to=b.address)
     c.destroy()
     world.start("c", 2, "")
     world.leaders.add(world.nodes["c"])
     world.run(500)
-    results = b.call("replicate", primary=c.address)
-    world.run(2_000)
-    assert "older than this primary's 2" in str(results[0]) and b.is_writable
+    world.call(b, "replicate", primary=c.address)
+    world.converge(c)
+    assert world.writers() == [c]
 
 
 def overrule_a_confirmed_switchover(world):
@@ -192,7 +192,8 @@ def overrule_a_confirmed_switchover(world):
 
 @pytest.mark.parametrize("kills", [False, True])
 def test_a_later_promotion_of_an_overruled_target_lasts(world, kills):
-    _, b, _ = overrule_a_confirmed_switchover(world)
+    """Both were promoted from one term, so the operator must choose."""
+    a, b, _ = overrule_a_confirmed_switchover(world)
     world.cut(["a"], world.nodes, 15_000)
     if kills:
         b.kill_relay()
@@ -200,7 +201,10 @@ def test_a_later_promotion_of_an_overruled_target_lasts(world, kills):
     world.call(b, "promote")
     written = dict([world.data.write(b)])
     world.run(9_000)
-    assert world.writers() == [b] and world.data.has(b, written)
+    assert world.writers() == [a, b] and all(one.relay.node.conflicts.rows() for one in (a, b))
+    world.call(a, "replicate", primary=b.address)
+    world.converge(b)
+    assert world.data.has(b, written) and not any(one.relay.node.conflicts.rows() for one in (a, b))
 
 
 @pytest.mark.parametrize("switches", [False, True])

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from ...protocol.shm.persistence import PersistenceRegion, Word
+from ...protocol.shm.replication import BODY_BYTES
 from ..files import Files, replace_durably
 from ..segments import segment_numbers, segment_path
 from ..snapshots import MANIFEST, Manifest, snapshot_folder, snapshot_numbers
@@ -25,6 +26,7 @@ _RESTORED: Final = "restored"
 _REWOUND_FILE: Final = "rewound"
 _UPSTREAM_FILE: Final = "upstream"
 _EPOCH_FILE: Final = "epoch"
+_ANCESTRY_FILE: Final = "ancestry"
 _RECOVERING_FILE: Final = "recovering"
 _UNSAVED_FILE: Final = "unsaved"
 _PRIVATE_FILE: Final = "private"
@@ -132,7 +134,7 @@ def join(files: Files, folder: Path, region: PersistenceRegion) -> None:
     # These steps need no disk space. Without them, a cold start on a full disk would disown its own data.
     upstream = upstream_of(folder)
     region.store(Word.TOKEN, adopt_token(files, folder))
-    token = secrets.randbits(63) | 1
+    token = secrets.randbits(61) << 2 | 2
     region.store(Word.NEXT_TOKEN, token)
     replace_durably(files, folder / FILE, _text(token).encode())
     region.store(Word.TOKEN, token)
@@ -169,6 +171,24 @@ def forget_recovery(files: Files, folder: Path) -> None:
     """Raises OSError."""
     if (folder / _RECOVERING_FILE).exists():
         files.unlink(folder / _RECOVERING_FILE)
+
+
+def read_ancestry(folder: Path) -> bytes:
+    """Empty also if an earlier release has run since it was written. Only those draw odd tokens."""
+    with contextlib.suppress(OSError), (folder / _ANCESTRY_FILE).open("rb") as file:
+        return b"" if re.fullmatch("[0-9a-f]+[13579bdf]", token_of(folder)) else file.read(BODY_BYTES)
+    return b""
+
+
+def save_ancestry(files: Files, folder: Path, data: bytes) -> None:
+    """Raises OSError."""
+    replace_durably(files, folder / _ANCESTRY_FILE, data)
+
+
+def forget_ancestry(files: Files, folder: Path) -> None:
+    with contextlib.suppress(OSError):
+        files.unlink(folder / _ANCESTRY_FILE)
+        files.sync_folder(folder)
 
 
 def save_epoch(files: Files, folder: Path, epoch: int) -> None:

@@ -32,6 +32,7 @@ class Options:
     has_new_slots: bool = False
     """Warm data were not written under this sharded node's slots."""
     needs_long_headers: bool = False
+    always_syncs: bool = False
 
 
 class Source(Enum):
@@ -54,8 +55,7 @@ class Step(Enum):
     MOVE_UNFIT_SHARDS = auto()
     RESTORE_LIBRARIES = auto()
     FORGET_ROLE = auto()
-    RESTORE_EPOCH = auto()
-    BEGIN_AS_REPLICA = auto()
+    RESTORE_ROLE = auto()
     SET_MEMBERSHIP = auto()
     LEAD_SET = auto()
     NOTE_REWIND = auto()
@@ -100,6 +100,13 @@ class Start:
     followed: Followed | None = None
     """Of a replica that loads files: the logs that they are a state of, and at which positions."""
     epoch: int = 1
+    stamp: int = 0
+    """The files lack all writes with a later stamp."""
+    is_exact: bool = False
+    """They have all other acknowledged writes."""
+    ancestry: str = ""
+    upstream: str = ""
+    """These two are the result of `Step.RESTORE_ROLE`, for the relay and for the workers."""
     needs_relay: bool = False
     """The data have a role, even if no option asks for replication."""
 
@@ -236,7 +243,7 @@ def _from_disk(
         )
     goes_back = bool(options.until_ms or facts.disk.is_restored)
     resuming = f"repeating a point-in-time recovery whose snapshot had not finished: {time_text(resumed_ms)}"
-    epoch = 1 if options.replica_of else saved.epoch
+    stamp, is_exact = _last_stamp(options, restore, last)
     return Start(
         Source.EMPTY if restore is None else Source.ARCHIVE if facts.is_fetched else Source.FILES,
         warnings=(resuming,) if resumed_ms else (),
@@ -247,9 +254,24 @@ def _from_disk(
         and _has_gap(restore, last)
         and not (resumed_ms and last and not last.last_stamp),
         followed=followed_from(restore, last) if restore and options.replica_of else None,
-        epoch=epoch,
-        needs_relay=epoch > 1,
+        epoch=saved.epoch,
+        stamp=stamp,
+        is_exact=is_exact,
     )
+
+
+def _last_stamp(options: Options, restore: Restore | None, last: Scan | None) -> tuple[int, bool]:
+    """As `Start.stamp` and `Start.is_exact`. A stamp is the Unix time in ms, followed by 16 bits."""
+    if restore is None:
+        return 0, False
+    if restore.until_ms:
+        return (restore.until_ms + 1 << 16) - 1, False
+    if last is not None and restore.segments[-1:] == (last.meta.number,):
+        # After a crash, one shard's log may have reached the disk and another's not.
+        return last.last_stamp or max(0, (last.meta.created_ms << 16) - 1), options.always_syncs
+    if (snapshot := restore.snapshot) is None:
+        return 0, False
+    return max((snapshot.began_ms << 16) - 1, min(shard.last_stamp for shard in snapshot.shards)), True
 
 
 def _has_gap(restore: Restore | None, last: Scan | None) -> bool:
@@ -276,8 +298,7 @@ def _with_steps(options: Options, facts: Facts, start: Start) -> Start:
         Step.MOVE_UNFIT_SHARDS: is_warm and not memory.fits and not _moves_all(options, memory),
         Step.RESTORE_LIBRARIES: has_disk,
         Step.FORGET_ROLE: not is_warm,
-        Step.RESTORE_EPOCH: start.epoch > 1,
-        Step.BEGIN_AS_REPLICA: start.followed is not None,
+        Step.RESTORE_ROLE: has_disk,
         Step.SET_MEMBERSHIP: True,
         Step.LEAD_SET: options.in_cluster and start.rewound_ms > 0,
         Step.NOTE_REWIND: facts.disk.is_restored and not is_warm and not options.in_cluster,

@@ -39,6 +39,11 @@ class FullSyncs:
             self.upstream_history = self._region.upstream_history()
         return (self.count, self.is_running) != before
 
+    def contains(self, history: int | None) -> bool:
+        """Whether the upstream has all writes that have arrived here from this history."""
+        contained = self._region.word(Word.CONTAINED_HISTORY) if self._region else 0
+        return bool(history and self.upstream_history) and history in (self.upstream_history, contained)
+
     def close(self) -> None:
         if self._region is not None:
             self._region.close()

@@ -14,7 +14,8 @@ where there is or was a relay, and lives as long as the data regions.
     576     8192    stamps: for each shard of the upstream, up to which stamp its log is applied here
     8768    262144  acks: 32 replicas x 1024 shards, uint64: log position that the replica has applied.
                     With up to 512 shards, column 512 + shard is 1 + the position that it has fsynced, or 0
-    270912  524288  two bodies of 262144: length (4), crc32 (4), JSON of `Identity`; word BODY names the one in force
+    270912  524288  two bodies of 262144: length (4), crc32 (4), JSON of `Identity`, and the ancestry as an
+                    appendix (bodies.py); word BODY names the one in force
 
 Every word is written whole, by one aligned store. Positions and stamps only grow while a link lasts.
 """
@@ -87,11 +88,13 @@ class Word(IntEnum):
     OFFLINE_ROWS = ACKS_LAYOUT["OFFLINE_ROWS"]
     """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
     OFFERED_EPOCH = 24
-    """The epoch that a switchover has asked a replica to take. A primary with a lower one refuses writes."""
+    """For earlier releases: the epoch of an unanswered switchover."""
     SUCCESSOR = 25
-    """1 + the CRC-32 of the id of the replica to which that offer was confirmed; 0: to none. The target stores its own."""
+    """For earlier releases: 1 + the CRC-32 of the id of its target."""
     UPSTREAM_HISTORY = 26
     """The history that a replica follows or syncs from. Stored after FULL_SYNCS, and before the data change."""
+    CONTAINED_HISTORY = 27
+    """The previous UPSTREAM_HISTORY, if the current one has all its writes that arrived here; else 0. Stored before that."""
 
 
 class Completeness(Enum):
@@ -166,7 +169,7 @@ class Identity:
     """A full copy was begun and is not complete: the data are no state of anyone."""
     fork: Fork | None = None
     fence: str = ""
-    """The addresses of the primaries that this instance has replaced, a line each, until they know."""
+    """For earlier releases: the addresses of former primaries that have not answered yet, a line each."""
     configured: str = ""
     """The option `replica_of` at the last start: a changed one is obeyed, the same one does not undo what was done live."""
     relay_endpoint: str = ""
@@ -309,17 +312,21 @@ class ReplicationRegion:
         found = self._bodies.read()
         return None if found is None else _unpack_identity(found)
 
+    def ancestry(self) -> bytes:
+        """Empty if an earlier release has stored the identity."""
+        return self._bodies.appendix()
+
     def completeness(self) -> Completeness:
         """The one test of whether the data are complete."""
         if (identity := self.identity()) is not None and identity.syncing:
             return Completeness.SYNCING
         return Completeness.MIXED if self.word(Word.STALE_MARKS) else Completeness.COMPLETE
 
-    def store_identity(self, identity: Identity, completeness: Completeness | None = None) -> None:
+    def store_identity(self, identity: Identity, completeness: Completeness | None = None, ancestry: bytes | None = None) -> None:
         """With a `completeness`, also the words that repeat both. After a kill in between, it is the former or the new one."""
         if completeness in (Completeness.COMPLETE, Completeness.MIXED):
             self.store(Word.STALE_MARKS, completeness is Completeness.MIXED)
-        self._bodies.write(dataclasses.asdict(identity))
+        self._bodies.write(dataclasses.asdict(identity), self.ancestry() if ancestry is None else ancestry)
         if completeness is None:
             return
         if (syncs := self.word(Word.FULL_SYNCS)) % 2 != identity.syncing:

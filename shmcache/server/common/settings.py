@@ -155,6 +155,7 @@ class RelaySettings(RelayOptions, Settings):
     relay_listen: str
     log_listen: str = ""
     """Empty: beside `relay_listen`."""
+    data_dir: str = ""
     security: dict[str, str]
     operator_keys: str = ""
 

@@ -1,7 +1,7 @@
 """Saves the data directory's files in `aside/` when a sync replaces them with other data.
 
-The directory names a history that has every write on this disk, apart from those in `aside/`. A sync from
-that history loses nothing. Any other sync may, also if that name is missing or corrupt.
+The directory names a history that has every write on this disk, apart from those in `aside/`. A sync loses
+nothing if the relay's guard finds these writes in the upstream. A missing or corrupt name saves the files.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ class ReplacementGuard:
         has_synced = syncs.count != self._syncs or (syncs.is_running and history != self._history)
         self._syncs, self._history = syncs.count, history
         if has_synced:
-            self._is_owed |= not history or history != self._noted
+            self._is_owed |= not syncs.contains(self._noted)
             self.save_if_owed()
         # A replica that has just started from its disk has no upstream yet, and writes nothing.
         if history or will_write:

@@ -150,6 +150,7 @@ FAMILIES: Final = tuple(
         Family("relay", "replicas_close", "gauge", "", "Replicas that are connected and within `--min-replicas-lag`. Also reported while the relay is down"),
         Family("relay", "replicas_counted", "gauge", "", "Replicas that count for `quorum` and `all`. Also reported while the relay is down"),
         Family("relay", "switching_over", "gauge", "paused", "1 while writes are paused for a switchover"),
+        Family("relay", "replication_conflicts", "gauge", "conflict_count", "Other instances whose data or role conflict with those of this one, until an operator chooses"),
         *_of(
             "relay",
             "counter",

@@ -25,6 +25,7 @@ _ROLE_CHANGES = {
     "switchover": "use `shmcache cluster failover --to NODE`",
     "promoted": "use `shmcache cluster failover`",
     "fence": "use `shmcache cluster failover`",
+    "announce": "use `shmcache cluster failover`",
 }
 """Calls that a cluster node refuses, and what to do instead."""
 READING_CALLS = frozenset(
@@ -84,9 +85,9 @@ class RelayCalls:
 
     def save_lost(self, lost: SaveLost) -> None:
         node = self._node
-        count, missed_bytes, path = save_lost(
-            node.logs, lost.positions, node.settings.lost_writes_folder, node.name
-        )
+        count, missed_bytes, path = save_lost(node.logs, lost, node.settings.lost_writes_folder, node.name)
+        if not (count or lost.positions):
+            return
         self._losses["lost_writes"] += count
         self._losses.update(
             loss_ms=node.context.unix_ms,
@@ -112,6 +113,9 @@ class RelayCalls:
             "lacks_data": relay.lacks_data,
             "never_synced": node.has_never_synced,
             "splits": [split._asdict() for split in node.splits.latest],
+            "conflicts": (conflicts := node.conflicts.rows()),
+            "conflict_count": len(conflicts),
+            "role_error": node.role_file.error,
             "paused": node.is_paused,
             "relay": identity.relay_endpoint,
             "log": identity.log_endpoint,

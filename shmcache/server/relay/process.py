@@ -35,6 +35,8 @@ from ...limits import (
     RELAY_POLL_MS,
     SUBSCRIPTION_BYTES_MAX,
 )
+from ...persistence.files import OS_FILES
+from ...persistence.lifecycle import markers
 from ...protocol.connections.doorbell import Doorbell, Ringer
 from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion, known_nodes
@@ -90,6 +92,7 @@ class RelayProcess:
         self._directory = Directory.open(settings.instance)
         self.selector = Selector()
         self._threads = Threads(self.selector, stream_threads(len(self._directory.snapshot().shards) or 1))
+        self._disk_thread = Threads(self.selector, 1)
         self.context = zmq.Context(io_threads=self._threads.io_threads)
         self.security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         self._network = Network(self.context, self.selector, self.security)
@@ -161,7 +164,9 @@ class RelayProcess:
         folder, name = settings.folder, settings.instance
         self._bell_of = cache(lambda waiter: str(bell_path(folder, name, doorbell_name(waiter))))
         libraries = Watched(LibrariesFile(folder, name, settings.gid))
-        node = Node(Context(self._log), settings, region, OwnLogs(snapshot, self._cluster), libraries)
+        context = Context(self._log)
+        context.unix_lead_s = time.time() - time.monotonic()
+        node = Node(context, settings, region, OwnLogs(snapshot, self._cluster), libraries)
         self.relay = Relay(node, Disk(name, ipc_endpoint(Path(folder), name, "keeper")))
         self._calls = RelayCalls(self.relay, self._log)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
@@ -215,6 +220,7 @@ class RelayProcess:
     def close(self) -> None:
         """Stop listening."""
         self._threads.close()
+        self._disk_thread.close()
         self.selector.close()
         for unfinished in self._unfinished:
             unfinished.close()
@@ -260,6 +266,9 @@ class RelayProcess:
                 self._threads.offload(work, lambda result: self._step(events.Completed(future, result)))
             case effects.Store():
                 effect.write(self.relay.node.region)
+            case effects.Persist(data, future):
+                work = partial(store_ancestry, self._settings.data_dir, data)
+                self._disk_thread.offload(work, lambda result: self._step(events.Completed(future, result)))
             case effects.Ask():
                 self._ask(effect)
             case effects.Notify(route, call):
@@ -412,6 +421,14 @@ class RelayProcess:
         if isinstance(found, Message):
             return self._step(events.Called(caller, found))
         self._answer(caller, found)
+
+
+def store_ancestry(directory: str, data: bytes) -> OSError | None:
+    try:
+        markers.save_ancestry(OS_FILES, Path(directory), data)
+    except OSError as error:
+        return error
+    return None
 
 
 def named_host(endpoints: tuple[str, ...]) -> str:

@@ -225,6 +225,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         **common_settings(config, plan),
         endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
         relay_listen=options.relay_listen or _relay_address(config),
+        data_dir=config.persistence.data_dir and os.path.abspath(config.persistence.data_dir),
         replica_of=options.replica_of,
         peers=tuple(options.peers),
         node=options.node,

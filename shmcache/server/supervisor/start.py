@@ -147,6 +147,7 @@ def _run(config: Config, launch: Launch | None) -> int:
             settings[WORKER] = [with_forbidden_slots(config, joined, worker) for worker in settings[WORKER]]
         privacy.begin(found)
         begins[RELAY] |= found.needs_relay
+        settings[RELAY] = [replace(relay, ancestry=found.ancestry) for relay in settings[RELAY]]
         if config.persistence.data_dir and (launch or config.instance.idle_timeout):
             settings[KEEPER] = [replace(keeper, saves_last=True) for keeper in settings[KEEPER]]
         if launch and is_local_only(config) and not begins[RELAY]:

@@ -27,7 +27,7 @@ from ....persistence.recovery import (
 from ....protocol.shm.names import persistence_name, replication_name
 from ....protocol.shm.persistence import PersistenceRegion, State, Word
 from ....protocol.shm.regions import unlink_region
-from ....protocol.shm.replication import ReplicationRegion, new_identity
+from ....protocol.shm.replication import ReplicationRegion
 from ...common.foreign_keys import refuse_foreign_keys
 from ...common.function_libraries import NONE, LibrariesFile
 from ...common.settings import AgentSettings, RestoreSettings, WorkerSettings
@@ -39,6 +39,7 @@ from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove
 from .partial_data import check_partial_data, disown_data, forbidden_in_memory
 from .resharding import repair, reshard, undo_half_set_aside
 from .restored_slots import has_no_backup_yet
+from .role import restore_role
 
 
 def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
@@ -61,7 +62,7 @@ def start_data(
     for warning in start.warnings:
         log.warning(warning, data_dir=config.persistence.data_dir)
     for step in start.steps:
-        executor.execute(step, start)
+        start = executor.execute(step, start)
     if found := start.restore:
         snapshot = found.snapshot.number if found.snapshot else None
         log.info(
@@ -83,8 +84,7 @@ def begin_worker(start: Start, worker: WorkerSettings, config: Config) -> Worker
             rewound_ms=start.rewound_ms or markers.last_rewind_ms(found.folder),
         )
     # No write must come between the files and the followed log, because no full sync would undo it.
-    primary = config.replication.replica_of if start.followed else ""
-    return replace(worker, create=worker.shard not in start.warm, restore=restore, replica_of=primary)
+    return replace(worker, create=worker.shard not in start.warm, restore=restore, replica_of=start.upstream)
 
 
 def why_empty(start: Start, config: Config) -> str:
@@ -123,6 +123,7 @@ class _Executor:
             in_cluster=self._joined is not None,
             has_new_slots=self._forbidden is not None,
             needs_long_headers=config.memory.layout == 1,
+            always_syncs=config.persistence.aof == "always",
         )
 
     def _memory(self) -> Memory:
@@ -166,7 +167,7 @@ class _Executor:
                 case Start() as start:
                     return start
 
-    def execute(self, step: Step, start: Start) -> None:
+    def execute(self, step: Step, start: Start) -> Start:
         config, plan, log, joined = self._config, self._plan, self._log, self._joined
         match step:
             case Step.CHECK_NODE:
@@ -205,10 +206,8 @@ class _Executor:
                 name = replication_name if step is Step.FORGET_ROLE else persistence_name
                 with contextlib.suppress(FileNotFoundError):
                     unlink_region(name(plan.instance))
-            case Step.RESTORE_EPOCH:
-                _store_identity(plan, epoch=start.epoch)
-            case Step.BEGIN_AS_REPLICA:
-                _store_identity(plan, followed={config.replication.replica_of: start.followed})
+            case Step.RESTORE_ROLE:
+                return restore_role(config, plan, start, log)
             case Step.SET_MEMBERSHIP:
                 if joined is None:
                     disown_data(config.persistence.data_dir)
@@ -226,11 +225,7 @@ class _Executor:
                 _take_region(config, plan, start, log)
             case _:
                 assert_never(step)
-
-
-def _store_identity(plan: Plan, **fields: Any) -> None:
-    with contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as region:
-        region.store_identity(replace(new_identity(), **fields))
+        return start
 
 
 def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:

@@ -1,0 +1,148 @@
+"""A promoted primary announces its terms while it leads, because a former one may return at any time."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from shmcache.errors import ConfigError
+from shmcache.limits import ANNOUNCE_PAUSE_S_MAX, ANNOUNCEMENTS_MAX, FENCE_RETRY_S
+from shmcache.protocol.shm.names import check_address
+
+from ..effects import Future
+from ..messages import Announce, Announced, Fence, Fenced
+from ..node import Node
+from ..state import Promotion
+from . import legacy, rules
+
+_DEMOTE: Final = "run `shmcache demote ADDRESS` at the one whose data should go, with the other's address"
+_REASONS: Final = {
+    "rival": f"it is a primary too, and neither has succeeded the other: {_DEMOTE}",
+    "restored": f"it is a primary too, and the data here were restored or moved: {_DEMOTE}",
+    "unrelated": "it is a primary with other data, in the place of a former one: run `shmcache demote` there to "
+    "make it a replica, or `shmcache promote` here to leave it independent",
+}
+
+
+@dataclass(slots=True)
+class _Contact:
+    due_at: float = 0.0
+    pause_s: float = FENCE_RETRY_S
+    reply: Future[Any] | None = None
+    meeting: rules.Meeting | None = None
+
+
+class Announcer:
+    def __init__(self, node: Node, step_down: Callable[[str, int], None]) -> None:
+        """`step_down` gets the address and the epoch of this primary's successor."""
+        self._node, self._state, self._context, self._step_down = node, node.state, node.context, step_down
+        self._contacts: dict[str, _Contact] = {}
+        self._term_id, self._due_at = 0, 0.0
+
+    def tick(self, now: float) -> None:
+        """Only at a primary outside a cluster."""
+        if self._term_id != self._state.terms[-1].id:
+            self._term_id, self._due_at, self._contacts = self._state.terms[-1].id, 0.0, {}
+        for address, contact in self._contacts.items():
+            if contact.reply is not None and contact.reply.is_done and self._state.is_primary:
+                reply, contact.reply = contact.reply.result, None
+                self._on_reply(address, contact, reply)
+        if now >= self._due_at and self._state.is_primary:
+            self._due_at = now + FENCE_RETRY_S / 4
+            if rules.announces(self._state.terms) and not self._state.merges:
+                self._announce(now)
+
+    def _announce(self, now: float) -> None:
+        state, own = self._state, self._node.settings.announce
+        former = dict.fromkeys(term.address for term in reversed(state.terms))
+        addresses = [one for one in (*former, *state.ancestry.members) if one not in ("", own)]
+        self._contacts = {one: self._contacts.get(one) or _Contact() for one in addresses}
+        following = {one.router for one in self._node.acks.followers.values() if one.is_connected(now)}
+        following.difference_update(legacy.unfenced(state.terms))
+        free = ANNOUNCEMENTS_MAX - sum(one.reply is not None for one in self._contacts.values())
+        for address, contact in sorted(self._contacts.items(), key=lambda item: item[1].due_at):
+            if address in following:
+                contact.pause_s = FENCE_RETRY_S
+            elif contact.reply is None and now >= contact.due_at and (free := free - 1) >= 0:
+                call = Announce(state.replica_id, own, address, state.terms)
+                contact.reply, contact.due_at = (
+                    self._context.ask(address, call, Announced),
+                    now + contact.pause_s,
+                )
+                # A former primary takes writes until it hears of this one.
+                contact.pause_s = (
+                    FENCE_RETRY_S if address in former else min(2 * contact.pause_s, ANNOUNCE_PAUSE_S_MAX)
+                )
+
+    def _on_reply(self, address: str, contact: _Contact, reply: object) -> None:
+        state, conflicts = self._state, self._node.conflicts
+        if legacy.is_unknown_call(reply) and address in legacy.unfenced(state.terms):
+            if contact.meeting != "yields":
+                contact.reply = self._fence(address)
+            # The fence may be denied too, for the lack of an operator's key.
+            contact.meeting = "yields" if contact.reply else None
+        elif isinstance(reply, Fenced):
+            state.ancestry, contact.meeting = state.ancestry.at(address, has_ended=reply.understood), None
+        if not isinstance(reply, Announced):
+            return
+        if (former := rules.predecessor(state.terms, address)) and not former.has_ended:
+            state.ancestry = state.ancestry.at(address, has_ended=True, name=former.name or reply.name)
+        state.ancestry, contact.meeting = state.ancestry.with_members(*reply.members), reply.meeting
+        if reply.meeting in _REASONS:
+            contact.due_at, contact.pause_s = self._context.now + FENCE_RETRY_S, FENCE_RETRY_S
+            return conflicts.add(address, _REASONS[reply.meeting])
+        conflicts.remove(address)
+        if reply.meeting == "leads":
+            self._step_down(address, reply.epoch)
+        elif reply.meeting == "independent":
+            state.ancestry = state.ancestry.without(address)
+
+    def _fence(self, address: str) -> Future[Fenced]:
+        state, own = self._state, self._node.settings.announce
+        call = Fence(state.epoch, own, state.replica_id, state.fork.history if state.fork else None)
+        return self._context.ask(address, call, Fenced)
+
+    def release_unrelated(self) -> None:
+        """An operator has confirmed this primary."""
+        for address, contact in self._contacts.items():
+            if contact.meeting == "unrelated":
+                self._state.ancestry, contact.reply = self._state.ancestry.without(address), None
+                self._node.conflicts.remove(address)
+
+    def on_announce(self, call: Announce) -> Announced:
+        """Raises ConfigError."""
+        node, state = self._node, self._state
+        if isinstance(state.role, Promotion):
+            raise ConfigError("this instance is being promoted")
+        meeting: rules.Meeting | None = None
+        if state.merges:
+            meeting = "independent"
+            self._context.log.warning(
+                "a replica of this peer was promoted, and is now independent", replica=call.router
+            )
+        elif state.is_primary and call.replica != state.replica_id:
+            meeting = rules.meet(state.terms, call.terms, call.address, is_empty=not any(node.logs.keys()))
+        if meeting == "yields":
+            self._step_down(call.router, call.terms[-1].epoch)
+        elif meeting == "rival":
+            node.conflicts.add(call.router or call.terms[-1].name, _REASONS[meeting])
+        members = state.ancestry.members if rules.diverge(state.terms, call.terms) is not None else ()
+        return Announced(node.name, state.epoch, members, meeting)
+
+    def on_fence(self, call: Fence) -> Fenced:
+        """From an earlier release, so the epoch decides. Raises ConfigError."""
+        state, router = self._state, call.router and check_address(call.router)
+        if isinstance(state.role, Promotion):
+            return Fenced(understood=False)
+        if state.is_primary and not state.merges:
+            if call.epoch > state.epoch:
+                self._step_down(router, call.epoch)
+            elif rules.predecessor(state.terms, router):
+                # It has taken the term of a switchover that was overruled.
+                self._fence(router)
+            return Fenced(not state.is_primary)
+        if state.upstream not in ("", router) and call.history == state.history and call.epoch > state.epoch:
+            self._node.conflicts.add(
+                router, f"it was promoted, and cannot notify this replica's primary: {_DEMOTE}"
+            )
+            return Fenced(understood=False)
+        return Fenced(understood=True)

@@ -1,0 +1,67 @@
+"""Gives a start the role and the ancestry that its data directory has stored."""
+
+import contextlib
+import secrets
+import socket
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ....config import Config
+from ....persistence.files import OS_FILES
+from ....persistence.lifecycle import markers
+from ....persistence.lifecycle.start import Start
+from ....protocol.shm.replication import ReplicationRegion, new_identity
+from ....replication.succession.ancestry import Ancestry, Kind, Place, Stored, Term, pack, unpack
+from ....replication.succession.rules import Boot, after_boot
+from ..plan import Plan
+
+
+def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
+    """Before the directory gets its next token. Raises NoSpace."""
+    folder, replica_of = Path(config.persistence.data_dir), config.replication.replica_of
+    data, place = b"" if config.cluster.cluster else markers.read_ancestry(folder), _place(config)
+    found = unpack(Stored, data)
+    if data and found is None:
+        log.warning("the file `ancestry` is corrupt: the options decide the role", data_dir=str(folder))
+    if found is None or (start.warm and found.has_relay and not start.needs_relay):
+        found = None
+        markers.forget_ancestry(OS_FILES, folder)
+    if start.warm or config.cluster.cluster:
+        # The replication region has the role, or etcd has.
+        stored = replace(found, place=place) if found else Stored(Ancestry(), place, start.epoch)
+    else:
+        stored = after_boot(found, Boot(_term(config, start), place, replica_of, config.instance.cold))
+    if stored != found and stored.ancestry.terms:
+        # A relay repeats this, and reports a failure.
+        with contextlib.suppress(OSError):
+            markers.save_ancestry(OS_FILES, folder, pack(stored))
+    start = replace(start, ancestry="" if config.cluster.cluster else pack(stored).decode())
+    if start.warm or not (stored.has_relay or stored.epoch > 1 or start.followed):
+        return start
+    upstream = stored.upstream or "" if replica_of == stored.configured else replica_of
+    identity = replace(
+        new_identity(),
+        role="primary" if stored.upstream is None else "replica",
+        epoch=stored.epoch,
+        upstream=stored.upstream or "",
+        configured=stored.configured,
+        followed={upstream: start.followed} if upstream and start.followed else {},
+    )
+    with contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as region:
+        region.store_identity(identity, ancestry=pack(stored.ancestry))
+    return replace(start, upstream=upstream, needs_relay=True)
+
+
+def _place(config: Config) -> Place:
+    addresses = config.replication.announce or " ".join([socket.gethostname(), *config.network.listen])
+    return Place(Path(config.persistence.data_dir).stat().st_ino, f"{config.instance.name} {addresses}")
+
+
+def _term(config: Config, start: Start) -> Term:
+    kind: Kind = "restore" if start.rewound_ms else "unknown" if start.restore else "start"
+    term = Term(
+        secrets.randbits(63), kind, start.epoch, config.instance.name, began_ms=time.time_ns() // 10**6
+    )
+    return replace(term, stamp=start.stamp, is_exact=start.is_exact)
