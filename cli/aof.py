@@ -24,13 +24,17 @@ def register(app: typer.Typer) -> None:
 @aof.command()
 def info(data_dir: StoppedDir, as_json: Json = False) -> None:
     """List the AOF segments with their size, last write time and state."""
+    from shmcache.persistence.recovery import read_consistently
     from shmcache.persistence.segments import scan, segment_numbers, segment_path
 
     from .snapshot.checking import size_of
 
     folder = existing_folder(data_dir)
-    rows: list[dict[str, Any]] = []
-    for number in segment_numbers(folder):
+    scanned: dict[int, dict[str, Any]] = {}
+
+    def describe(number: int) -> dict[str, Any]:
+        if scanned.get(number, {}).get("is_whole"):
+            return scanned[number]
         path = segment_path(folder, number)
         row: dict[str, Any] = {"number": number, "file": str(path), "bytes": size_of(path)}
         try:
@@ -47,10 +51,10 @@ def info(data_dir: StoppedDir, as_json: Json = False) -> None:
             }
         except DamagedFile as damage:
             row |= {"error": str(damage)}
-        except FileNotFoundError:
-            # A running instance has removed it meanwhile.
-            continue
-        rows.append(row)
+        scanned[number] = row
+        return row
+
+    rows = read_consistently(folder, lambda: list(map(describe, segment_numbers(folder))))
     if as_json:
         print(json.dumps(rows, indent=1))
         return
@@ -70,13 +74,14 @@ def info(data_dir: StoppedDir, as_json: Json = False) -> None:
 def verify(data_dir: StoppedDir, as_json: Json = False) -> None:
     """Verify every block of the AOF. Exits with 1 and prints the file and offset if one is corrupt."""
     from shmcache.persistence.locking import holder_of
+    from shmcache.persistence.recovery import read_consistently
     from shmcache.persistence.segments import segment_numbers, segment_path
 
     from .common.progress import progress_bar
     from .snapshot.checking import Checked, check_log, print_checked, size_of
 
     folder = existing_folder(data_dir)
-    found, numbers = Checked(), segment_numbers(folder)
+    found, numbers = Checked(), read_consistently(folder, lambda: segment_numbers(folder))
     with progress_bar("verify", sum(size_of(segment_path(folder, n)) for n in numbers)) as update:
         check_log(folder, numbers, found, update, False, bool(holder_of(folder)), None)
     print_checked(found, as_json)

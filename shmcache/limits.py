@@ -742,6 +742,8 @@ ASIDE_LATEST_SETS: Final = 2
 """How many of the latest sets of replaced files stay in `aside/`, in addition to the largest and a former primary's latest."""
 ASIDE_SIZE_CHECK_S: Final = 0.5
 """How often the keeper notes the size of the data, by which those sets are compared."""
+DIRECTORY_READS_MAX: Final = 100
+"""Attempts to read a data directory between two of the keeper's removals."""
 FILES_CHECK_S: Final = 5.0
 """How often the keeper checks that the files of a cold start still exist."""
 ARCHIVE_CHECK_S_MIN: Final = 10.0

@@ -11,9 +11,11 @@ from shmcache import Client, _engine
 from shmcache.errors import ConfigError, DamagedFile, InstanceNotFound, ShmcacheError, Unavailable
 from shmcache.limits import EXPORT_FRAME_BYTES, EXPORT_TIMEOUT_S
 from shmcache.persistence.blocks import Cipher
-from shmcache.persistence.recovery import Restore, find_restore, load
-from shmcache.persistence.segments import open_segment, segment_path
-from shmcache.persistence.snapshots import read_manifest
+from shmcache.persistence.files import held_open
+from shmcache.persistence.locking import holder_of
+from shmcache.persistence.recovery import Restore, find_restore, load, read_consistently
+from shmcache.persistence.segments import open_segment, scan, segment_path
+from shmcache.persistence.snapshots import read_manifest, snapshot_folder
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.connections import kernel
 from shmcache.protocol.shm.cluster import ClusterRegion
@@ -104,6 +106,15 @@ class FolderSource:
     """
 
     def __init__(self, folder: Path, number: int | None = None, cipher: Cipher | None = None) -> None:
+        self._held = contextlib.ExitStack()
+        read_consistently(folder, lambda: self._open(folder, number, cipher))
+        if self._restore.snapshot is not None:
+            # The files do not record a set, but the instance that wrote them may be on this host.
+            with contextlib.suppress(ShmcacheError, OSError):
+                note_one_node(self._restore.snapshot.instance)
+
+    def _open(self, folder: Path, number: int | None, cipher: Cipher | None) -> None:
+        self._held.close()
         restore = Restore(folder, read_manifest(folder, number), ()) if number else find_restore(folder, cipher=cipher)
         if restore is None:
             raise ConfigError(f"no snapshot or AOF in {folder}")
@@ -111,9 +122,6 @@ class FolderSource:
         snapshot = restore.snapshot
         if snapshot is not None:
             self._shards, self.keys = len(snapshot.shards), snapshot.keys
-            # The files do not record a set, but the instance that wrote them may be on this host.
-            with contextlib.suppress(ShmcacheError, OSError):
-                note_one_node(snapshot.instance)
         else:
             with open_segment(segment_path(folder, restore.segments[0]), cipher) as (meta, _):
                 self._shards, self.keys = len(meta.starts), 0
@@ -121,9 +129,24 @@ class FolderSource:
         if restore.segments:
             self.about += f" and segments up to {restore.segments[-1]}"
         raw = sum(part.raw_bytes for part in snapshot.shards) if snapshot else 0
-        self._memory = 2 * (raw + sum(segment_path(folder, n).stat().st_size for n in restore.segments)) + (64 << 20)
+        paths = [segment_path(folder, n) for n in restore.segments]
+        self._memory = 2 * (raw + sum(path.stat().st_size for path in paths)) + (64 << 20)
+        if holder := holder_of(folder):
+            if paths and not scan(paths[-1]).is_whole:
+                raise ConfigError(f"{holder} is writing the AOF in {folder}: export the instance without --data-dir, or a snapshot with --number")
+            # An export cannot be repeated once its output has begun.
+            paths += [snapshot_folder(folder, snapshot.number) / part.file for part in snapshot.shards] if snapshot else []
+            restore.held.update({path: self._held.enter_context(held_open(path)) for path in paths})
 
     def __iter__(self) -> Iterator[Record]:
+        names = {str(held): str(path) for path, held in self._restore.held.items()}
+        try:
+            with self._held:
+                yield from self._records()
+        except DamagedFile as damage:
+            raise DamagedFile(names.get(damage.name, damage.name), damage.offset, damage.what) from None
+
+    def _records(self) -> Iterator[Record]:
         slots = even_slots(self._shards)
         for shard in range(self._shards):
             with private_engine(self._memory) as (owner, reader):

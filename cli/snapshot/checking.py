@@ -1,14 +1,16 @@
 """What a data folder holds: which log follows which snapshot, what a start needs, and whether all of it is as it was written."""
 
+import contextlib
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from shmcache.errors import DamagedFile
+from shmcache.errors import ConfigError, DamagedFile
 from shmcache.option_values import format_size
 from shmcache.persistence.blocks import Cipher
+from shmcache.persistence.recovery import read_consistently
 from shmcache.persistence.segments import Scan, SegmentMeta, open_segment, scan, segment_numbers, segment_path
 from shmcache.persistence.snapshots import (
     Manifest,
@@ -95,7 +97,8 @@ def bytes_to_check(folder: Path, number: int | None) -> int:
     """How much `check` reads; what cannot be told counts nothing."""
     total = 0
     for each in [number] if number else snapshot_numbers(folder):
-        total += sum(size_of(path) for path in snapshot_folder(folder, each).glob("*.snap"))
+        with contextlib.suppress(ConfigError, DamagedFile):
+            total += read_manifest(folder, each).bytes
     return total + sum(size_of(segment_path(folder, each)) for each in segment_numbers(folder))
 
 
@@ -105,31 +108,35 @@ def check(folder: Path, number: int | None, progress: Progress, *, in_use: bool,
     Goes on behind damage, so that all of it is named. `in_use`: an instance writes the log meanwhile. Raises ConfigError if there is no
     such snapshot.
     """
-    found = Checked()
-    firsts: dict[int, int] = {}
-    """Snapshot -> the segment that follows it, if any does."""
-    for each in [number] if number else snapshot_numbers(folder):
+    manifests, numbers = read_consistently(folder, lambda: (_manifests(folder, number), segment_numbers(folder)))
+    found = Checked(damage=[one for one in manifests if isinstance(one, DamagedFile)])
+    first = 0
+    for manifest in [one for one in manifests if isinstance(one, Manifest)]:
         try:
-            manifest = read_manifest(folder, each)
-            firsts[each] = manifest.first_segment
             _check_snapshot(folder, manifest, found, progress, cipher)
         except DamagedFile as damage:
             found.damage.append(damage)
         except FileNotFoundError as error:
-            if not in_use:
+            # Retention removes the manifest first.
+            if manifest.number in snapshot_numbers(folder):
                 found.damage.append(DamagedFile(str(error.filename), 0, "the file is missing"))
             else:
-                found.notes.append(f"snapshot {each} was removed during the check")
-    first = firsts.get(number, 0) if number else 0
-    numbers = segment_numbers(folder)
-    if number is None or first:
-        check_log(folder, [n for n in numbers if n >= first], found, progress, number is not None, in_use, cipher)
-    # A snapshot goes before its segments do: where it is still there, they have to be.
-    there = set(snapshot_numbers(folder)) if in_use else set(firsts)
-    for each, first in firsts.items():
-        if first and first not in numbers and each in there:
+                found.notes.append(f"snapshot {manifest.number} was removed during the check")
+        if (first := manifest.first_segment) and first not in numbers:
             text = "this segment of the append-only file is missing, and a snapshot needs it"
             found.damage.append(DamagedFile(str(segment_path(folder, first)), 0, text))
+    if number is None or first:
+        check_log(folder, [n for n in numbers if number is None or n >= first], found, progress, number is not None, in_use, cipher)
+    return found
+
+
+def _manifests(folder: Path, number: int | None) -> list[Manifest | DamagedFile]:
+    found: list[Manifest | DamagedFile] = []
+    for each in [number] if number else snapshot_numbers(folder):
+        try:
+            found.append(read_manifest(folder, each))
+        except DamagedFile as damage:
+            found.append(damage)
     return found
 
 

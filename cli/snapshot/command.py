@@ -1,5 +1,6 @@
 """`shmcache snapshot save | list | info | verify | delete | restore | export | import`."""
 
+import contextlib
 import json
 import shlex
 import time
@@ -109,17 +110,20 @@ def list_(
     name: Instance = "default", data_dir: DataDir = None, as_json: Json = False
 ) -> None:
     """List the snapshots, oldest first."""
+    from shmcache.persistence.recovery import read_consistently
     from shmcache.persistence.snapshots import read_manifest, snapshot_numbers
 
     from .checking import summary
 
     folder = find_folder(name, data_dir)
-    rows: list[dict[str, Any]] = []
-    for number in snapshot_numbers(folder):
+
+    def describe(number: int) -> dict[str, Any]:
         try:
-            rows.append(summary(folder, read_manifest(folder, number)))
+            return summary(folder, read_manifest(folder, number))
         except DamagedFile as damage:
-            rows.append({"number": number, "error": str(damage)})
+            return {"number": number, "error": str(damage)}
+
+    rows = read_consistently(folder, lambda: list(map(describe, snapshot_numbers(folder))))
     if as_json:
         print(json.dumps(rows, indent=1))
         return
@@ -139,13 +143,15 @@ def info(number: Number, name: Instance = "default", data_dir: DataDir = None, a
     """Show the details of a snapshot."""
     from dataclasses import asdict
 
+    from shmcache.persistence.recovery import read_consistently
     from shmcache.persistence.snapshots import read_manifest, snapshot_folder
 
     from .checking import is_needed, summary
 
     folder = find_folder(name, data_dir)
-    manifest = read_manifest(folder, number)
-    found: dict[str, Any] = {**summary(folder, manifest), "is_needed": is_needed(folder, number)}
+    manifest, found = read_consistently(
+        folder, lambda: (one := read_manifest(folder, number), summary(folder, one) | {"is_needed": is_needed(folder, number)})
+    )
     if as_json:
         print(json.dumps({**found, "manifest": asdict(manifest)}, indent=1))
         return
@@ -194,6 +200,7 @@ def delete(
 ) -> None:
     """Delete a snapshot, unless a cold start would load older data without it."""
     from shmcache.persistence.files import OS_FILES
+    from shmcache.persistence.recovery import read_consistently
     from shmcache.persistence.snapshots import read_manifest, remove_snapshot, snapshot_numbers
 
     from .checking import is_needed
@@ -201,9 +208,11 @@ def delete(
     folder = find_folder(name, data_dir)
     if number not in snapshot_numbers(folder):
         read_manifest(folder, number)
-    if not force and is_needed(folder, number):
+    if not force and read_consistently(folder, lambda: is_needed(folder, number)):
         raise ConfigError(f"snapshot {number} is needed: without it a cold start would load older data. Pass --force to delete it anyway")
-    remove_snapshot(OS_FILES, folder, number)
+    # Retention may remove it at the same time.
+    with contextlib.suppress(FileNotFoundError):
+        remove_snapshot(OS_FILES, folder, number)
     print(f"snapshot {number} deleted")
 
 
@@ -247,9 +256,10 @@ def _explain(folder: Path, until: str) -> None:
     """Nothing has to be moved for a moment: a start with --until finds its snapshot and cuts the log by itself."""
     from shmcache.config import load
     from shmcache.persistence.point_in_time import find_restore_at
+    from shmcache.persistence.recovery import read_consistently
 
     moment = load({"until": until}, environ={}).persistence.until
-    found = find_restore_at(folder, moment)
+    found = read_consistently(folder, lambda: find_restore_at(folder, moment))
     if found is None:
         raise ConfigError(f"no snapshot or AOF in {folder}")
     source = f"snapshot {found.snapshot.number}" if found.snapshot else "the beginning of the AOF"

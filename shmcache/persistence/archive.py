@@ -138,7 +138,7 @@ class Archive:
     def put_file(self, name: str, path: Path) -> None:
         """In parts, several at a time; it is there when all are. Raises also FileNotFoundError if the local file is gone."""
         with path.open("rb") as file, self._saying(name):
-            size = part_bytes(path.stat().st_size)
+            size = part_bytes(os.fstat(file.fileno()).st_size)
             at_once = max(1, ARCHIVE_PARTS_AT_ONCE * ARCHIVE_PART_BYTES // size)
             obstore.put(self._store, name, file, chunk_size=size, max_concurrency=at_once)
         self._sync(name)

@@ -8,14 +8,13 @@ the newest one: on a new disk, or after a restore to an earlier state.
     complete/TIME           put when that history has a backup with keys; until then restores ignore it
 """
 
-import contextlib
 import io
 from pathlib import Path
 from typing import Final
 
-from ..errors import ConfigError
 from .archive import Archive
 from .blocks import BlockReader, FileKind
+from .recovery import read_consistently
 from .segments import FOLDER as LOG_FOLDER
 from .segments import SegmentMeta, open_segment, segment_numbers, segment_path
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
@@ -104,7 +103,9 @@ class HistoryEnd:
 
     def is_continued_by(self, folder: Path) -> bool:
         """Whether a data directory has these files, or their successors. Raises DamagedFile, OSError."""
-        verdicts = self._compare_snapshots(folder), self._compare_segments(folder)
+        verdicts = read_consistently(
+            folder, lambda: (self._compare_snapshots(folder), self._compare_segments(folder))
+        )
         return True in verdicts and False not in verdicts
 
     def _compare_snapshots(self, folder: Path) -> bool | None:
@@ -112,22 +113,17 @@ class HistoryEnd:
         if (last := self._manifest) is None:
             return None
         for number in [number for number in snapshot_numbers(folder) if number >= last.number]:
-            # The keeper may remove it meanwhile.
-            with contextlib.suppress(ConfigError):
-                own = read_manifest(folder, number)
-                if number == last.number:
-                    return own.shards == last.shards
-                return own.lineage == last.lineage or None
+            own = read_manifest(folder, number)
+            if number == last.number:
+                return own.shards == last.shards
+            return own.lineage == last.lineage or None
         return False
 
     def _compare_segments(self, folder: Path) -> bool | None:
         if (last := self._segment) is None:
             return None
         for number in [number for number in segment_numbers(folder) if number >= last.number]:
-            with (
-                contextlib.suppress(FileNotFoundError),
-                open_segment(segment_path(folder, number)) as (own, reader),
-            ):
+            with open_segment(segment_path(folder, number)) as (own, reader):
                 if number == last.number:
                     return reader.file_id == self._segment_id
                 return own.follows == self._segment_id.hex() or own.lineage == last.lineage or None

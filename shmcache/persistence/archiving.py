@@ -31,6 +31,7 @@ from .archive_layout import (
     snapshot_name,
 )
 from .archived_slots import outdated_slots, send_slots
+from .files import held_open
 from .libraries import changes_among, logged_changes
 from .lifecycle.markers import SLOTS_FILE, read_slots_file
 from .retention import choose_kept
@@ -68,6 +69,8 @@ class Archiver:
         self._taken_at: float | None = None
         """Of the oldest offer that the thread has not taken, and of the oldest that it has not finished."""
         self._there: dict[str, int] = {}
+        self._claims: dict[Path, bytes] = {}
+        """Of unfinished uploads. Retention may rewrite a manifest between two attempts."""
         self._segments: frozenset[int] = frozenset()
         self._snapshots: dict[int, Manifest] = {}
         """Archived, or known to be."""
@@ -271,7 +274,7 @@ class Archiver:
                 # It has not ended yet; the next offer has it.
                 return
             path = snapshot_folder(self._folder, number)
-            with self._claimed(archive, snapshot_name(number), path / MANIFEST) as check_claim:
+            with held_open(path / MANIFEST) as held, self._claimed(archive, snapshot_name(number), path / MANIFEST) as check_claim:
                 is_there = snapshot_name(number) in self._there
                 for part in manifest.shards:
                     self._send(archive, snapshot_name(number, part.file), path / part.file, may_replace=not is_there, crc32=part.crc32)
@@ -281,8 +284,11 @@ class Archiver:
                     manifest = archived_manifest(archive, number)
                     self.skipped += 1
                 else:
-                    self._send(archive, snapshot_name(number), path / MANIFEST, may_replace=False)
+                    self._send(archive, snapshot_name(number), held, may_replace=False)
         except (FileNotFoundError, ConfigError):
+            if snapshot_numbers(self._folder)[-1:] == [number]:
+                # Retention has not removed it, and no later snapshot replaces it.
+                raise
             return
         self._snapshots = self._snapshots | {number: manifest}
         self.last_ms = time.time_ns() // 1_000_000
@@ -299,8 +305,9 @@ class Archiver:
             yield _nothing
             return
         claim = f"{name}.claim"
+        self._claims = {other: own for other, own in self._claims.items() if other.exists()}
         with path.open("rb") as file:
-            own = hashlib.sha256(file.read(HEADER_BYTES)).hexdigest().encode()
+            own = self._claims.setdefault(path, hashlib.sha256(file.read(HEADER_BYTES)).hexdigest().encode())
 
         def check() -> None:
             if archive.read(claim) != own:
@@ -313,6 +320,7 @@ class Archiver:
         with contextlib.suppress(NoSuchObject):
             self._there[name] = archive.size(name)
         yield check
+        del self._claims[path]
         # One that stays does no harm: what it stood for is there.
         with contextlib.suppress(ArchiveError):
             archive.delete(claim)

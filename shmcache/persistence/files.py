@@ -5,7 +5,8 @@ what was not synced (tests/support/torn_disk.py).
 import errno
 import os
 import shutil
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -119,6 +120,13 @@ class OsFiles:
 
 
 OS_FILES = OsFiles()
+
+
+@contextmanager
+def held_open(path: Path) -> Iterator[Path]:
+    """A path to this file that outlasts its removal or replacement. Raises OSError."""
+    with path.open("rb", buffering=0) as file:
+        yield Path(f"/proc/self/fd/{file.fileno()}")
 
 
 def write_synced(files: Files, path: Path, data: bytes) -> None:

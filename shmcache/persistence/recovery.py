@@ -8,16 +8,16 @@ applied in the order they were written in; those that a shard has already change
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from .. import _engine
-from ..errors import DamagedFile, WrongKey
-from ..limits import RESTORE_AHEAD_ALL_BYTES, RESTORE_AHEAD_BYTES
+from ..errors import DamagedFile, ShmcacheError, WrongKey
+from ..limits import DIRECTORY_READS_MAX, RESTORE_AHEAD_ALL_BYTES, RESTORE_AHEAD_BYTES
 from ..protocol.shm.replication import Followed
 from ..protocol.shm.slot_table import SlotTable
 from .blocks import Block, BlockKind, BlockReader, Cipher
@@ -37,6 +37,7 @@ from .segments import (
 )
 from .snapshots import FOLDER as SNAPSHOT_FOLDER
 from .snapshots import (
+    MANIFEST,
     Manifest,
     ShardFile,
     open_shard,
@@ -46,6 +47,7 @@ from .snapshots import (
     snapshot_numbers,
 )
 
+_T = TypeVar("_T")
 _STAMP_AT: Final = 16
 _FLAGS_AT: Final = 31
 _MORE: Final = 1
@@ -71,6 +73,35 @@ def sync_names(files: Files, folder: Path) -> None:
     """A killed keeper may have renamed a file without syncing its directory. Raises OSError."""
     for path in (folder, folder / LOG_FOLDER, folder / SNAPSHOT_FOLDER):
         files.sync_folder(path)
+
+
+def read_consistently(folder: Path, read: Callable[[], _T]) -> _T:
+    """For readers other than the keeper: a result or error counts only if no snapshot changed and no segment went meanwhile.
+
+    Otherwise `read` is repeated, so it should be short. The AOF may grow during it.
+    """
+
+    def manifests() -> dict[int, int]:
+        inodes = dict.fromkeys(snapshot_numbers(folder), 0)
+        for number in inodes:
+            with contextlib.suppress(FileNotFoundError):
+                inodes[number] = (snapshot_folder(folder, number) / MANIFEST).stat().st_ino
+        return inodes
+
+    def is_unchanged() -> bool:
+        return snapshots == manifests() and segments.issubset(segment_numbers(folder))
+
+    for _ in range(DIRECTORY_READS_MAX):
+        snapshots, segments = manifests(), set(segment_numbers(folder))
+        try:
+            result = read()
+        except (FileNotFoundError, ShmcacheError):
+            if is_unchanged():
+                raise
+        else:
+            if is_unchanged():
+                return result
+    raise ShmcacheError(f"the files in {folder} change faster than they can be read: run the command again")
 
 
 def close_open_segments(files: Files, folder: Path, cipher: Cipher | None, log: Any) -> Scan | None:
@@ -130,6 +161,11 @@ class Restore:
     snapshot: Manifest | None
     segments: tuple[int, ...]
     until_ms: int = 0
+    held: dict[Path, Path] = field(default_factory=dict, compare=False)
+    """For files that a running keeper may remove: the paths from `held_open`."""
+
+    def path(self, file: Path) -> Path:
+        return self.held.get(file, file)
 
     @property
     def last_segment(self) -> int:
@@ -283,10 +319,10 @@ class _Sources:
         if (snapshot := self._restore.snapshot) is not None:
             folder = snapshot_folder(self._restore.folder, snapshot.number)
             shares = _shares(SlotTable(len(snapshot.shards), snapshot.is_spread), self._table, self._shard)
-            yield from ((folder / part.file, part) for part in snapshot.shards if part.shard in shares)
+            yield from ((self._restore.path(folder / part.file), part) for part in snapshot.shards if part.shard in shares)
 
     def paths(self) -> list[Path]:
-        segments = [segment_path(self._restore.folder, number) for number in self._restore.segments]
+        segments = [self._restore.path(segment_path(self._restore.folder, number)) for number in self._restore.segments]
         return [path for path, _ in self._snapshot_files()] + segments
 
     def pieces(self) -> Generator[Piece, None, None]:
@@ -299,7 +335,8 @@ class _Sources:
         ends = {part.shard: part.end for part in snapshot.shards} if snapshot else {}
         previous: tuple[SegmentMeta, dict[int, int]] | None = None
         for number in restore.segments:
-            with open_segment(segment_path(restore.folder, number), self._cipher) as (meta, reader):
+            path = restore.path(segment_path(restore.folder, number))
+            with open_segment(path, self._cipher) as (meta, reader):
                 if previous is None and snapshot is not None and snapshot.lineage != meta.lineage:
                     raise DamagedFile(reader.name, 0, "it does not belong to the same write logs as the snapshot")
                 if previous is not None and previous[0].lineage == meta.lineage and previous[1] != meta.starts:
@@ -308,7 +345,7 @@ class _Sources:
                 known = ends if snapshot is not None and snapshot.lineage == meta.lineage else {}
                 previous = meta, (yield from self._segment(meta, reader, known))
             # Reading a segment is progress even if none of its records are wanted, as after `until_ms`.
-            yield Piece(b"", reader.name, 0, segment_path(restore.folder, number).stat().st_size)
+            yield Piece(b"", reader.name, 0, path.stat().st_size)
 
     def _segment(self, meta: SegmentMeta, reader: BlockReader, known: dict[int, int]) -> Generator[Piece, None, dict[int, int]]:
         """Returns where the logs end. `known`: shard -> position up to which the snapshot has everything."""

@@ -9,6 +9,7 @@ transaction over several shards is read in part.
 
 import contextlib
 import errno
+import os
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -38,7 +39,12 @@ def segment_path(folder: Path, number: int) -> Path:
 
 def segment_numbers(folder: Path) -> list[int]:
     """Numbers of the segments in a data folder, in order."""
-    return sorted(int(path.stem) for path in (folder / FOLDER).glob(f"*{_SUFFIX}") if path.stem.isdigit())
+    numbers = {int(path.stem) for path in (folder / FOLDER).glob(f"*{_SUFFIX}") if path.stem.isdigit()}
+    for number in list(numbers):
+        # Of two files that are created during a listing, it may show only the later one.
+        while (number := number - 1) not in numbers and segment_path(folder, number).exists():
+            numbers.add(number)
+    return sorted(numbers)
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +204,7 @@ def open_segment(path: Path, cipher: Cipher | None = None) -> Iterator[tuple[Seg
     with path.open("rb") as file:
         reader = BlockReader(file, str(path), FileKind.LOG, cipher)
         meta = SegmentMeta.from_json(reader.meta, reader.name)
-        if path.stem.isdigit() and meta.number != int(path.stem):
+        if path.suffix and path.stem.isdigit() and meta.number != int(path.stem):
             raise DamagedFile(reader.name, 0, f"the header identifies this file as segment {meta.number}")
         yield meta, reader
 
@@ -288,6 +294,7 @@ class Scan:
 def scan(path: Path, cipher: Cipher | None = None) -> Scan:
     """Check all of a segment. Raises DamagedFile for everything that is not a torn end."""
     with open_segment(path, cipher) as (meta, reader):
+        size = os.fstat(reader.fileno()).st_size
         blocks = SegmentReader(meta, reader, dict.fromkeys(meta.starts, _BEHIND_ALL))
         torn = None
         try:
@@ -296,6 +303,9 @@ def scan(path: Path, cipher: Cipher | None = None) -> Scan:
             if blocks.rounds.is_ended or damage.offset < blocks.at:
                 raise
             for later in blocks_behind(path, reader.file_id, blocks.at + 1):
+                if later.end > size:
+                    # A running keeper has appended it since, and has completed the block before it.
+                    break
                 if later.head.synced_to > blocks.at:
                     text = f"{damage.what}; this part had been synced (according to the block at {later.offset}), so it is not an incomplete tail left by a crash"
                     raise DamagedFile(reader.name, damage.offset, text) from None

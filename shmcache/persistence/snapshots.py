@@ -150,7 +150,12 @@ def snapshot_folder(folder: Path, number: int) -> Path:
 
 def snapshot_numbers(folder: Path) -> list[int]:
     """Numbers of the finished snapshots, oldest first."""
-    return sorted(int(path.parent.name) for path in (folder / FOLDER).glob(f"*/{MANIFEST}") if path.parent.name.isdigit())
+    listed: set[Path] = set()
+    numbers: list[int] = []
+    # A listed snapshot may lose its manifest because a newer one has appeared since.
+    while listed != (listed := {path for path in (folder / FOLDER).glob("*") if path.name.isdigit()}):
+        numbers = sorted(int(path.name) for path in listed if any(path.glob(MANIFEST)))
+    return numbers
 
 
 def read_manifest(folder: Path, number: int) -> Manifest:
