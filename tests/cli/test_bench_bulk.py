@@ -19,6 +19,7 @@ from shmcache.cli.bench.bulk.usage import Cpu
 from shmcache.cli.bench.common.dataset import GB, KINDS, Dataset, WrongData
 from shmcache.cli.bench.common.launcher import free_port, wait_for
 from shmcache.cli.bench.common.temporary import instance
+from shmcache.cli.snapshot.checking import size_of
 from tests.cli.test_bench_eviction import bench
 
 
@@ -95,9 +96,14 @@ def test_every_row_is_measured(
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt_leaves_nothing(tmp_path: Path, number: signal.Signals) -> None:
+    def has_aof() -> bool:
+        # Unlike rglob and stat, these ignore what the benchmark removes meanwhile.
+        paths = (Path(parent, name) for parent, _, names in os.walk(tmp_path) for name in names)
+        return any(path.suffix == ".aof" and size_of(path) > 10**5 for path in paths)
+
     words = f"-m shmcache.cli bench bulk --gb 0.2 --folder {tmp_path}"
     with subprocess.Popen([sys.executable, *words.split()]) as process:
-        wait_for("the AOF", lambda: any(path.stat().st_size > 10**5 for path in tmp_path.rglob("*.aof")))
+        wait_for("the AOF", has_aof)
         servers = psutil.Process(process.pid).children(recursive=True)
         process.send_signal(number)
     assert process.returncode == 130

@@ -130,8 +130,9 @@ def test_an_emptied_archive_is_filled_again(tmp_path):
         keeper_call(instance, "save")
         wait_until(is_archived)
         wait_saved(instance)
-        for path in list(tmp_path.glob("archive/*")):
-            shutil.rmtree(path)
+        with stopped(instance.child_pid("keeper")):
+            for path in list(tmp_path.glob("archive/*")):
+                shutil.rmtree(path)
         wait_until(is_archived, 60)
     with running_instance(data_dir=tmp_path / "new", restore=url) as restored:
         assert digests(restored) == expected

@@ -15,6 +15,7 @@ from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
 from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.seeds import run_seed
+from tests.support.signals import stopped
 from tests.support.stories import SCRIPT, Client
 from tests.support.tiers import scaled
 from tests.support.wheels import BUILD_S_MAX
@@ -189,6 +190,7 @@ def test_an_aof_with_the_records_of_events_restores_the_data(tmp_path):
         closing(Observer(first.resp_port)) as observer,
     ):
         assert ("0__:l", "lpop") in observer.events(all_cases())
-        copy = shutil.copytree(tmp_path / "first", tmp_path / "copy")
+        with stopped(first.child_pid("keeper")):
+            copy = shutil.copytree(tmp_path / "first", tmp_path / "copy")
         with running_instance(workers=1, data_dir=str(copy), **options) as second:
             wait_equal(first, second, seconds=60, keys_only=True)
