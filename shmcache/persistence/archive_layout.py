@@ -5,13 +5,15 @@ the newest one: on a new disk, or after a restore to an earlier state.
 
     snapshots/, log/        the first history
     histories/TIME/         a later one, named by the Unix millisecond of its start
-    complete/TIME           put when that history has a backup with keys; until then restores ignore it
+    complete/TIME           put when that history has a backup with keys
 """
 
+import functools
 import io
 from pathlib import Path
 from typing import Final
 
+from ..limits import ARCHIVE_RETRIES
 from .archive import Archive
 from .blocks import BlockReader, FileKind
 from .recovery import read_consistently
@@ -69,9 +71,27 @@ def last_begun(root: Archive) -> int:
     return _times(root, _HISTORIES)[-1]
 
 
-def history_at(root: Archive, until_ms: int = 0) -> int:
-    """The history that a restore reads. 0: the newest."""
+def last_complete(root: Archive, until_ms: int = 0) -> int:
+    """The newest history with a marker, of those begun by that time. 0: any time."""
     return [history for history in _times(root, _COMPLETE) if not until_ms or history <= until_ms][-1]
+
+
+def history_at(root: Archive, until_ms: int = 0) -> int:
+    """The history that a restore reads. 0: the newest. Raises ArchiveError, DamagedFile.
+
+    A bucket's expiry rule deletes a marker long before its history's newest backup, so the files count too.
+    """
+
+    @functools.cache
+    def end(history: int) -> HistoryEnd:
+        return HistoryEnd(Archive(history_url(root.url, history), retries=ARCHIVE_RETRIES))
+
+    chosen = last_complete(root, until_ms)
+    for history in [history for history in _times(root, _HISTORIES) if history > chosen]:
+        has_begun = not until_ms or history <= until_ms
+        if (has_begun or end(chosen).is_empty) and end(history).supersedes(end(chosen)):
+            chosen = history
+    return chosen
 
 
 def mark_complete(root: Archive, history: int) -> None:
@@ -100,6 +120,16 @@ class HistoryEnd:
     def instance(self) -> str:
         """Its writer's name. Empty if it has only segments of an earlier release."""
         return next((one.instance for one in (self._segment, self._manifest) if one and one.instance), "")
+
+    def supersedes(self, other: "HistoryEnd") -> bool:
+        """Whether only this history has files, or it has a snapshot with keys from after the other's end."""
+        if other.is_empty:
+            return not self.is_empty
+        end_ms = max(
+            other._manifest.ended_ms if other._manifest else 0,
+            other._segment.created_ms if other._segment else 0,
+        )
+        return self._manifest is not None and self._manifest.keys > 0 and self._manifest.ended_ms > end_ms
 
     def is_continued_by(self, folder: Path) -> bool:
         """Whether a data directory has these files, or their successors. Raises DamagedFile, OSError."""

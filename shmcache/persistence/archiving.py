@@ -25,6 +25,7 @@ from .archive_layout import (
     history_at,
     history_url,
     last_begun,
+    last_complete,
     mark_complete,
     numbers_in,
     segment_name,
@@ -193,7 +194,7 @@ class Archiver:
                 self._segments, self._snapshots = frozenset(), {}
             self._there, self._listed_at = listing, time.monotonic()
             self._archive = archive
-        history, newest = self._history or 0, history_at(self._root)
+        history, newest = self._history or 0, last_complete(self._root)
         self.is_superseding = history > newest
         # First, so that no segment with the drop of moved keys is there without the new owners.
         if history == newest:

@@ -12,8 +12,9 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES
@@ -36,6 +37,7 @@ from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
 from .snapshots import MANIFEST, Manifest, snapshot_numbers
 
+_T = TypeVar("_T")
 _PLAN: Final = "plan.json"
 _PART: Final = ".part"
 
@@ -76,14 +78,29 @@ def _read_plan(folder: Path) -> Plan | None:
         raise DamagedFile(str(folder / FETCHING / _PLAN), 0, f"not a plan: {error}") from None
 
 
-def _make_plan(archive: Archive, until_ms: int) -> Plan:
-    """The newest snapshot (from before `until_ms`) and all log from there. Raises ArchiveError, ConfigError, DamagedFile."""
+def _from_listing(archive: Archive, read: Callable[[dict[str, int]], _T]) -> _T:
+    """The archive's writer may upload and remove objects meanwhile, so an error counts only if the listing still holds."""
     names = archive.list()
+    for _ in range(ARCHIVE_RETRIES):
+        try:
+            return read(names)
+        except ArchiveError:
+            if names == (names := archive.list()):
+                raise
+    return read(names)
+
+
+def _manifests(archive: Archive, names: dict[str, int]) -> list[Manifest]:
+    return [archived_manifest(archive, number) for number in numbers_in(names)[0]]
+
+
+def _make_plan(archive: Archive, names: dict[str, int], until_ms: int) -> Plan:
+    """The newest snapshot (from before `until_ms`) and all log from there. Raises ArchiveError, ConfigError, DamagedFile."""
     finished, _, segments = numbers_in(names)
     if not finished and segments[:1] != [1]:
         raise ArchiveError(f"{archive.url}: there is no snapshot")
     if until_ms:
-        manifest = choose_snapshot([archived_manifest(archive, number) for number in finished], segments, until_ms, archive.url)
+        manifest = choose_snapshot(_manifests(archive, names), segments, until_ms, archive.url)
     else:
         manifest = archived_manifest(archive, finished[-1]) if finished else None
     text = archive.read(snapshot_name(manifest.number)) if manifest else b""
@@ -96,6 +113,10 @@ def _make_plan(archive: Archive, until_ms: int) -> Plan:
     expected = list(range(first, wanted[-1] + 1)) if wanted else [first] if first else []
     for number in expected:
         if number not in wanted:
+            if until_ms and number > first:
+                # The segments before the gap may cover that time.
+                wanted = list(range(first, number))
+                break
             raise ArchiveError(f"{archive.url}/{segment_name(number)}: this segment of the log is missing")
     needed = {name: names[name] for name in (*map(segment_name, wanted), *changes_among(names, wanted))}
     if manifest is not None:
@@ -149,7 +170,8 @@ class Fetching:
             self._fetch_all(plan)
         if self._until_ms and is_empty(self._folder):
             try:
-                find_restore_at(self._into, self._until_ms, where=plan.url)
+                archived = _from_listing(self._archive, partial(_manifests, self._archive))
+                find_restore_at(self._into, self._until_ms, where=plan.url, archived=archived)
             except ConfigError:
                 # The next attempt may need other files, and would not fetch into a directory with data.
                 shutil.rmtree(self._into)
@@ -160,7 +182,8 @@ class Fetching:
         return plan
 
     def _plan(self) -> Plan:
-        return replace(_make_plan(self._archive, self._until_ms), url=self._root.url, history=self._history)
+        plan = _from_listing(self._archive, partial(_make_plan, self._archive, until_ms=self._until_ms))
+        return replace(plan, url=self._root.url, history=self._history)
 
     def _begin(self) -> Plan:
         plan = self._plan()

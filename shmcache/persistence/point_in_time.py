@@ -3,13 +3,14 @@
 A stamp alone does not date a snapshot: after a restore, a new snapshot has only old stamps.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from ..errors import ConfigError
 from .blocks import Cipher
 from .recovery import Restore, restore_from, time_text
-from .segments import open_segment, scan, segment_numbers, segment_path
+from .segments import SegmentMeta, open_segment, scan, segment_numbers, segment_path
 from .snapshots import Manifest, Purpose, read_manifest, snapshot_numbers
 
 
@@ -32,6 +33,9 @@ def choose_snapshot(
     if (before.first_segment if before else 1) in segments or after is None:
         return before
     is_same_run = after.purpose != Purpose.RECOVERY and (before is None or before.lineage == after.lineage)
+    if _is_of_replica(before) or _is_of_replica(after):
+        # A full sync, which begins a new history, brings no stamps of the deletions that the replica missed.
+        is_same_run &= before is not None and before.replication == after.replication
     if is_same_run and 0 < after.last_ms <= until_ms:
         # Nothing was written between that time and this snapshot.
         return after
@@ -46,9 +50,16 @@ def choose_snapshot(
 
 
 def find_restore_at(
-    folder: Path, until_ms: int, cipher: Cipher | None = None, where: str = ""
+    folder: Path,
+    until_ms: int,
+    cipher: Cipher | None = None,
+    where: str = "",
+    archived: Sequence[Manifest] = (),
 ) -> Restore | None:
-    """None if the directory holds nothing. Raises ConfigError if it lacks that time, DamagedFile, OSError."""
+    """None if the directory holds nothing. Raises ConfigError if it lacks that time, DamagedFile, OSError.
+
+    `archived`: all snapshots of the archive that the directory was fetched from.
+    """
     where = where or str(folder)
     manifests = [read_manifest(folder, number) for number in snapshot_numbers(folder)]
     snapshot = choose_snapshot(manifests, segment_numbers(folder), until_ms, where)
@@ -63,16 +74,38 @@ def find_restore_at(
         end_ms = first.created_ms
     else:
         end_ms = _dated_ms(snapshot)
-    if until_ms > end_ms and until_ms > (end_ms := max(end_ms, _log_end_ms(restore, cipher))):
-        raise _uncovered(where, end_ms, _around(manifests, until_ms)[1])
+    later = [one for one in archived or manifests if snapshot is None or one.number > snapshot.number]
+    if until_ms > end_ms:
+        end_ms = max(end_ms, _log_end_ms(restore, later, until_ms, cipher))
+        if until_ms > end_ms:
+            raise _uncovered(where, end_ms, later[0] if later else None)
     return replace(restore, until_ms=until_ms)
 
 
-def _log_end_ms(restore: Restore, cipher: Cipher | None) -> int:
-    """Only an end marker shows that nothing was written after the last record."""
-    for number in reversed(restore.segments):
-        found = scan(segment_path(restore.folder, number), cipher)
-        if end_ms := max(found.last_stamp >> 16, found.last_ms if found.is_whole else 0):
+def _is_of_replica(manifest: Manifest | None) -> bool:
+    return manifest is not None and manifest.replication.get("role") == "replica"
+
+
+def _log_end_ms(restore: Restore, later: list[Manifest], until_ms: int, cipher: Cipher | None) -> int:
+    """How far the AOF covers the time up to `until_ms`. `later`: the snapshots after that of `restore`.
+
+    An end marker shows that this instance wrote nothing after the last record. But a replica's primary may
+    have: while the replica was off, or at any time if a full sync follows.
+    """
+    base = next((one for one in later if one.first_segment not in restore.segments), None)
+    ends_in_sync = base is not None and base.purpose != Purpose.RECOVERY and _is_of_replica(base)
+    is_replica = any(map(_is_of_replica, [restore.snapshot, *later[:1]]))
+    metas: list[SegmentMeta] = []
+    for number in restore.segments:
+        with open_segment(segment_path(restore.folder, number), cipher) as (meta, _):
+            if ends_in_sync and metas and meta.lineage != metas[-1].lineage and meta.created_ms > until_ms:
+                # Between a cold start and its sync, an instance may write by itself, as when keys expire.
+                break
+            metas.append(meta)
+    for meta in reversed(metas):
+        found = scan(segment_path(restore.folder, meta.number), cipher)
+        may_lag = ends_in_sync or (is_replica and meta.created_ms > until_ms)
+        if end_ms := max(found.last_stamp >> 16, found.last_ms if found.is_whole and not may_lag else 0):
             return end_ms
     return 0
 
