@@ -59,6 +59,9 @@ def test_a_time_before_a_slot_move_is_refused(etcd, tmp_path):
         cluster.move(slots, "s1")
         wait_until(lambda: all(len(archived_slots(tmp_path, name)) == 2 for name in cluster.nodes), SETTLE_S)
         after = moment()
+        target = cluster.nodes["s1a"]
+        number = keeper_call(target, "save")["number"]
+        wait_until(lambda: keeper_call(target, "status")["archive"]["snapshot"] >= number, SETTLE_S)
         for name, node in cluster.nodes.items():
             assert node.stop() == 0
             assert "have moved since" in refusal(node, until=before)
@@ -68,6 +71,8 @@ def test_a_time_before_a_slot_move_is_refused(etcd, tmp_path):
             words.refused(
                 words.shmcache("snapshot", "restore", 1, "--data-dir", tmp_path / name), "have moved"
             )
-        for node in cluster.nodes.values():
-            node.start(until=after)
+        cluster.nodes["s0a"].start(until=after)
+        # A node that archives elsewhere from now on still finds its backup in URL/NODE.
+        options = {"restore": archive, "archive": f"{archive}-new", "data_dir": tmp_path / "new"}
+        target.start(until=after, cold=True, **options)
         assert execute(cluster.sets["s1"].primary(), "EXISTS", *keys) == len(keys)

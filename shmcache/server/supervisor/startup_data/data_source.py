@@ -38,7 +38,7 @@ from ..progress import Steps
 from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
 from .partial_data import check_partial_data, disown_data, forbidden_in_memory
 from .resharding import repair, reshard, undo_half_set_aside
-from .restored_slots import has_no_backup_yet
+from .restored_slots import backup_url, has_no_backup_yet
 from .role import restore_role
 
 
@@ -246,7 +246,9 @@ def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
         if not begun and has_no_backup_yet(config):
             log.warning("this instance's archive has no backup yet: nothing is restored", restore=url)
             return False
-        Fetching(url, folder, OS_FILES, log, config.persistence.until, steps.begin("download")).run()
+        Fetching(
+            backup_url(config), folder, OS_FILES, log, config.persistence.until, steps.begin("download")
+        ).run()
         return True
     if url:
         log.info(

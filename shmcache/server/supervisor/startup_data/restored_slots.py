@@ -9,7 +9,7 @@ from ....config import Config
 from ....errors import ArchiveError, DamagedFile
 from ....limits import ARCHIVE_RETRIES
 from ...common.slots_file import Provenance
-from ..node_names import archive_url, restore_url
+from ..node_names import archive_url, node_name, restore_url
 from ..regions import list_objects
 
 
@@ -30,6 +30,7 @@ def restored_provenance(config: Config, log: Any) -> Provenance | None:
         return None
     if has_no_backup_yet(config):
         return None
+    url = backup_url(config)
     if (data := read_slots(Archive(url, retries=ARCHIVE_RETRIES), options.until)) is None:
         return None
     try:
@@ -55,6 +56,19 @@ def restored_provenance(config: Config, log: Any) -> Provenance | None:
             ):
                 own = replace(own, owners=other.owners)
     return own
+
+
+def backup_url(config: Config) -> str:
+    """As `restore_url`, or `URL/NODE` if only that is an archive. Raises ArchiveError, ConfigError."""
+    from ....persistence.archive import Archive
+    from ....persistence.archive_layout import last_begun, numbers_in
+
+    url = restore_url(config)
+    if not config.cluster.cluster or url != config.persistence.restore:
+        return url
+    root, node = Archive(url, retries=ARCHIVE_RETRIES), node_name(config)
+    is_shared = root.list(node) and not any(numbers_in(root.list())) and not last_begun(root)
+    return f"{root.url}/{node}" if is_shared else url
 
 
 def has_no_backup_yet(config: Config) -> bool:
