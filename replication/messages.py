@@ -86,6 +86,8 @@ class Hello(Message, call="hello"):
     node: U32 = 0
     log: U32 = 1
     """The newest version of log records that the sender knows."""
+    host: Text = ""
+    """A digest of where the sender runs. Unlike its id, it is the same after a cold start."""
     read_replica: bool = False
     followed: Followed | None = None
     data: Copy | None = None

@@ -14,6 +14,8 @@ class RelayOptions:
     node: int
     announce: str
     """Address of the own router, as others reach it."""
+    host: str = ""
+    """See `Hello.host`."""
     in_cluster: bool = False
     """Whether the agent decides the role."""
     forward_writes: bool

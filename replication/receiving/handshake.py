@@ -126,6 +126,7 @@ class Handshake:
         hello = Hello(
             *(node.name, node.settings.announce, state.replica_id, state.history, epoch, state.merges),
             node=node.settings.node,
+            host=node.settings.host,
             # A peer may not have the value that a patch was made for, so it gets whole values.
             log=1 if state.merges else RECORDS_VERSION,
             # The primary may not have read this node's record yet.

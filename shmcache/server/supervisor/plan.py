@@ -1,5 +1,6 @@
 """What the configuration means on this host: numbers, names, settings of the children. No processes here."""
 
+import hashlib
 import os
 from collections.abc import Set
 from dataclasses import dataclass, replace
@@ -233,6 +234,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         in_cluster=bool(config.cluster.cluster),
         forward_writes=options.forward_writes or bool(config.cluster.cluster),
         replicas=options.replicas,
+        host=_host_digest(config),
         ack=options.ack,
         lag_bytes_max=options.min_replicas_lag,
         min_replicas=options.min_replicas_to_write,
@@ -243,6 +245,16 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         operator_keys=config.security.operator_keys and os.path.abspath(config.security.operator_keys),
         slot_ranges=tuple(slot_ranges(even_slots(plan.workers))),
     )
+
+
+def _host_digest(config: Config) -> str:
+    """Containers can share a host's name and id. Then their ports or data directories usually differ."""
+    try:
+        machine = Path("/etc/machine-id").read_bytes()
+    except OSError:
+        machine = b""
+    ports = [endpoint.rpartition(":")[2] for endpoint in config.network.listen]
+    return hashlib.sha256(repr((os.uname().nodename, machine, ports, config.persistence.data_dir)).encode()).hexdigest()[:16]
 
 
 def _relay_address(config: Config) -> str:
