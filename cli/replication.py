@@ -32,8 +32,15 @@ def relay_call(name: str, call: str, arguments: dict[str, Any] | None = None, ti
     return call_process(name, "relay", call, arguments, timeout)
 
 
-def replicas(name: Instance = "default", as_json: Json = False, timeout: Timeout = 5.0) -> None:
+def replicas(
+    name: Instance = "default",
+    as_json: Json = False,
+    timeout: Timeout = 5.0,
+    forget: Annotated[str, typer.Option("--forget", metavar="ID", help="Stop counting this replica for `ack`, until it connects again.")] = "",
+) -> None:
     """Show the replication role, and each link's state, lag and last error. For Prometheus, use `serve --metrics`."""
+    if forget:
+        relay_call(name, "forget", {"replica": forget}, timeout)
     found = relay_call(name, "replicas", timeout=timeout)
     note_one_node(name)
     print(json.dumps(found, indent=1) if as_json else as_text(found))
@@ -53,7 +60,7 @@ def as_text(found: dict[str, Any]) -> str:
             f"gaps {link['gaps']}" + (f"  last error: {shown(link['last_error'])}" if link["last_error"] else "")
         )
     for replica in found["replicas"]:
-        state = "connected" if replica["connected"] else f"silent for {replica['silent_ms'] / 1000:.1f} s"
+        state = "connected" if replica["connected"] else f"silent for {replica['silent_ms'] / 1000:.1f} s (id {shown(replica['replica'])})"
         lines.append(
             f"  replica {shown(replica['name'])}  {state}  behind {replica['lag_ms']} ms, "
             f"{replica['lag_records']} records, {format_size(replica['lag_bytes'])}  {shown(replica['router'])}"

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shmcache.limits import LINK_SILENCE_MS_MAX, REPLICAS_MAX
+from shmcache.protocol.connections.curve import is_loopback
 from shmcache.protocol.shm.replication import FSYNCS_AT, IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
 
 from .frames import FSYNCED
@@ -29,20 +30,31 @@ class Follower:
     """Its acknowledgements only show its lag: the workers never see them."""
     may_be_replaced: bool = False
     """A new replica of its name has connected since its last acknowledgement. That may be the same one after a cold start."""
+    host: str = ""
+    """See `Hello.host`."""
+    is_recalled: bool = False
+    """Only an earlier relay has had its handshake."""
+
+    def resembles(self, name: str, router: str, host: str) -> bool:
+        """Whether it would introduce itself like this after a cold start."""
+        return name == self.name and (host == self.host != "" or (router == self.router and not is_loopback(router)))
 
     def has(self, ends: dict[int, int]) -> bool:
         """Whether it has acknowledged the logs up to these positions."""
         return all(self.positions.get(shard, 0) >= end for shard, end in ends.items())
 
-    def is_connected(self, now: float) -> bool:
-        return now - self.heard_at <= LINK_SILENCE_MS_MAX / 1000
+    def is_connected(self, now: float, silence_ms_max: float = LINK_SILENCE_MS_MAX) -> bool:
+        return not self.is_recalled and now - self.heard_at <= silence_ms_max / 1000
 
 
 class Acknowledgements:
     """The table of followers."""
 
-    def __init__(self, region: ReplicationRegion, shards: int, expected: int, lag_bytes_max: int) -> None:
-        """`shards`: of this instance. `expected`: replicas that count for `quorum` and `all` even while they are away; 0: those that came once."""
+    def __init__(self, region: ReplicationRegion, shards: int, expected: int, lag_bytes_max: int, *, recalls: bool = False) -> None:
+        """`shards`: of this instance. `expected`: replicas that count for `quorum` and `all` even while they are away; 0: those that came once.
+
+        `recalls`: the replicas that the previous relay knew still count.
+        """
         self._region, self._shards, self._expected, self._lag_bytes_max = region, shards, expected, lag_bytes_max
         self.silence_ms_max = LINK_SILENCE_MS_MAX
         """Of a replica that counts as good."""
@@ -52,30 +64,56 @@ class Acknowledgements:
         self._members = self._offline_rows = 0
         for row in range(REPLICAS_MAX):
             region.clear_row(row)
+        self._replaced_at: dict[str, float] = {}
+        """By id: the latest followers that were dropped for one that resembled them."""
+        for row, (replica_id, name, router, host) in enumerate(region.known_replicas() if recalls else ()):
+            self.followers[replica_id] = Follower(row, replica_id, name, router, [], host=host, is_recalled=True)
+        self._store_known()
         self.review({}, 0.0)
 
-    def hello(self, replica_id: str, name: str, router: str, route: list[bytes], now: float, log: int = 1, *, is_read_replica: bool = False) -> bool:
+    def hello(
+        self, replica_id: str, name: str, router: str, route: list[bytes], now: float, log: int = 1, *, is_read_replica: bool = False, host: str = ""
+    ) -> bool:
         """A replica has connected. False if there is no row for it."""
         follower = self.followers.get(replica_id)
         if follower is None:
+            self._drop_predecessor(replica_id, name, router, host, now)
             if (free := self._free_row(now)) is None:
                 return False
             for other in self.followers.values():
-                other.may_be_replaced |= other.name == name
+                if other.name == name:
+                    other.may_be_replaced = True
+                    for shard in other.positions if self._standbys is None else ():
+                        self._region.store_ack(other.row, shard, 0)
             follower = self.followers[replica_id] = Follower(free, replica_id, name, router, route)
         # What it acknowledged before it went away is still true only if it says so again.
         self._region.clear_row(follower.row)
         follower.positions, follower.syncing = {}, set()
         follower.name, follower.router, follower.route = name, router, route
-        follower.heard_at = now
+        follower.heard_at, follower.host, follower.is_recalled = now, host, False
         follower.log, follower.is_read_replica = log, is_read_replica
+        self._store_known()
         self._publish_standbys()
-        self._publish_known()
         self._publish_offline(now)
         return True
 
+    def _drop_predecessor(self, replica_id: str, name: str, router: str, host: str, now: float) -> None:
+        """A new id replaces one follower that it resembles, except in a cluster, which names its members.
+
+        If that was a clone which still runs, it returns, and can only replace a follower that has been silent since.
+        """
+        since = self._replaced_at.pop(replica_id, now)
+        found = [one for one in self.followers.values() if (one.is_recalled or one.heard_at < since) and one.resembles(name, router, host)]
+        if found and self._standbys is None:
+            former = min(found, key=lambda one: (one.router != router, one.heard_at)).replica_id
+            self._region.clear_row(self.followers.pop(former).row)
+            self._replaced_at = dict([*self._replaced_at.items(), (former, since)][-REPLICAS_MAX:])
+
+    def _store_known(self) -> None:
+        self._region.store_known_replicas([[one.replica_id, one.name, one.router, one.host] for one in self._counted()])
+
     def _free_row(self, now: float) -> int | None:
-        """A replica has a new id after each cold start, so a full table drops the one that has been away longest."""
+        """A replica is not always recognised after a cold start, so a full table drops the one that has been away longest."""
         if len(self.followers) == REPLICAS_MAX:
             oldest = min(self.followers.values(), key=lambda follower: follower.heard_at)
             if oldest.is_connected(now):
@@ -98,18 +136,25 @@ class Acknowledgements:
             self._region.store(Word.STANDBY_ROWS, rows)
 
     def _publish_known(self) -> None:
-        self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, len(self._counted())))
+        # "all" means no fewer than are online, and WAIT reports no more than this word.
+        seen = REPLICAS_MAX - self._offline_rows.bit_count() if self._expected else len(self._counted())
+        self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, seen))
 
     def _publish_offline(self, now: float) -> None:
         online = (follower for follower in self._counted() if follower.is_connected(now) and not follower.syncing and not follower.may_be_replaced)
         self._offline_rows = (1 << REPLICAS_MAX) - 1 - sum(1 << follower.row for follower in online)
         self._region.store(Word.OFFLINE_ROWS, self._offline_rows)
+        self._publish_known()
 
     def _counted(self) -> list[Follower]:
         return [follower for follower in self.followers.values() if not follower.is_read_replica]
 
     def ack(self, follower: Follower, positions: list[tuple[int, int]], now: float) -> list[int]:
         """A replica says how far it has come, by (shard, position); returns the shards in which that is news."""
+        if follower.may_be_replaced:
+            # It still runs, so its positions count again.
+            earlier = [(shard, at) for shard, at in follower.positions.items() if shard not in follower.syncing]
+            positions, follower.positions = earlier + positions, {}
         follower.heard_at, follower.may_be_replaced = now, False
         news = []
         for shard, position in positions:
@@ -131,7 +176,9 @@ class Acknowledgements:
         follower = self.followers.pop(replica_id, None)
         if follower is not None:
             self._region.clear_row(follower.row)
+            self._store_known()
             self._publish_standbys()
+            self._publish_known()
         return follower is not None
 
     def is_close(self, follower: Follower, heads: dict[int, int]) -> bool:
@@ -139,10 +186,12 @@ class Acknowledgements:
 
     def review(self, heads: dict[int, int], now: float) -> None:
         """Publish how many replicas are there and close enough."""
-        good = sum(now - follower.heard_at <= self.silence_ms_max / 1000 and self.is_close(follower, heads) for follower in self._counted())
+        for follower in self.followers.values():
+            # The silence of a recalled one counts from the relay's first tick.
+            follower.heard_at = follower.heard_at or now
+        good = sum(follower.is_connected(now, self.silence_ms_max) and self.is_close(follower, heads) for follower in self._counted())
         self._region.store(Word.REPLICAS_GOOD, good)
         self._publish_offline(now)
-        self._publish_known()
 
     def table(self, heads: dict[int, int], now: float, timelines: list[Timeline]) -> list[dict[str, Any]]:
         """For people and metrics: one row per follower."""

@@ -39,12 +39,15 @@ class Followers:
         if not hello.merge:
             self._guard(hello)
         names = hello.replica, hello.name, hello.router
-        if not self._acks.hello(*names, route, now, hello.log, is_read_replica=hello.read_replica):
+        if not self._acks.hello(
+            *names, route, now, hello.log, is_read_replica=hello.read_replica, host=hello.host
+        ):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         node.splits.remove(hello.router or hello.name)
         node.conflicts.remove(hello.router or hello.name)
         node.state.ancestry = node.state.ancestry.with_members(hello.router)
-        node.logs.whole = any(one.log < RECORDS_VERSION for one in self._acks.followers.values())
+        greeted = (one for one in self._acks.followers.values() if not one.is_recalled)
+        node.logs.whole = any(one.log < RECORDS_VERSION for one in greeted)
         # A replica that repeats the handshake begins its copies again.
         self._copies.forget(hello.replica)
         node.publisher.attend(True)
@@ -88,7 +91,7 @@ class Followers:
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> None:
         if (acks := unpack_acks(data)) is None:
             return
-        if (follower := self._acks.followers.get(acks[0])) is None:
+        if (follower := self._acks.followers.get(acks[0])) is None or follower.is_recalled:
             # This relay has restarted. The replica has not noticed, and would never count.
             error = ResponseError("STRANGER", "unknown replica: repeat the handshake")
             return self._context.emit(Answer(Caller(route, 0, has_checksum=True), error))

@@ -35,7 +35,10 @@ class Node:
         self.applier = Applier(
             logs.snapshot, context, settings.node, logs.watch(), holds_drops=settings.in_cluster
         )
-        self.acks = Acknowledgements(region, logs.shards, settings.replicas, settings.lag_bytes_max)
+        recalls = self.state.is_primary and not settings.in_cluster
+        self.acks = Acknowledgements(
+            region, logs.shards, settings.replicas, settings.lag_bytes_max, recalls=recalls
+        )
         self.libraries = Libraries(store, self.state.replica_id, context.log)
         self.arrivals = Arrivals(region, context)
         self.splits, self.conflicts = Splits(context, self.state), Conflicts(context)

@@ -375,6 +375,7 @@ def from_refusal(code: str, message: str, fields: dict[str, Any] | None = None) 
     if refusal is None:
         return from_reply(code, message, fields)
     if refusal is NotReplicated and fields:
+        message += ". If a replica is gone for good, lower `ack` or `--replicas`, or run `shmcache replicas --forget ID`"
         return NotReplicated(message, int(fields.get("acknowledged", 0)), int(fields.get("needed", 0)))
     error = refusal(message)
     if isinstance(error, NotDurable | LimitExceeded):

@@ -371,6 +371,8 @@ assert TRANSACTION_LOOK_MS < TRANSACTION_LEASE_MS < TRANSACTION_HELD_S_MAX * 100
 # --- replication ------------------------------------------------------------------------------------
 REPLICAS_MAX: Final = 32
 """Replicas that one instance ships to."""
+KNOWN_REPLICA_BYTES_MAX: Final = 1_000
+"""Of a replica's id, name and addresses as they are stored for the next relay. Longer ones are truncated."""
 PEERS_MAX: Final = 16
 """Instances that replicate each other."""
 CHAIN_MAX: Final = 64

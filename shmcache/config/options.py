@@ -360,7 +360,7 @@ class ReplicationConfig(Group):
         default=0,
         ge=0,
         le=REPLICAS_MAX,
-        description="Number of replicas that `quorum` and `all` count, even while disconnected; 0: all that have ever connected.",
+        description="Number of replicas that `quorum` and `all` count, even while disconnected; 0: all that have connected, until `shmcache replicas --forget`.",
     )
     min_replicas_to_write: int = Field(
         default=0, ge=0, le=REPLICAS_MAX, description="Refuse writes while fewer replicas are connected and within `--min-replicas-lag`."

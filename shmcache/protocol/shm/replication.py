@@ -16,11 +16,16 @@ where there is or was a relay, and lives as long as the data regions.
                     With up to 512 shards, column 512 + shard is 1 + the position that it has fsynced, or 0
     270912  524288  two bodies of 262144: length (4), crc32 (4), JSON of `Identity`, and the ancestry as an
                     appendix (bodies.py); word BODY names the one in force
+    795200  8       which of the next two bodies is in force. A region of an earlier release may end before it
+    795208  65536   two bodies of 32768: the known replicas, each as [id, name, address, host]
 
 Every word is written whole, by one aligned store. Positions and stamps only grow while a link lasts.
 """
 
+import contextlib
 import dataclasses
+import json
+import os
 import secrets
 import struct
 from dataclasses import dataclass, field
@@ -29,7 +34,7 @@ from typing import Any, Final, Literal, Self
 
 from ..._engine import ACKS_LAYOUT, Acks, Pages
 from ...errors import InstanceNotFound
-from ...limits import REPLICAS_MAX
+from ...limits import KNOWN_REPLICA_BYTES_MAX, REPLICAS_MAX
 from .bodies import Bodies
 from .directory import SHARDS_MAX
 from .names import replication_name
@@ -48,6 +53,9 @@ _ACKS_AT: Final = ACKS_LAYOUT["ROWS_AT"]
 _BODIES_AT: Final = _ACKS_AT + REPLICAS_MAX * SHARDS_MAX * 8
 BODY_BYTES: Final = 1 << 18
 _BYTES: Final = _BODIES_AT + 2 * BODY_BYTES
+_KNOWN_BYTES: Final = 1 << 15
+_KNOWN_END: Final = _BYTES + 8 + 2 * _KNOWN_BYTES
+assert 8 + REPLICAS_MAX * (KNOWN_REPLICA_BYTES_MAX + 2) <= _KNOWN_BYTES
 
 Role = Literal["primary", "replica"]
 
@@ -209,8 +217,10 @@ class ReplicationRegion:
     def __init__(self, instance: str, fd: int, *, writable: bool = False) -> None:
         """Map an open descriptor, which stays the caller's. Raises InstanceNotFound, LayoutMismatch."""
         whose = f"the replication region of instance {instance!r}"
+        has_known = os.fstat(fd).st_size >= _KNOWN_END
         self._map = mapped(fd, _MAGIC, REPLICATION_LAYOUT_VERSION, _BYTES, whose, "start with --cold", writable=writable)
         self._bodies = Bodies(self._map, _WORDS_AT + 8 * Word.BODY, _BODIES_AT, BODY_BYTES)
+        self._known = Bodies(self._map, _BYTES, _BYTES + 8, _KNOWN_BYTES) if has_known else None
         self.shards = _HEADER.unpack(self._map[: _HEADER.size])[2]
 
     @classmethod
@@ -230,6 +240,9 @@ class ReplicationRegion:
             region.write(0, _HEADER.pack(bytes(8), REPLICATION_LAYOUT_VERSION, shards))
 
         with taken(replication_name(instance), _MAGIC, _BYTES, gid, "the replication region", form) as fd:
+            # A full /dev/shm must not stop the relay of an upgraded instance.
+            with contextlib.suppress(OSError):
+                os.posix_fallocate(fd, 0, _KNOWN_END)
             region_ = cls(instance, fd, writable=True)
         if region_.identity() is None:
             region_.store_identity(new_identity())
@@ -306,6 +319,15 @@ class ReplicationRegion:
     def clear_row(self, row: int) -> None:
         """No replica has this row any more."""
         self._map.write(_ack_at(row, 0), bytes(8 * SHARDS_MAX))
+
+    def known_replicas(self) -> list[list[str]]:
+        return (self._known.read() or []) if self._known else []
+
+    def store_known_replicas(self, rows: list[list[str]]) -> None:
+        if self._known:
+            # JSON needs up to 12 bytes for a character, and a row has four texts.
+            most = KNOWN_REPLICA_BYTES_MAX
+            self._known.write([row if len(json.dumps(row)) <= most else [text[: most // 50] for text in row] for row in rows])
 
     def identity(self) -> Identity | None:
         """As stored last; None if there is none (or the region is damaged)."""

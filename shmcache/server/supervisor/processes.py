@@ -50,7 +50,8 @@ ROUTER = Kind(
 )  # fmt: skip
 RELAY = Kind(
     role="relay", module="shmcache.server.relay", stop_turn=0, stop_s_max=READERS_STOP_S_MAX,
-    settings=lambda config, plan: [relay_settings(config, plan)], begins=needs_relay,
+    settings=lambda config, plan: [relay_settings(config, plan)],
+    begins=lambda config: needs_relay(config) or config.replication.replicas > 0,
 )  # fmt: skip
 # Hub and keeper end last: they read what happens to the keys until then.
 HUB = Kind(
