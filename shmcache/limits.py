@@ -438,6 +438,8 @@ BACKLOG_ATTEMPTS_MAX: Final = 3
 """Connections over which a node tries to fetch its sibling's backlog before it takes a full sync."""
 RELAY_DRAIN_S_MAX: Final = 1.0
 """How long a cluster node's relay waits for its workers at a stop, so that its positions are exact."""
+REPLICAS_STOP_S_MAX: Final = 10.0
+"""How long a graceful stop waits for replicas. It does not wait for one that was already silent for so long."""
 TOGETHER_BEATS: Final = 20
 """Heartbeats of a log in which a part of a transaction over several shards does not come before a replica applies the others without it: two seconds."""
 TOGETHER_BYTES_MAX: Final = 64 << 20

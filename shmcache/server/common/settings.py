@@ -156,6 +156,8 @@ class RelaySettings(RelayOptions, Settings):
     log_listen: str = ""
     """Empty: beside `relay_listen`."""
     data_dir: str = ""
+    outlives_workers: bool = False
+    """At a stop, the supervisor ends the workers without waiting for the relay."""
     security: dict[str, str]
     operator_keys: str = ""
 

@@ -33,6 +33,7 @@ from ...limits import (
     RELAY_CALL_BYTES_MAX,
     RELAY_DRAIN_S_MAX,
     RELAY_POLL_MS,
+    REPLICAS_STOP_S_MAX,
     SUBSCRIPTION_BYTES_MAX,
 )
 from ...persistence.files import OS_FILES
@@ -47,7 +48,7 @@ from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
 from ...replication import effects, events
 from ...replication.context import Context
-from ...replication.messages import Message, encode
+from ...replication.messages import Goodbye, Message, encode
 from ...replication.node import Node
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs
@@ -193,6 +194,39 @@ class RelayProcess:
         self._step(events.Stopping(is_drained=False))
         if self._cluster is not None:
             self._drain()
+        elif self._settings.outlives_workers and self._directory.snapshot().state == "stopping":
+            self._await_replicas()
+
+    def _await_replicas(self) -> None:
+        """Serve the connected replicas until the workers have ended, and the replicas have all their writes."""
+        node, began = self.relay.node, time.monotonic()
+        self.selector.remove(self._admin)
+        while True:
+            # Before the ends of the logs are read.
+            may_write = any(record.owner_pid for record in self._directory.snapshot().shards)
+            recent = (one for one in node.acks.followers.values() if one.is_connected(began, REPLICAS_STOP_S_MAX * 1000))
+            awaited = [one.name for one in recent if (may_write or not one.has(node.heads())) and self._has_connection(one.route)]
+            if not awaited:
+                return
+            if time.monotonic() > began + REPLICAS_STOP_S_MAX:
+                self._log.warning("stopping before replicas have all writes", replicas=awaited)
+                return
+            until = time.monotonic() + RELAY_POLL_MS / 1000
+            while (now := time.monotonic()) < until:
+                self.selector.run(max(0, min(until, self.relay.due_at) - now) * 1000)
+                self._step(events.Tick(time.time()))
+
+    def _has_connection(self, route: list[bytes]) -> bool:
+        """True of a paused replica, false of a dead one. ZeroMQ tells only a sender; outside a cluster, replicas ignore this notice."""
+        self._peers.router_mandatory = 1
+        try:
+            send_now(self._peers, seal([*route, *control.request(Goodbye.CALL, {})]))
+        except zmq.ZMQError as error:
+            return error.errno == zmq.EAGAIN
+        finally:
+            self._peers.router_mandatory = 0
+            self.selector.used(self._peers)
+        return True
 
     def _drain(self) -> None:
         """With exact positions, a node needs no full sync if the primary changes while it is away."""

@@ -235,6 +235,7 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         forward_writes=options.forward_writes or bool(config.cluster.cluster),
         replicas=options.replicas,
         host=_host_digest(config),
+        outlives_workers=not config.cluster.cluster,
         ack=options.ack,
         lag_bytes_max=options.min_replicas_lag,
         min_replicas=options.min_replicas_to_write,

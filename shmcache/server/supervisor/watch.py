@@ -13,6 +13,7 @@ from ...config import Config
 from ...errors import ConfigError, ShmcacheError
 from ...limits import (
     READERS_STOP_S_MAX,
+    REPLICAS_STOP_S_MAX,
     RESTART_FAILED_DEATHS,
     SAME_SIGNAL_S,
     WORKERS_HEAD_START_S,
@@ -534,13 +535,21 @@ class Supervisor:
         keepers = [child for child in self._children if child.kind is KEEPER and all(worker.was_ready for worker in self._workers)]
         for keeper in keepers:
             self._await_keeper(keeper)
+        # The relay sends the workers' last writes to the replicas. In a cluster, the agent's handover does that.
+        relays = [child for child in self._children if child.kind is RELAY and not self._config.cluster.cluster]
+        relays_until = time.monotonic() + REPLICAS_STOP_S_MAX + ROUTER.stop_s_max
+        for relay in relays:
+            relay.restart_at = None
+            relay.end()
         for turn in sorted({kind.stop_turn for kind in KINDS}):
-            self._end_group([child for child in self._children if child.kind.stop_turn == turn])
+            self._end_group([child for child in self._children if child.kind.stop_turn == turn and child not in relays])
         for keeper in keepers:
             if not keeper.pid and not unsaved.has_finished(keeper) and self._signals < 2:
                 self._log.warning("the keeper died during the stop, starting it again", exit=keeper.exit_code)
                 self._await_keeper(keeper)
                 self._end_group([keeper])
+        while any(relay.pid for relay in relays) and time.monotonic() < relays_until and self._signals < 2:
+            self._step(relays_until - time.monotonic())
         if self._signals > 1:
             self._log.warning("stop forced by a second signal")
         overdue = [child.role for child in self._children if child.pid]
