@@ -109,7 +109,10 @@ pub(super) fn conclude(
         return Some(refused(header, LEASE_ENDED, &[], owner));
     }
     header[1] = frame.script_flags;
-    let may_wait = frame.header[1] & header::READ_ONLY == 0 && (frame.ack.level != 0 || rule.durable.is_some());
+    // A frame that began and ended at a replica has written nothing, whatever its flags say.
+    let may_wait = frame.header[1] & header::READ_ONLY == 0
+        && (frame.ack.level != 0 || rule.durable.is_some())
+        && (frame.lease.is_some() || !owner.is_replica());
     let shards = if may_wait { shards } else { &[] };
     let position = owner.log_position();
     // A write that changed nothing waits too: the reason may be an earlier write that is not safe yet. A repeated DEL finds
