@@ -1,11 +1,15 @@
 """Writes wait for a slow disk or relay, instead of overrunning the write log."""
 
+import contextlib
 import os
+import time
 
 import psutil
 import pytest
+import redis
 
 import shmcache
+from shmcache import _engine
 from shmcache.errors import Unavailable
 from shmcache.protocol.shm.regions import opened
 from shmcache.protocol.wire import control
@@ -92,6 +96,44 @@ def test_a_late_write_names_the_cause_and_is_not_executed(options, process, caus
         wait_equal(primary, replica)
         assert client.dbsize() == count + 1
         assert status(replica)["links"][0]["copies"] == syncs
+
+
+def has_channel(client, key):
+    """Until the port has one to the key's worker, Python sends the commands of all clients in one order."""
+    before = client.info("stats")["worker_batches"]
+    client.delete(key)
+    return client.info("stats")["worker_batches"] > before
+
+
+def test_reads_overtake_only_the_paced_writes_of_other_clients():
+    with running_instance(workers=2, log_size="1MB", resp="127.0.0.1:0", resp_threads=1) as instance:
+        with redis.Redis(port=instance.resp_port, socket_timeout=60) as client:
+            wait_until(lambda: has_channel(client, "a") and has_channel(client, "b"))
+        cases = {
+            ("ZADD", "a", 1, "new"): ("ZRANGE", "a", 0, -1),
+            ("ZUNIONSTORE", "{a}2", 1, "b"): ("ZUNION", 2, "{a}2", "{b}2"),
+        }
+        for write, read in cases.items():
+            with contextlib.ExitStack() as stack:
+                fd = stack.enter_context(opened(instance.snapshot().shards[1].log_name, writable=True))
+                writer, reader = (redis.Connection(port=instance.resp_port, socket_timeout=60) for _ in "wr")
+                for connection in (writer, reader):
+                    stack.callback(connection.disconnect)
+                    connection.send_command("ZADD", "b", 1, "new")
+                    connection.read_response()
+                remote = stack.enter_context(shmcache.connect(instance.tcp, timeout=60))
+                remote.execute_command(*read)
+                with contextlib.closing(_engine.LogTailer(fd, "test")) as tailer:
+                    tailer.pace(len(VALUE))
+                    remote.mset({f"{{a}}-{number}": VALUE for number in range(8)})
+                    # The port then finds both requests in one turn, which begins with a tick.
+                    with stopped(instance.child_pid("gateway")):
+                        writer.send_packed_command(writer.pack_commands([write, read]))
+                        reader.send_command(*read)
+                        time.sleep(0.05)
+                    assert reader.read_response() == []
+                    assert remote.execute_command(*read) == []
+                assert [writer.read_response(), writer.read_response()] == [1, [b"new"]]
 
 
 def test_a_snapshot_ends_under_a_flood(work, options):

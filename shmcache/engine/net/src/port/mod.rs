@@ -204,6 +204,8 @@ impl Shared {
 pub struct Context {
     /// The gateway is about to stop, so no blocking command is sent.
     pub is_draining: bool,
+    /// At the last tick, a tailer could make writes wait.
+    has_paced_log: bool,
     shared: Arc<Shared>,
     topology: Option<Arc<Topology>>,
     pub options: Options,

@@ -100,7 +100,7 @@ struct Waiter {
 #[derive(Default)]
 pub struct Waits {
     /// By shard.
-    logs: Arc<[Pages]>,
+    pub(super) logs: Arc<[Pages]>,
     /// An instance without a relay has none.
     acks: Option<Acks>,
     /// CONFIG SET can start an append-only file at any time, so WAITAOF looks for its region.

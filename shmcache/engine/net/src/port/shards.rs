@@ -31,8 +31,14 @@ pub struct Item {
 pub enum Lane {
     Single,
     Joined,
+    /// As those two, for waves that only read. Where writes can be paced, a shared frame would make the reads wait too.
+    SingleReads,
+    JoinedReads,
+    /// Its frames are sent at once.
     Parked,
 }
+
+const LANES: [Lane; 5] = [Lane::Single, Lane::Joined, Lane::SingleReads, Lane::JoinedReads, Lane::Parked];
 
 /// A frame that is being filled, or waits for its reply.
 pub struct Frame {
@@ -137,7 +143,7 @@ pub struct Shard {
     /// What an empty lane's buffer keeps.
     kept_bytes: usize,
     /// By lane.
-    next: [(Frame, Vec<u8>); 3],
+    next: [(Frame, Vec<u8>); LANES.len()],
     pub sent: Vec<Frame>,
     pub parked: super::Map<Frame>,
     number: u64,
@@ -158,7 +164,7 @@ impl Shard {
             header,
             bytes_max,
             kept_bytes: buffers::kept_per_shard(shards),
-            next: [Lane::Single, Lane::Joined, Lane::Parked].map(|lane| (Frame::new(lane, 0), vec![0; HEAD_BYTES])),
+            next: LANES.map(|lane| (Frame::new(lane, 0), vec![0; HEAD_BYTES])),
             sent: Vec::new(),
             parked: Default::default(),
             number: first_number,
@@ -169,7 +175,7 @@ impl Shard {
     #[inline]
     pub fn make_room(&mut self, lane: Lane, bytes: usize) {
         let (frame, payload) = &self.next[lane as usize];
-        let bytes_max = if lane == Lane::Joined {
+        let bytes_max = if matches!(lane, Lane::Joined | Lane::JoinedReads) {
             self.bytes_max.min(JOINED_BYTES_MAX)
         } else {
             self.bytes_max
@@ -218,7 +224,7 @@ impl Shard {
     }
 
     pub fn send_gathered(&mut self) {
-        for lane in [Lane::Single, Lane::Joined] {
+        for &lane in &LANES[..Lane::Parked as usize] {
             if self.next[lane as usize].0.commands > 0 && self.is_free(lane) {
                 self.send(lane);
             }

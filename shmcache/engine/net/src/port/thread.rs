@@ -73,6 +73,7 @@ impl Thread {
         epoll.add(&doorbell, DOORBELL)?;
         let mut cx = Context {
             is_draining: false,
+            has_paced_log: false,
             shared,
             topology: None,
             options: Default::default(),
@@ -400,6 +401,7 @@ impl Io {
     fn tick(&mut self) {
         let (id_base, cx) = (self.cx.shared.id_base, &mut self.cx);
         self.ticked = cx.now;
+        cx.has_paced_log = cx.waits.logs.iter().any(shm::log::pacing::is_paced);
         let sweeps = cx.now - self.swept >= SWEEP;
         if cx
             .shards

@@ -178,7 +178,12 @@ impl Connection {
         if first.kind == Kind::Blocking && self.parks_at_once {
             return self.park(cx, wave[0]);
         }
-        let lane = if plan.joined.is_some() { Lane::Joined } else { Lane::Single };
+        let lane = match (plan.joined, cx.has_paced_log && wave.iter().all(|&at| !units[at].writes)) {
+            (None, false) => Lane::Single,
+            (Some(_), false) => Lane::Joined,
+            (None, true) => Lane::SingleReads,
+            (Some(_), true) => Lane::JoinedReads,
+        };
         let bytes = self.queue.units[wave[count - 1]].body.end - self.queue.units[wave[0]].body.start;
         let mut begun: SmallVec<[u16; 8]> = SmallVec::new();
         let shards = if plan.joined.is_some() {

@@ -11,7 +11,7 @@
 use super::tailer::{name_at, places_of};
 use crate::clock::monotonic_us;
 use crate::layout::{log, WORD};
-use crate::memory::SharedMap;
+use crate::memory::{Pages, SharedMap};
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -36,6 +36,11 @@ pub(super) fn pack(pid: u64, lag_bytes_max: u64) -> u64 {
 /// Whether a tailer of this name, which is shorter than a word, has asked writers to wait for it.
 pub fn is_paced_by(map: &SharedMap, name: &str) -> bool {
     places_of(map, name).any(|place| map.load(word_at(place)) as u32 != 0)
+}
+
+/// Whether any tailer of the log has asked for that.
+pub fn is_paced(header: &Pages) -> bool {
+    (0..log::TAILERS).any(|index| header.word(log::PACING_AT + index * WORD) as u32 != 0)
 }
 
 /// One writer's view of a log's pacing tailers.
