@@ -760,6 +760,11 @@ COMPACTION_RETRY_S: Final = 60.0
 """The pause after a failed compaction, which may have filled the disk."""
 COMPACTION_EARLY_BYTES_MIN: Final = 4 << 20
 """A smaller append-only file is not compacted for lack of disk space."""
+KEEPER_STATUS_S_MAX: Final = 1.0
+"""INFO waits for the keeper until its turn is this old, and then answers from shared memory."""
+KEEPER_STATUS_S_MIN: Final = 0.1
+DISK_STALL_S: Final = 2.0
+"""INFO reports an error while a turn of the keeper, or an fsync, has lasted this long."""
 KEEPER_POLL_MS: Final = 20
 """Longest sleep of a keeper that has something to do at a time."""
 SYNC_MS: Final = 1_000

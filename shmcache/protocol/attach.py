@@ -13,7 +13,7 @@ from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailabl
 from .shm.directory import DirectorySnapshot
 from .shm.names import cluster_name
 from .shm.presence import join
-from .shm.regions import opened
+from .shm.regions import opened, status_of
 
 _shared: "dict[tuple[object, ...], weakref.ref[Reader]]" = {}
 """The readers of this process's clients, by the identity of their regions."""
@@ -62,7 +62,7 @@ def has_served_slots(instance: str) -> bool:
 def _shared_reader(snapshot: DirectorySnapshot, decode: bool, replaces: Reader | None) -> Reader:
     with _sharing:
         # An inode number is not used again while its object is mapped.
-        inodes = [os.lstat(f"/dev/shm{name}").st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
+        inodes = [status_of(name).st_ino for record in snapshot.shards for name in (record.data_name, record.hints_name)]
         key = (snapshot.instance, bytes(snapshot.slots), decode, *inodes, _cluster_inode(snapshot))
         reader = _shared[key]() if key in _shared else None
         if reader is None or reader is replaces:
@@ -85,7 +85,7 @@ def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -
 def _cluster_inode(snapshot: DirectorySnapshot) -> int:
     """0 if the instance is in no cluster."""
     try:
-        return os.lstat(f"/dev/shm{cluster_name(snapshot.instance)}").st_ino
+        return status_of(cluster_name(snapshot.instance)).st_ino
     except FileNotFoundError:
         return 0
 

@@ -88,6 +88,7 @@ from .regions import (
     mapped,
     not_permitted,
     opened,
+    owner_of,
     unlink_region,
 )
 from .slot_table import SlotTable
@@ -369,7 +370,7 @@ class Directory:
         (bad name).
         """
         name = directory_name(instance)
-        if not os.path.exists(f"{_SHM}{name}"):
+        if owner_of(name) is None:
             check_shm()
             raise InstanceNotFound(_absence(instance))
         with opened(name, f"no instance {instance!r} on this host") as fd:

@@ -23,6 +23,7 @@ from typing import Final, Self
 
 from ..._engine import DISK_LAYOUT, Pages
 from .directory import SHARDS_MAX
+from .held import HELD, NAMES_REMOVED
 from .names import persistence_name
 from .regions import mapped, opened, taken
 
@@ -87,6 +88,8 @@ class Word(IntEnum):
     """1 + the replication region's FULL_SYNCS, up to which the keeper owes nothing to `aside/`; 0: not stored yet."""
     FILES_AT_STOP = 19
     """Identifies the newest files that a graceful stop has left; 0: there was none since the last start."""
+    TURN_MS = 22
+    """Monotonic time at which the keeper's latest turn began; 0: not stored."""
     TEXT_SERIAL = 23
     """Grows by 1 before and after each change of a text."""
 
@@ -107,9 +110,10 @@ _TROUBLES: Final = {
 
 def unsaved_message(instance: str, cause: str) -> str:
     """For the operator who has stopped an instance."""
-    return (
-        f"instance {instance!r} has stopped, but its latest writes are not on disk: {cause}. "
-        "They are still in /dev/shm: remove the cause and start it again without --cold"
+    return f"instance {instance!r} has stopped, but its latest writes are not on disk: {cause}. " + (
+        f"They are lost, because {NAMES_REMOVED}"
+        if HELD.has_lost_any()
+        else "They are still in /dev/shm: remove the cause and start it again without --cold"
     )
 
 
@@ -191,6 +195,12 @@ class PersistenceRegion:
     def store_unsaved(self, cause: str) -> None:
         self.store_text(Text.SNAPSHOT_ERROR, cause)
         self.store(Word.UNSAVED, 1)
+
+    def note_turn(self) -> None:
+        self.store(Word.TURN_MS, int(time.monotonic() * 1000))
+
+    def turn_age_s(self) -> float:
+        return max(0.0, time.monotonic() - ms / 1000) if (ms := self.word(Word.TURN_MS)) else 0.0
 
     def row(self, shard: int, row: Row) -> int:
         return self._map.load(_ROWS_AT + _ROW_BYTES * shard + 8 * row)

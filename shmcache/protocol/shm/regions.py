@@ -16,7 +16,9 @@ import posix_ipc
 
 from ..._engine import EngineError, Pages, give_back, retire_region
 from ...errors import InstanceNotFound, LayoutMismatch, NoSpace, StartFailed
+from ..connections import kernel
 from ..platforms import check_local_instances
+from .held import HELD, NAMES_REMOVED
 from .names import instance_of
 
 _START: Final = struct.Struct("<8sI")
@@ -45,12 +47,26 @@ def check_shm(*, to_create: bool = False) -> None:
         raise StartFailed(fault) from None
 
 
+def path_of(name: str) -> str:
+    """A path to the object that stays valid if the supervisor holds it. Empty if there can be none."""
+    return HELD.paths().get(name) or ("" if HELD.has_lost(name) else f"/dev/shm{name}")
+
+
+def status_of(name: str) -> os.stat_result:
+    """Raises OSError."""
+    return os.stat(path_of(name)) if HELD.has_lost(name) else os.lstat(f"/dev/shm{name}")
+
+
 def open_region(name: str, *, writable: bool = False) -> int:
     """A descriptor of the object. Raises FileNotFoundError, InstanceNotFound if it is another user's."""
     check_local_instances()
     try:
+        if HELD.has_lost(name):
+            return os.open(path_of(name), os.O_RDWR if writable else os.O_RDONLY)
         return int(posix_ipc.SharedMemory(name, read_only=not writable).fd)
     except posix_ipc.ExistentialError:
+        if HELD.has_lost(name):
+            return open_region(name, writable=writable)
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name) from None
     except posix_ipc.PermissionsError:
         raise InstanceNotFound(not_permitted(name)) from None
@@ -64,6 +80,12 @@ def create_region(name: str, *, gid: int = -1, group_mode: int = 0o640, is_new: 
 
     Raises PermissionError; FileExistsError if it must be a new one; StartFailed if /dev/shm cannot be used.
     """
+    if HELD.has_lost(name):
+        if HELD.can_add and not path_of(name):
+            HELD.add(name, kernel.memfd_create(name[1:], kernel.MFD_CLOEXEC))
+        elif is_new or not path_of(name):
+            raise StartFailed(f"cannot create {name[1:]}: {NAMES_REMOVED}")
+        return open_region(name, writable=True)
     check_shm(to_create=owner_of(name) is None)
     try:
         fd = int(posix_ipc.SharedMemory(name, posix_ipc.O_CREX if is_new else posix_ipc.O_CREAT, mode=0o600).fd)
@@ -83,6 +105,8 @@ def create_region(name: str, *, gid: int = -1, group_mode: int = 0o640, is_new: 
 
 def unlink_region(name: str) -> None:
     """Free the name; the object stays with those who have it open. Raises FileNotFoundError, PermissionError."""
+    if HELD.has_lost(name):
+        return
     try:
         posix_ipc.unlink_shared_memory(name)
     except posix_ipc.ExistentialError:
@@ -125,7 +149,7 @@ def is_current(name: str, fd: int) -> bool:
     """Whether the name still stands for the object that is open as `fd`."""
     try:
         with opened(name) as by_name:
-            return os.path.sameopenfile(fd, by_name)
+            return os.path.sameopenfile(fd, by_name) and not HELD.has_lost(name)
     except (FileNotFoundError, InstanceNotFound):
         return False
 
@@ -140,7 +164,7 @@ def unlink_own(name: str, fd: int) -> None:
 def owner_of(name: str) -> int | None:
     """The uid of an object; None if there is no such object."""
     try:
-        return os.lstat(f"/dev/shm{name}").st_uid
+        return status_of(name).st_uid
     except OSError:
         return None
 

@@ -18,6 +18,7 @@ import setproctitle
 
 from ...limits import MALLOC_KEPT_BYTES
 from ...protocol.connections.host_addresses import set_fallback
+from ...protocol.shm.held import HELD
 from . import exit_codes
 from .logs import configure_logs, logger
 from .malloc import keep_memory
@@ -92,6 +93,7 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
     keep_memory(MALLOC_KEPT_BYTES, MALLOC_KEPT_BYTES)
     raise_descriptor_limit()
     setproctitle.setproctitle(title)
+    HELD.follow(settings.instance, settings.supervisor_pid)
     set_fallback(partial(stored_addresses, settings.instance))
     code: int = importlib.import_module(module).main(found, stop)
     return code

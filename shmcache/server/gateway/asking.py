@@ -1,12 +1,14 @@
 """Control calls to the other processes of the instance, and requests to its supervisor."""
 
 import asyncio
+import contextlib
 from pathlib import Path
 from typing import Any, Protocol
 
 from ...client.routing.exchange import Deadline, Patience, Request, Target, calling, exchange
 from ...errors import CommandFailed, ConfigError, InstanceNotFound, ShmcacheError
-from ...limits import MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
+from ...limits import KEEPER_STATUS_S_MAX, KEEPER_STATUS_S_MIN, MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
+from ...protocol.shm.persistence import PersistenceRegion, State, Word
 from ...protocol.wire import frames
 from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results, encode_control
@@ -113,6 +115,7 @@ class GatewayAdministration(Administration):
     def __init__(self, gateway: Asker) -> None:
         super().__init__(gateway.settings.instance, gateway.settings.memory_bytes, RESP_TIMEOUT_S)
         self._gateway = gateway
+        self._status: dict[str, Any] = {}
 
     async def call_workers(self, call: str, per_shard: list[dict[str, Any]] | None, /, **same: Any) -> list[Any]:
         return await call_workers(self._gateway, call, per_shard, **same)
@@ -136,9 +139,24 @@ class GatewayAdministration(Administration):
     def has_keeper(self) -> bool:
         return is_there(self._gateway, "keeper")
 
-    async def keeper_status_or_empty(self) -> dict[str, Any]:
-        """Also empty if the keeper does not answer: INFO and CONFIG GET must not fail for that."""
+    async def disk_status(self, *, is_patient: bool = False) -> dict[str, Any]:
+        """The keeper's status. If it does not answer, its last one, corrected from shared memory, with `silent_s`."""
         try:
-            return await self.keeper_status()
-        except ShmcacheError:
+            region = PersistenceRegion.open(self._instance)
+        except (ShmcacheError, OSError):
             return {}
+        wait_s = (RESP_TIMEOUT_S if is_patient else KEEPER_STATUS_S_MAX) - region.turn_age_s()
+        with contextlib.suppress(ShmcacheError):
+            self._status = await self.call_keeper("status", max(wait_s, KEEPER_STATUS_S_MIN))
+            return self._status
+        status = self._status | {"silent_s": region.turn_age_s(), "aof": None, "making": None}
+        if region.state != State.OFF:
+            known = self._status.get("aof") or {"policy": "always" if region.word(Word.ALWAYS) else "everysec"}
+            status["aof"] = known | {"state": region.state.name.lower(), "syncing_s": 0}
+        if number := region.word(Word.SNAPSHOTTING):
+            status["making"] = self._status.get("making") or {"number": number}
+        if (ended_ms := region.word(Word.LAST_SNAPSHOT_MS)) > (status.get("last_snapshot") or {}).get("ended_ms", 0):
+            status["last_snapshot"] = {"ended_ms": ended_ms}
+        # It would miss the writes since then.
+        status.pop("records_since_snapshot", None)
+        return status

@@ -8,7 +8,7 @@ from ...client.routing.routes import Attachment, LocalRoute
 from ...errors import InstanceNotFound
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.shm.names import persistence_name
-from ...protocol.shm.regions import opened
+from ...protocol.shm.regions import opened, path_of
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.wire.lines import SCHEME, Opening
 from .permits import object_names
@@ -87,7 +87,7 @@ class Topology:
             if logs != self._logs:
                 names = [shard.log_name for shard in attachment.snapshot.shards]
                 descriptors = [stack.enter_context(opened(name, writable=True)) for name in names]
-                gateway.port.set_logs(descriptors, f"/dev/shm{persistence_name(gateway.instance)}")
+                gateway.port.set_logs(descriptors, path_of(persistence_name(gateway.instance)))
                 self._logs = logs
             if needs_acks:
                 region = ReplicationRegion.open(gateway.instance, writable=True)

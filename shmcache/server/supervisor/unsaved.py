@@ -11,6 +11,7 @@ from pathlib import Path
 from ...errors import ShmcacheError
 from ...persistence.files import OS_FILES
 from ...persistence.lifecycle.markers import note_unsaved
+from ...protocol.shm.held import HELD
 from ...protocol.shm.persistence import PersistenceRegion, State, Text, Word
 from ..common import exit_codes
 from .children import Child
@@ -43,7 +44,7 @@ def settle(keeper: Child) -> str:
     except ShmcacheError as error:
         return "" if keeper.exit_code == exit_codes.STOPPED else str(error)
     with contextlib.closing(region):
-        saves = any(
+        saves = HELD.has_lost_any() or any(
             settings[name]
             for name in ("saves_last", "snapshot_every_ms", "snapshot_after_writes", "save_points")
         )

@@ -1,6 +1,7 @@
 """The supervisor: starts an instance's processes, keeps them running, stops them in order."""
 
 import contextlib
+import os
 import selectors
 import signal
 import socket
@@ -19,11 +20,12 @@ from ...limits import (
     WORKERS_HEAD_START_S,
 )
 from ...protocol.attach import has_served_slots
-from ...protocol.shm.directory import DirectoryWriter
+from ...protocol.shm.directory import DirectoryWriter, Trait, traits_of
+from ...protocol.shm.held import HELD, NAMES_REMOVED
 from ...protocol.shm.progress import read_progress
 from ...protocol.wire.lines import line_endpoint
 from ..common import exit_codes
-from ..common.role import SIGNALS
+from ..common.role import SIGNALS, raise_descriptor_limit
 from ..common.systemd import extend_timeout
 from ..common.thread_state import read_main_thread
 from ..layouts import check_installed
@@ -37,6 +39,7 @@ from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .progress import Steps
 from .recorder import Recorder
 from .regions import log_version
+from .removed_names import hold_regions, remedy
 from .restarting.prefork import Prefork
 from .restarting.restarts import has_failed, recent, restart_delay_s
 from .restarting.roll import Rolling
@@ -91,7 +94,7 @@ class Supervisor:
         self.unsaved = ""
         """After the stop: why acknowledged writes are not on disk."""
         self._keys = [0] * len(self._workers)
-        self._serving = False
+        self._serving = self._said_removed = False
         self._lacks_data, self._said_lacking = "", False
         self._signals = 0
         self._asked_at = self._look_at = 0.0
@@ -117,6 +120,10 @@ class Supervisor:
         """Supervise until a signal asks for the stop; returns the exit code. Raises StartFailed, with no
         child left.
         """
+        # The clients of an auto-started instance start another one instead.
+        if Trait.BACKGROUND not in traits_of(self._directory.current.instance):
+            raise_descriptor_limit()
+            HELD.begin(self._directory.current.instance)
         try:
             for child in self._children:
                 if self._workers_first and child not in self._workers:
@@ -203,6 +210,8 @@ class Supervisor:
                 return self._start_on_demand(str(arguments["role"]), dict(arguments.get("settings", {})))
             case "about":
                 return self._lifetime.about()
+            case "unnamed":
+                return {"pid": os.getpid() if HELD.has_lost_any() else 0}
             case "security":
                 return findings(self._config)
             case "compare_options":
@@ -235,6 +244,11 @@ class Supervisor:
 
     def _start_on_demand(self, role: str, settings: dict[str, Any]) -> dict[str, Any]:
         """`settings` are those that CONFIG SET has changed: its successors, too, shall have them."""
+        # Only a name tells the other processes of a new region.
+        needs_name = settings.get("aof", "off") != "off" and not self._config.persistence.data_dir
+        needs_name |= role == RELAY.role and all(child.kind is not RELAY for child in self._children)
+        if needs_name and HELD.has_lost_any():
+            raise ConfigError(f"{NAMES_REMOVED}: {remedy(os.getpid())}")
         if role not in (HUB.role, KEEPER.role):
             self._privacy.clear()
         if role == RELAY.role:
@@ -329,6 +343,11 @@ class Supervisor:
             self._log.info("rolling restart done")
             self._recorder.report("restart_end")
 
+    def _report_removed_names(self) -> None:
+        if not self._said_removed and HELD.has_lost_any():
+            self._said_removed = True
+            self._log.error(f"{NAMES_REMOVED}: it keeps serving, but new local clients cannot find it", remedy=remedy(os.getpid()))
+
     def _look_at_files(self) -> None:
         """Whoever has lost its socket's file is found by nobody: its successor makes another."""
         self._files.look()
@@ -337,6 +356,7 @@ class Supervisor:
         self._look_at = time.monotonic() + _LOOP_S_MAX
         self._directory.publish_offsets()
         self._requests.renew()
+        self._report_removed_names()
         for child in self._children:
             if child.ready and not all(path.exists() for path in child.sockets) and not (self._rolling and self._rolling.expects(child)):
                 self._log.warning("a socket file was removed: restarting its process", role=child.role)
@@ -363,6 +383,7 @@ class Supervisor:
     def _start(self, child: Child) -> None:
         if child.successor is not None and not child.successor.is_loaded:
             self._discard_successor(child)
+        hold_regions(self._directory.current)
         child.start()
         self._selector.register(child.report_fd, selectors.EVENT_READ, lambda: self._on_report(child))
         if child in self._workers:
@@ -429,6 +450,7 @@ class Supervisor:
             if all(worker.ready for worker in self._workers):
                 self._privacy.note_workers()
             self._log.info("shard ready", shard=shard, generation=report["generation"], **report["recovery"])
+        hold_regions(self._directory.current)
         if self._directory.current.state == "starting" and all(worker.ready for worker in self._workers):
             # Who is on this host needs nothing else.
             self._directory.update(state="serving")
@@ -531,6 +553,7 @@ class Supervisor:
         self._directory.update(state="stopping")
         self._steps.end()
         self._log.info("stopping")
+        self._report_removed_names()
         # Before all workers have served, no write was acknowledged.
         keepers = [child for child in self._children if child.kind is KEEPER and all(worker.was_ready for worker in self._workers)]
         for keeper in keepers:

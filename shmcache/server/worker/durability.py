@@ -3,6 +3,7 @@
 from ...errors import InstanceNotFound, LayoutMismatch
 from ...protocol.shm.names import persistence_name
 from ...protocol.shm.persistence import PersistenceRegion, Row, State, Word
+from ...protocol.shm.regions import path_of
 
 
 class Disk:
@@ -13,7 +14,7 @@ class Disk:
         self._region: PersistenceRegion | None = None
         self.holds = self.refuses = False
         """Whether replies to writes wait until they are on the disk; whether writes are refused while the disk takes none."""
-        self.path = f"/dev/shm{persistence_name(instance)}"
+        self.path = path_of(persistence_name(instance))
         self.awaited_path: str | None = self.path
         """Of the persistence region, until it is open. Before it exists, `look` can find nothing."""
         self.look()
@@ -29,6 +30,8 @@ class Disk:
             self.awaited_path = None
         before = self.holds, self.refuses
         self.holds, self.refuses = bool(region.word(Word.ALWAYS)), bool(region.word(Word.REFUSES))
+        if self.holds and not before[0]:
+            self.path = path_of(persistence_name(self._instance))
         return before != (self.holds, self.refuses)
 
     def trouble(self) -> str:

@@ -115,6 +115,7 @@ class Service:
     def _look(self) -> None:
         """Whether replies wait for the disk changes only here. The engine must know it before the next request."""
         self._replicating.look()
+        self._doors.lines.set_disk_path(self._replicating.disk.path)
         self._doors.lines.durable = self._replicating.disk.position()
 
     def _next(self, wait_ms: int) -> Message | None:

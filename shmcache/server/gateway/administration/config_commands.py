@@ -59,7 +59,7 @@ def _fixed(client: Connection) -> dict[str, str]:
 async def _live(client: Connection) -> dict[str, str]:
     """The options of the other processes, and the gateway's own."""
     gateway, administration = client.gateway, client.gateway.administration
-    shared = await administration.options(await administration.keeper_status_or_empty())
+    shared = await administration.options(await administration.disk_status(is_patient=True))
     # A client that has set it to 0 reads 0, until the limit is changed again.
     if gateway.is_unlimited and int(shared["maxmemory"]) == administration.start_bytes(gateway.route.slots.shards):
         shared["maxmemory"] = "0"

@@ -30,4 +30,4 @@ async def bgrewriteaof(client: Connection, args: list[bytes]) -> Any:
 @answers("LASTSAVE")
 async def lastsave(client: Connection, args: list[bytes]) -> Any:
     administration = client.gateway.administration
-    return administration.last_save_s(await administration.keeper_status_or_empty())
+    return administration.last_save_s(await administration.disk_status())

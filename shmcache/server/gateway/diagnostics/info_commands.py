@@ -9,10 +9,12 @@ from typing import Any, Final
 
 from ...._engine import DATABASES_SECTION
 from ....errors import ShmcacheError
+from ....limits import DISK_STALL_S
 from ....option_values import format_size
 from ....protocol import databases
 from ....protocol.commands import REDIS_VERSION
 from ....protocol.info import parse_info
+from ....protocol.shm.held import HELD
 from ...common.versions import OWN_VERSION, run_id
 from .. import asking
 from ..arguments import word
@@ -155,11 +157,13 @@ def _memory(client: Connection, shards: list[Any]) -> dict[str, Any]:
 
 
 async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    status = await client.gateway.administration.keeper_status_or_empty()
+    status = await client.gateway.administration.disk_status()
     last, aof, making = status.get("last_snapshot") or {}, status.get("aof") or {}, status.get("making") or {}
     is_rewriting = aof.get("state") == "basing" or making.get("purpose") == "compaction"
     permille = making.get("permille", 0)
     making_s = int(making.get("seconds", -1))
+    stalled_s = max(status.get("silent_s", 0), aof.get("syncing_s", 0))
+    is_stalled = stalled_s >= DISK_STALL_S
     fields = {
         "loading": 0,
         "async_loading": 0,
@@ -173,7 +177,7 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "rdb_changes_since_last_save": status.get("records_since_snapshot", _total(shards, "log_seq")),
         "rdb_bgsave_in_progress": int(bool(making)),
         "rdb_last_save_time": last.get("ended_ms", int(client.gateway.started * 1000)) // 1000,
-        "rdb_last_bgsave_status": "err" if status.get("last_error") else "ok",
+        "rdb_last_bgsave_status": "err" if status.get("last_error") or (is_stalled and not aof) else "ok",
         "rdb_last_bgsave_time_sec": (last["ended_ms"] - last["began_ms"]) // 1000 if "began_ms" in last else -1,
         "rdb_current_bgsave_time_sec": making_s,
         "rdb_saves": status.get("made", 0),
@@ -188,12 +192,16 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "aof_last_bgrewrite_status": "ok",
         "aof_rewrites": status.get("compactions", 0),
         "aof_rewrites_consecutive_failures": 0,
-        "aof_last_write_status": "err" if aof.get("state") in ("full", "failed") or aof.get("has_gap") else "ok",
+        "aof_last_write_status": "err" if aof.get("state") in ("full", "failed") or aof.get("has_gap") or (is_stalled and aof) else "ok",
         "aof_last_cow_size": 0,
         "module_fork_in_progress": 0,
         "module_fork_last_cow_size": 0,
     }
-    if aof:
+    if is_stalled:
+        fields["disk_stalled_seconds"] = int(stalled_s)
+    if HELD.has_lost_any():
+        fields["shm_names_removed"] = 1
+    if "segment_bytes" in aof:
         base = aof.get("base_bytes", 0)
         size = base + aof.get("log_bytes", aof["segment_bytes"])
         fields |= {"aof_current_size": size, "aof_base_size": base, "aof_pending_rewrite": 0, "aof_buffer_length": 0, "aof_pending_bio_fsync": 0, "aof_delayed_fsync": 0}
