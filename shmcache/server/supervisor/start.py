@@ -50,6 +50,7 @@ from .regions import (
     remove_regions,
     remove_users_counter,
 )
+from .removed_names import refuse_second_start
 from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
 from .security_findings import doubtful_passwords, missing_files
@@ -107,6 +108,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         endpoints = [*(relay.relay_listen for relay in settings[RELAY]), *(agent.listen for agent in settings[AGENT])]
         check_operator_keys(config.security.operator_keys, config.security.curve, endpoints)
     prepare_runtime_dir(plan.folder, plan.gid)
+    refuse_second_start(plan.folder, plan.instance)
     adopt_libraries(plan.folder, plan.instance, plan.gid, former_runtime_dirs())
     log = logger(process="supervisor", instance=plan.instance, pid=os.getpid())
     # Given back in the reverse order, the name of the instance last: the next start finds all the rest free.
@@ -226,7 +228,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         finally:
             supervisor.close()
         # If the name was removed, the objects under it may be a successor's.
-        if directory.is_current or not is_running(plan.instance):
+        if directory.is_current or (launch and not is_running(plan.instance)):
             _leave(config, plan, log, steps, has_unsaved=bool(supervisor.unsaved))
         if supervisor.unsaved:
             log.error(unsaved_message(plan.instance, supervisor.unsaved))
