@@ -68,7 +68,7 @@ class Appender:
         """Number, positions and predecessor of the segment that is to be begun when there is space again."""
         self._libraries_segment = self._last_number = self._base_number = 0
         self._dirty = False
-        self._due = self._retry_at = 0.0
+        self._due = self._retry_at = self._sync_began = 0.0
         self._syncing: Future[tuple[int, dict[int, int]]] | None = None
         self._pool = pool
         self.last_error = ""
@@ -352,8 +352,11 @@ class Appender:
             self._publish(self._writer.whole)
 
     def _timed(self, sync: Callable[[], None]) -> None:
-        began = time.monotonic()
-        sync()
+        began = self._sync_began = time.monotonic()
+        try:
+            sync()
+        finally:
+            self._sync_began = 0.0
         self._sync_times.append(time.monotonic() - began)
 
     def _publish(self, positions: dict[int, int]) -> None:
@@ -450,6 +453,7 @@ class Appender:
             "segment_has_records": self.has_records,
             "bytes": self.bytes,
             "syncs": self.syncs,
+            "syncing_s": time.monotonic() - began if (began := self._sync_began) else 0.0,
             "sync_p99_s": round(times[len(times) * 99 // 100], 6) if times else None,
             "last_error": self.last_error,
         }

@@ -313,7 +313,9 @@ class Keeper:
         failures = self._view.region.word(Word.SNAPSHOTS_FAILED)
         self.finish = _Finish(purpose, failures + limits.KEEPER_STOP_FAILED_SNAPSHOTS_MAX, now, now)
         if self._view.aof is None:
-            is_wanted = self._may_save_last and (self._saves_last or snapshots.times.is_set)
+            is_wanted = self._may_save_last and (
+                self._saves_last or event.loses_memory or snapshots.times.is_set
+            )
             if is_wanted and not event.snapshot_has_all:
                 # A running one may end before the last writes.
                 yield from (Do.CANCEL_SNAPSHOT, Do.OWE_SNAPSHOT)

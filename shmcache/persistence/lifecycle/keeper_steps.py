@@ -42,6 +42,8 @@ class Stopping(NamedTuple):
     """The workers have ended. `Finishing` then precedes each turn, while `Keeper.finish` is set."""
 
     snapshot_has_all: bool
+    loses_memory: bool = False
+    """The regions have no names, so no warm start can follow."""
 
 
 class Finishing(NamedTuple):

@@ -18,6 +18,7 @@ from ...persistence.lifecycle.keeper_steps import Do, On
 from ...persistence.lifecycle.markers import join, save_epoch
 from ...persistence.recovery import prepare_folder
 from ...protocol.shm.directory import Directory
+from ...protocol.shm.held import HELD
 from ...protocol.shm.persistence import Word
 from ...protocol.shm.replication import ReplicationRegion
 from ..common import exit_codes
@@ -117,7 +118,8 @@ class KeeperExecutor:
         self._follow_syncs()
         storage.libraries.keep(self._host.clock())
         self._check_files()
-        self._step(steps.Stopping(storage.aof is None and storage.snapshots.has_all(storage.log_ends())))
+        has_all = storage.aof is None and storage.snapshots.has_all(storage.log_ends())
+        self._step(steps.Stopping(has_all, HELD.has_lost_any()))
         self._step(steps.Finishing(was_busy=True))
         while self._core.finish is not None:
             if busy := self.turn():

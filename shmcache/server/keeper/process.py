@@ -54,6 +54,7 @@ class KeeperProcess:
         self._worker_bells = [str(bell_path(folder, name, f"w{shard}")) for shard in range(len(served))]
         self._rung_at = [-1] * len(served)
         self._executor.start(self._ring_workers)
+        self._executor.storage.region.note_turn()
         self._selector.add(self._admin, self._on_call)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
         return True
@@ -62,6 +63,7 @@ class KeeperProcess:
         """Keep until `stop` is set, then write what the disk still lacks. Returns the exit code."""
         self._selector.wake_on_signals()
         while not stop.set:
+            self._executor.storage.region.note_turn()
             self._selector.run(self._executor.sleep_ms(has_read=self._executor.turn()))
         return self._executor.stop(self._selector.run)
 
