@@ -148,6 +148,8 @@ def _backups(name: str) -> dict[str, Any]:
     troubles = list(backup_troubles(keeper))
     if keeper.get("snapshot_overdue"):
         troubles.append(f"a snapshot is overdue: {shown(keeper['last_error']) or 'it is slow'}")
+    if keeper.get("short_window"):
+        troubles.append(shown(keeper["short_window"]))
     return {"backup_troubles": troubles} | {field: keeper[field] for field in ("archive", "aside") if keeper.get(field)}
 
 

@@ -756,6 +756,12 @@ SNAPSHOT_SPARE_BYTES: Final = 64 << 20
 """Writes are throttled while the disk has less free than this, beyond what the running snapshot needs."""
 THROTTLED_LAG_BYTES: Final = 16 << 10
 """What each shard may then write in one sleep of the keeper."""
+DISK_RESERVE_BYTES_MAX: Final = 256 << 20
+"""The recovery window is shortened to keep this much of the disk free, or a quarter of the AOF's room if that is less."""
+SHORT_WINDOW_WARNING_S: Final = 86_400.0
+"""How long `status` and `doctor` report that."""
+SCHEDULE_NOTE_S: Final = 1.0
+"""How often the keeper notes the writes since the last backup, if they decide when the next one is due."""
 COMPACTION_RETRY_S: Final = 60.0
 """The pause after a failed compaction, which may have filled the disk."""
 COMPACTION_EARLY_BYTES_MIN: Final = 4 << 20

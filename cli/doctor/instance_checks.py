@@ -212,6 +212,9 @@ def check_backups(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:
         yield Check(name, "fail", troubles, "check the disk and the archive's store; the keeper retries by itself", command_for(instance, "status"))
     elif archive := keeper.get("archive"):
         yield Check(name, "ok", f"the archive is {archive.get('lag_s', 0):.0f} s behind the disk")
+    if finding := keeper.get("short_window"):
+        advice = "use a larger disk, or a shorter --snapshot-every"
+        yield Check(f"recovery window of {instance}", "warn", finding, advice, f"du -h {quoted(keeper['data_dir'])}")
 
 
 def check_aside(instance: str, keeper: Mapping[str, Any]) -> Iterator[Check]:

@@ -35,7 +35,7 @@ from .archived_slots import outdated_slots, send_slots
 from .files import held_open
 from .libraries import changes_among, logged_changes
 from .lifecycle.markers import SLOTS_FILE, read_slots_file
-from .retention import choose_kept
+from .retention import Policy, Stored, plan_retention
 from .segments import segment_path
 from .snapshots import MANIFEST, Manifest, read_manifest, snapshot_folder, snapshot_numbers
 
@@ -50,6 +50,8 @@ class Wanted:
     """Finished ones."""
     has_keys: bool = True
     """Whether these files restore any. A new history replaces the newest backup only if so."""
+    is_timed: bool = False
+    """Whether backups are scheduled."""
 
 
 class Archiver:
@@ -211,7 +213,10 @@ class Archiver:
 
     def _send_files(self, archive: Archive, wanted: Wanted) -> None:
         """A snapshot goes directly after its first segment, because the next compaction waits for it."""
-        snapshots = wanted.snapshots[-self._keep :]
+        manifests = list(self._manifests(wanted.snapshots))
+        surplus = plan_retention(Stored(manifests), self._policy).snapshots
+        # A corrupt newest one must fail the upload.
+        snapshots = sorted({*(one.number for one in manifests if one not in surplus), *wanted.snapshots[-1:]})
         starts = {first: at for at, number in enumerate(snapshots) for first in self._first_segments([number])}
         for number in [number for number in wanted.segments if not self.has_segment(number)]:
             if self._is_orphan(number):
@@ -227,10 +232,17 @@ class Archiver:
             if number > max(self._snapshots, default=0):
                 self._send_snapshot(archive, number)
 
-    def _first_segments(self, snapshots: Iterable[int]) -> Iterator[int]:
+    @property
+    def _policy(self) -> Policy:
+        return Policy(self._keep, self._wanted.is_timed, compactions_kept=self._keep)
+
+    def _manifests(self, snapshots: Iterable[int]) -> Iterator[Manifest]:
         for number in snapshots:
             with contextlib.suppress(FileNotFoundError, ConfigError, DamagedFile):
-                yield from filter(None, [read_manifest(self._folder, number).first_segment])
+                yield read_manifest(self._folder, number)
+
+    def _first_segments(self, snapshots: Iterable[int]) -> list[int]:
+        return [one.first_segment for one in self._manifests(snapshots) if one.first_segment]
 
     def _is_orphan(self, segment: int) -> bool:
         """Whether no restore could use it: the archive lacks its predecessor, and all snapshots on disk are later."""
@@ -358,20 +370,19 @@ class Archiver:
         if not self._snapshots or len(finished) <= self._keep:
             return
         manifests = [self._snapshots.get(number) or archived_manifest(archive, number) for number in finished]
-        kept = choose_kept(manifests, self._keep, self._keep)
-        self._snapshots = {manifest.number: manifest for manifest in kept.snapshots}
+        plan = plan_retention(Stored(manifests, dict.fromkeys(segments, 0)), self._policy)
+        self._snapshots = {manifest.number: manifest for manifest in manifests if manifest not in plan.snapshots}
         for number in [number for number in anything if number < finished[-1] and number not in self._snapshots]:
             # The manifest first, so that no half of one is ever taken for one.
             names = sorted((name for name in self._there if name.startswith(snapshot_name(number, ""))), key=lambda name: not name.endswith(MANIFEST))
             self._delete(archive, names)
-        if kept.first_segment or not segments:
-            self._delete(archive, outdated_slots(self._there, kept.snapshots[0].last_ms))
+        if plan.first_segment or not segments:
+            self._delete(archive, outdated_slots(self._there, self._snapshots[min(self._snapshots)].last_ms))
         # Otherwise these would grow by one number for each segment, for as long as the keeper runs.
         oldest = min(self._wanted.segments, default=0)
-        self._segments = frozenset(number for number in self._segments if number >= min(oldest, kept.first_segment))
-        self._orphans = frozenset(number for number in self._orphans if number >= min(oldest, kept.first_segment))
-        unneeded = [number for number in segments if number < kept.first_segment]
-        self._delete(archive, [*changes_among(self._there, unneeded), *map(segment_name, unneeded)])
+        self._segments = frozenset(number for number in self._segments if number >= min(oldest, plan.first_segment))
+        self._orphans = frozenset(number for number in self._orphans if number >= min(oldest, plan.first_segment))
+        self._delete(archive, [*changes_among(self._there, plan.segments), *map(segment_name, plan.segments)])
 
     def _delete(self, archive: Archive, names: list[str]) -> None:
         for name in names:

@@ -41,7 +41,10 @@ class Purpose(StrEnum):
     """Why a snapshot was made. Only backups count towards `--snapshot-keep`."""
 
     BACKUP = "backup"
-    """Timed, requested, or needed by an append-only file that restarts."""
+    """Timed or requested."""
+    REBASE = "rebase"
+    """For an append-only file that restarts."""
+    MOVE = "slot move"
     COMPACTION = "compaction"
     STOP = "stop"
     RECOVERY = "recovery"
@@ -102,7 +105,9 @@ class Manifest:
 
     def dump(self) -> bytes:
         told = asdict(self)
-        outside = {} if told.pop("purpose") == Purpose.BACKUP else {"purpose": self.purpose}
+        # Earlier releases refuse a "purpose" that they do not know.
+        label = "cause" if self.purpose in (Purpose.REBASE, Purpose.MOVE) else "purpose"
+        outside = {} if told.pop("purpose") == Purpose.BACKUP else {label: self.purpose}
         # An older release refuses what it does not know: not for nothing.
         told = {name: value for name, value in told.items() if value or name not in ("libraries", "is_spread")}
         body = json.dumps(told, indent=1)
@@ -120,7 +125,7 @@ class Manifest:
                 raise DamagedFile(name, 0, "wrong checksum")
             found = json.loads(body)
             shards = tuple(ShardFile(**shard) for shard in found.pop("shards"))
-            manifest = cls(shards=shards, purpose=Purpose(outer.get("purpose", Purpose.BACKUP)), **found)
+            manifest = cls(shards=shards, purpose=Purpose(outer.get("purpose", outer.get("cause", Purpose.BACKUP))), **found)
             _check(manifest)
             for shard in shards:
                 _check(shard)

@@ -11,13 +11,13 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from .._engine import Busy, LogFrame, LogTailer, Overtaken, Reader, ShardStream, StreamFrame
 from ..limits import SNAPSHOT_BLOCK_BYTES, SNAPSHOT_LARGE_VALUE_BYTES
 from ..protocol.shm.rounds import Rounds
-from .snapshots import Manifest, ShardWriter, SnapshotWriter
+from .snapshots import Manifest, Purpose, ShardWriter, SnapshotWriter
 
 Steps = Iterator[bool]
 
@@ -49,6 +49,8 @@ class Walk:
         """`open_tailer` starts at the end of a shard's log. `fields` go into the manifest."""
         self._snapshot, self._reader, self._open_tailer, self._fields = snapshot, reader, open_tailer, fields
         self.shards, self.number = shards, snapshot.number
+        self.purpose = Purpose.BACKUP
+        """It may change until `publish`."""
         self._shards: list[_Shard | None] = [None] * shards
         self._weights = [1 + reader.shard_info(shard)["used_bytes"] for shard in range(shards)]
         self._large_value = threading.Lock()
@@ -123,6 +125,7 @@ class Walk:
     def publish(self) -> None:
         """After `finish`: make it the newest snapshot."""
         assert self._written is not None
+        self._written = replace(self._written, purpose=self.purpose)
         self._snapshot.finish(self._written)
         self.manifest = self._written
 

@@ -11,8 +11,8 @@ from shmcache.persistence.aside.saving import save_aside
 from shmcache.persistence.aside.sets import RECORD, list_sets
 from shmcache.persistence.files import OS_FILES
 from shmcache.persistence.lifecycle import markers
-from shmcache.persistence.retention import retire
 from shmcache.persistence.snapshots import snapshot_numbers
+from tests.persistence.test_retention import retire
 from tests.support.disk_lives import FAULTS, Life, NoLog, Shards, read_back
 from tests.support.torn_disk import materialise
 
@@ -102,6 +102,8 @@ def test_a_full_disk_takes_the_largest_set_last_and_never_an_operators(life):
     for _ in range(2):
         life.save()
         life.wait()
+    # The recovery window would go first.
+    retire(life.disk, life.folder, 1)
     for left in [b"2", b"large" * 500], [b"2"], [b"2"]:
         errors = [FAULTS["full"]()]
         life.fault = lambda one, errors=errors: errors.pop() if errors and one.name == "write" else None

@@ -2,42 +2,21 @@
 
 import json
 import os
+import time
 
 import pytest
 import redis
 
+from shmcache.cli.doctor.instance_checks import check_backups
 from shmcache.limits import ARCHIVE_HELD_SEGMENTS_MAX
-from shmcache.persistence.retention import choose_kept
 from shmcache.persistence.segments import segment_numbers
-from shmcache.persistence.snapshots import Manifest, Purpose, snapshot_numbers
-from tests.lifecycles.backups import troubles, wait_saved
+from shmcache.persistence.snapshots import snapshot_numbers
+from tests.lifecycles.backups import starts, troubles, wait_saved
 from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.support import words
-from tests.support.instance import STOP_S_MAX, running_instance, wait_until
+from tests.support.instance import STOP_S_MAX, instance_folder, running_instance, wait_until
 from tests.support.slow_work import SlowWork
 from tests.support.small_disk import small_disk
-
-PURPOSES = {purpose[0]: purpose for purpose in Purpose}
-
-
-@pytest.mark.parametrize(
-    ("made", "kept", "first_segment"),
-    [
-        ("bbb", [2, 3], 2),
-        ("bbcc", [1, 2, 4], 4),
-        ("cb", [1, 2], 1),
-        ("cbb", [2, 3], 2),
-        ("bbss", [1, 2, 4], 0),
-        ("bsrs", [1, 2, 3, 4], 0),
-        ("bbrrr", [1, 2, 3, 4, 5], 0),
-        ("bbrb", [2, 3, 4], 2),
-    ],
-)
-def test_retention_with_two_backups(made, kept, first_segment):
-    """A letter is a snapshot's purpose. Snapshot N begins with segment N."""
-    manifests = [Manifest(n, "", 0, 0, 0, (), n, purpose=PURPOSES[one]) for n, one in enumerate(made, 1)]
-    found = choose_kept([Manifest.parse(one.dump(), "") for one in manifests], 2)
-    assert ([one.number for one in found.snapshots], found.first_segment) == (kept, first_segment)
 
 
 def overwrite(instance, megabytes):
@@ -76,11 +55,32 @@ def test_the_whole_aof_can_stay(tmp_path, options):
 
 
 @pytest.mark.slow
-def test_a_small_disk_is_compacted_before_it_is_full():
-    with small_disk(60 << 20) as disk, running_instance(data_dir=disk.folder, aof="everysec") as instance:
-        last = overwrite(instance, 100)
+def test_a_small_disk_loses_its_window_and_no_write_while_the_archive_stalls(tmp_path):
+    work, archive = SlowWork(tmp_path), f"file://{tmp_path}/archive"
+    options = {"aof": "everysec", "snapshot_every": "1h", "snapshot_keep": 1, "workers": 1}
+    options |= {"archive": archive, "archive_every": "100ms", "environment": work.environment}
+    with small_disk(20 << 20) as disk, running_instance(data_dir=disk.folder, **options) as instance:
+        manual = keeper_call(instance, "save")["number"]
+        first = overwrite(instance, 1)
+        before_gap = time.time() + 0.001
+        wait_until(lambda: time.time() > before_gap + 0.002)
+        execute(instance, "SET", "later", 1)
+        wait_saved(instance)
+        with work.slowed("upload"):
+            overwrite(instance, 3)
+            in_gap = time.time()
+            last = overwrite(instance, 50)
+        wait_saved(instance)
+        assert snapshot_numbers(disk.folder)[0] == manual
+        assert "before their upload" in instance.log() and "disk is full" not in instance.log()
+        assert ["window was shortened" in one for one in troubles(instance)] == [True]
+        assert [one.level for one in check_backups("", keeper_call(instance, "status"))] == ["ok", "warn"]
         assert instance.stop() == 0
         assert execute(instance.start(), "GET", "key") == last
+    for until, value in (0, last), (before_gap, first), (in_gap, None):
+        source = {"restore": archive, "until": f"{until:.3f}" if until else "0", "workers": 1}
+        with instance_folder(data_dir=tmp_path / str(until), **source) as other:
+            assert (execute(other, "GET", "key") if starts(other, "that time") else None) == value
 
 
 @pytest.mark.slow

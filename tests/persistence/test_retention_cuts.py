@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from shmcache.persistence.recovery import load, restore_from
-from shmcache.persistence.retention import retire
 from shmcache.persistence.segments import segment_numbers
 from shmcache.persistence.snapshots import Purpose, read_manifest, snapshot_numbers
+from tests.persistence.test_retention import retire
 from tests.support.disk_lives import Life, Shards, read_back
 from tests.support.torn_disk import TornDisk, materialise
 
@@ -27,7 +27,7 @@ def write_and_save(life, purpose):
 def test_a_cut_at_each_step_of_the_retention(tmp_path, monkeypatch):
     root, cut = tmp_path / "root", tmp_path / "cut"
     root.mkdir()
-    monkeypatch.setattr("shmcache.server.keeper.snapshots.retire", lambda *_: 0)
+    monkeypatch.setattr("shmcache.server.keeper.pruning.Pruner._execute", lambda *_: 0)
     with closing(Life(root, 1, "always", 1)) as life:
         backup = write_and_save(life, Purpose.BACKUP)
         write_and_save(life, Purpose.COMPACTION)
@@ -35,6 +35,7 @@ def test_a_cut_at_each_step_of_the_retention(tmp_path, monkeypatch):
         life.command("SET", "logged", 1)
         life.keeper.turn()
         latest = life.shards.digests(1)
+    monkeypatch.undo()
     retire(recorded := TornDisk(root), root, 2)
     assert snapshot_numbers(root) == [1, 3]
     assert segment_numbers(root)[0] == read_manifest(root, 3).first_segment

@@ -16,6 +16,7 @@ from ..files import Files, write_synced
 from ..lifecycle.markers import KEPT_ASIDE, say_restored, upstream_of
 from ..locking import ASIDE
 from ..recovery import find_restore
+from ..retention import Policy, Stored, plan_retention
 from .sets import (
     RECORD,
     UNFINISHED,
@@ -24,7 +25,6 @@ from .sets import (
     delete_set,
     file_versions,
     list_sets,
-    surplus,
     unused_path,
 )
 
@@ -45,13 +45,14 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes:
         "reason": reason,
         "number": earlier[-1].number + 1 if earlier else 1,
         "data_bytes": _loaded_bytes(directory, versions) if used_bytes is None else used_bytes,
+        "is_memory_size": used_bytes is not None,
         "file_bytes": sum(one.size for one in versions),
         "has_own_writes": not upstream_of(directory),
     }
     names = [one.name for one in versions] + [Path(name) for name in (libraries.NAME, *KEPT_ASIDE)]
     path = _write_set(files, directory, names, json.dumps(record).encode())
     log.warning("other data replace those on disk; the former files are kept", path=str(path), reason=reason)
-    for old in surplus(automatic_sets(directory)):
+    for old in plan_retention(Stored(sets=automatic_sets(directory)), Policy()).sets:
         log.warning("deleting an older set of replaced files", path=str(old.path))
         delete_set(files, old)
 

@@ -1,4 +1,4 @@
-"""The sets of files in `aside/`: listing them, and choosing which to delete."""
+"""The sets of files in `aside/`: listing and deleting them."""
 
 import contextlib
 import itertools
@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ...limits import ASIDE_LATEST_SETS
 from .. import locking, segments, snapshots
 from ..files import Files
 
@@ -28,6 +27,8 @@ class SavedSet(NamedTuple):
     file_bytes: int | None = None
     has_own_writes: bool = False
     """The files were not merely a replica's copy."""
+    is_memory_size: bool = False
+    """Which of the two `data_bytes` is."""
 
     @property
     def is_automatic(self) -> bool:
@@ -70,8 +71,8 @@ def list_sets(directory: Path) -> list[SavedSet]:
         try:
             record = json.loads((path / RECORD).read_bytes())
             sizes = int(record["data_bytes"]), int(record["file_bytes"])
-            is_own = bool(record["has_own_writes"])
-            found.append(SavedSet(path, str(record["reason"]), int(record["number"]), *sizes, is_own))
+            flags = bool(record["has_own_writes"]), bool(record.get("is_memory_size"))
+            found.append(SavedSet(path, str(record["reason"]), int(record["number"]), *sizes, *flags))
         except FileNotFoundError:
             found.append(SavedSet(path))
         except (OSError, ValueError, KeyError, TypeError):
@@ -91,20 +92,19 @@ def unused_path(directory: Path) -> Path:
     return next(path for path in paths if not path.exists())
 
 
-def _protected(sets: list[SavedSet]) -> list[SavedSet]:
-    """Each cold start of a primary makes a set at its replicas. Those must not displace the only copies."""
-    latest_own = [one for one in sets if one.has_own_writes][-1:]
-    largest = sorted(sets, key=lambda one: one.data_bytes)[-1:]
-    return [one for one in latest_own if one not in largest] + largest
+def linked_sets(directory: Path, sets: list[SavedSet]) -> list[SavedSet]:
+    """Those whose data files are all still in the directory. Raises OSError."""
+    shared = _inodes(directory) if sets else set()
+    return [one for one in sets if _inodes(one.path) <= shared]
 
 
-def deletion_order(sets: list[SavedSet]) -> list[SavedSet]:
-    protected = _protected(sets)
-    return [one for one in sets if one not in protected] + protected
-
-
-def surplus(sets: list[SavedSet]) -> list[SavedSet]:
-    return [one for one in sets[:-ASIDE_LATEST_SETS] if one not in _protected(sets)]
+def _inodes(directory: Path) -> set[int]:
+    found = set()
+    for one in file_versions(directory):
+        with contextlib.suppress(FileNotFoundError):
+            if one.name.suffix in (".aof", ".snap"):
+                found.add((directory / one.name).stat().st_ino)
+    return found
 
 
 def delete_set(files: Files, saved: SavedSet) -> None:

@@ -1,44 +1,30 @@
-"""Gives the disk space of `aside/` back when current data need it, so that it never makes a write fail."""
+"""Frees disk space when current data need it, so that older files never make a write fail."""
 
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from ..appending import NO_SPACE
 from ..files import File, Files
-from .sets import automatic_sets, delete_set, deletion_order, file_versions
 
 T = TypeVar("T")
 
 
 class ReclaimingFiles:
-    """`Files` that delete one automatic set after another while the disk is full. Thread-safe."""
+    """`Files` that call `delete_some` and try again while the disk is full. Thread-safe."""
 
-    def __init__(self, files: Files, directory: Path, log: Any) -> None:
-        self._files, self._directory, self._log = files, directory, log
-        self._lock = threading.Lock()
+    def __init__(self, files: Files, delete_some: Callable[[], bool]) -> None:
+        self._files, self._delete_some = files, delete_some
+        self._lock = threading.RLock()
         self._deletions = 0
 
     def reclaim(self) -> bool:
-        """Delete one set. Returns False if none takes space of its own. Raises OSError."""
+        """Returns False if nothing can be deleted. Raises OSError."""
         with self._lock:
-            return self._delete_one()
-
-    def _delete_one(self) -> bool:
-        sets = deletion_order(automatic_sets(self._directory))
-        shared = (
-            {_inode(self._directory / one.name) for one in file_versions(self._directory)} if sets else ()
-        )
-        for saved in sets:
-            names = (one.name for one in file_versions(saved.path) if one.name.suffix in (".aof", ".snap"))
-            if any(_inode(saved.path / name) not in shared for name in names):
-                self._log.warning("the disk is short of space: deleting replaced files", path=str(saved.path))
-                delete_set(self._files, saved)
-                if not saved.path.exists():
-                    self._deletions += 1
-                    return True
-        return False
+            has_deleted = self._delete_some()
+            self._deletions += has_deleted
+            return has_deleted
 
     def retry(self, operation: Callable[[], T], undo: Callable[[], None] = lambda: None) -> T:
         """`undo` removes what a failed attempt has left."""
@@ -51,7 +37,7 @@ class ReclaimingFiles:
                     raise
                 with self._lock:
                     # Another thread may have made room meanwhile.
-                    if deletions == self._deletions and not self._delete_one():
+                    if deletions == self._deletions and not self.reclaim():
                         raise
             undo()
 
@@ -79,13 +65,6 @@ class ReclaimingFiles:
 
     def sync_folder(self, path: Path) -> None:
         self._files.sync_folder(path)
-
-
-def _inode(path: Path) -> int:
-    try:
-        return path.stat().st_ino
-    except FileNotFoundError:
-        return 0
 
 
 class _ReclaimingFile:

@@ -200,7 +200,7 @@ class Keeper:
         yield Do.RESTART_AOF
         if not view.aof.needs_base:
             yield Store(Word.FULL_SYNCS, view.syncs.count)
-            yield StartSnapshot(Purpose.BACKUP, is_base=True)
+            yield StartSnapshot(Purpose.REBASE, is_base=True)
 
     def _based(self) -> Effects:
         self.has_gap = False
@@ -270,6 +270,8 @@ class Keeper:
             return
         if snapshots.job is None:
             yield from self._begin_snapshot("asked for")
+        if snapshots.job is not None and snapshots.purpose in (Purpose.REBASE, Purpose.MOVE):
+            yield Do.KEEP_SNAPSHOT
         if snapshots.job is None:
             cause = INCOMPLETE if self._view.syncs.is_running else snapshots.last_error
             yield Answer(caller, ShmcacheError(f"snapshot failed: {cause}"))
@@ -298,7 +300,7 @@ class Keeper:
         elif move.to_archive is None and snapshots.last_number > move.snapshot_before:
             move.to_archive = 0, snapshots.last_number
         elif move.to_archive is None and snapshots.may_start(now):
-            yield from self._begin_snapshot("slots are moving to this node")
+            yield from self._begin_snapshot("slots are moving to this node", Purpose.MOVE)
         if trouble is None:
             failures = region.word(Word.SNAPSHOTS_FAILED) - move.failures_before
             has_failed = failures > limits.MOVE_SNAPSHOT_FAILURES_MAX

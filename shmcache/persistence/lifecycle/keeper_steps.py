@@ -65,6 +65,7 @@ class Do(Enum):
     MARK_BASED = "from now on, synced records count as durable"
     WATCH_SNAPSHOT = "publish, finish or drop it; may cause FULL_SYNC and BASE_SAVED"
     CANCEL_SNAPSHOT = "no failure: its callers get the next one"
+    KEEP_SNAPSHOT = "the running one becomes a backup"
     OWE_SNAPSHOT = "the stop fails unless another one finishes"
     DELAY_RETRY = "begin the pause between two attempts at a snapshot"
     ALLOW_RETRY = "end that pause"

@@ -1,4 +1,4 @@
-"""The keeper's side of the archive: when a segment is ended for it, what it is told, what stays on disk for its sake."""
+"""The keeper's side of the archive: when a segment is ended for it, and what it is told."""
 
 import contextlib
 import os
@@ -6,12 +6,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from ...limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_HELD_SEGMENTS_MAX, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
+from ...limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
 from ...persistence.appending import Appender
 from ...persistence.archiving import Archiver, Wanted
 from ...persistence.lifecycle.markers import slots_changed_ns
 from ...persistence.segments import segment_numbers
-from ...persistence.snapshots import Manifest, snapshot_numbers
+from ...persistence.snapshots import snapshot_numbers
 from ...protocol.wire.moves import SaveReport
 from ..common.settings import KeeperSettings
 
@@ -22,11 +22,11 @@ _NICE: Final = 10
 class KeeperArchive:
     """What an instance with `--archive` does beside its snapshots and its log."""
 
-    def __init__(self, settings: KeeperSettings, log: Any, has_keys: Callable[[], bool]) -> None:
-        self._has_keys, self._log = has_keys, log
+    def __init__(self, settings: KeeperSettings, log: Any, has_keys: Callable[[], bool], is_timed: Callable[[], bool]) -> None:
+        self._has_keys, self._is_timed, self._log = has_keys, is_timed, log
         self._folder = Path(settings.data_dir)
         self._every_s = settings.archive_every_ms / 1000
-        self._archiver = Archiver(
+        self.archiver = Archiver(
             self._folder,
             settings.archive,
             keep=settings.archive_keep,
@@ -38,7 +38,7 @@ class KeeperArchive:
         )
         self._seen: tuple[int, int] | None = None
         self._segment_since = self._slots_look_at = 0.0
-        self._slots_changed_ns = self._archived_ms = 0
+        self._slots_changed_ns = 0
 
     def step(self, now: float, aof: Appender | None, snapshot: int) -> None:
         """End a segment that has been open for long enough, and say what is new. `snapshot`: the newest one."""
@@ -66,26 +66,11 @@ class KeeperArchive:
 
     def _offer(self, open_segment: int) -> None:
         ended = tuple(number for number in segment_numbers(self._folder) if number != open_segment)
-        self._archiver.offer(Wanted(ended, tuple(snapshot_numbers(self._folder)), self._has_keys()))
-
-    def has_advanced(self) -> bool:
-        """Whether a segment has been archived since the last call."""
-        before, self._archived_ms = self._archived_ms, self._archiver.last_ms
-        return before != self._archived_ms
-
-    def may_retire(self, number: int, numbers: list[int]) -> bool:
-        """Whether a segment of `numbers` may go from the disk: it is archived, or too many are not."""
-        return self._archiver.has_segment(number) or number <= numbers[-1] - ARCHIVE_HELD_SEGMENTS_MAX
-
-    def may_compact(self, newest: Manifest | None, segment: int) -> bool:
-        """A compaction would remove a snapshot before its upload, and free none of the segments that wait after it."""
-        if newest is None or segment - newest.first_segment >= ARCHIVE_HELD_SEGMENTS_MAX:
-            return True
-        return not self._archiver.awaits_snapshot(newest.number)
+        self.archiver.offer(Wanted(ended, tuple(snapshot_numbers(self._folder)), self._has_keys(), self._is_timed()))
 
     def report(self, segment: int, snapshot: int) -> SaveReport:
         """Whether the archive has come as far as this segment and this snapshot. 0: none."""
-        status = self._archiver.status()
+        status = self.archiver.status()
         if status["segment"] >= segment and status["snapshot"] >= snapshot:
             return SaveReport(is_saved=True)
         return SaveReport(trouble=status["last_error"] and f"uploads fail: {status['last_error']}")
@@ -93,11 +78,11 @@ class KeeperArchive:
     def end(self) -> None:
         """At an ordered stop, when the last segment has ended."""
         self._offer(0)
-        self._archiver.stop(ARCHIVE_STOP_S)
-        if self._archiver.is_superseding:
-            self._archiver.stop(3 * ARCHIVE_STOP_S)
-        if (status := self._archiver.status())["state"] != "idle":
+        self.archiver.stop(ARCHIVE_STOP_S)
+        if self.archiver.is_superseding:
+            self.archiver.stop(3 * ARCHIVE_STOP_S)
+        if (status := self.archiver.status())["state"] != "idle":
             self._log.error("the archive lacks the newest files until the next start", reason=status["last_error"] or "uploads are too slow")
 
     def status(self) -> dict[str, Any]:
-        return self._archiver.status()
+        return self.archiver.status()

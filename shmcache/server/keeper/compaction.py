@@ -1,8 +1,7 @@
-"""When a snapshot replaces the append-only file, as Redis' automatic AOF rewrite does."""
+"""The sizes by which retention decides when a snapshot replaces the AOF, as in Redis' automatic rewrite."""
 
 import contextlib
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -26,11 +25,12 @@ class Compaction:
         """The size of the data at the newest snapshot."""
         self._compression = 1.0
         self._offset = self.written_at_snapshot = 0
-        self._check_at = 0.0
+        self._check_at = self.retry_at = 0.0
+        self._checked = 0
 
     def note_snapshot(self, manifest: Manifest | None, written: int, used_bytes: int | None) -> None:
         """`used_bytes`: the memory in use, if it has just finished. Writes inflate a running snapshot."""
-        first, self._offset, self._check_at = manifest.first_segment if manifest else 0, -written, 0.0
+        first, self._offset, self.retry_at = manifest.first_segment if manifest else 0, -written, 0.0
         for number in segment_numbers(self._folder):
             with contextlib.suppress(OSError):
                 self._offset += segment_path(self._folder, number).stat().st_size if number >= first else 0
@@ -40,7 +40,7 @@ class Compaction:
             self.base_bytes = raw_bytes if used_bytes is None else min(raw_bytes, used_bytes)
 
     def note_failure(self, now: float) -> None:
-        self._check_at = now + COMPACTION_RETRY_S
+        self.retry_at = now + COMPACTION_RETRY_S
 
     def log_bytes(self, written: int) -> int:
         """What a cold start would replay."""
@@ -57,19 +57,17 @@ class Compaction:
             return free < min(needed + SNAPSHOT_SPARE_BYTES, 8 * (written - self.written_at_snapshot))
         return False
 
-    def is_due(self, now: float, written: int, used_bytes: Callable[[], int]) -> bool:
-        if not self.percentage or now < self._check_at:
+    @property
+    def log_bytes_max(self) -> int:
+        """0: compaction is off."""
+        return self.percentage and max(self.min_bytes, self.base_bytes * self.percentage // 100, _SIZE_MIN)
+
+    def snapshot_bytes(self, used_bytes: int) -> int:
+        return int(used_bytes * self._compression)
+
+    def begins_check(self, now: float, written: int) -> bool:
+        """Also by bytes, because fast writes fill a small disk between two timed checks."""
+        if now < self._check_at and written < self._checked + COMPACTION_EARLY_BYTES_MIN:
             return False
-        self._check_at, size = now + COMPACTION_CHECK_S, self.log_bytes(written)
-        if size >= max(self.min_bytes, self.base_bytes * self.percentage // 100, _SIZE_MIN):
-            return True
-        if size < COMPACTION_EARLY_BYTES_MIN:
-            return False
-        # Early enough for the snapshot, and for the writes during it, which go into both.
-        snapshot = used_bytes() * self._compression
-        with contextlib.suppress(OSError):
-            return (
-                size > snapshot / 10
-                and snapshot < shutil.disk_usage(self._folder).free < 3 * snapshot + 2 * size
-            )
-        return False
+        self._check_at, self._checked = now + COMPACTION_CHECK_S, written
+        return True

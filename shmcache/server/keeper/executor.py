@@ -17,6 +17,7 @@ from ...persistence.lifecycle.keeper import Keeper
 from ...persistence.lifecycle.keeper_steps import Do, On
 from ...persistence.lifecycle.markers import join, save_epoch
 from ...persistence.recovery import prepare_folder
+from ...persistence.snapshots import Purpose
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.held import HELD
 from ...protocol.shm.persistence import Word
@@ -63,8 +64,7 @@ class KeeperExecutor:
         self._step(On.TURN, now)
         if storage.archive is not None:
             storage.archive.step(now, storage.aof, storage.snapshots.last_number)
-            if storage.archive.has_advanced():
-                storage.snapshots.trim_log()
+        storage.snapshots.times.note(now)
         return busy
 
     def sleep_ms(self, *, has_read: bool) -> float:
@@ -104,6 +104,7 @@ class KeeperExecutor:
         self._keep_epoch(self._host.clock())
         if storage.aof is not None:
             storage.aof.end()
+        storage.snapshots.times.note(self._host.clock())
         cause = self._core.unsaved() if is_last else ""
         if is_last and not cause and storage.libraries.last_error:
             cause = f"the function libraries were not saved ({storage.libraries.last_error})"
@@ -203,6 +204,8 @@ class KeeperExecutor:
                 aof.based()
             case Do.CANCEL_SNAPSHOT:
                 snapshots.close()
+            case Do.KEEP_SNAPSHOT:
+                snapshots.purpose = Purpose.BACKUP
             case Do.OWE_SNAPSHOT:
                 snapshots.is_owed = True
             case Do.DELAY_RETRY:

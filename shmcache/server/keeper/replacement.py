@@ -5,6 +5,7 @@ nothing if the relay's guard finds these writes in the upstream. A missing or co
 """
 
 import contextlib
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,9 +21,11 @@ from ...protocol.shm.persistence import PersistenceRegion, Word
 
 
 class ReplacementGuard:
-    def __init__(self, files: Files, directory: Path, region: PersistenceRegion, log: Any) -> None:
+    def __init__(
+        self, files: Files, directory: Path, region: PersistenceRegion, log: Any, reclaim: Callable[[], bool]
+    ) -> None:
         self._files, self._directory, self._region, self._log = files, directory, region, log
-        self.files = ReclaimingFiles(files, directory, log)
+        self.files = ReclaimingFiles(files, reclaim)
         """For all other writes of the keeper."""
         self.used_bytes: int | None = None
         """The memory that the data on disk take, if the keeper has seen them there."""

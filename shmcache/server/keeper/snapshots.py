@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from ... import _engine
-from ...errors import DamagedFile, ShmcacheError
+from ...errors import ShmcacheError
 from ...limits import PERSISTENCE_RETRY_MS
 from ...persistence.blocks import Cipher
 from ...persistence.lifecycle.markers import forget_recovery, note_recovery, unfinished_recovery_ms
 from ...persistence.recovery import sync_names
-from ...persistence.retention import MayRemove, retire, trim_log
+from ...persistence.retention import Policy
 from ...persistence.snapshot_job import SnapshotJob
 from ...persistence.snapshots import (
     Manifest,
@@ -33,6 +33,7 @@ from ..common.progress import LoggedProgress
 from ..common.settings import KeeperSettings
 from .compaction import Compaction
 from .host import Host
+from .pruning import Pruner
 from .schedule import SnapshotTimes
 
 
@@ -46,10 +47,16 @@ class Snapshots:
     """At most one runs at a time. The keeper decides when one starts, since it must fit the AOF."""
 
     def __init__(
-        self, settings: KeeperSettings, region: PersistenceRegion, cipher: Cipher | None, log: Any, host: Host
+        self,
+        settings: KeeperSettings,
+        region: PersistenceRegion,
+        cipher: Cipher | None,
+        log: Any,
+        host: Host,
+        pruner: Pruner,
     ) -> None:
         self._settings, self._region, self._cipher, self._log = settings, region, cipher, log
-        self._folder, self._host = Path(settings.data_dir), host
+        self._folder, self._host, self._pruner = Path(settings.data_dir), host, pruner
         self.times = SnapshotTimes(settings, host.clock)
         self.job: SnapshotJob | None = None
         self.last: Manifest | None = None
@@ -59,13 +66,11 @@ class Snapshots:
         self.last_error = ""
         self.waiting: list[Callable[[Any], None]] = []
         """Each gets the result or the error of the running snapshot."""
-        self.may_retire: MayRemove | None = None
-        """Protects AOF segments that the archive still needs."""
         self.on_disk_error: Callable[[OSError], None] = lambda _: None
         self.purpose = Purpose.BACKUP
         """Of the running snapshot."""
         self.compaction = Compaction(settings)
-        self._made = self._compactions = self._first_needed_segment = 0
+        self._made = self._compactions = 0
 
     def open(self) -> None:
         """Find the newest snapshot on disk. Raises DamagedFile, OSError."""
@@ -77,11 +82,20 @@ class Snapshots:
         self.is_owed = self.is_recovering
         try:
             sync_names(self._host.files, self._folder)
+            # An unfinished recovery needs the older files.
+            self._pruner.note_snapshot(0 if self.is_recovering else self.last_number, self.policy)
         except OSError as error:
             self._log.error("cannot sync the data directory", reason=str(error))
             self.is_owed = True
         self._note_recovery()
         self.compaction.note_snapshot(self.last, 0, None)
+        self.times.resume(time.time_ns() // 1_000_000)
+
+    @property
+    def policy(self) -> Policy:
+        """A start with the wrong `--snapshot-keep` deletes nothing before it has made a snapshot."""
+        keep = self._settings.snapshot_keep if self._made else 0
+        return Policy(keep, self.times.is_set, log_bytes_max=self.compaction.log_bytes_max)
 
     @property
     def is_recovering(self) -> bool:
@@ -127,7 +141,6 @@ class Snapshots:
         number = max([*snapshot_numbers(self._folder), self.last_number]) + 1
         self.purpose = Purpose.RECOVERY if self.is_recovering else purpose
         fields = fields | {
-            "purpose": self.purpose,
             "instance": self._settings.instance,
             "lineage": self._region.word(Word.LINEAGE),
             "is_spread": directory.table.is_spread,
@@ -165,6 +178,7 @@ class Snapshots:
             self._finish(job.walk.manifest, job.began)
         elif job.is_written:
             validate()
+            job.walk.purpose = self.purpose
             job.publish()
 
     def _finish(self, manifest: Manifest, began: float) -> None:
@@ -172,7 +186,7 @@ class Snapshots:
         self.last, self.last_error, self.is_owed = manifest, "", False
         self._region.store(Word.SNAPSHOTTING, 0)
         self._region.store(Word.LAST_SNAPSHOT_MS, manifest.ended_ms)
-        self.times.made()
+        self.times.made(manifest)
         self._made += 1
         self._compactions += manifest.purpose == Purpose.COMPACTION
         self._on_finished()
@@ -180,19 +194,11 @@ class Snapshots:
         self._log.info("snapshot finished", **result, seconds=round(time.monotonic() - began, 3))
         try:
             self._note_recovery()
-            self._first_needed_segment = retire(
-                self._host.files, self._folder, self._settings.snapshot_keep, self.may_retire
-            )
-        except (OSError, DamagedFile) as error:
-            self._log.warning("old snapshots and logs could not be removed", reason=str(error))
-        self._answer(result)
-
-    def trim_log(self) -> None:
-        """Remove the segments that only waited for their upload."""
-        try:
-            trim_log(self._host.files, self._folder, self._first_needed_segment, self.may_retire)
         except OSError as error:
-            self._log.warning("old logs could not be removed", reason=str(error))
+            self._log.warning("cannot remove the marker of the recovery", reason=str(error))
+        self._pruner.note_snapshot(manifest.number, self.policy)
+        self._pruner.step(self.policy)
+        self._answer(result)
 
     def drop(self, reason: str) -> None:
         """End the running snapshot, if there is one, as a failure."""
@@ -242,6 +248,7 @@ class Snapshots:
             "rewrite_percentage": self.compaction.percentage,
             "rewrite_min_bytes": self.compaction.min_bytes,
             "snapshot_overdue": self.times.is_overdue(self._host.clock()),
+            "short_window": self._pruner.warning,
             "save_points": self.times.save_points,
             "snapshot_every_ms": self._settings.snapshot_every_ms,
             "snapshot_after_writes": self._settings.snapshot_after_writes,

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +20,7 @@ from ..common.settings import KeeperSettings
 from ..common.stats import process_stats
 from .host import Host
 from .libraries import KeptLibraries
+from .pruning import Pruner
 from .replacement import ReplacementGuard
 from .snapshots import Snapshots
 from .tailing import Tailers
@@ -35,12 +35,13 @@ class Storage:
         self._cipher = open_cipher(settings.data_key_file)
         self.region = PersistenceRegion.open(settings.instance, writable=True)
         self.syncs = FullSyncs(settings.instance, self.region.word(Word.FULL_SYNCS))
-        self.guard = ReplacementGuard(host.files, self.folder, self.region, log)
+        self._pruner = Pruner(host, self.folder, log)
+        self.guard = ReplacementGuard(host.files, self.folder, self.region, log, self._pruner.reclaim)
         self.host = replace(host, files=self.guard.files)
         self.aof: Appender | None = None
         self.gathering: Gathering | None = None
         self.archive: KeeperArchive | None = None
-        self.snapshots = Snapshots(settings, self.region, self._cipher, log, self.host)
+        self.snapshots = Snapshots(settings, self.region, self._cipher, log, self.host, self._pruner)
         self.snapshots.on_disk_error = lambda why: self.aof.note_failed_snapshot(why) if self.aof else None
 
     def open(
@@ -57,8 +58,10 @@ class Storage:
             # Its library is only loaded where it is needed.
             from .archive import KeeperArchive
 
-            self.archive = KeeperArchive(self._settings, self._log, self._has_saved_keys)
-            self.snapshots.may_retire = self.archive.may_retire
+            self.archive = KeeperArchive(
+                self._settings, self._log, self._has_saved_keys, lambda: self.snapshots.times.is_set
+            )
+            self._pruner.archiver = self.archive.archiver
         self.tailers = Tailers(layout, self.reader, self.host.clock)
         return Started(starts is not None, is_overrun=starts is not None and not self.tailers.open(starts))
 
@@ -102,13 +105,15 @@ class Storage:
         return SaveReport(is_saved=True) if self.archive is None else self.archive.report(segment, snapshot)
 
     def needs_compaction(self, now: float) -> bool:
-        """Timed snapshots bound the file by themselves, and their recovery window must stay."""
-        aof = self.aof
-        if aof is None or not (aof.is_based and aof.takes) or self.snapshots.times.is_set:
+        """Also deletes what retention no longer keeps: one plan decides both."""
+        aof, compaction = self.aof, self.snapshots.compaction
+        if not compaction.begins_check(now, aof.file_bytes if aof else 0):
             return False
-        if self.archive is not None and not self.archive.may_compact(self.snapshots.last, aof.segment):
-            return False
-        return self.snapshots.compaction.is_due(now, aof.file_bytes, partial(self.total, "used_bytes"))
+        if aof is None:
+            return self._pruner.step(self.snapshots.policy)
+        sizes = compaction.log_bytes(aof.file_bytes), compaction.snapshot_bytes(self.total("used_bytes"))
+        is_due = self._pruner.step(self.snapshots.policy, aof.segment, *sizes)
+        return is_due and aof.is_based and aof.takes and now >= compaction.retry_at
 
     def _has_saved_keys(self) -> bool:
         """Whether the files on disk are those of the present data, and these are not empty."""
