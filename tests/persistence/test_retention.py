@@ -205,3 +205,13 @@ def test_restarts_and_internal_snapshots_do_not_postpone_a_backup(tmp_path, opti
     for after_s, is_due in (700, False), (-9999, True), (9999, True):
         times = restarted(tmp_path, after_s, snapshot_every_ms=250_000)
         assert (times.is_due(0), times.is_overdue(0)) == (is_due, False), after_s
+
+
+def test_a_killed_keepers_writes_count_towards_the_next_backup(tmp_path):
+    with closing(Life(tmp_path, 1, "always", 1)) as life:
+        life.keeper._settings = replace(life.keeper._settings, snapshot_after_writes=3)
+        for expected in [], [], [1], [1]:
+            life.keeper.restart()
+            life.command("SET", "key", 1)
+            life.settle()
+            assert snapshot_numbers(tmp_path) == expected

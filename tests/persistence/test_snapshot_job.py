@@ -153,4 +153,4 @@ def test_the_aof_does_not_continue_across_writes_that_only_a_snapshot_has(tmp_pa
     with contextlib.closing(Shards(1)) as again:
         read_back(tmp_path, again)
         assert again.digests(1) == digests
-    assert snapshot_numbers(tmp_path) == [3 if is_ahead else 1]
+    assert snapshot_numbers(tmp_path) == ([1, 3] if is_ahead else [1])
