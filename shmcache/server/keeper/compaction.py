@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from ...limits import COMPACTION_CHECK_S, COMPACTION_EARLY_BYTES_MIN, COMPACTION_RETRY_S, SNAPSHOT_SPARE_BYTES
+from ...limits import COMPACTION_CHECK_S, COMPACTION_RETRY_S, SNAPSHOT_SPARE_BYTES
 from ...persistence.segments import segment_numbers, segment_path
 from ...persistence.snapshots import Manifest
 from ...persistence.walking import Walk
@@ -65,9 +65,9 @@ class Compaction:
     def snapshot_bytes(self, used_bytes: int) -> int:
         return int(used_bytes * self._compression)
 
-    def begins_check(self, now: float, written: int) -> bool:
+    def begins_check(self, now: float, written: int, stride_bytes: int) -> bool:
         """Also by bytes, because fast writes fill a small disk between two timed checks."""
-        if now < self._check_at and written < self._checked + COMPACTION_EARLY_BYTES_MIN:
+        if now < self._check_at and written < self._checked + stride_bytes:
             return False
         self._check_at, self._checked = now + COMPACTION_CHECK_S, written
         return True

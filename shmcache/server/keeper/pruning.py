@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ...errors import ConfigError, DamagedFile
-from ...limits import FILES_CHECK_S, SHORT_WINDOW_WARNING_S
+from ...limits import AOF_FRAME_BYTES, AOF_LAG_BYTES_MAX, FILES_CHECK_S, SHORT_WINDOW_WARNING_S
 from ...persistence.appending import NO_SPACE
 from ...persistence.aside.saving import complete_restore_sets
 from ...persistence.aside.sets import automatic_sets, delete_set, linked_sets
@@ -32,6 +32,8 @@ class Pruner:
         self._lock = threading.Lock()
         self._policy, self._stored = Policy(), Stored()
         self._newest = 0
+        self.stride_bytes = AOF_LAG_BYTES_MAX
+        """By how much the AOF may grow between two steps."""
         self._survey_at = self._retry_at = self._warns_until = 0.0
         self._warning = ""
 
@@ -52,6 +54,7 @@ class Pruner:
             self._policy, now, plan = policy, self._clock(), None
             try:
                 space = Space(shutil.disk_usage(self._folder).free, log_bytes, snapshot_bytes)
+                self.stride_bytes = max(AOF_FRAME_BYTES, space.free_bytes // 8)
                 plan = self._plan(space, open_segment)
                 # A survey of thousands of files is too slow for each step, but precedes each deletion.
                 if now >= self._retry_at and (plan.deletes or now >= self._survey_at):

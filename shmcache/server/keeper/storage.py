@@ -107,12 +107,13 @@ class Storage:
     def needs_compaction(self, now: float) -> bool:
         """Also deletes what retention no longer keeps: one plan decides both."""
         aof, compaction = self.aof, self.snapshots.compaction
-        if not compaction.begins_check(now, aof.file_bytes if aof else 0):
+        if not compaction.begins_check(now, aof.file_bytes if aof else 0, self._pruner.stride_bytes):
             return False
         if aof is None:
             return self._pruner.step(self.snapshots.policy)
         sizes = compaction.log_bytes(aof.file_bytes), compaction.snapshot_bytes(self.total("used_bytes"))
         is_due = self._pruner.step(self.snapshots.policy, aof.segment, *sizes)
+        self.tailers.limit_lag(self._pruner.stride_bytes)
         return is_due and aof.is_based and aof.takes and now >= compaction.retry_at
 
     def _has_saved_keys(self) -> bool:

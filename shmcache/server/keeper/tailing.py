@@ -38,6 +38,11 @@ class Tailers:
         self._tailers: list[_engine.LogTailer] = []
         self._paced_bytes = 0
         self._paused_at = 0.0
+        self._room_bytes = AOF_LAG_BYTES_MAX
+
+    def limit_lag(self, total_bytes: int) -> None:
+        """What the logs hold must fit on the disk before a compaction can begin."""
+        self._room_bytes = max(THROTTLED_LAG_BYTES, total_bytes // len(self._names))
 
     def open(self, starts: dict[int, int]) -> bool:
         """Read from these positions, which end a round, or else from the logs' ends. False if one is gone."""
@@ -80,7 +85,7 @@ class Tailers:
         self._sampled_at, self._sampled_ends = now, self.ends()
 
     def pace(self, is_wanted: bool, *, is_throttled: bool) -> None:
-        lag_bytes = min(THROTTLED_LAG_BYTES, self._lag_bytes_max) if is_throttled else self._lag_bytes_max
+        lag_bytes = min(THROTTLED_LAG_BYTES if is_throttled else self._room_bytes, self._lag_bytes_max)
         if (lag_bytes := lag_bytes if is_wanted else 0) != self._paced_bytes:
             self._paced_bytes = lag_bytes
             for tailer in self._tailers:
@@ -114,12 +119,13 @@ class Tailers:
 
         At the latest rate, no log fills by more than a quarter of the permitted lag meanwhile.
         """
-        if any(tailer.lag_bytes > min(AOF_FRAME_BYTES, self._lag_bytes_max // 4) for tailer in self._tailers):
+        permitted = min(self._lag_bytes_max, self._room_bytes)
+        if any(tailer.lag_bytes > min(AOF_FRAME_BYTES, permitted // 4) for tailer in self._tailers):
             return 0
         for tailer in self._tailers:
             tailer.cancel_wait()
         now, positions = self._clock(), list(self.positions)
         grown = max(1, *(at - before for at, before in zip(positions, self._paused_positions, strict=True)))
-        pause_ms = (now - self._paused_at) * 1000 * self._lag_bytes_max / 4 / grown
+        pause_ms = (now - self._paused_at) * 1000 * permitted / 4 / grown
         self._paused_at, self._paused_positions = now, positions
         return min(KEEPER_POLL_MS, pause_ms)
