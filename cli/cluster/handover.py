@@ -36,6 +36,9 @@ def fail_over(access: Access, survey: Survey, set_name: str, to: str | None) -> 
     until = time.monotonic() + SWITCHOVER_S_MAX + CLUSTER_LEASE_WAIT_S
     while answer.memory.state.primary == state.primary:
         if not answer.is_handing_over and answer.memory.pending is None:
+            if not answer.reaches_etcd:
+                reason = answer.memory.etcd_error or "it does not answer"
+                raise ConfigError(f"a failover needs etcd: {reason}")
             raise ConfigError(
                 f"{f'node {to} did not catch' if to else 'no replica caught'} up within "
                 f"{SWITCHOVER_S_MAX:g} s, so {primary.node.name} stays the primary: "

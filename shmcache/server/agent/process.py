@@ -334,8 +334,9 @@ class Agent:
             raise ConfigError(
                 f"node {memory.node.name} is not the primary; {name_of(memory.state.primary)} is"
             )
-        if not view.reaches_etcd:
-            raise ConfigError(f"a failover needs etcd: {memory.etcd_error or 'it does not answer'}")
+        # After a shorter silence, the handover waits for etcd until its timeout, and writes go on.
+        if memory.etcd_error:
+            raise ConfigError(f"a failover needs etcd: {memory.etcd_error}")
         if name in memory.nodes and memory.nodes[name].is_read_replica:
             raise ConfigError(f"node {name} is a read replica, which never takes over")
         others = {other.name: other.id for other in view.eligible_others()}
