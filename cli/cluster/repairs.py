@@ -36,9 +36,10 @@ def _silent(survey: Survey, ids: set[str]) -> dict[str, str]:
     return {one: survey.errors.get(one, "another server has its name") for one in sorted(ids)}
 
 
-def _appoint(state: SetState, node: NodeRecord, token: str, epoch: int) -> SetState:
+def _appoint(state: SetState, node: NodeRecord, token: str, epoch: int, stamp: int = 0) -> SetState:
     """With its own id in `put_id`, the node treats this as its take-over, and waits for its promise."""
-    return state.successor(f"{node.id}/{token}", epoch=epoch, primary=node.id, standby=NO_STANDBY)
+    fork = state.choice(node.name, stamp)
+    return state.successor(f"{node.id}/{token}", epoch=epoch, primary=node.id, standby=NO_STANDBY, **fork)
 
 
 def _check_unheard(survey: Survey, set_name: str, state: SetState) -> None:
@@ -100,7 +101,7 @@ def forced_failover(survey: Survey, set_name: str, to: str | None, token: str) -
     if chosen is not None and chosen not in survey.answers:
         raise ConfigError(f"node {to} does not answer ({survey.errors.get(chosen)})")
     target = _newest([one for one in running if chosen in (None, one.node.id)])
-    new = _appoint(state, target.node, token, state.epoch + 1)
+    new = _appoint(state, target.node, token, state.epoch + 1, target.relay.stamp if target.relay else 0)
     silent = _silent(survey, {state.primary, state.standby} if state.has_standby else {state.primary})
     change = _change(registry, {f"set/{set_name}": new.text}, f"node/{target.node.name}")
     moved = " So are the keys of moved slots that it has not received." if survey.owners.version > 1 else ""

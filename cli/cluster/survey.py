@@ -164,8 +164,9 @@ class Survey:
         return max(self.states(set_name), key=lambda state: (state.epoch, state.version))
 
     def awaited(self, set_name: str) -> str:
-        """The name of the primary that has recorded its stop and has not returned, else empty."""
-        name = self.state(set_name).awaited
+        """The node that has recorded its stop or a restore, and has not returned; else empty."""
+        state = self.state(set_name)
+        name = state.awaited or (state.restored if len(state.fork_nodes) == 1 else "")
         return "" if any(one.node.name == name for one in self.running(set_name)) else name
 
     def has_etcd_lost(self, set_name: str) -> bool:

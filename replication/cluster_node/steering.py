@@ -13,7 +13,7 @@ from shmcache.protocol.shm.cluster import ClusterRegion, Word
 from shmcache.protocol.shm.replication import Completeness
 from shmcache.protocol.shm.replication import Word as ReplicationWord
 from shmcache.protocol.shown import shown
-from shmcache.protocol.wire.membership import Orders, RelayReport, replica_id_of
+from shmcache.protocol.wire.membership import PARTIAL_STAMP, Orders, RelayReport, replica_id_of
 from shmcache.protocol.wire.slot_owners import text_of
 
 from .. import messages
@@ -111,6 +111,7 @@ class Steering:
             epoch=node.state.epoch,
             is_syncing=node.state.is_syncing,
             needs_sync=node.needs_sync,
+            is_following=self._roles.stream is not None and not node.state.is_syncing,
             link_error=shown(next((one.last_error for one in self._roles.links.values()), ""))[:500],
             disk_error=self._disk_watch.error(heads, now),
             lacks_memory=self._memory_watch.lacks_memory(heads, now),
@@ -147,7 +148,7 @@ class Steering:
             self._stamp = 1 + self._stamps.stamp if self._stamps else -1
             self._stamps = self._node.applier.everywhere("nothing")
         # An empty node has 1. An unfinished sync is worth less, because a promotion deletes its data.
-        most = {Completeness.SYNCING: 0, Completeness.MIXED: 2}.get(self._node.state.completeness)
+        most = {Completeness.SYNCING: 0, Completeness.MIXED: PARTIAL_STAMP}.get(self._node.state.completeness)
         return self._stamp if most is None else min(self._stamp, most)
 
     def _is_drained(self, close: list[str], heads: dict[int, int], now: float) -> bool:

@@ -9,6 +9,7 @@ Invariants, with messages lost, late or doubled and agents killed at any point:
 5. After all faults end, a primary writes and has a standby.
 6. A read replica is never the primary or the standby, and no other node waits for it.
 7. While a primary that has recorded its stop is away, no timeout elects a node with older data.
+8. After a restore, a node with the replaced data leads only if the restored data are known to be lost.
 """
 
 from dataclasses import dataclass, replace
@@ -16,6 +17,7 @@ from dataclasses import dataclass, replace
 from ..limits import ETCD_PUT_RETRY_MS, SWITCHOVER_S_MAX
 from ..protocol.shm.cluster import FOREVER_US, Pending
 from ..protocol.wire.membership import ALONE, NO_STANDBY, Orders, Report, name_of
+from .copies import descends, is_outdated
 from .standbys import awaits_read, is_fit, wanted_standby
 from .timing import Timing
 from .view import Handover, View
@@ -51,12 +53,13 @@ def decide(view: View, now_us: int) -> Decision:
         _order(view, Orders())
         return Decision(0)
     if view.is_primary:
-        sends = _lead(view, now_us)
+        sends = _resign(view, now_us) if view.memory.state.is_deposed else _lead(view, now_us)
     else:
         sends = _may_take_over(view, now_us)
         if sends and view.memory.pending is None:
             _take_over(view, now_us)
         _order(view, _orders_to_follow(view))
+    _note_copy(view)
     lease_until_us = lease_until(view, now_us)
     put = _put(view, now_us, has_lease=lease_until_us > now_us) if sends else None
     reads = view.is_primary and view.reaches_etcd and awaits_read(view, now_us)
@@ -68,7 +71,7 @@ def lease_until(view: View, now_us: int) -> int:
     memory, timing = view.memory, view.timing
     if not view.is_primary or now_us < view.promise_us or memory.ready_epoch != memory.state.epoch:
         return 0
-    if memory.state.epoch < memory.epoch_min:
+    if memory.state.epoch < memory.epoch_min or memory.state.is_deposed:
         return 0
     possible = [Pending(memory.state, memory.heartbeat_us), *([memory.pending] if memory.pending else [])]
     ends = []
@@ -103,6 +106,14 @@ def wants_stamp(view: View, now_us: int) -> bool:
         return now_us >= view.promise_us
     orders, relay = view.memory.orders, view.relay
     return _is_stopping(view) and orders.is_paused and relay is not None and relay.serial == orders.serial
+
+
+def _note_copy(view: View) -> None:
+    """A node that leads or follows has the set's data, wherever they came from."""
+    memory, relay = view.memory, view.relay
+    is_obeyed = relay is not None and relay.serial == memory.orders.serial
+    if relay and is_obeyed and (memory.orders.role == "primary" or relay.is_following):
+        memory.ran_outside, memory.followed_fork = False, memory.state.fork_stamp
 
 
 def _can_put(view: View) -> bool:
@@ -175,10 +186,29 @@ def _lead(view: View, now_us: int) -> bool:
         state, cause = memory.state, "leave" if view.is_leaving or obeyed.disk_error else "request"
         _propose(view, now_us, epoch=state.epoch + 1, primary=state.standby, standby=view.id, cause=cause)
     elif wanted != memory.state.standby and (not view.candidate or (obeyed and wanted in obeyed.reached)):
-        _propose(view, now_us, standby=wanted)
+        _propose(view, now_us, standby=wanted, fork_nodes=_fork_nodes(view, now_us))
     elif _is_put_due(view, now_us):
-        _propose(view, now_us)
+        _propose(view, now_us, fork_nodes=_fork_nodes(view, now_us))
     return True
+
+
+def _resign(view: View, now_us: int) -> bool:
+    """After a restore. A state whose primary is gone and had no standby starts an election at once."""
+    memory = view.memory
+    _order(view, Orders())
+    # A standby that has taken over must first outlast its predecessor's lease.
+    if memory.pending is None and _can_put(view) and now_us >= view.promise_us:
+        gone = f"{memory.node.name}.resigned"
+        _propose(view, now_us, epoch=memory.state.epoch + 1, primary=gone, standby=ALONE, cause="restore")
+    return True
+
+
+def _fork_nodes(view: View, now_us: int) -> tuple[str, ...]:
+    """With the nodes that have synced since. The record ends when all have."""
+    listed, others = view.memory.state.fork_nodes, view.eligible_others()
+    missing = [node for node in others if listed and node.name not in listed]
+    synced = [node.name for node in missing if is_fit(view, node.id, now_us)]
+    return (*listed, *synced) if len(synced) < len(missing) else ()
 
 
 def _is_stopping(view: View) -> bool:
@@ -219,6 +249,8 @@ def _is_put_due(view: View, now_us: int) -> bool:
     if state.awaited:
         # The primary has returned with its memory. The put clears its stop record.
         return True
+    if not view.candidate and state.fork_nodes != _fork_nodes(view, now_us):
+        return True
     peers = (view.peer(node.id) for node in view.others())
     has_doubt = any(peer.report.has_doubt and peer.report.state == state.text for peer in peers)
     return has_doubt or view.is_etcd_behind or state.failover_ms != view.failover_ms
@@ -258,7 +290,7 @@ def _hands_over(view: View, now_us: int) -> bool:
 def _orders_to_follow(view: View) -> Orders:
     state = view.memory.state
     primary = view.memory.nodes.get(name_of(state.primary))
-    if primary is None or primary.name == view.memory.node.name:
+    if primary is None or primary.name == view.memory.node.name or state.is_deposed:
         return Orders()
     return Orders(
         role="replica",
@@ -275,7 +307,10 @@ def _take_over(view: View, now_us: int) -> None:
     # The first epoch is above that of a running primary and replica, so they join without a full sync.
     epoch = (state.epoch or view.relay.epoch) + 1
     standby = NO_STANDBY if state.version else ALONE
-    _propose(view, now_us, epoch=epoch, primary=view.id, standby=standby, cause=_cause(view))
+    is_election = state.version and state.standby != view.id
+    stamp = view.relay.stamp if view.eligible_others() else 0
+    fork = state.choice(view.memory.node.name, stamp) if is_election else {}
+    _propose(view, now_us, epoch=epoch, primary=view.id, standby=standby, cause=_cause(view), **fork)
 
 
 def _cause(view: View) -> str:
@@ -331,7 +366,7 @@ def _is_abandoned(view: View) -> bool:
 
 
 def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
-    """`waits`: for nodes that do not answer. A stopped primary with newer data is awaited in any case."""
+    """`waits`: for nodes that do not answer. A stop record or a restore can make that wait endless."""
     own, state = view.report(), view.memory.state
     for node in view.eligible_others():
         peer = view.peer(node.id)
@@ -339,6 +374,10 @@ def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
         is_newer = (peer.report.stamp, peer.report.rank, view.id) > (own.stamp, own.rank, node.id)
         # By name, and at each election: it may return with a new id, and stop again before it leads.
         is_awaited = node.name == state.awaited and own.stamp < state.stop_stamp
+        if state.restored and node.name in state.fork_nodes:
+            is_awaited |= is_outdated(view.memory)
+        elif state.restored and is_silent and descends(state, view.memory.node.name, own.stamp):
+            continue
         if (waits or is_awaited) if is_silent else is_newer:
             return False
     return own.stamp >= 0

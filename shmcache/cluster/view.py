@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from ..protocol.shm.cluster import Memory
 from ..protocol.wire.membership import NodeRecord, RelayReport, Report, SetState, canonical, name_of
 from ..protocol.wire.slot_owners import SlotOwners
+from .copies import election_stamp
 from .timing import Timing
 
 
@@ -215,16 +216,23 @@ class View:
         is_able = is_able and not memory.node.is_read_replica
         if relay is None:
             relay = RelayReport()
+        rivals = (
+            one.report for one in self.peers.values() if self.ran_us - one.heard_us <= self.timing.silence
+        )
         return Report(
             id=self.id,
             state=memory.state.text,
             owners_version=memory.owners.version,
-            stamp=relay.stamp if is_able and self.reaches_etcd else -1,
+            stamp=election_stamp(memory, relay.stamp, self._rank(), rivals)
+            if is_able and self.reaches_etcd
+            else -1,
             rank=self._rank(),
             libraries=relay.libraries,
             can_stand_by=is_able and not (relay.is_syncing or relay.needs_sync or relay.disk_error),
             lacks_etcd=bool(memory.etcd_error),
-            has_doubt=memory.pending is not None,
+            # A primary of an earlier release ignores a restore. Its put ends the record, which would
+            # otherwise depose it at its upgrade.
+            has_doubt=memory.pending is not None or memory.state.is_deposed,
             is_leaving=self.is_leaving,
         )
 

@@ -117,10 +117,6 @@ def _make_plan(archive: Archive, names: dict[str, int], until_ms: int) -> Plan:
             wanted = list(range(first, number))
             break
         if number not in wanted:
-            if until_ms and number > first:
-                # The segments before the gap may cover that time.
-                wanted = list(range(first, number))
-                break
             raise ArchiveError(f"{archive.url}/{segment_name(number)}: this segment of the log is missing; --until can restore a time before it")
     needed = {name: names[name] for name in (*map(segment_name, wanted), *changes_among(names, wanted))}
     if manifest is not None:

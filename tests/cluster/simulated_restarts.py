@@ -6,6 +6,7 @@ Every node has `--aof always`. The oracle checks each node that could take a wri
 from dataclasses import replace
 from types import SimpleNamespace
 
+from shmcache.cluster.copies import resume
 from shmcache.server.supervisor.startup_data import set_restore
 from tests.cluster.simulation import SAVE_MS, Violation, World
 from tests.simulation.data import numbers_at, run
@@ -74,7 +75,7 @@ class StoppedSet(World):
             self.story.append(f"{name} starts warm")
             node = self.nodes[name]
             node.paused_until, node.lease = 0, (0, 0)
-            node.memory.epoch_min = self.state.epoch
+            resume(node.memory, self.state)
 
     def start_all(self, gaps_ms=SOON_MS):
         for name in self.shuffled():
@@ -93,9 +94,8 @@ class StoppedSet(World):
             owner.raise_stamp(node.unix_ms << 16)
         config = SimpleNamespace(persistence=SimpleNamespace(until=0, data_dir=name))
         registry = SimpleNamespace(nodes=self.registered, state_of=lambda _: self.state)
-        if set_restore.may_claim_set(config, node.memory.node, registry, lambda *_: False):
-            roles = {"primary": node.id, "standby": "*", "cause": "restore"}
-            self.change_state(self.state.successor(f"{node.id}/0", epoch=self.state.epoch + 1, **roles))
+        assert set_restore.check_restore(config, node.memory.node, registry, lambda *_: False)
+        self.change_state(set_restore.restored_state(node.memory.node, registry, node.unix_ms, 0))
 
 
 def starts_unevenly(world):
@@ -110,6 +110,7 @@ def runs_outside(world):
     world.require_last_writes()
     node = world.boot(world.shuffled()[0])
     run(node, "a", [("SET", "outside", 1)])
+    node.memory.ran_outside = True
     world.start_all()
 
 

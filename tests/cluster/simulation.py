@@ -229,11 +229,12 @@ class World(Network):
         self.state, self.changed_at = state, self.t
 
     def check_newest(self, state):
-        """A takeover passes over a newer copy only after it has waited for that node."""
+        """A takeover passes over a newer copy only after it has waited for that node, now or earlier."""
         winner = self.nodes[name_of(state.primary)]
         if state.cause != "abandoned" or winner.id != state.primary or self.t - self.changed_at > 50_000:
             return
-        for node in self.nodes.values():
+        is_chosen = winner.name in self.state.fork_nodes
+        for node in map(self.nodes.get, self.state.fork_nodes if is_chosen else self.nodes):
             if node.name in self.registered.keys() - READ_REPLICAS and node.stamp > max(winner.stamp, 1):
                 raise Violation(f"{self.t} ms: {winner.id} takes over, although {node.id} has newer data")
 

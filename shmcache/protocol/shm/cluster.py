@@ -115,6 +115,10 @@ class Memory:
     """The epoch in which all workers are known to be primaries."""
     epoch_min: int = 0
     """The epoch in etcd when the server started. An operator may have replaced this node meanwhile."""
+    ran_outside: bool = False
+    """The data were served outside this set, and the node has neither led nor followed since."""
+    followed_fork: int = 0
+    """`SetState.fork_stamp` when the node last led or followed. etcd may not list it yet."""
     orders: Orders = field(default_factory=Orders)
     is_superseded: bool = False
     """Another server has registered under this node's name. This one takes no further part."""

@@ -13,6 +13,9 @@ NO_STANDBY: Final = "*"
 """The primary has no standby, and sends heartbeats to etcd instead."""
 ALONE: Final = ""
 """The set has one node, which needs no lease."""
+PARTIAL_STAMP: Final = 2
+"""In an election: above an empty node, and below every complete copy."""
+_FORK_FIELDS: Final = ("fork_nodes", "fork_stamp", "fork_version", "restored")
 
 
 def name_of(node_id: str) -> str:
@@ -26,6 +29,10 @@ def replica_id_of(node_id: str) -> str:
 def canonical(value: dict[str, Any]) -> str:
     """The text of a value in etcd."""
     return json.dumps({"schema": SCHEMA} | value, sort_keys=True, separators=(",", ":"))
+
+
+def _unforked(value: dict[str, Any]) -> dict[str, Any]:
+    return {name: one for name, one in value.items() if name not in _FORK_FIELDS}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,13 +75,21 @@ class SetState(Record):
     """The stop record: the last `RelayReport.stamp` of a primary that has stopped without a handover."""
     stop_version: int = 0
     """The only version in which that record counts. Earlier releases copy both fields into later ones."""
+    fork_nodes: tuple[str, ...] = ()
+    """The fork record: the node whose data an election or an operator chose, and those that have copied it."""
+    fork_stamp: int = 0
+    """The `RelayReport.stamp` of these data."""
+    restored: str = ""
+    """The chosen node, if its data are a restore."""
     text: str = ""
     """Exactly as in etcd: puts compare it, and keep the fields that this release does not know."""
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Raises ValueError, TypeError."""
-        return cls.from_json(json.loads(text) | {"text": text}) if text else cls()
+        found = json.loads(text or "{}") | {"text": text}
+        # Earlier releases copy a fork record into later versions without maintaining it.
+        return cls.from_json(found if found.get("fork_version") == found.get("version") else _unforked(found))
 
     def successor(self, put_id: str, **changes: Any) -> Self:
         known = {name: value for name, value in self.to_json().items() if name != "text"}
@@ -83,7 +98,19 @@ class SetState(Record):
         changes |= {"version": self.version + 1, "put_id": put_id}
         kept = json.loads(self.text or "{}") | known
         del kept["stop_stamp"], kept["stop_version"]
-        return self.parse(canonical(kept | changes))
+        new = kept | changes | {"fork_version": self.version + 1}
+        return self.parse(canonical(new if new["fork_nodes"] else _unforked(new)))
+
+    def choice(self, name: str, stamp: int) -> dict[str, Any]:
+        """The fork record's changes if this node's data are chosen. An empty copy outranks no other."""
+        if self.restored and name in self.fork_nodes:
+            return {}
+        return {"fork_nodes": (name,) if stamp > PARTIAL_STAMP else (), "fork_stamp": stamp, "restored": ""}
+
+    @property
+    def is_deposed(self) -> bool:
+        """Whether the primary's data would undo a restore."""
+        return bool(self.restored) and name_of(self.primary) not in self.fork_nodes
 
     @property
     def awaited(self) -> str:
@@ -185,6 +212,8 @@ class RelayReport(Record):
     is_syncing: bool = False
     """The data are incomplete: a full sync has begun."""
     needs_sync: bool = False
+    is_following: bool = False
+    """It has a complete copy, and receives the writes of the primary in its orders."""
     progress: tuple[Any, ...] = ()
     """The fields of a `Progress`, while it receives a full sync or slots."""
     link_error: str = ""
@@ -234,7 +263,7 @@ class Report(Record):
     promise_ms: int = 0
     """Requested, or in the answer given. 0: none."""
     stamp: int = -1
-    """A primary's clock. Of other nodes their newest stamp, or -1 if they cannot take over now."""
+    """A primary's clock. Of other nodes their `election_stamp`, or -1 if they cannot take over now."""
     rank: int = 0
     """Decides between equal stamps: 2 if the sender's name was the primary, 1 if it was the standby."""
     libraries: str = ""

@@ -1,6 +1,7 @@
 """Keeps the data directory's file `slots` current, in a thread, so that renewals never wait for the disk."""
 
 import threading
+from dataclasses import replace
 from typing import Any
 
 from ...limits import AGENT_FILE_RETRY_S
@@ -18,7 +19,10 @@ class SlotsWriter:
             threading.Thread(target=self._run, name="slots file", daemon=True).start()
 
     def follow(self, memory: Memory) -> None:
-        if memory.cluster_id and (wanted := Provenance.of(memory)) != self._wanted:
+        wanted = Provenance.of(memory)
+        if memory.ran_outside:
+            wanted = replace(wanted, cluster_id="")
+        if memory.cluster_id and wanted != self._wanted:
             self._wanted = wanted
             self._changed.set()
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ... import _engine
+from ...cluster.copies import resume
 from ...cluster.settings import EtcdSettings
 from ...config import Config
 from ...config.cluster_options import ClusterConfig
@@ -17,6 +18,8 @@ from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatc
 from ...limits import CLUSTER_PROBE_S
 from ...persistence.files import OS_FILES
 from ...persistence.lifecycle.markers import is_restored, note_rewind
+from ...persistence.segments import segment_numbers
+from ...persistence.snapshots import snapshot_numbers
 from ...protocol.connections import curve
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings
@@ -43,8 +46,8 @@ from .startup_data.restored_slots import restored_provenance
 class Joined:
     """What a starting node has learned of its cluster."""
 
-    epoch: int
-    """Of its set in etcd; 0 if that is not known."""
+    state: SetState
+    """Of its set in etcd; version 0 if that is not known."""
     owners: SlotOwners
     cluster_id: str
     """Empty for a new cluster."""
@@ -213,7 +216,7 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
     # Most instances need neither this nor the HTTP library.
     with uninterrupted():
         from .etcd_wait import read_registry
-        from .startup_data.set_restore import may_claim_set
+        from .startup_data.set_restore import check_restore
 
     former = former_memory(config)
     memory = _memory(config, former, replica_id_of(former.node.id) if former else "")
@@ -227,7 +230,7 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
             raise
         log.warning("starting without etcd, in the previous role", reason=str(error))
         _check_read_replica(memory.node, memory.state)
-        return _joined(config, memory, 0)
+        return _joined(config, memory, SetState())
     registry.check(memory)
     _check_read_replica(memory.node, registry.state_of(memory.set))
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
@@ -237,7 +240,7 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
     known = [registry.owners, memory.owners]
     restored = restored_provenance(config, log)
     if goes_back:
-        may_claim_set(config, memory.node, registry, partial(_is_running, settings))
+        check_restore(config, memory.node, registry, partial(_is_running, settings))
     if until_ms and restored is None:
         refuse_time_before_move(data_dir, until_ms)
     elif until_ms and restored and registry.owners.version > restored.owners.version:
@@ -264,13 +267,13 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
                 f"replica_set: give --replica-set; the sets of cluster {memory.cluster} are {sets}"
             )
         log.warning("this node's set has no slots until `shmcache cluster add-set`", set=memory.set)
-    return replace(_joined(config, memory, registry.state_of(memory.set).epoch), restored=restored)
+    return replace(_joined(config, memory, registry.state_of(memory.set)), restored=restored)
 
 
-def _joined(config: Config, memory: Memory, epoch: int) -> Joined:
+def _joined(config: Config, memory: Memory, state: SetState) -> Joined:
     if memory.is_sharded:
         _check_redis_port(config, sorted({memory.set, *memory.owners.sets}))
-    return Joined(epoch, memory.owners, memory.cluster_id, memory.is_sharded)
+    return Joined(state, memory.owners, memory.cluster_id, memory.is_sharded)
 
 
 def _check_read_replica(node: NodeRecord, state: SetState) -> None:
@@ -294,7 +297,7 @@ def lead_after_restore(config: Config, settings: AgentSettings, rewound_ms: int,
     """After `take_cluster_region`. Raises ConfigError, Unavailable."""
     from .startup_data.set_restore import claim_set
 
-    claim_set(config, EtcdSettings.from_json(settings.etcd), partial(_is_running, settings), log)
+    claim_set(config, EtcdSettings.from_json(settings.etcd), partial(_is_running, settings), rewound_ms, log)
     # The node may lose its memory again before another one has copied it.
     note_rewind(OS_FILES, Path(config.persistence.data_dir), rewound_ms)
 
@@ -337,8 +340,9 @@ def take_cluster_region(
         if is_warm and not is_complete:
             replication.store_identity(identity, Completeness.MIXED)
         memory = _memory(config, former, identity.replica_id)
-        if memory.state.version:
-            memory.epoch_min = max(memory.epoch_min, joined.epoch)
+        resume(memory, joined.state)
+        if memory is not former and joined.state.version:
+            memory.ran_outside = _ran_outside(config, joined, former if is_warm else None)
         memory.owners, memory.cluster_id = joined.owners, joined.cluster_id
         memory.move_orders = MoveOrders(serial=memory.move_orders.serial + 1)
         if memory.is_sharded:
@@ -354,6 +358,18 @@ def take_cluster_region(
             # The promises of a former server in this place are not known.
             region.store(Word.PROMISE_UNTIL_US, boot_us() + config.cluster.failover_after * 1000)
         region.store_memory(memory)
+
+
+def _ran_outside(config: Config, joined: Joined, warm: Memory | None) -> bool:
+    """A start without `--cluster` removes the cluster region, and the cluster's id from the file `slots`."""
+    own_set = config.cluster.cluster, joined.cluster_id, config.cluster.replica_set
+    if warm is not None:
+        return warm.ran_outside or not Provenance.of(warm).is_in(*own_set)
+    data_dir = config.persistence.data_dir
+    if not data_dir or not (snapshot_numbers(Path(data_dir)) or segment_numbers(Path(data_dir))):
+        return False
+    stored = Provenance.load(data_dir)
+    return stored is None or not stored.is_in(*own_set)
 
 
 def ready_text(config: Config) -> str:
