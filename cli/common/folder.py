@@ -11,22 +11,13 @@ from .connection import call_process, process_endpoint, start_process
 from .sets import note_one_node
 
 DataDir = Annotated[
-    Path | None,
-    typer.Option(
-        "--data-dir", help="Data directory to use instead of a running instance's.", show_default=False
-    ),
+    Path | None, typer.Option("--data-dir", help="Data directory to use instead of a running instance's.", show_default=False)
 ]
 StoppedDir = Annotated[
     Path, typer.Option("--data-dir", envvar="SHMCACHE_DATA_DIR", help="Data directory of a stopped instance.")
 ]
 DataKeyFile = Annotated[
-    str,
-    typer.Option(
-        "--data-key-file",
-        envvar="SHMCACHE_DATA_KEY_FILE",
-        help="Key file, if the data is encrypted.",
-        show_default=False,
-    ),
+    str, typer.Option("--data-key-file", envvar="SHMCACHE_DATA_KEY_FILE", help="Key file, if the data is encrypted.", show_default=False)
 ]
 
 
@@ -40,23 +31,13 @@ def data_cipher(folder: Path, key_file: str) -> Any:
     return cipher
 
 
-def keeper_call(
-    name: str,
-    call: str,
-    arguments: dict[str, Any] | None = None,
-    timeout: float = 5.0,
-    *,
-    start: bool = False,
-) -> Any:
+def keeper_call(name: str, call: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, start: bool = False) -> Any:
     """A control call to an instance's keeper; with `start` it is started if there is none. Raises InstanceNotFound if there is none, Unavailable, CacheTimeout, ResponseError."""
     from shmcache.protocol.shm.persistence import PersistenceRegion
     from shmcache.server.supervisor.regions import supervisor_alive
 
     if not supervisor_alive(name):
-        raise InstanceNotFound(
-            f"instance {name!r} is not running"
-            + ("" if start else "; pass --data-dir to use its files on disk")
-        )
+        raise InstanceNotFound(f"instance {name!r} is not running" + ("" if start else "; pass --data-dir to use its files on disk"))
     if start:
         start_process(name, "keeper", timeout)
     PersistenceRegion.open(name).close()
@@ -81,6 +62,4 @@ def find_folder(name: str, data_dir: Path | None) -> Path:
     """The folder that was named, else that of a running instance."""
     if data_dir is None:
         note_one_node(name)
-    return existing_folder(
-        data_dir if data_dir is not None else Path(keeper_call(name, "status")["data_dir"])
-    )
+    return existing_folder(data_dir if data_dir is not None else Path(keeper_call(name, "status")["data_dir"]))

@@ -18,8 +18,8 @@ _DEMOTE: Final = "run `shmcache demote ADDRESS` at the one whose data should go,
 _REASONS: Final = {
     "rival": f"it is a primary too, and neither has succeeded the other: {_DEMOTE}",
     "restored": f"it is a primary too, and the data here were restored or moved: {_DEMOTE}",
-    "unrelated": "it is a primary with other data, in the place of a former one: run `shmcache demote` there to "
-    "make it a replica, or `shmcache promote` here to leave it independent",
+    "unrelated": "it is a primary with other data, in the place of a former one: run `shmcache demote` "
+    "there to make it a replica, or `shmcache promote` here to leave it independent",
 }
 
 

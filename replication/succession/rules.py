@@ -57,7 +57,7 @@ class Copy:
 
 
 def judge(own: Copy, other: Terms, *, is_behind: bool = False) -> Verdict:
-    """The guard of every replacement. `is_behind`: log positions show that the upstream has all own writes."""
+    """The guard of every replacement. `is_behind`: by log positions, the upstream has all own writes."""
     if own.is_empty:
         return Verdict.FOLLOW
     if not own.is_forced and _outranks(own, other):
