@@ -769,7 +769,7 @@ COMPACTION_EARLY_BYTES_MIN: Final = 4 << 20
 KEEPER_STATUS_S_MAX: Final = 1.0
 """INFO waits for the keeper until its turn is this old, and then answers from shared memory."""
 KEEPER_STATUS_S_MIN: Final = 0.1
-DISK_STALL_S: Final = 2.0
+INFO_STALL_S: Final = 2.0
 """INFO reports an error while a turn of the keeper, or an fsync, has lasted this long."""
 KEEPER_POLL_MS: Final = 20
 """Longest sleep of a keeper that has something to do at a time."""

@@ -150,7 +150,7 @@ def info(number: Number, name: Instance = "default", data_dir: DataDir = None, a
 
     folder = find_folder(name, data_dir)
     manifest, found = read_consistently(
-        folder, lambda: (one := read_manifest(folder, number), summary(folder, one) | {"is_needed": is_needed(folder, number)})
+        folder, lambda: (one := read_manifest(folder, number), {**summary(folder, one), "is_needed": is_needed(folder, number)})
     )
     if as_json:
         print(json.dumps({**found, "manifest": asdict(manifest)}, indent=1))

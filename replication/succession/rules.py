@@ -169,7 +169,8 @@ def after_boot(stored: Stored | None, start: Boot) -> Stored:
         ancestry = replace(ancestry, grant=None, is_tentative=False, is_forced=is_forced)
         upstream = (start.replica_of or None) if start.replica_of == stored.configured else upstream
     elif ancestry.grant and upstream is None:
-        ancestry, upstream = replace(ancestry, is_tentative=True), ancestry.grant.term.address
+        upstream = ancestry.grant.term.address
+        ancestry = replace(ancestry, is_tentative=True)
     if upstream is None:
         kind: Kind = "restart" if stored.place == place else "move"
         if term.kind == "restore" or stored.upstream is not None:

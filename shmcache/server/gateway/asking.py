@@ -147,9 +147,9 @@ class GatewayAdministration(Administration):
             return {}
         wait_s = (RESP_TIMEOUT_S if is_patient else KEEPER_STATUS_S_MAX) - region.turn_age_s()
         with contextlib.suppress(ShmcacheError):
-            self._status = await self.call_keeper("status", max(wait_s, KEEPER_STATUS_S_MIN))
+            self._status = dict(await self.call_keeper("status", max(wait_s, KEEPER_STATUS_S_MIN)))
             return self._status
-        status = self._status | {"silent_s": region.turn_age_s(), "aof": None, "making": None}
+        status: dict[str, Any] = self._status | {"silent_s": region.turn_age_s(), "aof": None, "making": None}
         if region.state != State.OFF:
             known = self._status.get("aof") or {"policy": "always" if region.word(Word.ALWAYS) else "everysec"}
             status["aof"] = known | {"state": region.state.name.lower(), "syncing_s": 0}

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ...._engine import DATABASES_SECTION
 from ....errors import ShmcacheError
-from ....limits import DISK_STALL_S
+from ....limits import INFO_STALL_S
 from ....option_values import format_size
 from ....protocol import databases
 from ....protocol.commands import REDIS_VERSION
@@ -163,7 +163,7 @@ async def _persistence(client: Connection, shards: list[Any]) -> dict[str, Any]:
     permille = making.get("permille", 0)
     making_s = int(making.get("seconds", -1))
     stalled_s = max(status.get("silent_s", 0), aof.get("syncing_s", 0))
-    is_stalled = stalled_s >= DISK_STALL_S
+    is_stalled = stalled_s >= INFO_STALL_S
     fields = {
         "loading": 0,
         "async_loading": 0,

@@ -102,7 +102,7 @@ class _Executor:
         self, config: Config, plan: Plan, log: Any, steps: Steps, node: tuple[Joined, AgentSettings] | None
     ) -> None:
         self._config, self._plan, self._log, self._steps = config, plan, log, steps
-        self._joined, self._agent = node or (None, None)
+        self._joined, self._agent = node[0] if node else None, node[1] if node else None
         self._folder = Path(config.persistence.data_dir)
         self._cipher = open_cipher(config.persistence.data_key_file) if config.persistence.data_dir else None
         self._forbidden = forbidden_in_memory(config, self._joined)
