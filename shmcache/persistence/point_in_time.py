@@ -94,7 +94,9 @@ def _log_end_ms(restore: Restore, later: list[Manifest], until_ms: int, cipher: 
     """
     base = next((one for one in later if one.first_segment not in restore.segments), None)
     ends_in_sync = base is not None and base.purpose != Purpose.RECOVERY and _is_of_replica(base)
-    is_replica = any(map(_is_of_replica, [restore.snapshot, *later[:1]]))
+    is_replica = ends_in_sync or any(map(_is_of_replica, [restore.snapshot, *later[:1]]))
+    before_sync = [restore.snapshot, *(one for one in later if one.first_segment in restore.segments)]
+    was_primary = restore.snapshot is not None and not any(map(_is_of_replica, before_sync))
     metas: list[SegmentMeta] = []
     for number in restore.segments:
         with open_segment(segment_path(restore.folder, number), cipher) as (meta, _):
@@ -104,7 +106,7 @@ def _log_end_ms(restore: Restore, later: list[Manifest], until_ms: int, cipher: 
             metas.append(meta)
     for meta in reversed(metas):
         found = scan(segment_path(restore.folder, meta.number), cipher)
-        may_lag = ends_in_sync or (is_replica and meta.created_ms > until_ms)
+        may_lag = (ends_in_sync and not was_primary) or (is_replica and meta.created_ms > until_ms)
         if end_ms := max(found.last_stamp >> 16, found.last_ms if found.is_whole and not may_lag else 0):
             return end_ms
     return 0

@@ -97,6 +97,11 @@ def test_a_primary_covers_its_downtime(folder):
     from_disk(folder, until)
 
 
+def test_a_primary_covers_the_idle_time_before_it_became_a_replica(folder):
+    *_, until, _ = run(folder, Life.save, Life.write, now, Life.full_sync)
+    from_disk(folder, until)
+
+
 def test_a_time_whose_segment_was_never_uploaded(folder):
     run(folder, Life.save, Life.write)
     until, *_ = run(folder, now, Life.write, Life.save)
