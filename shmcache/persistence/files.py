@@ -5,6 +5,7 @@ what was not synced (tests/support/torn_disk.py).
 import errno
 import os
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -120,6 +121,12 @@ class OsFiles:
 
 
 OS_FILES = OsFiles()
+
+
+def free_bytes(folder: Path) -> int:
+    """Unlimited if the file system reports no size, as many FUSE ones do. Raises OSError."""
+    usage = shutil.disk_usage(folder)
+    return usage.free if usage.total else sys.maxsize
 
 
 @contextmanager

@@ -2,13 +2,17 @@
 
 import json
 import random
+import shutil
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from shmcache import _engine
 from shmcache.persistence.aside.sets import SavedSet
+from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.lifecycle.markers import note_rewind
 from shmcache.persistence.retention import Policy, Space, Stored, plan_retention
 from shmcache.persistence.segments import segment_numbers
 from shmcache.persistence.snapshots import (
@@ -177,6 +181,32 @@ def test_a_disk_without_room_for_a_manifest_still_gives_up_its_window(tmp_path):
         assert not life.region.trouble and not read_manifest(tmp_path, 1).first_segment
 
 
+def report_space(monkeypatch, **sizes):
+    usage = shutil.disk_usage("/")._replace(**sizes)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+
+
+def test_a_file_system_that_reports_no_size_keeps_its_window(tmp_path, monkeypatch):
+    report_space(monkeypatch, total=0, free=0)
+    with closing(Life(tmp_path, 1, "always", 1)) as life:
+        for _ in range(2):
+            life.write()
+            life.save()
+            life.settle()
+        assert read_manifest(tmp_path, 1).first_segment in segment_numbers(tmp_path)
+
+
+def test_writes_wait_sooner_while_the_disk_is_short(tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.support.disk_lives._LOG_BYTES", 2 * MB)
+    with closing(Life(tmp_path, 1, "everysec", 1)) as life:
+        for free, laggard in (2 * MB, "keeper"), (100 * MB, None):
+            report_space(monkeypatch, free=free)
+            life.settle()
+            for _ in range(400):
+                life.command("SET", "key", bytes(900))
+            assert _engine.WatchedLog(life.shards.regions[0].log).laggard() == laggard
+
+
 def restarted(folder, after_s, **options):
     times = SnapshotTimes(replace(_settings("x", "/tmp", folder, "no"), **options), lambda: 0.0)
     times.resume(NOW_MS + after_s * 1000)
@@ -205,6 +235,15 @@ def test_restarts_and_internal_snapshots_do_not_postpone_a_backup(tmp_path, opti
     for after_s, is_due in (700, False), (-9999, True), (9999, True):
         times = restarted(tmp_path, after_s, snapshot_every_ms=250_000)
         assert (times.is_due(0), times.is_overdue(0)) == (is_due, False), after_s
+
+
+def test_a_restore_restarts_the_schedule(tmp_path):
+    """A backup at once would displace the older one that the operator may try next."""
+    snapshot_folder(tmp_path, 1).mkdir(parents=True)
+    (snapshot_folder(tmp_path, 1) / MANIFEST).write_bytes(snapshot(1, "b", 0, ended_ms=NOW_MS).dump())
+    note_rewind(OS_FILES, tmp_path, NOW_MS + 900_000)
+    for after_s, is_due in (901, False), (1200, True):
+        assert restarted(tmp_path, after_s, snapshot_every_ms=250_000).is_due(0) == is_due
 
 
 def test_a_killed_keepers_writes_count_towards_the_next_backup(tmp_path):

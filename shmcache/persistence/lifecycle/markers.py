@@ -28,6 +28,7 @@ _UPSTREAM_FILE: Final = "upstream"
 _EPOCH_FILE: Final = "epoch"
 _ANCESTRY_FILE: Final = "ancestry"
 _RECOVERING_FILE: Final = "recovering"
+_SCHEDULE_FILE: Final = "schedule"
 _UNSAVED_FILE: Final = "unsaved"
 _PRIVATE_FILE: Final = "private"
 KEPT_ASIDE: Final = (_EPOCH_FILE, SLOTS_FILE, _RECOVERING_FILE)
@@ -204,6 +205,18 @@ def saved_epoch(folder: Path, snapshot: Manifest | None) -> int:
     with contextlib.suppress(FileNotFoundError, ValueError):
         epoch = max(epoch, int((folder / _EPOCH_FILE).read_bytes()))
     return epoch
+
+
+def note_schedule(folder: Path, backup: int, since_ms: int, writes: int) -> None:
+    """In place and without a sync, because its loss only delays one backup. Raises OSError."""
+    with open(os.open(folder / _SCHEDULE_FILE, os.O_WRONLY | os.O_CREAT, 0o600), "wb", 0) as file:
+        file.write(b"%20d %20d %20d\n" % (backup, since_ms, writes))
+
+
+def read_schedule(folder: Path) -> tuple[int, int, int]:
+    """Raises OSError, ValueError."""
+    backup, since_ms, writes = map(int, (folder / _SCHEDULE_FILE).read_bytes()[:64].split())
+    return backup, since_ms, writes
 
 
 def note_unsaved(files: Files, folder: Path, cause: str) -> None:

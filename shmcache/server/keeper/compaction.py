@@ -1,11 +1,11 @@
 """The sizes by which retention decides when a snapshot replaces the AOF, as in Redis' automatic rewrite."""
 
 import contextlib
-import shutil
 from pathlib import Path
 from typing import Final
 
 from ...limits import COMPACTION_CHECK_S, COMPACTION_RETRY_S, SNAPSHOT_SPARE_BYTES
+from ...persistence.files import free_bytes
 from ...persistence.segments import segment_numbers, segment_path
 from ...persistence.snapshots import Manifest
 from ...persistence.walking import Walk
@@ -52,7 +52,7 @@ class Compaction:
         compression = min(1, 2 * walk.file_bytes / max(1, walk.walked_bytes))
         needed = used_bytes * compression * (1000 - walk.permille) / 1000
         with contextlib.suppress(OSError):
-            free = shutil.disk_usage(self._folder).free
+            free = free_bytes(self._folder)
             # The estimate is high, so it does not slow writes that take little of the disk.
             return free < min(needed + SNAPSHOT_SPARE_BYTES, 8 * (written - self.written_at_snapshot))
         return False

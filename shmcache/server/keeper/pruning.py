@@ -1,7 +1,6 @@
 """Surveys the data directory for `plan_retention`, and deletes what that decides."""
 
 import contextlib
-import shutil
 import threading
 import time
 from dataclasses import replace
@@ -13,6 +12,7 @@ from ...limits import AOF_FRAME_BYTES, AOF_LAG_BYTES_MAX, FILES_CHECK_S, SHORT_W
 from ...persistence.appending import NO_SPACE
 from ...persistence.aside.saving import complete_restore_sets
 from ...persistence.aside.sets import automatic_sets, delete_set, linked_sets
+from ...persistence.files import free_bytes
 from ...persistence.recovery import time_text
 from ...persistence.retention import Plan, Policy, Space, Stored, plan_retention
 from ...persistence.segments import remove_segment, segment_numbers, segment_path
@@ -53,7 +53,7 @@ class Pruner:
         with self._lock:
             self._policy, now, plan = policy, self._clock(), None
             try:
-                space = Space(shutil.disk_usage(self._folder).free, log_bytes, snapshot_bytes)
+                space = Space(free_bytes(self._folder), log_bytes, snapshot_bytes)
                 self.stride_bytes = max(AOF_FRAME_BYTES, space.free_bytes // 8)
                 plan = self._plan(space, open_segment)
                 # A survey of thousands of files is too slow for each step, but precedes each deletion.
@@ -73,7 +73,7 @@ class Pruner:
             sets = automatic_sets(self._folder)
             while True:
                 self._stored = replace(self._stored, sets=sets, linked_sets=linked_sets(self._folder, sets))
-                self._execute(plan := self._plan(Space(shutil.disk_usage(self._folder).free, is_full=True)))
+                self._execute(plan := self._plan(Space(free_bytes(self._folder), is_full=True)))
                 if not (undeletable := [one for one in plan.sets if one.path.exists()]):
                     return plan.deletes
                 sets = [one for one in sets if one not in undeletable]

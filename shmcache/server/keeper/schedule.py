@@ -1,7 +1,6 @@
 """When the next backup is due: after a time, after so many writes, or after both (Redis' save points)."""
 
 import contextlib
-import os
 import time
 from collections.abc import Callable
 from math import inf
@@ -10,11 +9,10 @@ from typing import Final
 
 from ...errors import ShmcacheError
 from ...limits import SCHEDULE_NOTE_S, SNAPSHOT_LATE_S
+from ...persistence.lifecycle.markers import last_rewind_ms, note_schedule, read_schedule
 from ...persistence.snapshots import Manifest, Purpose, read_manifest, snapshot_numbers
 from ..common.settings import KeeperSettings
 
-_FILE: Final = "schedule"
-"""The newest backup's number, its time, and the writes since. Without a backup: 0, and when the schedule began."""
 _RESTARTING: Final = Purpose.BACKUP, Purpose.RECOVERY
 """These restart the schedule. A backup directly after a recovery would displace the files for another attempt."""
 
@@ -36,7 +34,7 @@ class SnapshotTimes:
         self._not_before = self._note_at = 0.0
         self._has_failed = self._is_stopped = False
         self._folder = Path(settings.data_dir)
-        self._backup, self._noted = (0, time.time_ns() // 1_000_000), b""
+        self._backup, self._noted = (0, time.time_ns() // 1_000_000), (0, 0, 0)
 
     def resume(self, now_ms: int) -> None:
         """Continue the schedule of earlier keepers. Only this uses the wall clock, which can jump."""
@@ -46,7 +44,10 @@ class SnapshotTimes:
                 if (manifest := read_manifest(self._folder, number)).purpose in _RESTARTING:
                     self._backup = number, manifest.ended_ms
         with contextlib.suppress(OSError, ValueError):
-            number, since_ms, writes = map(int, (self._folder / _FILE).read_bytes()[:64].split())
+            if self._backup[1] < (rewound_ms := last_rewind_ms(self._folder)) <= now_ms:
+                # The operator may try an older snapshot next, which a backup would displace.
+                self._backup = self._backup[0], rewound_ms
+            number, since_ms, writes = read_schedule(self._folder)
             if (number, since_ms) == self._backup or number == self._backup[0] == 0:
                 self._backup, self._carried = (number, since_ms), writes
         age_s, now = (now_ms - self._backup[1]) / 1000, self._clock()
@@ -55,15 +56,15 @@ class SnapshotTimes:
         self._next = max(now, self._since + self._every_s)
 
     def note(self, now: float) -> None:
-        """For `resume`. The file is overwritten in place and not synced: its loss only delays one backup."""
+        """For `resume`."""
         if not self.is_set or (now < self._note_at and not self._is_stopped):
             return
         self._note_at = now + SCHEDULE_NOTE_S
         writes = self._carried + self._missed + self.records if self.save_points or self._after_writes < inf else 0
-        if (text := b"%20d %20d %20d\n" % (*self._backup, writes)) != self._noted:
-            with contextlib.suppress(OSError), open(os.open(self._folder / _FILE, os.O_WRONLY | os.O_CREAT, 0o600), "wb", 0) as file:
-                file.write(text)
-                self._noted = text
+        if (state := (*self._backup, writes)) != self._noted:
+            with contextlib.suppress(OSError):
+                note_schedule(self._folder, *state)
+                self._noted = state
 
     @property
     def is_set(self) -> bool:
