@@ -1,5 +1,6 @@
 """An instance whose names in /dev/shm are removed, as at a logout, keeps serving and saving."""
 
+import contextlib
 import os
 import signal
 from pathlib import Path
@@ -59,3 +60,15 @@ def test_it_saves_its_own_data_at_the_stop_and_leaves_a_successor_alone():
             assert objects() == before
         instance.start(data_dir=instance.folder / "shmcache" / instance.name)
         assert execute(instance, "GET", "a") == b"own"
+
+
+def test_waitaof_finds_an_aof_that_began_on_demand():
+    with running_instance(resp="127.0.0.1:0") as instance:
+        ask(instance, "CONFIG", "SET", "appendonly", "yes")
+        remove_objects(instance.name)
+
+        def is_synced():
+            with contextlib.suppress(redis.ResponseError):
+                return ask(instance, "WAITAOF", 1, 0, 0) == [1, 0]
+
+        wait_until(is_synced)

@@ -353,6 +353,7 @@ class Gateway:
         while True:
             await asyncio.sleep(_HOUSEKEEPING_S)
             self.figures.look()
+            self.topology.check_disk_path()
             # Clients that only listen or wait bring no packet to notice a change by.
             self.keep_up()
             self.topology.connect()

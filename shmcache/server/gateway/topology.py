@@ -7,6 +7,7 @@ from ..._engine import EngineError, Pages
 from ...client.routing.routes import Attachment, LocalRoute
 from ...errors import InstanceNotFound
 from ...limits import MESSAGE_BYTES_MAX
+from ...protocol.shm.held import HELD
 from ...protocol.shm.names import persistence_name
 from ...protocol.shm.regions import opened, path_of
 from ...protocol.shm.replication import ReplicationRegion, Word
@@ -42,6 +43,7 @@ class Topology:
         self._told: Any = None
         self._logs: Any = None
         self._logs_of_acks: Any = None
+        self._disk_path = ""
         self._took_writes = False
         self.openings: dict[tuple[int, int], Opening] = {}
         """By thread and shard: channels that the workers have not accepted yet."""
@@ -76,6 +78,12 @@ class Topology:
             for client in gateway.clients:
                 gateway.port.unpark(client, None)
 
+    def check_disk_path(self) -> None:
+        """The port has only the name of a region that was made on demand, and the name may be removed."""
+        name = persistence_name(self._gateway.instance)
+        if HELD.has_lost(name) and path_of(name) != self._disk_path:
+            self._told = self._logs = None
+
     def _give_logs(self, attachment: Attachment) -> None:
         # A worker that takes its predecessor's place continues the same log.
         gateway = self._gateway
@@ -87,7 +95,8 @@ class Topology:
             if logs != self._logs:
                 names = [shard.log_name for shard in attachment.snapshot.shards]
                 descriptors = [stack.enter_context(opened(name, writable=True)) for name in names]
-                gateway.port.set_logs(descriptors, path_of(persistence_name(gateway.instance)))
+                self._disk_path = path_of(persistence_name(gateway.instance))
+                gateway.port.set_logs(descriptors, self._disk_path)
                 self._logs = logs
             if needs_acks:
                 region = ReplicationRegion.open(gateway.instance, writable=True)
