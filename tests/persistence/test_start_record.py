@@ -13,7 +13,7 @@ import pytest
 from shmcache.errors import DamagedFile, WrongKey
 from shmcache.persistence.lifecycle.restore import prepare
 from shmcache.protocol.shm.directory import Trait
-from shmcache.protocol.shm.persistence import PersistenceRegion
+from shmcache.protocol.shm.persistence import PersistenceRegion, Word
 from shmcache.protocol.shm.replication import ReplicationRegion
 from shmcache.server.supervisor.start import _take_name
 from tests.support.starts import Scene, write_template
@@ -79,6 +79,13 @@ def test_a_refused_ephemeral_start_keeps_unsaved_writes(scene):
         _take_name(scene.config, scene.plan, held, Trait.NONE)
         scene.prepare()
     assert len(scene.regions("*.data")) == 2
+
+
+def test_the_downtime_is_no_stall_of_the_disk(scene):
+    scene.arrange("warm", "own", "-")
+    (region := PersistenceRegion.open(scene.name, writable=True)).store(Word.TURN_MS, 1)
+    scene.prepare()
+    assert region.turn_age_s() == 0
 
 
 def test_a_refused_restore_changes_no_data(scene):

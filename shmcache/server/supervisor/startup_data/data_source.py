@@ -302,6 +302,7 @@ def _take_region(config: Config, plan: Plan, start: Start, log: Any) -> None:
     if until_ms := start.restore.until_ms if start.restore else markers.unfinished_recovery_ms(folder):
         region.store(Word.RECOVERED_TO_MS, until_ms)
     region.store(Word.UNSAVED, 0)
+    region.store(Word.TURN_MS, 0)
     region.store(Word.FILES_AT_STOP, 0)
     region.store(Word.ALWAYS, int(aof == "always"))
     region.store(Word.REFUSES, int(aof != "off" and config.persistence.aof_on_error == "refuse"))
