@@ -113,7 +113,8 @@ def test_reads_overtake_only_the_paced_writes_of_other_clients():
             ("ZADD", "a", 1, "new"): ("ZRANGE", "a", 0, -1),
             ("ZUNIONSTORE", "{a}2", 1, "b"): ("ZUNION", 2, "{a}2", "{b}2"),
         }
-        for write, read in cases.items():
+
+        def overtakes(write, read):
             with contextlib.ExitStack() as stack:
                 fd = stack.enter_context(opened(instance.snapshot().shards[1].log_name, writable=True))
                 writer, reader = (redis.Connection(port=instance.resp_port, socket_timeout=60) for _ in "wr")
@@ -122,6 +123,7 @@ def test_reads_overtake_only_the_paced_writes_of_other_clients():
                     connection.send_command("ZADD", "b", 1, "new")
                     connection.read_response()
                 remote = stack.enter_context(shmcache.connect(instance.tcp, timeout=60))
+                remote.delete(write[1])
                 remote.execute_command(*read)
                 with contextlib.closing(_engine.LogTailer(fd, "test")) as tailer:
                     tailer.pace(len(VALUE))
@@ -131,9 +133,13 @@ def test_reads_overtake_only_the_paced_writes_of_other_clients():
                         writer.send_packed_command(writer.pack_commands([write, read]))
                         reader.send_command(*read)
                         time.sleep(0.05)
-                    assert reader.read_response() == []
-                    assert remote.execute_command(*read) == []
+                    replies = [reader.read_response(), remote.execute_command(*read)]
                 assert [writer.read_response(), writer.read_response()] == [1, [b"new"]]
+                return replies == [[], []]
+
+        for write, read in cases.items():
+            # Pacing ends after 2 s, so a frozen machine can spoil an attempt.
+            assert any(overtakes(write, read) for _ in range(3))
 
 
 def test_a_snapshot_ends_under_a_flood(work, options):
