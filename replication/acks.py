@@ -33,7 +33,7 @@ class Follower:
     host: str = ""
     """See `Hello.host`."""
     is_recalled: bool = False
-    """Only an earlier relay has had its handshake."""
+    """It counts, although this relay has not had its handshake."""
 
     def resembles(self, name: str, router: str, host: str) -> bool:
         """Whether it would introduce itself like this after a cold start."""
@@ -96,6 +96,19 @@ class Acknowledgements:
         self._publish_standbys()
         self._publish_offline(now)
         return True
+
+    def expect(self, replica_id: str, name: str, router: str, now: float) -> None:
+        """The former primary of a switchover counts before it has connected."""
+        if replica_id and replica_id not in self.followers and (row := self._free_row(now)) is not None:
+            self.followers[replica_id] = Follower(row, replica_id, name, router, [], heard_at=now, is_recalled=True)
+            self._store_known()
+            self._publish_known()
+
+    def forget_absent(self, now: float) -> None:
+        """At a promotion. The replicas of an earlier term have moved on, and one may be the failed primary."""
+        for follower in list(self.followers.values()):
+            if not follower.is_connected(now):
+                self.forget(follower.replica_id)
 
     def _drop_predecessor(self, replica_id: str, name: str, router: str, host: str, now: float) -> None:
         """A new id replaces one follower that it resembles, except in a cluster, which names its members.

@@ -303,6 +303,8 @@ class Confirm(Message, call="confirm"):
 class Confirmed(Message):
     is_valid: bool
     term: Term | None = None
+    replica: Text = ""
+    """The primary's own id."""
 
 
 class Promoted(Message, call="promoted"):

@@ -292,6 +292,7 @@ class Roles:
                 until = self._context.now + ROLE_CHANGE_WAIT_S
                 promotion = Promotion(role, call.epoch or state.epoch + 1, until, [caller], term=term)
                 self._begin_promotion(promotion)
+                self._node.acks.forget_absent(self._context.now)
                 if call.detaches and role.upstream:
                     name = self._node.settings.announce or self._node.name
                     detach = Detach(state.replica_id, name, DETACH_TIMEOUT_MS)
@@ -348,6 +349,8 @@ class Roles:
         result = Confirmed(is_valid=True) if legacy.is_unknown_call(reply.result) else reply.result
         if isinstance(result, Confirmed) and result.is_valid and libraries.is_done:
             self.promote(self._state.upstream, Promote(epoch=epoch), result.term)
+            name = self._state.terms[-1].name
+            self._node.acks.expect(result.replica, name, self._state.upstream, self._context.now)
 
     def _begin_promotion(self, promotion: Promotion) -> None:
         self.close_links()

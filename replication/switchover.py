@@ -108,7 +108,7 @@ class Switchovers:
         state, followed, grant = self._state, call.followed, self._state.ancestry.grant
         has_all = followed and (followed.history, followed.positions) == (state.history, self._node.heads())
         if grant and has_all and state.is_primary and (call.replica, call.epoch) == (grant.replica_id, grant.term.epoch):
-            return Confirmed(is_valid=True, term=grant.term)
+            return Confirmed(is_valid=True, term=grant.term, replica=state.replica_id)
         return Confirmed(is_valid=False)
 
     def end(self, result: object) -> None:
