@@ -34,6 +34,8 @@ class Follower:
     """See `Hello.host`."""
     is_recalled: bool = False
     """It counts, although this relay has not had its handshake."""
+    libraries: str | None = None
+    """The digest of its function libraries, outside a cluster. None if it has not asked for them, as peers never do."""
 
     def resembles(self, name: str, router: str, host: str) -> bool:
         """Whether it would introduce itself like this after a cold start."""

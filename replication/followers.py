@@ -88,6 +88,10 @@ class Followers:
         text = f"a newer primary exists, with epoch {hello.epoch}; this instance has epoch {state.epoch}"
         raise ResponseError("FENCED", text)
 
+    def has_everything(self, follower: Follower) -> bool:
+        node = self._node
+        return follower.has(node.heads()) and follower.libraries in (None, node.libraries.digest())
+
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> None:
         if (acks := unpack_acks(data)) is None:
             return

@@ -266,7 +266,9 @@ class Relay:
                 return {}
             case _ if self.steering is not None:
                 return self.steering.on_call(caller, call)
-            case messages.GetLibraries(known):
+            case messages.GetLibraries(known, replica):
+                if follower := node.acks.followers.get(replica):
+                    follower.libraries = known
                 return node.libraries.answer(known)
             case messages.Replicate(primary):
                 roles.demote(caller, primary)

@@ -205,7 +205,7 @@ class RelayProcess:
             # Before the ends of the logs are read.
             may_write = any(record.owner_pid for record in self._directory.snapshot().shards)
             recent = (one for one in node.acks.followers.values() if one.is_connected(began, REPLICAS_STOP_S_MAX * 1000))
-            awaited = [one.name for one in recent if (may_write or not one.has(node.heads())) and self._has_connection(one.route)]
+            awaited = [one.name for one in recent if (may_write or not self.relay.followers.has_everything(one)) and self._has_connection(one.route)]
             if not awaited:
                 return
             if time.monotonic() > began + REPLICAS_STOP_S_MAX:
