@@ -438,6 +438,8 @@ BACKLOG_ATTEMPTS_MAX: Final = 3
 """Connections over which a node tries to fetch its sibling's backlog before it takes a full sync."""
 RELAY_DRAIN_S_MAX: Final = 1.0
 """How long a cluster node's relay waits for its workers at a stop, so that its positions are exact."""
+REPLICAS_STOP_SILENCE_MS_MAX: Final = 60_000
+"""A graceful stop does not wait for a replica that has been silent for longer. As Redis' `repl-timeout`."""
 REPLICAS_STOP_S_MAX: Final = 10.0
 """How long a graceful stop waits for replicas. It does not wait for one that was already silent for so long."""
 TOGETHER_BEATS: Final = 20

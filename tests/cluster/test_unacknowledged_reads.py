@@ -25,7 +25,7 @@ def check_reads(primary, replica):
 
 
 def test_at_a_replica_in_a_cluster(etcd):
-    with replica_set(etcd, (1, 2), **OPTIONS) as nodes:
+    with replica_set(etcd, (1, 2), failover_after="3s", **OPTIONS) as nodes:
         check_reads(*nodes.settle())
 
 

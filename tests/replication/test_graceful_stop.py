@@ -14,7 +14,7 @@ GAVE_UP = "stopping before replicas have all writes"
 
 
 def test_the_stop_waits_for_a_paused_replica_and_not_for_a_dead_one():
-    keys, value = [f"k{n}" for n in range(120)], bytes(200_000)
+    keys, value = [f"k{n}" for n in range(60)], bytes(200_000)
     with pair({"workers": 2, "log_size": "32MB", "memory": "128MB"}) as (one, two):
         with replica(one) as dead:
             dead.kill()

@@ -34,6 +34,7 @@ from ...limits import (
     RELAY_DRAIN_S_MAX,
     RELAY_POLL_MS,
     REPLICAS_STOP_S_MAX,
+    REPLICAS_STOP_SILENCE_MS_MAX,
     SUBSCRIPTION_BYTES_MAX,
 )
 from ...persistence.files import OS_FILES
@@ -204,7 +205,7 @@ class RelayProcess:
         while True:
             # Before the ends of the logs are read.
             may_write = any(record.owner_pid for record in self._directory.snapshot().shards)
-            recent = (one for one in node.acks.followers.values() if one.is_connected(began, REPLICAS_STOP_S_MAX * 1000))
+            recent = (one for one in node.acks.followers.values() if one.is_connected(began, REPLICAS_STOP_SILENCE_MS_MAX))
             awaited = [one.name for one in recent if (may_write or not self.relay.followers.has_everything(one)) and self._has_connection(one.route)]
             if not awaited:
                 return
