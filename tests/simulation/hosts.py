@@ -41,6 +41,7 @@ class Hosts(Network):
         current.callback(shutil.rmtree, self.root)
         shm = {"SharedMemory": self._shm_open, "unlink_shared_memory": self._shm_unlink}
         self.patch(regions, posix_ipc=SimpleNamespace(**vars(posix_ipc) | shm))
+        self.patch(regions, status_of=lambda name: os.lstat(f"{self.host.shm}{name}"))
         self.patch(directory, _SHM=None)
         self.patch(supervisor_regions, SHM=None)
         self.patch(secrets, token_bytes=self.random.randbytes)
