@@ -2,12 +2,14 @@
 
 from dataclasses import replace
 
-from shmcache.limits import PERSISTENCE_RETRY_MS
+from shmcache.limits import PERSISTENCE_RETRY_MS, ROLE_CHANGE_WAIT_S
 
 from ..context import Context
 from ..effects import Future, Persist
 from ..state import State
 from .ancestry import Stored, pack
+
+_HANGS = "the disk does not respond"
 
 
 class RoleFile:
@@ -15,7 +17,7 @@ class RoleFile:
         """`at_start`: None if the instance has no such file."""
         self._context, self._state, self._stored = context, state, at_start
         self._write: Future[None] | None = None
-        self._is_owed, self._retry_at = True, 0.0
+        self._is_owed, self._retry_at, self._late_at = True, 0.0, 0.0
         self.error = ""
 
     @property
@@ -29,12 +31,14 @@ class RoleFile:
             return
         if self._write is not None and self._write.is_done:
             error, self._write = str(self._write.result or ""), None
-            if error and not self.error:
+            if error and self.error in ("", _HANGS):
                 self._context.log.error(
                     "cannot store the role: a reboot would restore an earlier one", reason=error
                 )
             self.error, self._is_owed = error, bool(error)
             self._retry_at = self._context.now + PERSISTENCE_RETRY_MS / 1000
+        elif self._write is not None and self._context.now >= self._late_at:
+            self.error = self.error or _HANGS
         state, former = self._state, self._stored
         ancestry, upstream = state.ancestry, None if state.is_primary else state.upstream
         if state.is_syncing:
@@ -45,4 +49,5 @@ class RoleFile:
         is_due = stored != former or (self._is_owed and (is_last or self._context.now >= self._retry_at))
         if is_due and (self._write is None or is_last):
             self._stored, self._write, self._is_owed = stored, Future(), False
+            self._late_at = self._context.now + ROLE_CHANGE_WAIT_S
             self._context.emit(Persist(pack(stored), self._write))
