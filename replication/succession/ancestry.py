@@ -18,6 +18,8 @@ _MAGIC: Final = b"shmcache ancestry 1"
 def usable(address: str) -> str:
     """Empty unless an announcement can go there. Most addresses come from other hosts."""
     is_plain = len(address) <= ADDRESS_CHARS_MAX and address.isascii() and address.isprintable()
+    # JSON would escape these, and the longest ancestry would no longer fit into the region.
+    is_plain &= '"' not in address and "\\" not in address
     try:
         return check_address(address) if is_plain else ""
     except ConfigError:
