@@ -178,6 +178,9 @@ def after_boot(stored: Stored | None, start: Boot) -> Stored:
         # Files from before the last term may be of other data.
         is_exact = term.is_exact and kind != "restore" and term.stamp >> 16 >= ancestry.terms[-1].began_ms
         ancestry = ancestry.with_term(replace(term, kind=kind, epoch=stored.epoch, is_exact=is_exact))
+    else:
+        # Its files may be older than the fork, so its own replicas must not rely on that.
+        ancestry = ancestry.with_last(is_exact=False)
     return replace(stored, ancestry=ancestry, place=place, upstream=upstream)
 
 

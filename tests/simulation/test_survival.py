@@ -35,6 +35,11 @@ def written(world, name, *replicas):
     return keys
 
 
+def saved(world, name):
+    """The keys of its sets in `aside/`."""
+    return set().union(*map(world.oracle.load, world.nodes[name].host.data_dir.glob("aside/*")))
+
+
 def leads_alone(world, name, keys):
     assert not world.settle(), survival.report(world)
     assert world.writers() == [name] and all(keys <= node.keys() for node in world.nodes.values())
@@ -90,8 +95,17 @@ def test_a_replica_saves_the_writes_that_its_primary_has_lost_in_a_reboot(storag
     acknowledged = written(world, "a", "b")
     world.reboot("a")
     leads_alone(world, "a", kept)
+    assert acknowledged <= (saved(world, "b") if storage == "aof" else lost_writes(world.nodes["b"].host))
+
+
+def test_a_replica_saves_nothing_if_its_primary_reboots_with_all_writes():
+    world = deployed("ba")
+    for _ in range(2):
+        world.reboot("a")
+        keys = written(world, "a", "b")
+    leads_alone(world, "a", keys)
     host = world.nodes["b"].host
-    assert acknowledged <= lost_writes(host).union(*map(world.oracle.load, host.data_dir.glob("aside/*")))
+    assert not lost_writes(host) and not [*host.data_dir.glob("aside/*")]
 
 
 @pytest.mark.parametrize(("instance", "age_ms"), [("other", 0), ("default", 3_600_000)])
@@ -184,6 +198,32 @@ def test_the_writes_of_an_overruled_target_are_served_or_saved():
     assert world.succeeds(world.replicate("b", "a"))
     leads_alone(world, "a", own)
     assert keys <= lost_writes(world.nodes["b"].host)
+
+
+def test_a_replica_saves_the_writes_that_its_upstream_had_at_a_switchover_and_has_lost_since():
+    world = deployed("ba", "cb", b="snapshots")
+    assert world.succeeds(world.save("b"))
+    keys = written(world, "a", "b", "c")
+    world.isolate("c")
+    switchover_to_a_target_that_is_then_cut_off(world)
+    world.retire("a")
+    world.power_off("b")
+    world.start("b", cold=True)
+    world.heal()
+    assert world.wait(lambda: world.nodes["c"].keys() == world.nodes["b"].keys())
+    world.run(400)
+    assert keys <= saved(world, "c")
+
+
+def test_a_chain_does_not_remind_its_primary_of_an_independent_instance_for_ever():
+    world = deployed("ba", "da", "ca")
+    assert world.succeeds(world.switchover("a", "b"))
+    written(world, "b", *"acd")
+    assert world.succeeds(world.detach("d"))
+    world.run(4_000)
+    state = world.nodes["b"].relay.node.state
+    members = state.ancestry.members
+    assert not world.wait(lambda: state.ancestry.members != members, 5_000)
 
 
 @pytest.mark.parametrize("restores", [False, True])
