@@ -21,6 +21,7 @@ from shmcache.server.worker.replication import Replicating
 from shmcache.server.worker.restore import begin_restoring, restore_shard
 from tests.simulation.data import shard_of
 from tests.simulation.instance import LOG_BYTES, NO_DOORS, Instance
+from tests.simulation.network import STEP
 from tests.support.stepped_keeper import SteppedKeeper
 from tests.support.torn_disk import Killed
 
@@ -53,6 +54,9 @@ class KeeperFiles:
 
 class Server(Instance):
     """`name` is the host name in its address. `arguments` are the options of `serve`."""
+
+    role_disk = "works"
+    """For the relay's writes of the file `ancestry`. Otherwise it "fails" or "hangs"."""
 
     def __init__(self, world, name, host, storage, arguments):
         """Raises ShmcacheError if the start is refused."""
@@ -145,9 +149,11 @@ class Server(Instance):
             self.world.oracle.watch_sets(self.host)
 
     def do_persist(self, data, future):
-        self.world.later(
-            0, self.post, self.complete, self.relay, future, store_ancestry(self.options.data_dir, data)
-        )
+        if self.role_disk == "hangs":
+            return self.world.later(STEP, self.post, self.do_persist, data, future)
+        fails = self.role_disk == "fails"
+        error = OSError("Input/output error") if fails else store_ancestry(self.options.data_dir, data)
+        self.world.later(0, self.post, self.complete, self.relay, future, error)
 
     def do_ready(self, lacks_data, error):
         self.start_error = self.start_error or error

@@ -1,0 +1,40 @@
+"""The file `ancestry` prevents no role change and no start, and its loss costs no data."""
+
+import pytest
+
+from tests.simulation import survival
+from tests.simulation.test_survival import deployed, leads_alone, saved, written
+
+
+@pytest.mark.parametrize("fault", ["fails", "hangs"])
+@pytest.mark.parametrize("command", ["promote", "switchover"])
+def test_a_role_changes_on_a_broken_disk_and_is_stored_once_that_recovers(command, fault):
+    world = deployed("ba")
+    nodes = [*world.nodes.values()]
+    for node in nodes:
+        node.role_disk = fault
+    assert world.succeeds(world.promote("b") if command == "promote" else world.switchover("a", "b"))
+    keys = written(world, "b", "a")
+    assert world.wait(lambda: all(node.status()["role_error"] for node in nodes))
+    for node in nodes:
+        node.role_disk = "works"
+    assert world.wait(lambda: not any(node.status()["role_error"] for node in nodes))
+    world.reboot("a", "b")
+    assert [node.status()["role"] for node in world.nodes.values()] == ["replica", "primary"]
+    leads_alone(world, "b", keys)
+
+
+@pytest.mark.parametrize(("names", "damage"), [("a", "missing"), ("b", "corrupt"), ("ab", "corrupt")])
+def test_a_corrupt_or_missing_file_stops_no_start_and_loses_no_write(names, damage):
+    world = deployed("ba")
+    world.isolate("a")
+    world.promote("b")
+    keys = written(world, "a") | written(world, "b")
+    for name in names:
+        world.power_off(name)
+        path = world.down[name].host.data_dir / "ancestry"
+        path.unlink() if damage == "missing" else path.write_bytes(path.read_bytes()[:-9])
+        world.down[name].keeps_role = False
+    assert not world.settle(), survival.report(world)
+    assert keys <= {key for name, node in world.nodes.items() for key in node.keys() | saved(world, name)}
+    assert len(world.writers()) == 1
