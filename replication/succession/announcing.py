@@ -126,6 +126,8 @@ class Announcer:
         elif meeting == "rival":
             node.conflicts.add(call.router or call.terms[-1].name, _REASONS[meeting])
         members = state.ancestry.members if rules.diverge(state.terms, call.terms) is not None else ()
+        # A rival would bring back the addresses that an operator has released at the sender.
+        members = () if state.is_primary else members
         return Announced(node.name, state.epoch, members, meeting)
 
     def on_fence(self, call: Fence) -> Fenced:
