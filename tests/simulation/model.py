@@ -252,7 +252,7 @@ def announce(node, other, heard):
     if (former := rules.predecessor(node.terms, address)) and not former.has_ended:
         ancestry = ancestry.at(address, has_ended=True, name=NAME)
     news = [one for one in other.ancestry.members if one not in ancestry.members + heard]
-    if news and rules.diverge(other.terms, node.terms) is not None:
+    if news and meeting in (None, "yields") and rules.diverge(other.terms, node.terms) is not None:
         ancestry = ancestry.with_members(*news)
     node = node.but(ancestry=ancestry.without(address) if meeting == "independent" else ancestry)
     if other.upstream is None and other.truth.origin == "split" and other.truth.family != node.truth.family:

@@ -66,7 +66,8 @@ def test_a_corrupt_or_truncated_record_reads_as_missing():
     chance = random.Random(0)
     for _ in range(100):
         for record in (stored := random_record(chance), stored.ancestry):
-            assert unpack(type(record), data := pack(record)) == record
+            data = pack(record)
+            assert unpack(type(record), data) == record
             for at in (0, len(data) - 1, *chance.sample(range(len(data)), 8)):
                 flipped = data[:at] + bytes([data[at] ^ 1 << chance.randrange(8)]) + data[at + 1 :]
                 for corrupt in (flipped, data[:at], data[:at].ljust(len(data), b"\0"), data + data[at:]):

@@ -226,6 +226,26 @@ def test_a_chain_does_not_remind_its_primary_of_an_independent_instance_for_ever
     assert not world.wait(lambda: state.ancestry.members != members, 5_000)
 
 
+def test_a_conflict_that_promote_has_resolved_does_not_return_through_a_rival():
+    world = deployed("ba", "ca")
+
+    def shows_c():
+        return address("c") in str((world.nodes["a"].status() or {}).get("conflicts"))
+
+    assert world.succeeds(world.promote("b"))
+    written(world, "b", "a", "c")
+    world.retire("a")
+    world.give_address_to_stranger("a", "default")
+    written(world, "a", "c")
+    assert world.succeeds(world.promote("c")) and world.succeeds(world.replicate("a", "b"))
+    written(world, "b", "a")
+    world.stop("a")
+    world.start("a", cold=True)
+    assert world.wait(shows_c) and world.succeeds(world.promote("a"))
+    world.nodes["a"].kill_relay()
+    assert not world.wait(shows_c, 1_500)
+
+
 @pytest.mark.parametrize("restores", [False, True])
 def test_a_drill_with_a_failover_leaves_the_original_alone(restores):
     world = deployed("ba")
