@@ -166,7 +166,7 @@ def test_an_operator_can_make_a_primary_follow_an_older_epoch(world):
     world.call(a, "switchover", to=b.address)
     c.destroy()
     world.start("c", 2, "")
-    world.leaders.add(world.nodes["c"])
+    world.leaders.add(c := world.nodes["c"])
     world.run(500)
     world.call(b, "replicate", primary=c.address)
     world.converge(c)
@@ -193,7 +193,7 @@ def overrule_a_confirmed_switchover(world):
 @pytest.mark.parametrize("kills", [False, True])
 def test_a_later_promotion_of_an_overruled_target_lasts(world, kills):
     """Both were promoted from one term, so the operator must choose."""
-    a, b, _ = overrule_a_confirmed_switchover(world)
+    a, b, c = overrule_a_confirmed_switchover(world)
     world.cut(["a"], world.nodes, 15_000)
     if kills:
         b.kill_relay()
@@ -202,7 +202,8 @@ def test_a_later_promotion_of_an_overruled_target_lasts(world, kills):
     written = dict([world.data.write(b)])
     world.run(9_000)
     assert world.writers() == [a, b] and all(one.relay.node.conflicts.rows() for one in (a, b))
-    world.call(a, "replicate", primary=b.address)
+    for loser in (a, c):
+        world.call(loser, "replicate", primary=b.address)
     world.converge(b)
     assert world.data.has(b, written) and not any(one.relay.node.conflicts.rows() for one in (a, b))
 
