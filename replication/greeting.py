@@ -19,6 +19,10 @@ class Cycle(Refusal):
     """The upstream follows this instance."""
 
 
+class Vacancy(Cycle):
+    """It was the primary, and has lost its role in a reboot."""
+
+
 def check(welcome: Welcome, own: Identity) -> None:
     """Raises Refusal if this upstream must not be followed (yet)."""
     if welcome.replica_id == own.replica_id:

@@ -7,9 +7,9 @@ are told to follow each other at once, at least one notices.
 
 from shmcache.limits import CHAIN_MAX, LINEAGE_MS_MAX
 
-from .context import Context
 from .effects import Answer, Caller, Future
 from .messages import Ancestors, GetLineage
+from .node import Node
 
 
 def question(*path: str, timeout_ms: int = LINEAGE_MS_MAX) -> GetLineage:
@@ -27,17 +27,22 @@ def objection(own_id: str, address: str, reply: object) -> str:
 
 
 class Lineage:
-    def __init__(self, context: Context, own_id: str) -> None:
-        self._context, self._own_id = context, own_id
+    def __init__(self, node: Node) -> None:
+        self._node, self._context, self._own_id = node, node.context, node.state.replica_id
         self._forwarded: dict[Future[Ancestors], Caller] = {}
 
     def answer(self, caller: Caller, call: GetLineage, upstream: str, epoch: int) -> None:
         if not upstream or self._own_id in call.path or len(call.path) >= CHAIN_MAX:
-            return self._context.emit(Answer(caller, Ancestors([self._own_id], None if upstream else epoch)))
+            return self._reply(caller, Ancestors([]), None if upstream else epoch)
         call = question(*call.path, self._own_id, timeout_ms=call.patience_ms)
         self._forwarded[self._context.ask(upstream, call, Ancestors)] = caller
 
     def tick(self) -> None:
         for future in [one for one in self._forwarded if one.is_done]:
-            ids = future.result.ids if isinstance(future.result, Ancestors) else []
-            self._context.emit(Answer(self._forwarded.pop(future), Ancestors([self._own_id, *ids])))
+            above = future.result if isinstance(future.result, Ancestors) else Ancestors([])
+            self._reply(self._forwarded.pop(future), above)
+
+    def _reply(self, caller: Caller, above: Ancestors, epoch: int | None = None) -> None:
+        has_heir = above.has_heir or (above.is_blank and self._node.is_heir)
+        reply = Ancestors([self._own_id, *above.ids], epoch, self._node.is_blank, has_heir)
+        self._context.emit(Answer(caller, reply))

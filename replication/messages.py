@@ -152,6 +152,10 @@ class Ancestors(Message):
     ids: list[Text]
     epoch: U32 | None = None
     """Only a primary names it."""
+    is_blank: bool = False
+    """The sender is a replica by its options, and has no ancestry."""
+    has_heir: bool = False
+    """One of them follows such an instance, and will end a cycle by taking over."""
 
 
 # --- gaps and slices --------------------------------------------------------------------------------
@@ -326,6 +330,9 @@ class Announced(Message):
     members: Members
     meeting: Meeting | None = None
     """Only from a primary."""
+    replica: Text = ""
+    other_ms: U64 = 0
+    """From a replica of another primary: when its data were last current, by that one's clock."""
 
 
 class Fence(Message, call="fence"):

@@ -53,6 +53,8 @@ class Node:
         """The link refuses a full sync, because this node is the standby."""
         self.is_paused = self.state.ancestry.grant is not None
         """Writes are refused because of a switchover, or by the agent's orders."""
+        self.outdated_term = 0
+        """The id of the last own term, if a primary has announced a promotion that these data lack."""
         self.stamp_floor = 0
         self.told = Batch()
         """Done when all workers have the current role."""
@@ -96,6 +98,22 @@ class Node:
     def has_never_synced(self) -> bool:
         """Whether this is an empty replica that has not reached its primary since it started empty."""
         return not (self.state.is_primary or self.state.upstream_history or any(self.logs.keys()))
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether this is a replica that has no ancestry, except an assumed one."""
+        return not (self.settings.in_cluster or any(term.name for term in self.state.terms))
+
+    @property
+    def is_heir(self) -> bool:
+        """Whether this replica is a primary by its options, and may lead if its primary forgets the role."""
+        state = self.state
+        if state.configured or not state.terms or (state.is_syncing and self.settings.ancestry):
+            return False
+        last = state.terms[-1]
+        return state.ancestry.is_tentative or (
+            last.address == state.upstream and last.id != self.outdated_term
+        )
 
     def persistence(self) -> PersistenceRegion | None:
         """None without a data directory. A client's command can add one at any time."""

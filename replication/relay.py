@@ -43,7 +43,7 @@ class Relay:
         self.roles, self.followers = Roles(node), Followers(node)
         cluster = node.logs.cluster
         self.steering = Steering(node, self.roles, self.followers, cluster, disk) if cluster else None
-        self._lineage = Lineage(node.context, node.state.replica_id)
+        self._lineage = Lineage(node)
         self._stream: Stream | None = None
         """Of a replica, as of the last tick."""
         self._stored: Store | None = None

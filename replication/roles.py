@@ -18,6 +18,7 @@ from shmcache.protocol.wire.membership import Orders
 
 from . import lineage
 from .effects import Answer, Caller, Future, Ready
+from .greeting import Cycle, Vacancy
 from .messages import Ancestors, Confirm, Confirmed, Detach, LibraryData, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
@@ -113,6 +114,9 @@ class Roles:
                 self._continue_promotion(role)
             case Replica() if role.upstream in self.links:
                 self._watch_link(role, self.links[role.upstream])
+            case Replica("") if self._state.terms:
+                advice = "run `shmcache replicate ADDRESS` here, and give it --announce"
+                self._node.conflicts.add("its successor", f"it announces no address to follow: {advice}")
             case Primary() if self._state.terms and not self._replies:
                 self.announcer.tick(now)
         if self.switchovers.current is not None:
@@ -194,6 +198,8 @@ class Roles:
                 state.ancestry = replace(state.ancestry, is_forced=True, is_tentative=is_tentative)
             self._replicate(Replica(check.address), reconnects=is_new)
             self.reply_when_told(check.origin)
+        elif isinstance(result, Ancestors) and result.has_heir:
+            self._log.warning("this instance has lost its role as the primary: a replica takes over")
         elif error and (link := self.links.get(check.address)) and link.latest is None:
             self._drop_links()
             state.role, state.configured = check.origin
@@ -225,17 +231,20 @@ class Roles:
     def _assume_ancestry(self, upstream: str) -> None:
         """Until a replica without an ancestry reaches its upstream, its data count as that one's."""
         node, state = self._node, self._state
-        if not node.settings.in_cluster and not any(term.name for term in state.terms):
+        if node.is_blank:
             history = next((one.history for one in state.followed.values()), state.history)
             term = legacy.unknown_term(history, state.epoch, "", upstream, node.created_ms)
             state.ancestry = replace(state.ancestry, terms=(term,))
 
     def _watch_link(self, role: Replica, link: Link) -> None:
         ancestry = self._state.ancestry
-        if link.latest is not None:
+        if link.failure is Vacancy and not ancestry.is_tentative:
+            self._log.warning("taking over: the primary has restarted as a replica of this instance")
+            self._begin_promotion(Promotion(role, self._state.epoch + 1, inf))
+        elif link.latest is not None:
             self._state.role = Replica(role.upstream)
             self.switchovers.resume()
-        elif ancestry.is_tentative and link.has_met_cycle:
+        elif ancestry.is_tentative and issubclass(link.failure, Cycle):
             text = "staying the primary: the requested upstream is a replica of this instance"
             self._log.error(text, upstream=role.upstream)
             self._drop_links()
@@ -359,7 +368,8 @@ class Roles:
 
     def _continue_promotion(self, promotion: Promotion) -> None:
         node, state, in_cluster = self._node, self._state, self._node.settings.in_cluster
-        if state.is_syncing and in_cluster and not self._empty(promotion):
+        # Only an operator can accept incomplete data.
+        if state.is_syncing and not promotion.callers and not self._empty(promotion):
             return
         if state.is_syncing:
             self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")

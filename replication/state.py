@@ -42,7 +42,7 @@ class Promotion:
     callers: list[Caller | str] = field(default_factory=list)
     """Operators, or the address of the primary in a switchover."""
     emptying: Walk | None = None
-    """In a cluster: deletes the data of an unfinished sync."""
+    """Without callers: deletes the data of an unfinished sync."""
     term: Term | None = None
     """The one that a switchover has granted."""
     detach: list[Future[object]] = field(default_factory=list)

@@ -555,7 +555,9 @@ ADDRESS_CHARS_MAX: Final = 272
 ANNOUNCEMENTS_MAX: Final = 16
 """Unanswered announcements of a primary. Well below QUESTIONS_MAX."""
 ANNOUNCE_PAUSE_S_MAX: Final = 8.0
-"""Between two announcements to an instance that has never been the primary."""
+"""Between two announcements to an address, unless there are more addresses than seconds."""
+FORMER_PRIMARIES_MAX: Final = 4
+"""So many of the latest former primaries get an announcement every FENCE_RETRY_S."""
 CONFLICT_LIFE_S: Final = 5.0
 """The status shows a conflict for so long after the other side's last message. Above LINK_RETRY_MS_MAX."""
 LOST_TAIL_BYTES_MAX: Final = 32 << 20

@@ -8,7 +8,16 @@ from shmcache.protocol.wire.membership import name_of, replica_id_of
 from .. import lineage
 from ..backlog import Backlog
 from ..context import Remote
-from ..greeting import Cycle, LinkError, Refusal, check, followed_directly, positions_to_follow, reachable
+from ..greeting import (
+    Cycle,
+    LinkError,
+    Refusal,
+    Vacancy,
+    check,
+    followed_directly,
+    positions_to_follow,
+    reachable,
+)
 from ..messages import Ancestors, Endpoints, Hello, Locate, Message, Missed, Welcome, decode
 from ..node import Node
 from ..siblings import CatchUp, PartialSync, partial_syncs
@@ -106,7 +115,8 @@ class Handshake:
             case Welcome() | Refusal():
                 ancestors = decode(Ancestors, result)
                 if reason := lineage.objection(self._node.state.replica_id, remote.address, ancestors):
-                    raise Cycle(reason)
+                    is_blank = isinstance(ancestors, Ancestors) and ancestors.is_blank
+                    raise Vacancy(reason) if is_blank and self._node.is_heir else Cycle(reason)
                 if isinstance(stage, Refusal):
                     if self._node.state.terms:
                         self._node.conflicts.add(remote.address, _CONFLICT.format(remote.address))

@@ -15,7 +15,7 @@ from shmcache.limits import AWAY_MS, CLUSTER_LINK_RETRY_MS, LINK_RETRY_MS, LINK_
 
 from ..context import Remote
 from ..events import Corrupted, PeerEvent, Replied, Unreachable
-from ..greeting import Cycle, LinkError, Refusal
+from ..greeting import LinkError, Refusal
 from ..messages import Locate, Welcome
 from ..node import Node
 from ..succession.adopting import adopt
@@ -39,7 +39,8 @@ class Link:
         self._handshake = Handshake(node, self.remote)
         self.latest: Stream | None = None
         """The current stream, or the last one."""
-        self.has_met_cycle = False
+        self.failure: type[LinkError] = LinkError
+        """Why the last connection ended."""
         self._error, self._ticked_at = "", node.context.now
         self._failures = self._earlier_copies = 0
 
@@ -133,7 +134,7 @@ class Link:
                 node.tell_workers()
 
     def _go_down(self, error: LinkError) -> None:
-        node, self.has_met_cycle = self._node, isinstance(error, Cycle)
+        node, self.failure = self._node, type(error)
         first_ms = CLUSTER_LINK_RETRY_MS if node.settings.in_cluster else LINK_RETRY_MS
         retry_at = node.context.now + min(first_ms << min(self._failures, 8), LINK_RETRY_MS_MAX) / 1000
         self._failures += 1

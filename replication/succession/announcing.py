@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from shmcache.errors import ConfigError
-from shmcache.limits import ANNOUNCE_PAUSE_S_MAX, ANNOUNCEMENTS_MAX, FENCE_RETRY_S
+from shmcache.limits import ANNOUNCE_PAUSE_S_MAX, ANNOUNCEMENTS_MAX, FENCE_RETRY_S, FORMER_PRIMARIES_MAX
 from shmcache.protocol.shm.names import check_address
+from shmcache.protocol.shm.replication import Word
 
 from ..effects import Future
 from ..messages import Announce, Announced, Fence, Fenced
@@ -21,6 +22,8 @@ _REASONS: Final = {
     "unrelated": "it is a primary with other data, in the place of a former one: run `shmcache demote` "
     "there to make it a replica, or `shmcache promote` here to leave it independent",
 }
+_STRAYS: Final = f"it follows another primary, which does not yield to this one: {_DEMOTE}"
+_NO_REPLY: Final = Announced("", 0, ())
 
 
 @dataclass(slots=True)
@@ -29,6 +32,9 @@ class _Contact:
     pause_s: float = FENCE_RETRY_S
     reply: Future[Any] | None = None
     meeting: rules.Meeting | None = None
+    last: Announced = _NO_REPLY
+    strays: int = 0
+    """Consecutive replies before which it had heard from another primary."""
 
 
 class Announcer:
@@ -53,13 +59,20 @@ class Announcer:
 
     def _announce(self, now: float) -> None:
         state, own = self._state, self._node.settings.announce
-        former = dict.fromkeys(term.address for term in reversed(state.terms))
+        former = [*dict.fromkeys(one.address for one in state.terms[::-1] if one.address not in ("", own))]
         addresses = [one for one in (*former, *state.ancestry.members) if one not in ("", own)]
         self._contacts = {one: self._contacts.get(one) or _Contact() for one in addresses}
-        following = {one.router for one in self._node.acks.followers.values() if one.is_connected(now)}
+        connected = {
+            id_: one.router for id_, one in self._node.acks.followers.items() if one.is_connected(now)
+        }
+        # A replica may announce no address, or spell it differently.
+        following = {address for address, one in self._contacts.items() if one.last.replica in connected}
+        following.update(connected.values())
         following.difference_update(legacy.unfenced(state.terms))
         free = ANNOUNCEMENTS_MAX - sum(one.reply is not None for one in self._contacts.values())
-        for address, contact in sorted(self._contacts.items(), key=lambda item: item[1].due_at):
+        # Containers leave many dead addresses. Together they get about one announcement a second.
+        pause_s_max = max(ANNOUNCE_PAUSE_S_MAX, len(self._contacts.keys() - following) * FENCE_RETRY_S)
+        for address, contact in self._contacts.items():
             if address in following:
                 contact.pause_s = FENCE_RETRY_S
             elif contact.reply is None and now >= contact.due_at and (free := free - 1) >= 0:
@@ -69,9 +82,10 @@ class Announcer:
                     now + contact.pause_s,
                 )
                 # A former primary takes writes until it hears of this one.
-                contact.pause_s = (
-                    FENCE_RETRY_S if address in former else min(2 * contact.pause_s, ANNOUNCE_PAUSE_S_MAX)
+                is_urgent = (
+                    address in former[:FORMER_PRIMARIES_MAX] and contact.last.replica != state.replica_id
                 )
+                contact.pause_s = FENCE_RETRY_S if is_urgent else min(2 * contact.pause_s, pause_s_max)
 
     def _on_reply(self, address: str, contact: _Contact, reply: object) -> None:
         state, conflicts = self._state, self._node.conflicts
@@ -86,10 +100,15 @@ class Announcer:
             return
         if (former := rules.predecessor(state.terms, address)) and not former.has_ended:
             state.ancestry = state.ancestry.at(address, has_ended=True, name=former.name or reply.name)
-        state.ancestry, contact.meeting = state.ancestry.with_members(*reply.members), reply.meeting
-        if reply.meeting in _REASONS:
+        # An address that was forgotten here must not return with each reply.
+        news = (one for one in reply.members if one not in contact.last.members)
+        state.ancestry, contact.meeting = state.ancestry.with_members(*news), reply.meeting
+        contact.strays = contact.strays + 1 if reply.other_ms > contact.last.other_ms else 0
+        contact.last = reply
+        # The first two replies may be from before that primary stepped down.
+        if reason := _STRAYS if contact.strays > 2 else _REASONS.get(reply.meeting or ""):
             contact.due_at, contact.pause_s = self._context.now + FENCE_RETRY_S, FENCE_RETRY_S
-            return conflicts.add(address, _REASONS[reply.meeting])
+            return conflicts.add(address, reason)
         conflicts.remove(address)
         if reply.meeting == "leads":
             self._step_down(address, reply.epoch)
@@ -121,14 +140,19 @@ class Announcer:
             )
         elif state.is_primary and call.replica != state.replica_id:
             meeting = rules.meet(state.terms, call.terms, call.address, is_empty=not any(node.logs.keys()))
+        tails, former = rules.diverge(state.terms, call.terms), rules.predecessor(call.terms, call.address)
+        if meeting == "yields" and not (call.router or tails) and former and former.has_ended:
+            # With nothing to follow, it would wait for an operator after each reboot.
+            meeting = "unrelated"
         if meeting == "yields":
             self._step_down(call.router, call.terms[-1].epoch)
         elif meeting == "rival":
             node.conflicts.add(call.router or call.terms[-1].name, _REASONS[meeting])
-        members = state.ancestry.members if rules.diverge(state.terms, call.terms) is not None else ()
         # A rival would bring back the addresses that an operator has released at the sender.
-        members = () if state.is_primary else members
-        return Announced(node.name, state.epoch, members, meeting)
+        members, other_ms = state.ancestry.members if tails and not state.is_primary else (), 0
+        if tails and not meeting and "promotion" in rules.kinds(tails[1]):
+            node.outdated_term, other_ms = state.terms[-1].id, node.region.word(Word.CURRENT_AS_OF_MS)
+        return Announced(node.name, state.epoch, members, meeting, state.replica_id, other_ms)
 
     def on_fence(self, call: Fence) -> Fenced:
         """From an earlier release, so the epoch decides. Raises ConfigError."""

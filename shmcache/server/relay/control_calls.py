@@ -88,6 +88,8 @@ class RelayCalls:
         count, missed_bytes, path = save_lost(node.logs, lost, node.settings.lost_writes_folder, node.name)
         if not (count or lost.positions):
             return
+        if count and node.settings.lost_writes_folder and path is None:
+            self._log.error("cannot save the lost writes", folder=node.settings.lost_writes_folder)
         self._losses["lost_writes"] += count
         self._losses.update(
             loss_ms=node.context.unix_ms,

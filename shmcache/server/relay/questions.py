@@ -12,7 +12,7 @@ from ...limits import DNS_REPEAT_S, LINEAGE_MS_MAX, MESSAGE_BYTES_MAX
 from ...protocol.connections.host_addresses import Unresolved
 from ...protocol.wire.control import read_reply
 from ...replication.greeting import reachable
-from ...replication.messages import Endpoints, Locate, Message, decode, encode
+from ...replication.messages import Announce, Endpoints, Locate, Message, decode, encode
 from ..common.network.connection import Connection, Network
 
 
@@ -49,7 +49,8 @@ class Question:
         except (ConfigError, zmq.ZMQError) as error:
             self._end(error)
         except Unresolved:
-            self._retry_at = time.monotonic() + DNS_REPEAT_S
+            # An announcement is repeated anyway, for ever if its host is gone.
+            self._retry_at = inf if isinstance(self._call, Announce) else time.monotonic() + DNS_REPEAT_S
         else:
             connection.call(call.CALL, encode(call))
 

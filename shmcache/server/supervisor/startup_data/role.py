@@ -40,7 +40,8 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
     start = replace(start, ancestry="" if config.cluster.cluster else pack(stored).decode())
     if start.warm or not (stored.has_relay or stored.epoch > 1 or start.followed):
         return start
-    upstream = stored.upstream or "" if replica_of == stored.configured else replica_of
+    keeps_role = replica_of == stored.configured and not config.replication.peers
+    upstream = stored.upstream or "" if keeps_role else replica_of
     identity = replace(
         new_identity(),
         role="primary" if stored.upstream is None else "replica",
