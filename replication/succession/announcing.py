@@ -9,8 +9,9 @@ from shmcache.limits import ANNOUNCE_PAUSE_S_MAX, ANNOUNCEMENTS_MAX, FENCE_RETRY
 from shmcache.protocol.shm.names import check_address
 from shmcache.protocol.shm.replication import Word
 
+from .. import lineage
 from ..effects import Future
-from ..messages import Announce, Announced, Fence, Fenced
+from ..messages import Ancestors, Announce, Announced, Fence, Fenced, GetLineage, Message
 from ..node import Node
 from ..state import Promotion
 from . import legacy, rules
@@ -30,6 +31,7 @@ _NO_REPLY: Final = Announced("", 0, ())
 class _Contact:
     due_at: float = 0.0
     pause_s: float = FENCE_RETRY_S
+    call: type[Message] = Announce
     reply: Future[Any] | None = None
     meeting: rules.Meeting | None = None
     last: Announced = _NO_REPLY
@@ -77,10 +79,8 @@ class Announcer:
                 contact.pause_s = FENCE_RETRY_S
             elif contact.reply is None and now >= contact.due_at and (free := free - 1) >= 0:
                 call = Announce(state.replica_id, own, address, state.terms)
-                contact.reply, contact.due_at = (
-                    self._context.ask(address, call, Announced),
-                    now + contact.pause_s,
-                )
+                contact.call, contact.reply = Announce, self._context.ask(address, call, Announced)
+                contact.due_at = now + contact.pause_s
                 # A former primary takes writes until it hears of this one.
                 is_urgent = (
                     address in former[:FORMER_PRIMARIES_MAX] and contact.last.replica != state.replica_id
@@ -88,32 +88,43 @@ class Announcer:
                 contact.pause_s = FENCE_RETRY_S if is_urgent else min(2 * contact.pause_s, pause_s_max)
 
     def _on_reply(self, address: str, contact: _Contact, reply: object) -> None:
-        state, conflicts = self._state, self._node.conflicts
-        if legacy.is_unknown_call(reply) and address in legacy.unfenced(state.terms):
-            if contact.meeting != "yields":
-                contact.reply = self._fence(address)
-            # The fence may be denied too, for the lack of an operator's key.
-            contact.meeting = "yields" if contact.reply else None
-        elif isinstance(reply, Fenced):
-            state.ancestry, contact.meeting = state.ancestry.at(address, has_ended=reply.understood), None
+        state = self._state
         if not isinstance(reply, Announced):
-            return
+            return self._on_legacy_reply(address, contact, reply)
         if (former := rules.predecessor(state.terms, address)) and not former.has_ended:
             state.ancestry = state.ancestry.at(address, has_ended=True, name=former.name or reply.name)
         # An address that was forgotten here must not return with each reply.
         news = (one for one in reply.members if one not in contact.last.members)
-        state.ancestry, contact.meeting = state.ancestry.with_members(*news), reply.meeting
+        state.ancestry = state.ancestry.with_members(*news)
         contact.strays = contact.strays + 1 if reply.other_ms > contact.last.other_ms else 0
         contact.last = reply
-        # The first two replies may be from before that primary stepped down.
-        if reason := _STRAYS if contact.strays > 2 else _REASONS.get(reply.meeting or ""):
-            contact.due_at, contact.pause_s = self._context.now + FENCE_RETRY_S, FENCE_RETRY_S
-            return conflicts.add(address, reason)
-        conflicts.remove(address)
+        self._note_meeting(address, contact, reply.meeting)
         if reply.meeting == "leads":
             self._step_down(address, reply.epoch)
         elif reply.meeting == "independent":
             state.ancestry = state.ancestry.without(address)
+
+    def _note_meeting(self, address: str, contact: _Contact, meeting: rules.Meeting | None) -> None:
+        contact.meeting = meeting
+        # The first two replies may be from before that primary stepped down.
+        if reason := _STRAYS if contact.strays > 2 else _REASONS.get(meeting or ""):
+            contact.due_at, contact.pause_s = self._context.now + FENCE_RETRY_S, FENCE_RETRY_S
+            return self._node.conflicts.add(address, reason)
+        self._node.conflicts.remove(address)
+
+    def _on_legacy_reply(self, address: str, contact: _Contact, reply: object) -> None:
+        """An earlier release gets its one fence. It forgets that at a reboot, so its role is watched."""
+        state = self._state
+        if isinstance(reply, Ancestors):
+            self._note_meeting(address, contact, None if reply.epoch is None else "unrelated")
+        elif reply == Fenced(understood=True):
+            state.ancestry = state.ancestry.at(address, has_ended=True)
+        elif isinstance(reply, Fenced) or legacy.is_unknown_call(reply):
+            if contact.call is Announce and address in legacy.unfenced(state.terms):
+                contact.call, contact.reply = Fence, self._fence(address)
+            elif contact.call is not GetLineage:
+                question = lineage.question(state.replica_id)
+                contact.call, contact.reply = GetLineage, self._context.ask(address, question, Ancestors)
 
     def _fence(self, address: str) -> Future[Fenced]:
         state, own = self._state, self._node.settings.announce
