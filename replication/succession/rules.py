@@ -91,7 +91,7 @@ def announces(terms: Terms) -> bool:
 
 
 def _succeeds(tail: Terms) -> bool:
-    return kinds(tail) - {"restart"} == {"promotion"}
+    return kinds(tail) - {"restart", "unknown"} == {"promotion"}
 
 
 def deposes(other: Terms, own: Terms) -> bool:
@@ -123,7 +123,9 @@ def meet(own: Terms, other: Terms, address: str, *, is_empty: bool) -> Meeting:
 
 def _has_forgotten(own: Terms, former: Term, epoch: int, is_empty: bool) -> bool:
     """Whether an unrelated instance at the address of a former primary is that one, without its ancestry."""
-    if kinds(own) & _CHOSEN or own[-1].epoch >= epoch:
+    # An unknown term may stand for any promotion of a lower epoch.
+    chosen = _CHOSEN - {"promotion"} if former.kind == "unknown" and not former.has_ended else _CHOSEN
+    if kinds(own) & chosen or own[-1].epoch >= epoch:
         return False
     is_namesake = former.name in ("", own[-1].name)
     if not former.has_ended and (is_empty or (is_namesake and former.kind == "unknown")):
