@@ -357,7 +357,9 @@ class Roles:
     ) -> None:
         result = Confirmed(is_valid=True) if legacy.is_unknown_call(reply.result) else reply.result
         if isinstance(result, Confirmed) and result.is_valid and libraries.is_done:
-            self.promote(self._state.upstream, Promote(epoch=epoch), result.term)
+            # An earlier release grants no term, but can overrule the switchover too.
+            term = result.term or replace(self._node.new_term("promotion", epoch), is_exact=True)
+            self.promote(self._state.upstream, Promote(epoch=epoch), term)
             name = self._state.terms[-1].name
             self._node.acks.expect(result.replica, name, self._state.upstream, self._context.now)
 
