@@ -44,6 +44,9 @@ def is_restored(folder: Path) -> bool:
 
 def say_restored(files: Files, folder: Path) -> None:
     """What is in /dev/shm is not the folder's any more. Raises OSError."""
+    if (folder / _ANCESTRY_FILE).exists() and not read_ancestry(folder):
+        # Only the token shows that it is outdated.
+        forget_ancestry(files, folder)
     replace_durably(files, folder / FILE, _RESTORED.encode())
 
 
