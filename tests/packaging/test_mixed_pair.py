@@ -1,0 +1,84 @@
+"""A pair of this release and the latest one changes its roles, also across a rollback."""
+
+import contextlib
+
+import pytest
+
+import shmcache
+from cli.replication import relay_call
+from shmcache.errors import ConfigError
+from shmcache.protocol.shm.replication import ReplicationRegion
+from tests.replication.pairs import role, status, wait_caught_up, wait_equal
+from tests.support.instance import instance_folder, remove_objects, wait_until
+from tests.support.releases import LATEST, release_python, served_by
+from tests.support.wheels import BUILD_S_MAX
+
+WAIT_S = 60
+
+
+def switch_over(primary, target):
+    def attempt():
+        """On a busy machine, the target may count as disconnected for a moment."""
+        with contextlib.suppress(ConfigError):
+            return relay_call(primary.name, "switchover", {"to": target.name}, WAIT_S)
+
+    wait_until(attempt, WAIT_S, "the switchover")
+
+
+def restart(node, prefix, *, reboots):
+    assert node.stop() == 0
+    if reboots:
+        remove_objects(node.name)
+    node.prefix = prefix
+    node.start()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(BUILD_S_MAX)
+def test_role_changes_and_a_rollback_keep_all_writes(tmp_path):
+    old, written = served_by(release_python(LATEST)), []
+
+    def check(primary, replica):
+        wait_until(lambda: (role(primary), role(replica)) == ("primary", "replica"), WAIT_S, "the roles")
+        with contextlib.closing(ReplicationRegion.open(primary.name)) as region:
+            wait_until(lambda: not region.identity().fence, WAIT_S, "the reply to the fence")
+        wait_caught_up(replica)
+        with shmcache.connect(primary.url, timeout=WAIT_S) as client:
+            written.append(b"%d" % len(written))
+            client.rpush("steps", written[-1])
+            assert client.lrange("steps", 0, -1) == written
+        wait_equal(primary, replica)
+        wait_caught_up(replica)
+
+    options = {"ephemeral": False, "aof": "everysec", "relay_listen": "tcp://127.0.0.1:0"}
+    with (
+        instance_folder(prefix=old, data_dir=tmp_path / "a", **options) as a,
+        instance_folder(data_dir=tmp_path / "b", **options) as b,
+    ):
+        b.start(replica_of=a.start().tcp)
+        check(a, b)
+        for primary, target in ((a, b), (b, a)):
+            switch_over(primary, target)
+            check(target, primary)
+        relay_call(b.name, "promote", timeout=WAIT_S)
+        check(b, a)
+
+        # The earlier release stores no role.
+        restart(a, old, reboots=True)
+        wait_until(lambda: status(b)["conflicts"], WAIT_S, "the conflict")
+        relay_call(a.name, "demote", {"primary": b.tcp}, WAIT_S)
+        check(b, a)
+
+        restart(b, old, reboots=False)
+        check(b, a)
+        switch_over(b, a)
+        check(a, b)
+
+        # Its file `ancestry` still says that it is the primary.
+        restart(b, [], reboots=True)
+        assert wait_until(lambda: role(b), WAIT_S) == "replica"
+        check(a, b)
+        switch_over(a, b)
+        check(b, a)
+        relay_call(a.name, "promote", timeout=WAIT_S)
+        check(a, b)

@@ -1,0 +1,73 @@
+"""The ancestry across upgrades and rollbacks, without processes."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from shmcache.persistence.files import OS_FILES
+from shmcache.persistence.lifecycle import markers
+from shmcache.protocol.shm.replication import new_identity
+from shmcache.replication.messages import Confirmed
+from shmcache.replication.succession import legacy, rules
+from shmcache.replication.succession.ancestry import Ancestry, Grant, Place, Split, Stored, Term, unpack
+from tests.simulation.operators import World
+
+VERSION_1 = Path(__file__).parents[1] / "fixtures/persistence/ancestry-1"
+A, B = "tcp://a:1", "tcp://b:1"
+KINDS = "start", "unknown", "split", "restore", "restart", "move"
+TERMS = (
+    *(Term(number, kind, 1) for number, kind in enumerate(KINDS)),
+    Term(2**63 + 1, "promotion", 2, "a", A, began_ms=3, stamp=4, is_exact=True, seen_ms=5, has_ended=True),
+)
+GRANT, SPLIT = Grant(Term(7, "promotion", 3), "id"), Split("c", "replica", 8)
+ANCESTRY = Ancestry(TERMS, (B,), 6, GRANT, is_forced=True, is_tentative=True, splits=(SPLIT,))
+STORED = Stored(ANCESTRY, Place(9, f"a {A}"), 2, upstream=B, configured="tcp://c:1", has_relay=True)
+
+
+def test_every_field_of_version_1_is_read():
+    assert unpack(Stored, VERSION_1.read_bytes()) == STORED
+
+
+@pytest.mark.parametrize(("token", "is_valid"), [(2, True), (3, False)])
+def test_a_restore_does_not_revive_the_ancestry_from_before_a_rollback(tmp_path, token, is_valid):
+    markers.save_ancestry(OS_FILES, tmp_path, VERSION_1.read_bytes())
+    (tmp_path / markers.FILE).write_text(f"{token:016x}")
+    markers.say_restored(OS_FILES, tmp_path)
+    assert bool(markers.read_ancestry(tmp_path)) == is_valid
+
+
+def upgraded(*fences):
+    return legacy.ancestry_of(replace(new_identity(), epoch=3, fence="\n".join(fences)), 0, "c", 1).terms
+
+
+def test_an_upgrade_keeps_all_pending_fences():
+    assert legacy.unfenced(upgraded(A, B)) == [A, B]
+
+
+@pytest.mark.parametrize(
+    ("kind", "epoch", "meeting"),
+    [("promotion", 2, "yields"), ("promotion", 3, "unrelated"), ("restore", 2, "unrelated")],
+)
+def test_a_pending_fence_deposes_an_earlier_promotion(kind, epoch, meeting):
+    own = Term(1, "start", 1), Term(2, kind, epoch, "a", A)
+    assert rules.meet(own, upgraded(A), A, is_empty=False) == meeting
+
+
+def test_a_promotion_outlasts_a_switchover_that_an_earlier_release_has_overruled():
+    world = World(0, faults=())
+    world.writes = False
+    world.run(500)
+    a, b = world.repair(), world.nodes["b"]
+    overruling_epoch = a.stored.epoch + 2
+
+    def confirm_without_a_term(_call):
+        world.pause(a, 60_000)
+        return Confirmed(is_valid=True)
+
+    a.relay.roles.switchovers.on_confirm = confirm_without_a_term
+    a.call("switchover", to=b.address)
+    world.run(2_000)
+    assert world.writers() == [b]
+    world.call(b, "promote")
+    assert not world.call(b, "fence", epoch=overruling_epoch, router=a.address)["understood"]
