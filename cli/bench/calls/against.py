@@ -22,13 +22,14 @@ from typing import Annotated, Any, Final
 import typer
 
 import shmcache
-from shmcache.errors import Unavailable
+from shmcache.errors import ConfigError, Unavailable
 
 from ...common.options import Json
 from ..common import temporary
 from ..common.cores import on_cores
 from ..common.plot import Plot
 from ..common.results import Row, emit
+from .against_roles import role_times
 
 TOLERANCE: Final = 1.03
 _TURN_S: Final = 0.01
@@ -65,14 +66,19 @@ def against(
             "or of new keys in a full cache.",
         ),
     ] = None,
+    roles: Annotated[
+        bool, typer.Option("--roles", help="Compare cold starts, switchovers and promotions instead.")
+    ] = False,
     as_json: Json = False,
     plot: Plot = None,
 ) -> None:
     """Compare local calls on strings, collections and `Cache` with another shmcache release."""
+    if roles and pipelines:
+        raise ConfigError("use either --roles or --pipelines")
     # Not resolved: a virtual environment's Python is a symbolic link.
     other = str(python.absolute())
     with on_cores(sorted(os.sched_getaffinity(0))[-_CORES:]):
-        rows, about = _run(other, pairs, seconds, pipelines)
+        rows, about = _run_roles(other, pairs) if roles else _run(other, pairs, seconds, pipelines)
     if not as_json:
         ours, theirs = (f"{one['package']} (Python {one['python']})" for one in about)
         print(f"{ours}\nagainst {theirs}")
@@ -126,12 +132,16 @@ class _Probe:
         return float(self._answer())
 
 
+def _prefix(python: str | None) -> tuple[str, ...]:
+    """Neither the working directory nor PYTHONPATH may give one release the other's code."""
+    path = "" if python else Path(shmcache.__path__[0]).parent
+    return "env", "PYTHONSAFEPATH=1", f"PYTHONPATH={path}"
+
+
 @contextlib.contextmanager
 def _probe(python: str | None, pipelines: Durability | None) -> Iterator[_Probe]:
     """A server and a client of the release in that Python; None: of this one."""
-    # Neither the working directory nor PYTHONPATH may give one release the other's code.
-    path = "" if python else Path(shmcache.__path__[0]).parent
-    prefix = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={path}")
+    prefix = _prefix(python)
     name = f"bench-{os.getpid()}-{'b' if python else 'a'}"
     python = python or sys.executable
     command = [*prefix, python, str(Path(__file__).with_name("against_probe.py")), f"shm://{name}"]
@@ -177,6 +187,19 @@ def _run(
                 if call in theirs.about["calls"]:
                     times[call].append(_in_turns(call, ours, theirs, seconds))
     return [_row(call, found) for call, found in times.items()], [ours.about, theirs.about]
+
+
+def _run_roles(other: str, pairs: int) -> tuple[list[Row], list[dict[str, Any]]]:
+    with _probe(None, None) as ours, _probe(other, None) as theirs:
+        about = [probe.about | {"calls": []} for probe in (ours, theirs)]
+    times: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
+    for storage in "memory", "aof":
+        for pair in range(pairs):
+            order = (other, None) if pair % 2 else (None, other)
+            found = {one: dict(role_times(_prefix(one), one or sys.executable, storage)) for one in order}
+            for work, own_s in found[None].items():
+                times[work].append((own_s * 1e9, found[other][work] * 1e9, own_s / found[other][work]))
+    return [_row(work, samples) for work, samples in times.items()], about
 
 
 def _in_turns(call: str, ours: _Probe, theirs: _Probe, seconds: float) -> tuple[float, float, float]:
