@@ -88,6 +88,8 @@ class Lifecycle(BaseLifecycle):
         with connected(self.primary) as client:
             wrong = workload.differences(expected, workload.state(client))
         assert not wrong, f"the primary differs in {len(wrong)} keys:\n" + "\n".join(wrong[:5])
+        # A former primary with unchanged options starts in its stored role.
+        wait_until(lambda: role(self.replica) == "replica", SETTLE_S, "the fence")
         wait_caught_up(self.replica, SETTLE_S)
         until = time.monotonic() + SETTLE_S
         with connected(self.replica) as client:

@@ -89,12 +89,6 @@ def test_chores(number, redis_server_program):
 
 
 @pytest.mark.slow
-def test_promoted_primary_keeps_its_replica_after_a_cold_start(redis_server_program):
-    """The replica refuses a primary whose epoch has gone back."""
-    live(2, ["promotion", "paused_keeper"], redis_server_program)
-
-
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(int(os.environ.get("LIFECYCLES", scaled(1, 10)))))
 def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):

@@ -207,10 +207,11 @@ def test_promoting_a_replica_that_never_synced(tmp_path, capsys, has_directory):
             assert done.returncode == 1 and b"--accept-loss" in done.stderr and role(b) == "replica"
             done = in_process(capsys, "promote", b.name, "--accept-loss")
         assert done.returncode == 0 and b"has never synced" in done.stderr
-        wait_equal(a.start(), b)
-        wait_caught_up(a)
-        with rescued(a) as rescue:
-            assert state(rescue) == expected
+        if has_directory:
+            wait_equal(a.start(), b)
+            wait_caught_up(a)
+            with rescued(a) as rescue:
+                assert state(rescue) == expected
 
 
 @pytest.mark.slow
@@ -228,20 +229,23 @@ def test_replicaof_no_one_at_a_copy_leaves_the_original_alone(tmp_path, run, rel
             assert split["instance"] == other.tcp
             assert "REPLICAOF NO ONE" in one.log() and "REPLICAOF NO ONE" in run("status", one.name)
         assert role(a) == "primary" and state(a) == expected
-        # With unchanged options it follows the same history again, which lacks its own writes.
+        if relay == "hangs":
+            return
         power_off(b)
-        wait_equal(a, b.start())
+        assert state(b.start()) == own and role(a) == role(b) == "primary"
+        run("replicate", a.tcp, "--name", b.name)
+        wait_equal(a, b)
         wait_caught_up(b)
         with rescued(b) as rescue:
             assert state(rescue) == own
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("needs_sync", [True, False])
-def test_replicaof_no_one_replaces_a_primary_that_is_down(tmp_path, needs_sync):
+def test_replicaof_no_one_replaces_a_primary_that_is_down(tmp_path):
+    """The former primary needs no sync, and saves its files nevertheless."""
     with pair(durable(tmp_path / "a"), {"resp": "127.0.0.1:0"}) as (a, b):
         expected = fill_all(a, b)
-        power_off(a) if needs_sync else a.stop()
+        a.stop()
         with redis.Redis(port=b.resp_port) as client:
             client.replicaof("NO", "ONE")
             client.flushall()

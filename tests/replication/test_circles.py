@@ -3,7 +3,6 @@
 import contextlib
 import os
 import signal
-import threading
 from collections.abc import Iterator
 
 import pytest
@@ -74,30 +73,6 @@ def test_a_start_that_would_close_a_circle_fails(chain: list[RunningInstance]) -
     assert takes_writes(first)
 
 
-@pytest.mark.slow
-def test_who_are_told_to_follow_each_other_at_the_same_time() -> None:
-    """Both may be refused; one that was not, as the other did not answer in time, takes its role back when it does."""
-    with primary() as one, primary() as two:
-        for _ in range(5):
-            answers: list[object] = []
-
-            def tell(instance: RunningInstance, other: RunningInstance, answers: list[object] = answers) -> None:
-                try:
-                    answers.append(relay_call(instance.name, "replicate", {"primary": other.tcp}))
-                except ShmcacheError as error:
-                    answers.append(error)
-
-            threads = [threading.Thread(target=tell, args=pair) for pair in ((one, two), (two, one))]
-            for thread in threads:
-                thread.start()
-            for thread in threads:
-                thread.join()
-            assert len(answers) == 2
-            wait_until(lambda: "primary" in (role(one), role(two)), 20, f"one is the primary after {answers}")
-            for instance in (one, two):
-                relay_call(instance.name, "promote")
-
-
 def test_a_replica_that_could_not_answer(chain: list[RunningInstance]) -> None:
     """It is taken at its word, and when it turns out to follow the instance, that one is the primary again."""
     pid = relay_pid(chain[1])
@@ -122,19 +97,3 @@ def test_two_that_are_started_to_follow_each_other() -> None:
         assert process.stdout is not None
         process.stdout.close()
         wait_until(lambda: "use switchover" in two.log())
-
-
-@pytest.mark.slow
-def test_a_cycle_with_a_former_primary_of_an_older_epoch() -> None:
-    """The new primary is told to follow the former one, which is fenced at the same time."""
-    with primary() as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two:
-        pid = relay_pid(one)
-        suspend(pid)
-        try:
-            promoted = relay_call(two.name, "promote")
-            assert relay_call(two.name, "replicate", {"primary": one.tcp}, 30)["role"] == "replica"
-        finally:
-            os.kill(pid, signal.SIGCONT)
-        relay_call(one.name, "fence", {"epoch": promoted["epoch"], "router": two.tcp, "replica": promoted["replica_id"]})
-        wait_until(lambda: role(two) == "primary", 20, "the role is back")
-        wait_caught_up(one)

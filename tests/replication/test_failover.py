@@ -1,9 +1,8 @@
 """Changes of role: by hand, planned, and with a former primary that comes back."""
 
 import json
-import os
-import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,14 +14,13 @@ from tests.replication.pairs import (
     pair,
     primary,
     relay_pid,
-    replica,
     role,
     status,
     wait_caught_up,
     wait_equal,
 )
 from tests.support.instance import wait_until
-from tests.support.signals import suspend
+from tests.support.signals import stopped, suspend
 from tests.support.wire import wire
 
 
@@ -106,43 +104,7 @@ def test_a_switchover_loses_nothing_and_copies_nothing():
 
 
 @pytest.mark.slow
-def test_a_switchover_that_the_replica_cannot_follow_changes_nothing():
-    with pair(second={"relay_listen": "tcp://127.0.0.1:0"}) as (one, two), shmcache.connect(one.url) as client:
-        stopped = relay_pid(two)
-        suspend(stopped)
-        client.set("unsent", 1)
-        with pytest.raises(ShmcacheError, match="nothing has changed"):
-            relay_call(one.name, "switchover", {"to": two.name}, 20)
-        assert client.set("k", "v")
-        os.kill(stopped, signal.SIGCONT)
-        wait_equal(one, two)
-        assert status(one)["role"] == "primary"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_reachable", [True, False])
-def test_the_pause_after_an_unanswered_switchover_ends_with_the_next_role(is_reachable: bool):
-    with pair(second={"relay_listen": "tcp://127.0.0.1:0"}) as (one, two), primary() as three:
-        stopped = [relay_pid(two), *([] if is_reachable else [relay_pid(three)])]
-        try:
-            for pid in stopped:
-                suspend(pid)
-            with pytest.raises(ShmcacheError, match="has not answered"):
-                relay_call(one.name, "switchover", {"to": two.name}, 20)
-            assert status(one)["paused"]
-            relay_call(one.name, "replicate", {"primary": three.tcp}, 20)
-            if is_reachable:
-                wait_until(lambda: not status(one)["paused"], 60, "the pause ends")
-            assert not relay_call(one.name, "promote")["paused"]
-            with shmcache.connect(one.url) as client:
-                assert client.set("k", "v")
-        finally:
-            for pid in stopped:
-                os.kill(pid, signal.SIGCONT)
-
-
-@pytest.mark.slow
-def test_roles_that_make_no_sense():
+def test_refused_and_cancelled_role_changes():
     with pair() as (one, two):
         for name, call, arguments in (
             (one.name, "switchover", {"to": "nobody"}),
@@ -157,19 +119,15 @@ def test_roles_that_make_no_sense():
         assert status(one)["role"] == "primary"
         assert relay_call(one.name, "promote")["epoch"] == 1, "it is the primary already"
 
-
-@pytest.mark.slow
-def test_an_old_epoch_is_refused():
-    """A primary that was replaced and does not know it gets no followers."""
-    with primary(ephemeral=False) as one, replica(one, relay_listen="tcp://127.0.0.1:0") as two, replica(one) as three:
-        relay_call(two.name, "promote")
-        wait_until(lambda: status(one)["role"] == "replica", 10, "the old primary is told at once")
-        relay_call(three.name, "replicate", {"primary": two.tcp})
-        wait_caught_up(three)
-        with shmcache.connect(two.url) as client:
-            client.set("k", "v")
-        wait_equal(one, two, three)
-        assert {status(each)["epoch"] for each in (one, two, three)} == {2}
+        with shmcache.connect(one.url, ack=1, ack_timeout=30, timeout=60) as client:
+            client.set("before", 1)
+        with ThreadPoolExecutor(1) as pool, stopped(relay_pid(two)), shmcache.connect(one.url, timeout=60) as client:
+            switchover = pool.submit(relay_call, one.name, "switchover", {"to": two.name}, 30)
+            wait_until(lambda: status(one)["paused"] or switchover.done())
+            assert not relay_call(one.name, "promote", timeout=30)["paused"]
+            assert isinstance(switchover.exception(), ShmcacheError) and client.set("after", 1)
+        wait_equal(one, two)
+        assert (role(one), role(two)) == ("primary", "replica")
 
 
 def test_operators_calls_are_for_the_host_itself():

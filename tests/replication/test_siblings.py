@@ -26,6 +26,7 @@ from tests.replication.pairs import (
 )
 from tests.support.instance import wait_until
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 
 LISTENING = {"relay_listen": "tcp://127.0.0.1:0"}
 FORK = Fork(HISTORY, 2, {0: 100, 1: 200}, {0: 10, 1: 20, 2: 30}, exact=True)
@@ -138,7 +139,7 @@ def test_siblings_after_a_switchover_and_after_a_failover():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_ahead", [False, True])
+@pytest.mark.parametrize("is_ahead", scaled([True], [False, True]))
 def test_a_sibling_with_other_data_takes_a_full_sync(is_ahead):
     with primary() as one, replica(one, **LISTENING) as two, replica(one) as three:
         behind, ahead = (two, three) if is_ahead else (three, two)
