@@ -441,7 +441,7 @@ RELAY_DRAIN_S_MAX: Final = 1.0
 REPLICAS_STOP_SILENCE_MS_MAX: Final = 60_000
 """A graceful stop does not wait for a replica that has been silent for longer. As Redis' `repl-timeout`."""
 REPLICAS_STOP_S_MAX: Final = 10.0
-"""How long a graceful stop waits for replicas. It does not wait for one that was already silent for so long."""
+"""How long a graceful stop waits for replicas."""
 TOGETHER_BEATS: Final = 20
 """Heartbeats of a log in which a part of a transaction over several shards does not come before a replica applies the others without it: two seconds."""
 TOGETHER_BYTES_MAX: Final = 64 << 20

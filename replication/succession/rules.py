@@ -168,12 +168,14 @@ def after_boot(stored: Stored | None, start: Boot) -> Stored:
     ancestry, upstream = stored.ancestry, stored.upstream
     if start.is_cold or term.kind == "restore":
         is_forced = ancestry.is_forced or term.kind == "restore"
-        ancestry = replace(ancestry, grant=None, is_tentative=False, is_forced=is_forced)
+        # The instance that an outdated `--replica-of` names may follow this one.
+        is_tentative = upstream is None and bool(start.replica_of)
+        ancestry = replace(ancestry, grant=None, is_tentative=is_tentative, is_forced=is_forced)
         upstream = (start.replica_of or None) if start.replica_of == stored.configured else upstream
     elif ancestry.grant and upstream is None:
         upstream = ancestry.grant.term.address
         ancestry = replace(ancestry, is_tentative=True)
-    if upstream is None:
+    if upstream is None or stored.upstream is None:
         kind: Kind = "restart" if stored.place == place else "move"
         if term.kind == "restore" or stored.upstream is not None:
             kind = "restore"

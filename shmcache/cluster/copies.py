@@ -17,7 +17,10 @@ def election_stamp(memory: Memory, stamp: int, rank: int, rivals: Iterable[Repor
     rivals = [rival for rival in rivals if rival.stamp > PARTIAL_STAMP]
     if is_outdated(memory) and any(descends(state, name_of(one.id), one.stamp) for one in rivals):
         return PARTIAL_STAMP
-    had_most = name == state.restored or (rank > 0 and all(rival.rank < rank for rival in rivals))
+    # If all rivals ran outside too, one of them may have been promoted there.
+    is_contested = bool(rivals) and all(rival.stamp < stamp >> 8 for rival in rivals)
+    had_most = rank > 0 and not is_contested and all(rival.rank < rank for rival in rivals)
+    had_most |= name == state.restored
     # Milliseconds are below every stamp, and keep the order among such nodes.
     return max(stamp >> 16, PARTIAL_STAMP) if memory.ran_outside and not had_most else stamp
 

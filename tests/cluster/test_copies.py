@@ -55,6 +55,8 @@ def test_a_node_that_has_synced_counts_before_etcd_lists_it():
         ("b", ("a", OLD, 2), False),
         ("b", ("c", OLD, 0), True),
         ("a", ("b", OLD, 1), True),
+        ("a", ("b", (NEW >> 16) + 1, 1), False),
+        ("a", ("b", (NEW >> 16) - 1, 1), True),
     ],
 )
 def test_after_a_run_outside_a_node_wins_only_if_it_had_the_most(name, rival, wins):

@@ -129,7 +129,8 @@ class Oracle:
         """Before it has heard from any other instance."""
         record, role = self.of(node), _role(node.status())
         # A role change that is not confirmed yet may be lost.
-        if keeps_role and role != record.role and stopped_at > record.role_at + 100:
+        has_stepped_down = record.role[0] == "primary" and record.request == "switchover"
+        if keeps_role and role != record.role and not has_stepped_down and stopped_at > record.role_at + 100:
             kind = f"a {record.role[0]} restarts as a {role[0]}"
             kind = "a replica restarts with another upstream" if role[0] == record.role[0] else kind
             self.find(f"role: {kind}", f"{node.name} was {record.role}, and is {role}")

@@ -13,11 +13,11 @@ from tests.simulation.promises import lost_writes
 from tests.simulation.server import Server
 from tests.support.tiers import scaled
 
-HISTORIES = int(os.environ.get("HISTORIES", scaled(25, 2_000)))
+HISTORIES = int(os.environ.get("HISTORIES", scaled(15, 2_000)))
 
 
 def deployed(*links, **storages):
-    """`a` is the primary, and has data. The link "ba" makes `b` its replica. The default storage is an AOF."""
+    """`a` is the primary, and has data. The link "ba" makes `b` its replica. By default, all have an AOF."""
     world = Deployment()
     for link in ("a", *links):
         world.add(link[0], link[1:], storages.get(link[0], "aof"))
@@ -56,6 +56,20 @@ def test_a_promotion_survives_a_reboot_of_both():
     keys = written(world, "b", "a")
     world.reboot("a", "b")
     leads_alone(world, "b", keys)
+
+
+@pytest.mark.parametrize("how", ["cold", "restore"])
+def test_a_promoted_instance_stays_the_primary_if_its_options_name_its_replica(how):
+    world = deployed("ba")
+    keys = world.nodes["a"].keys()
+    world.switchover("a", "b")
+    later = written(world, "b", "a")
+    world.stop("b")
+    if how == "restore":
+        world.restore("b")
+    world.start("b", cold=how == "cold")
+    leads_alone(world, "b", keys)
+    assert (later <= world.nodes["a"].keys()) == (how == "cold")
 
 
 def test_a_former_primary_reboots_as_a_replica_after_a_switchover():

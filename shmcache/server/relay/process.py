@@ -311,7 +311,7 @@ class RelayProcess:
             case effects.SaveLost():
                 self._calls.save_lost(effect)
             case effects.Ready(lacks_data, ""):
-                report(self._settings, ready=True, endpoints=list(self.relay.node.state.endpoints), lacks_data=lacks_data)
+                report(self._settings, ready=True, endpoints=list(self.relay.node.state.endpoints), lacks_data=lacks_data, stores_role=True)
             case effects.Ready():
                 report(self._settings, error=effect.error)
                 self._stop.set = True

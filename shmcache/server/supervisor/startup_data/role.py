@@ -1,14 +1,17 @@
 """Gives a start the role and the ancestry that its data directory has stored."""
 
 import contextlib
+import fcntl
+import os
 import secrets
 import socket
 import time
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from ....config import Config
+from ....persistence import snapshots
 from ....persistence.files import OS_FILES
 from ....persistence.lifecycle import markers
 from ....persistence.lifecycle.start import Start
@@ -16,6 +19,8 @@ from ....protocol.shm.replication import ReplicationRegion, new_identity
 from ....replication.succession.ancestry import Ancestry, Kind, Place, Stored, Term, pack, unpack
 from ....replication.succession.rules import Boot, after_boot
 from ..plan import Plan
+
+_FS_IOC_GETVERSION: Final = 0x80087601
 
 
 def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
@@ -57,7 +62,24 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
 
 def _place(config: Config) -> Place:
     addresses = config.replication.announce or " ".join([socket.gethostname(), *config.network.listen])
-    return Place(Path(config.persistence.data_dir).stat().st_ino, f"{config.instance.name} {addresses}")
+    return Place(_inode(Path(config.persistence.data_dir)), f"{config.instance.name} {addresses}")
+
+
+def _inode(folder: Path) -> int:
+    """Two volumes have the same inode numbers, and a deleted one is reused. Its generation differs then."""
+    fd, generation = os.open(folder / snapshots.FOLDER, os.O_RDONLY), bytes(8)
+    try:
+        with contextlib.suppress(OSError):
+            generation = fcntl.ioctl(fd, _FS_IOC_GETVERSION, generation)
+        return os.fstat(fd).st_ino ^ int.from_bytes(generation[:4], "little") << 32
+    finally:
+        os.close(fd)
+
+
+def disown_role(config: Config) -> None:
+    """After a rolling downgrade, the relay no longer keeps the file current."""
+    if config.persistence.data_dir:
+        markers.forget_ancestry(OS_FILES, Path(config.persistence.data_dir))
 
 
 def _term(config: Config, start: Start) -> Term:
