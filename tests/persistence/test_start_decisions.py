@@ -133,8 +133,9 @@ def test_the_source_and_whether_it_is_a_restore(options, memory, disk, expected)
     ("ended_ms", "segments", "has_gap"), [(1, (1,), True), (1, (1, 2), False), (1, (), True), (8, (), False)]
 )
 def test_a_segment_that_is_newer_than_the_loaded_data_is_a_gap(ended_ms, segments, has_gap):
-    last = SimpleNamespace(meta=SimpleNamespace(number=2, created_ms=5))
-    saved = Saved(Restore(Path("data"), SimpleNamespace(ended_ms=ended_ms), segments), last)
+    last = SimpleNamespace(meta=SimpleNamespace(number=2, created_ms=5), last_stamp=0)
+    snapshot = SimpleNamespace(began_ms=1, ended_ms=ended_ms, shards=[last])
+    saved = Saved(Restore(Path("data"), snapshot, segments), last)
     assert settle(PLAIN, Memory(), OWN, saved).has_gap == has_gap
 
 

@@ -76,7 +76,7 @@ class Following:
         identity = Identity("r", 5, role="replica", upstream=UPSTREAM, followed=table)
         self.context, self.sliced = new_context(), 0
         node = mock.Mock(context=self.context, applier=workers or Workers(), backlog=None, heads=dict)
-        node.settings = SimpleNamespace(in_cluster=False, peers=(), node=0, announce="")
+        node.settings = SimpleNamespace(in_cluster=False, peers=(), node=0, announce="", host="")
         stored = SimpleNamespace(
             identity=lambda: identity,
             completeness=lambda: Completeness.COMPLETE,

@@ -1,7 +1,7 @@
 """All sequences of operator steps on the pure rules: `python -m tests.simulation.sequences DEPTH [memory]`.
 
 `b` and `c` begin as replicas of `a`. After each step, every primary writes, the instances that reach each
-other talk until nothing changes, and the promises are checked. Then each remedy that a conflict names is tried.
+other talk until nothing changes, and the promises are checked. Then each conflict's remedies are tried.
 
 Messages have one order, handshakes first, a replica always has its upstream's current list of members, and
 the clocks agree. `survival.py` covers races, unfinished syncs and the files.
@@ -14,6 +14,7 @@ from collections import Counter
 from itertools import permutations
 from typing import NamedTuple
 
+from shmcache.replication.succession.rules import diverge, kinds
 from tests.simulation import model
 
 A, B, C, SPARE = (f"tcp://{name}:1" for name in "abcx")
@@ -104,12 +105,21 @@ class World:
             self.isolate(target)
 
     def start(self, name, how):
-        """With unchanged options. A reboot costs a primary its last write, and a restore all but the first."""
+        """With unchanged options. A reboot costs a primary its last write; a restore, all but the first."""
         self.nodes[name] = model.boot(self.nodes[name], how, self.now)
 
     def lose_disk(self, name):
-        """If the start is refused, the operator removes `--replica-of`."""
+        """An heir takes over. If a cycle refuses the start, the operator removes `--replica-of`."""
         node = self.nodes[name]
+        if self.leads_back(name, node.configured):
+            heir = self.nodes[node.configured]
+            is_outdated = any(
+                (tails := diverge(heir.terms, one.terms)) and "promotion" in kinds(tails[1])
+                for one in self.nodes.values()
+                if one.upstream is None and self.reaches(one.address, heir.address)
+            )
+            if not (heir.configured or is_outdated) and heir.upstream == heir.terms[-1].address == name:
+                self.nodes[heir.address] = model.promote(heir, self.now)
         configured = "" if self.leads_back(name, node.configured) else node.configured
         self.nodes[name] = model.empty(name, configured, node.has_files, self.now)
 
@@ -189,7 +199,7 @@ class World:
 
     # --- equal states --------------------------------------------------------------------------------
     def key(self):
-        """Equal if two worlds differ only in ids, in times of the same order, or by exchanging `b` and `c`."""
+        """Equal if worlds differ only in ids, in times of the same order, or by exchanging `b` and `c`."""
         times = {0}.union(*(_parts(node)[3] for node in self.nodes.values()))
         rank = {at: number for number, at in enumerate(sorted(times))}
         return min(self._describe(order, rank) for order in ((A, B, C), (A, C, B)))

@@ -71,7 +71,7 @@ FAULTS = {
         (operators.history, 0),
     ),
     "b3418a14: a node that has lost a shard ranks like a complete one": (
-        (Steering, "_rank", ", Completeness.MIXED: 2", ""),
+        (Steering, "_rank", ", Completeness.MIXED: PARTIAL_STAMP", ""),
         (cluster, 12),
     ),
 }

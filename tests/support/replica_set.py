@@ -34,7 +34,7 @@ def agent_call(node: RunningInstance, name: str, **arguments: Any) -> Any:
 
 
 def despite_slow_etcd(request: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-    """An agent refuses a planned failover after 5 s without etcd; in earlier releases after one slow answer."""
+    """An agent refuses a planned failover after 5 s without etcd; earlier ones, after one slow answer."""
     refusal = "a failover needs etcd"
 
     def attempt() -> list[Any]:

@@ -1,4 +1,4 @@
-"""The measurements of `shmcache bench against --roles`. This release's client drives both releases' servers."""
+"""The measurements of `shmcache bench against --roles`. This release's client drives all servers."""
 
 import contextlib
 import statistics

@@ -76,7 +76,7 @@ class SetState(Record):
     stop_version: int = 0
     """The only version in which that record counts. Earlier releases copy both fields into later ones."""
     fork_nodes: tuple[str, ...] = ()
-    """The fork record: the node whose data an election or an operator chose, and those that have copied it."""
+    """The fork record: the node whose data an election or an operator chose, and those that copied it."""
     fork_stamp: int = 0
     """The `RelayReport.stamp` of these data."""
     restored: str = ""

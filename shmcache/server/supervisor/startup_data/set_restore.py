@@ -49,7 +49,7 @@ def check_restore(config: Config, own: NodeRecord, registry: Registry, is_runnin
 
 
 def restored_state(own: NodeRecord, registry: Registry, rewound_ms: int, until_ms: int) -> SetState:
-    """The set's next state. It names a new primary only if no node that is cut off could still take writes."""
+    """The set's next state. It names a new primary only if no node that is cut off could still write."""
     state = registry.state_of(own.set)
     changes = {"fork_nodes": (own.name,), "fork_stamp": rewound_ms << 16, "restored": own.name}
     if all(_has_ended(registry, one, own) for one in (state.primary, state.standby) if name_of(one)):
