@@ -107,13 +107,11 @@ def boot(node, how, now, address=None):
         assert node.upstream == (before.upstream or (grant and grant.term.address)), (
             "role: a reboot changes it"
         )
-    if node.upstream:
-        return node.but(is_named=node.is_named or how == "restore")
     if not stored or address or (how == "cold" and not writes):
         node = node.but(truth=Truth(term.id, "start"))
-    elif how == "restore" or before.upstream:
+    elif not node.upstream if before.upstream else how == "restore":
         node = node.but(truth=node.truth._replace(restores=node.truth.restores | {term.id}))
-    return lead(node)
+    return node.but(is_named=node.is_named or how == "restore") if node.upstream else lead(node)
 
 
 @cached

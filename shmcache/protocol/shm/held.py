@@ -41,11 +41,13 @@ class HeldRegions:
 
     def add(self, name: str, fd: int) -> None:
         os.write(self._list_fd, f"{name} {fd}\n".encode())
+        self._paths = self._paths | {name: f"{os.path.dirname(self._list)}/{fd}"}
 
     def paths(self) -> dict[str, str]:
         """By name. Opening one gives an open file description of its own, as `flock` needs."""
         with contextlib.suppress(OSError):
-            if self._list and os.stat(self._list).st_size != self._read_bytes:
+            # The supervisor must not open the list again: a starting child could take that descriptor for it.
+            if self._list and self._list_fd < 0 and os.stat(self._list).st_size != self._read_bytes:
                 text, folder = Path(self._list).read_text(), os.path.dirname(self._list)
                 self._paths = {name: f"{folder}/{fd}" for name, fd in map(str.split, text.split("\n")[:-1])}
                 self._read_bytes = len(text)
