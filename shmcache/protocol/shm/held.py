@@ -49,8 +49,9 @@ class HeldRegions:
             # The supervisor must not open the list again: a starting child could take that descriptor for it.
             if self._list and self._list_fd < 0 and os.stat(self._list).st_size != self._read_bytes:
                 text, folder = Path(self._list).read_text(), os.path.dirname(self._list)
-                self._paths = {name: f"{folder}/{fd}" for name, fd in map(str.split, text.split("\n")[:-1])}
-                self._read_bytes = len(text)
+                paths = {name: f"{folder}/{fd}" for name, fd in map(str.split, text.split("\n")[:-1])}
+                # Together, or another thread's older list could stay with this size.
+                self._paths, self._read_bytes = paths, len(text)
         return self._paths
 
     def has_lost(self, name: str) -> bool:
