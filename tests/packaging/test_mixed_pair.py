@@ -6,23 +6,14 @@ import pytest
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.errors import ConfigError
 from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.replication.pairs import role, status, wait_caught_up, wait_equal
+from tests.replication.survival import switch_over, takes_writes
 from tests.support.instance import instance_folder, remove_objects, wait_until
 from tests.support.releases import LATEST, release_python, served_by
 from tests.support.wheels import BUILD_S_MAX
 
 WAIT_S = 60
-
-
-def switch_over(primary, target):
-    def attempt():
-        """On a busy machine, the target may count as disconnected for a moment."""
-        with contextlib.suppress(ConfigError):
-            return relay_call(primary.name, "switchover", {"to": target.name}, WAIT_S)
-
-    wait_until(attempt, WAIT_S, "the switchover")
 
 
 def restart(node, prefix, *, reboots):
@@ -43,6 +34,7 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path):
         with contextlib.closing(ReplicationRegion.open(primary.name)) as region:
             wait_until(lambda: not region.identity().fence, WAIT_S, "the reply to the fence")
         wait_caught_up(replica)
+        wait_until(lambda: takes_writes(primary), WAIT_S, "the worker's role")
         with shmcache.connect(primary.url, timeout=WAIT_S) as client:
             written.append(b"%d" % len(written))
             client.rpush("steps", written[-1])
@@ -58,7 +50,7 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path):
         b.start(replica_of=a.start().tcp)
         check(a, b)
         for primary, target in ((a, b), (b, a)):
-            switch_over(primary, target)
+            switch_over(primary, target.name)
             check(target, primary)
         relay_call(b.name, "promote", timeout=WAIT_S)
         check(b, a)
@@ -71,14 +63,14 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path):
 
         restart(b, old, reboots=False)
         check(b, a)
-        switch_over(b, a)
+        switch_over(b, a.name)
         check(a, b)
 
         # Its file `ancestry` still says that it is the primary.
         restart(b, [], reboots=True)
         assert wait_until(lambda: role(b), WAIT_S) == "replica"
         check(a, b)
-        switch_over(a, b)
+        switch_over(a, b.name)
         check(b, a)
         relay_call(a.name, "promote", timeout=WAIT_S)
         check(a, b)

@@ -26,7 +26,7 @@ from tests.persistence.test_archive_replica import copies
 from tests.persistence.test_restores import named_times
 from tests.replication.pairs import primary, replica, wait_caught_up, wait_equal
 from tests.support.disk_lives import Life, NoLog
-from tests.support.instance import running_instance
+from tests.support.instance import running_instance, wait_until
 
 
 @pytest.fixture
@@ -138,8 +138,9 @@ def test_a_real_replica_that_was_off_and_synced_later(folder, aof):
             client.set("missed", 1)
             until = moment()
             client.delete("missed")
-        wait_caught_up(two.start())
-        assert copies(two)
+        two.start()
+        wait_until(lambda: copies(two), 60, "the full sync")
+        wait_caught_up(two)
         keeper_call(two, "save")
         two.stop()
         check_refused(folder, until, 2, [from_disk])

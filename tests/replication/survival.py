@@ -13,10 +13,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.errors import ShmcacheError
+from shmcache.errors import ConfigError, ReadOnly, ShmcacheError
+from shmcache.limits import ROLE_CHANGE_WAIT_S
+from shmcache.persistence.lifecycle.markers import read_ancestry
+from shmcache.replication.succession.ancestry import Stored, unpack
 from tests.persistence.calls import execute
 from tests.persistence.test_aside import durable, lose_disk, power_off, sets_of, wait_saved
-from tests.replication.pairs import role, status
+from tests.replication.pairs import role
 from tests.support.instance import CheckFailed, WaitTimeout, instance_folder, wait_until
 from tests.support.signals import stopped, suspend
 
@@ -28,6 +31,41 @@ FAULTS = []
 def fault(method):
     FAULTS.append(method.__name__)
     return method
+
+
+def status(node):
+    return relay_call(node.name, "replicas", timeout=WAIT_S)
+
+
+def switch_over(primary, to):
+    def attempt():
+        """On a busy machine, the target may count as disconnected for a moment."""
+        try:
+            return relay_call(primary.name, "switchover", {"to": to}, WAIT_S)
+        except ConfigError as error:
+            if "connected replicas" not in str(error):
+                raise
+
+    wait_until(attempt, WAIT_S, "the switchover")
+
+
+def takes_writes(node):
+    with contextlib.suppress(ReadOnly):
+        return execute(node, "DEL", "absent") == 0
+
+
+@contextlib.contextmanager
+def taking_over(node):
+    """A role change that replies late may have stopped waiting for the worker or the disk."""
+
+    def is_stored():
+        stored = unpack(Stored, read_ancestry(node.options["data_dir"]))
+        return stored and stored.upstream is None
+
+    began = time.monotonic()
+    yield
+    if time.monotonic() - began >= ROLE_CHANGE_WAIT_S:
+        wait_until(lambda: takes_writes(node) and is_stored(), WAIT_S, "the new role")
 
 
 def keys_of(node):
@@ -196,7 +234,8 @@ class Trio:
                 writer.result()
 
     def _promote(self, node):
-        self._call(node, "promote", needs_complete=True)
+        with taking_over(node):
+            self._call(node, "promote", needs_complete=True)
         self.primary = node
         return self._write(node)
 
@@ -260,8 +299,8 @@ class Trio:
     @fault
     def switchover(self):
         target = self._connected_replica()
-        with self._writing(self.served):
-            self._call(self.primary, "switchover", to=target.tcp)
+        with self._writing(self.served), taking_over(target):
+            switch_over(self._tell("switchover", self.primary), target.tcp)
         self.primary = self._tell("to", target)
         self.served |= self._write(target)
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from tests.metrics.test_endpoint import scrape
-from tests.replication.survival import FAULTS, eventually, three_instances
+from tests.replication.survival import FAULTS, eventually, status, three_instances
 from tests.support.seeds import run_seed
 from tests.support.words import in_process
 
@@ -32,11 +32,15 @@ def random_rounds():
 def test_writes_survive_and_conflicts_show(seed, names, capsys):
     def conflict_shows():
         name, other = trio.primary.name, trio.rival.tcp
+        # The rival's replica joins the conflict after a few announcements.
+        strays = {node.tcp for node in trio.nodes if status(node)["upstream"] == other}
+        shown = [one["instance"] for one in status(trio.primary)["conflicts"]]
+        assert set(shown) - strays == {other}
         assert f"CONFLICT with {other}" in in_process(capsys, "status", name).stdout.decode()
         done = in_process(capsys, "doctor", name, "--json")
         failed = [one["finding"] for one in json.loads(done.stdout)["checks"] if one["level"] == "fail"]
-        assert done.returncode == 1 and f"in conflict with {other}" in failed
-        assert [*scrape(trio.primary).get("shmcache_replication_conflicts", {}).values()] == [1]
+        assert done.returncode == 1 and f"in conflict with {', '.join(shown)}" in failed
+        assert [*scrape(trio.primary).get("shmcache_replication_conflicts", {}).values()] == [len(shown)]
 
     with three_instances(seed, **{"metrics": "0"} if names is FIXED else {}) as trio:
         for name in names:
