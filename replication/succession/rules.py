@@ -29,10 +29,17 @@ def kinds(terms: Terms) -> set[Kind]:
     return {term.kind for term in terms}
 
 
+def stamp_before(unix_ms: int) -> int:
+    """Every write from this time on has a later one."""
+    return max(0, (unix_ms << 16) - 1)
+
+
 def fork_stamp(own: Terms, other: Terms) -> int | None:
     """The other copy lacks the own writes after this stamp. None: it is of the same term."""
     tails = diverge(own, other)
-    return 0 if tails is None else min((tail[0].stamp for tail in tails if tail), default=None)
+    # A stamp can be ahead of the clock, and a later write to another shard then has a smaller one.
+    stamps = [min(tail[0].stamp, stamp_before(tail[0].began_ms)) for tail in tails or () if tail]
+    return 0 if tails is None else min(stamps, default=None)
 
 
 # --- a replica meets its upstream -----------------------------------------------------------------------
@@ -137,6 +144,9 @@ def _has_forgotten(own: Terms, former: Term, epoch: int, is_empty: bool) -> bool
 def after_promotion(ancestry: Ancestry, term: Term, seen_ms: int) -> Ancestry:
     """The new term follows an unanswered grant, and so deposes a target that has taken that."""
     ancestry = ancestry.with_last(seen_ms=seen_ms, has_ended=False)
+    if seen_ms and not term.is_exact:
+        # The newest stamp here says nothing about the other shards.
+        term = replace(term, stamp=stamp_before(seen_ms))
     if ancestry.grant:
         ancestry = replace(ancestry.with_term(ancestry.grant.term), grant=None)
     return ancestry.with_term(replace(term, epoch=max(term.epoch, ancestry.terms[-1].epoch + 1)))

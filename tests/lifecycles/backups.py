@@ -54,7 +54,9 @@ def restored(node: RunningInstance, source: str, until: str = "0") -> dict | Non
             other.options["restore"] = node.options["archive"]
         else:
             with stopped(node.child_pid("keeper")):
-                shutil.copytree(node.options["data_dir"], directory)
+                shutil.copytree(
+                    node.options["data_dir"], directory, ignore=shutil.ignore_patterns("ancestry.new")
+                )
         return state_of(other) if starts(other, "that time") else None
 
 
