@@ -13,6 +13,7 @@ import shmcache as package
 from cli.snapshot.checking import following, is_needed
 from shmcache.persistence.locking import holder_of
 from tests.support.instance import RunningInstance, remove_objects, running_instance
+from tests.support.signals import stopped
 from tests.support.small_disk import small_disk
 from tests.support.words import refused, shmcache
 
@@ -114,8 +115,10 @@ def test_delete(instance: RunningInstance, tmp_path: Path):
     assert following(tmp_path / "data", 3) == [3, 4]
     assert shmcache("snapshot", "delete", "2", "--name", instance.name).returncode == 0
     assert is_needed(tmp_path / "data", 3)
-    assert shmcache("snapshot", "delete", "3", "--force", "--data-dir", tmp_path / "data").returncode == 0
-    assert json.loads(shmcache("snapshot", "list", instance.name, "--json").stdout) == []
+    # The keeper would replace the snapshot as soon as it misses it.
+    with stopped(instance.child_pid("keeper")):
+        assert shmcache("snapshot", "delete", "3", "--force", "--data-dir", tmp_path / "data").returncode == 0
+        assert json.loads(shmcache("snapshot", "list", "--data-dir", tmp_path / "data", "--json").stdout) == []
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """Data on disk from the moment that somebody asks for it, by a Redis client or the command line, and CONFIG SET of the append-only file."""
 
+import contextlib
 import os
 import signal
 import tempfile
@@ -14,8 +15,10 @@ import pytest
 import redis
 
 from shmcache.config import load
+from shmcache.errors import ShmcacheError
 from shmcache.server.keeper.schedule import SnapshotTimes
 from shmcache.server.supervisor.plan import keeper_settings, make_plan
+from tests.persistence.calls import keeper_call
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.words import refused, shmcache
 
@@ -47,6 +50,12 @@ def folder_of(client: redis.Redis) -> str:
 def wait_based(client: redis.Redis) -> None:
     """Until the append-only file leads on from a snapshot."""
     wait_until(lambda: not client.info("persistence")["aof_rewrite_in_progress"], 60, "the file has a base")
+
+
+def keepers_policy(instance: RunningInstance) -> str:
+    with contextlib.suppress(ShmcacheError):
+        return str(keeper_call(instance, "status")["aof"]["policy"])
+    return ""
 
 
 def after_power_cut(instance: RunningInstance, folder: str, **options: Any) -> Any:
@@ -104,8 +113,11 @@ def test_an_append_only_file_from_now_on(instance: RunningInstance, client: redi
     if policy == "everysec":
         time.sleep(1.5)
     # Its successor has the policy, too.
-    os.kill(instance.child_pid("keeper"), signal.SIGKILL)
-    wait_until(lambda: instance.child_pid("keeper") and client.config_get("appendonly") == {"appendonly": "yes"}, 60, "there is a keeper again")
+    os.kill(keeper := instance.child_pid("keeper"), signal.SIGKILL)
+    wait_until(lambda: set(instance.pids_of("keeper")) - {keeper}, 60, "there is a keeper again")
+    # CONFIG GET answers without a keeper, too.
+    assert wait_until(lambda: keepers_policy(instance), 60, "the keeper answers") == policy
+    assert client.config_get("appendonly") == {"appendonly": "yes"}
     client.set("after", 1)
     if policy == "everysec":
         time.sleep(1.5)

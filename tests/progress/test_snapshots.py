@@ -35,7 +35,8 @@ def test_save_and_stop_outlast_their_timeouts_while_the_snapshot_advances(slowed
     ):
         saves = [pool.submit(own.save), pool.submit(other.save)]
         await_estimate(slowed.name, "snapshot")
-        info = other.info("persistence")
+        # INFO shows no progress if the keeper answers late.
+        info = wait_until(lambda: (found := other.info("persistence"))["current_fork_perc"] and found)
         assert 0 < info["current_fork_perc"] < 100 and 0 < info["current_save_keys_processed"] < KEYS
         assert b"\n  snapshot: " in in_process(capsys, "status", slowed.name).stdout
         assert [save.result() for save in saves] == [True, True]

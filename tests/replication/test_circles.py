@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import redis
@@ -16,14 +17,37 @@ from tests.support.instance import RunningInstance, instance_folder, wait_until
 from tests.support.ports import free_port
 from tests.support.signals import suspend
 
+_HOOK = """# A preloaded server may import this file late.
+import os
+from shmcache.server.relay.questions import Question
+
+def tick(question, now, tick=Question.tick):
+    if os.path.exists(os.environ["PATIENT"]):
+        question._until = now + 1
+    tick(question, now)
+
+Question.tick = tick
+"""
+
+
+@pytest.fixture
+def patient(chain: list[RunningInstance]) -> Iterator[None]:
+    """A relay follows an upstream that does not answer within 800 ms. Here it waits for a stalled one."""
+    (path := Path(chain[0].environment["PATIENT"])).touch()
+    yield
+    path.unlink()
+
 
 @pytest.fixture(scope="module")
-def chain() -> Iterator[list[RunningInstance]]:
+def chain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RunningInstance]]:
     """A primary, its replica, and the replica's."""
+    hooks = tmp_path_factory.mktemp("hooks")
+    (hooks / "sitecustomize.py").write_text(_HOOK)
+    environment = {"PYTHONPATH": str(hooks), "PATIENT": str(hooks / "patient")}
     with contextlib.ExitStack() as stack:
-        first = stack.enter_context(primary(resp="127.0.0.1:0", ephemeral=False))
-        second = stack.enter_context(replica(first, relay_listen="tcp://127.0.0.1:0"))
-        yield [first, second, stack.enter_context(replica(second))]
+        first = stack.enter_context(primary(resp="127.0.0.1:0", ephemeral=False, environment=environment))
+        second = stack.enter_context(replica(first, relay_listen="tcp://127.0.0.1:0", environment=environment))
+        yield [first, second, stack.enter_context(replica(second, environment=environment))]
 
 
 def takes_writes(instance: RunningInstance) -> bool:
@@ -33,6 +57,7 @@ def takes_writes(instance: RunningInstance) -> bool:
 
 @pytest.mark.parametrize("call", ["demote", "replicate"])
 @pytest.mark.parametrize(("whom", "why"), [(0, "own address"), (1, "switchover"), (2, "switchover")])
+@pytest.mark.usefixtures("patient")
 def test_a_primary_does_not_follow_who_follows_it(chain: list[RunningInstance], call: str, whom: int, why: str) -> None:
     """Neither itself, nor its replica, nor one further down, by whatever name of the host."""
     for address in (chain[whom].tcp, chain[whom].tcp.replace("127.0.0.1", "localhost")):
@@ -42,6 +67,7 @@ def test_a_primary_does_not_follow_who_follows_it(chain: list[RunningInstance], 
     assert takes_writes(chain[0])
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_redis_client_is_told_too(chain: list[RunningInstance]) -> None:
     with redis.Redis(port=chain[0].resp_port) as client:
         with pytest.raises(redis.ResponseError, match="switchover"):
@@ -49,6 +75,7 @@ def test_a_redis_client_is_told_too(chain: list[RunningInstance]) -> None:
         assert client.set("k", "v")
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_replica_in_the_middle_does_not_turn_round(chain: list[RunningInstance]) -> None:
     """It goes on following."""
     with pytest.raises(ShmcacheError, match="switchover"):
