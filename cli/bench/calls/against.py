@@ -191,7 +191,7 @@ def _run(
 
 def _run_roles(other: str, pairs: int) -> tuple[list[Row], list[dict[str, Any]]]:
     with _probe(None, None) as ours, _probe(other, None) as theirs:
-        about = [probe.about | {"calls": []} for probe in (ours, theirs)]
+        about: list[dict[str, Any]] = [probe.about | {"calls": []} for probe in (ours, theirs)]
     times: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
     for storage in "memory", "aof":
         for pair in range(pairs):
