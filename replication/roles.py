@@ -322,7 +322,7 @@ class Roles:
     def _may_be_overruled(self) -> bool:
         """Whether this primary has its term from a switchover, and has not reached the former one since."""
         *former, term = self._state.terms
-        return term.kind == "promotion" and term.is_exact and not all(one.has_ended for one in former[-1:])
+        return term.is_granted and not all(one.has_ended for one in former[-1:])
 
     def _begin_term(self, granted: Term | None = None) -> int:
         """Returns its epoch."""

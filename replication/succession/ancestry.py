@@ -62,6 +62,11 @@ class Term:
     has_ended: bool = False
     """The instance at its address has answered a successor."""
 
+    @property
+    def is_granted(self) -> bool:
+        """Whether a switchover began it."""
+        return self.kind == "promotion" and self.is_exact
+
 
 Terms = Annotated[tuple[Term, ...], Field(min_length=1, max_length=TERMS_MAX)]
 Members = Annotated[tuple[Address, ...], Field(max_length=MEMBERS_MAX)]

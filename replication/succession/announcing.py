@@ -48,8 +48,10 @@ class Announcer:
 
     def tick(self, now: float) -> None:
         """Only at a primary outside a cluster."""
-        if self._term_id != self._state.terms[-1].id:
-            self._term_id, self._due_at, self._contacts = self._state.terms[-1].id, 0.0, {}
+        if self._term_id != (term := self._state.terms[-1]).id:
+            self._term_id, self._contacts = term.id, {}
+            # An announcement would compete with the reply that ends a switchover.
+            self._due_at = now + FENCE_RETRY_S / 10 * term.is_granted
         for address, contact in self._contacts.items():
             if contact.reply is not None and contact.reply.is_done and self._state.is_primary:
                 reply, contact.reply = contact.reply.result, None

@@ -144,7 +144,7 @@ def _has_forgotten(own: Terms, former: Term, epoch: int, is_empty: bool) -> bool
 def after_promotion(ancestry: Ancestry, term: Term, seen_ms: int) -> Ancestry:
     """The new term follows an unanswered grant, and so deposes a target that has taken that."""
     ancestry = ancestry.with_last(seen_ms=seen_ms, has_ended=False)
-    if seen_ms and not term.is_exact:
+    if seen_ms and not term.is_granted:
         # The newest stamp here says nothing about the other shards.
         term = replace(term, stamp=stamp_before(seen_ms))
     if ancestry.grant:

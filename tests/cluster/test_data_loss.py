@@ -156,10 +156,12 @@ def test_a_primary_keeps_its_role_under_a_new_address():
         primary = nodes.primary()
         wait_until(lambda: memory_of(primary).state.has_standby, 2 * SETTLE_S, "a standby")
         assert_serves(nodes, primary)
+        began = time.monotonic()
         place.wires.isolate(place.host_of(primary))
         nodes.kill_processes(primary)
         place.move(primary, place.SPARE_HOST)
         primary.start()
+        assert time.monotonic() - began < 16, "after so slow a restart, a failover is right"
         assert_serves(nodes, primary)
         assert memory_of(primary).failovers == 0
 
