@@ -31,6 +31,7 @@ from shmcache.persistence.snapshots import (
     snapshot_numbers,
 )
 from tests.support.disk_lives import Life, NoLog
+from tests.support.patches import except_in_background
 from tests.support.tiers import scaled
 
 
@@ -88,7 +89,7 @@ def interleaved(folder, steps, first, at_once):
 
     with pytest.MonkeyPatch.context() as patch:
         for module, name in ((io, "open"), (os, "open"), (os, "stat"), (os, "scandir"), (os, "listdir")):
-            patch.setattr(module, name, hooked(getattr(module, name)))
+            patch.setattr(module, name, except_in_background(hooked(real := getattr(module, name)), real))
         yield done
 
 

@@ -121,12 +121,12 @@ def test_a_refusal_names_an_option_or_the_corrupt_file(outcomes):
         ({"until_ms": 5}, Memory(), OWN, (Source.FILES, True, "1 keys read")),
         ({}, WARM, replace(OWN, is_restored=True), (Source.FILES, True, "1 keys read")),
         ({"restore_url": "url"}, Memory(), OWN, (Source.FILES, False, "1 keys read")),
-        ({"restore_url": "url"}, Memory(), Disk(), (Source.ARCHIVE, True, "1 keys read")),
+        ({"restore_url": "url"}, Memory(), Disk(), (Source.ARCHIVE, False, "1 keys read")),
     ],
 )
-def test_the_source_and_whether_it_is_a_restore(options, memory, disk, expected):
+def test_the_source_and_whether_it_goes_back(options, memory, disk, expected):
     start = settle(replace(PLAIN, **options), memory, disk, AOF if disk.has_files else Saved())
-    assert (start.source, start.is_restore, start.text(1).partition(" from")[0]) == expected
+    assert (start.source, bool(start.rewound_ms), start.text(1).partition(" from")[0]) == expected
 
 
 @pytest.mark.parametrize(

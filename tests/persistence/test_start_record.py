@@ -16,6 +16,7 @@ from shmcache.protocol.shm.directory import Trait
 from shmcache.protocol.shm.persistence import PersistenceRegion, Word
 from shmcache.protocol.shm.replication import ReplicationRegion
 from shmcache.server.supervisor.start import _take_name
+from tests.support.patches import except_in_background
 from tests.support.starts import Scene, write_template
 from tests.support.tiers import scaled
 
@@ -123,7 +124,7 @@ def is_killed(work, point):
     with pytest.MonkeyPatch.context() as patch, contextlib.suppress(Killed):
         for owner, names in CHANGES.items():
             for name in names:
-                patch.setattr(owner, name, failing(getattr(owner, name)))
+                patch.setattr(owner, name, except_in_background(failing(real := getattr(owner, name)), real))
         work()
         return False
     return True

@@ -60,7 +60,8 @@ class Deployment(Hosts):
             node.run_relay()
         self.run_events()
         self.oracle.watch_switchover()
-        for name, node in [*self.nodes.items()]:
+        # The oracle must see the promotion of a stranger's replica before its effect.
+        for name, node in sorted(self.nodes.items(), key=lambda item: item[1].host in self.oracle.strangers):
             node.run_keeper()
             self.oracle.watch(node)
             if node.start_error:

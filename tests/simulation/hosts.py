@@ -42,8 +42,8 @@ class Hosts(Network):
         shm = {"SharedMemory": self._shm_open, "unlink_shared_memory": self._shm_unlink}
         self.patch(regions, posix_ipc=SimpleNamespace(**vars(posix_ipc) | shm))
         self.patch(regions, status_of=lambda name: os.lstat(f"{self.host.shm}{name}"))
-        self.patch(directory, _SHM=None)
-        self.patch(supervisor_regions, SHM=None)
+        self.patch(directory, _SHM=self.root)
+        self.patch(supervisor_regions, SHM=self.root)
         self.patch(secrets, token_bytes=self.random.randbytes)
         # The engine dates its regions by the real clock.
         self.patch(Node, created_ms=property(lambda _: self.host.created_ms))

@@ -16,6 +16,7 @@ from shmcache.protocol.shm import regions
 from shmcache.replication import copying
 from shmcache.server.worker import replication as worker
 from tests.engine.regions import memfd_create
+from tests.support.patches import except_in_background
 
 STEP = 20
 current = contextlib.ExitStack()
@@ -45,7 +46,7 @@ class Network:
     def patch(self, owner, **values):
         for name, value in values.items():
             current.callback(setattr, owner, name, getattr(owner, name))
-            setattr(owner, name, value)
+            setattr(owner, name, except_in_background(value, getattr(owner, name)))
 
     def replace_system(self):
         self.patch(regions, open_region=self.open_region, create_region=self.create_region)

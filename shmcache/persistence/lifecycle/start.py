@@ -91,8 +91,6 @@ class Start:
     is_complete: bool = False
     """Every shard of the earlier run is still in /dev/shm."""
     restore: Restore | None = None
-    is_restore: bool = False
-    """An operator chose these data: by `snapshot restore`, `--until`, or a download with `--restore`."""
     rewound_ms: int = 0
     """The present time if this start goes back to an earlier state, else 0."""
     has_gap: bool = False
@@ -248,7 +246,6 @@ def _from_disk(
         Source.EMPTY if restore is None else Source.ARCHIVE if facts.is_fetched else Source.FILES,
         warnings=(resuming,) if resumed_ms else (),
         restore=restore,
-        is_restore=goes_back or facts.is_fetched,
         rewound_ms=options.now_ms if goes_back else 0,
         has_gap=not goes_back
         and _has_gap(restore, last)
