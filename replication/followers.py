@@ -67,6 +67,7 @@ class Followers:
             entries=tuple(node.logs.entries()),
             terms=node.state.terms or None,
             members=node.state.ancestry.members,
+            current_ms=node.region.word(Word.CURRENT_AS_OF_MS),
         )
 
     def _guard(self, hello: Hello) -> None:

@@ -117,6 +117,8 @@ class Welcome(Message):
     entries: tuple[U64, ...] = ()
     terms: Terms | None = None
     members: Members = ()
+    current_ms: U64 = 0
+    """See `Word.CURRENT_AS_OF_MS`."""
 
     def __post_init__(self) -> None:
         tables = self.heads, self.oldest, (self.fork or self).heads

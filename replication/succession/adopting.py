@@ -9,7 +9,7 @@ from ..node import Node
 from ..state import Replica
 from . import legacy
 from .ancestry import Ancestry, Terms, usable
-from .rules import Verdict, after_handshake, fork_stamp, judge
+from .rules import Verdict, after_handshake, fork_stamp, judge, stamp_before
 
 
 def adopt(node: Node, address: str, welcome: Welcome) -> bool:
@@ -58,6 +58,9 @@ def _save_tail(node: Node, address: str, welcome: Welcome, terms: Terms) -> None
         and len(positions_to_follow(welcome, own, heads)) < welcome.shards
     ):
         stamp = fork_stamp(node.state.terms, terms)
+        if stamp is None and welcome.role == "replica" and not node.state.upstream_history:
+            # A primary was told to follow an outdated copy of its own term.
+            stamp = stamp_before(welcome.current_ms)
         # All records of unrelated data are lost. Counting them is not worth a delay.
         if stamp or (stamp == 0 and node.settings.lost_writes_folder):
             node.context.emit(SaveLost(address, {}, stamp))

@@ -274,6 +274,20 @@ def test_a_drill_with_a_failover_leaves_the_original_alone(restores):
     assert world.writers() == ["b", "y"]
 
 
+def test_a_primary_that_follows_its_own_outdated_copy_saves_its_later_writes():
+    world = deployed("ba", "cb", a="memory")
+    world.retire("b")
+    keys = written(world, "a")
+    assert world.succeeds(world.replicate("a", "c"))
+    assert not world.settle(), survival.report(world)
+    assert keys <= lost_writes(world.nodes["a"].host)
+
+
+@pytest.mark.parametrize("seed", [10069, 10403])
+def test_lost_writes_are_saved_although_the_clocks_differ(seed):
+    assert not (world := survival.history(seed)).oracle.findings, survival.report(world)
+
+
 def test_a_seed_repeats_its_history():
     first, again = [(one.trace, one.story, {**one.logged}) for one in map(survival.history, (2, 2))]
     assert first == again
