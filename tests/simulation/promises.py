@@ -70,6 +70,8 @@ class Record:
     role: tuple = ("", "")
     """With the upstream."""
     role_at: int = 0
+    offered_at: int = 0
+    """When it was last the target of a switchover."""
     must_announce: bool = False
     is_promoted: bool = False
     """It may depose others. That includes the doubtful cases which `must_announce` leaves out."""
@@ -121,9 +123,10 @@ class Oracle:
     def note_switchover(self, source, target):
         record = self.of(target)
         # An earlier request may still promote the target.
-        if source.is_writable and record.role == ("replica", source.address) and not record.is_promoted:
+        is_asked = record.is_promoted or record.offered_at > record.role_at
+        if source.is_writable and record.role == ("replica", source.address) and not is_asked:
             self.switchover = source, target
-        record.request = "promote"
+        record.request, record.offered_at = "promote", self.world.t
 
     def note_lost_files(self, host, *, keeps_sets=False):
         record = self.records[host]
