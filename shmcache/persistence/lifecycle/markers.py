@@ -1,6 +1,6 @@
 """The only reader and writer of a data directory's marker files (docs/internals/data-lifecycle.md).
 
-The directory and its data in /dev/shm share a token, which is drawn anew at every start and stop. A copy of
+The directory and its data in /dev/shm share a token, which changes at every start and stop. A copy of
 the directory has an older token, and `shmcache snapshot restore` puts a word in its place.
 """
 
@@ -38,7 +38,7 @@ _HEAD_BYTES: Final = 4096
 
 
 def is_restored(folder: Path) -> bool:
-    """Whether somebody went back to an earlier state, and no start has read it yet."""
+    """Whether an operator has restored an earlier state, and no start has read it yet."""
     return token_of(folder) == _RESTORED
 
 
