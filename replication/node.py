@@ -84,11 +84,11 @@ class Node:
         return Term(secrets.randbits(63), kind, epoch, self.name, address, self.context.unix_ms, stamp)
 
     def copy(self) -> Copy:
-        """The own data, for the guard. In a cluster, etcd has chosen the upstream."""
-        state, is_forced = self.state, self.state.ancestry.is_forced or self.settings.in_cluster
+        """The own data, for the guard."""
+        state, has_files = self.state, bool(self.settings.ancestry)
         stamp = None if state.is_syncing else max(self.logs.figures("last_stamp"))
         is_empty = not (state.is_syncing or any(self.logs.keys()))
-        return Copy(state.terms, stamp, is_empty, is_forced, has_files=bool(self.settings.ancestry))
+        return Copy(state.terms, stamp, is_empty, state.ancestry.is_forced, has_files)
 
     def heads(self) -> dict[int, int]:
         """The ends of the own logs."""

@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+from shmcache.protocol.wire.frames import stamp_before
+
 from ..effects import SaveLost
 from ..greeting import is_behind, lost_writes, positions_to_follow
 from ..messages import Welcome
@@ -9,7 +11,7 @@ from ..node import Node
 from ..state import Replica
 from . import legacy
 from .ancestry import Ancestry, Terms, usable
-from .rules import Verdict, after_handshake, fork_stamp, judge, stamp_before
+from .rules import Verdict, after_handshake, fork_stamp, judge
 
 
 def adopt(node: Node, address: str, welcome: Welcome) -> bool:

@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
+from shmcache.protocol.wire.frames import stamp_before
+
 from .ancestry import U64, Ancestry, Kind, Place, Stored, Term, Terms
 
 _CHOSEN: set[Kind] = {"promotion", "restore", "split"}
@@ -27,11 +29,6 @@ def diverge(own: Terms, other: Terms) -> tuple[Terms, Terms] | None:
 
 def kinds(terms: Terms) -> set[Kind]:
     return {term.kind for term in terms}
-
-
-def stamp_before(unix_ms: int) -> int:
-    """Every write from this time on has a later one."""
-    return max(0, (unix_ms << 16) - 1)
 
 
 def fork_stamp(own: Terms, other: Terms) -> int | None:

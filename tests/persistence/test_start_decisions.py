@@ -17,7 +17,6 @@ from shmcache.persistence.lifecycle.start import (
     Options,
     ReadFiles,
     Refusal,
-    Source,
     Start,
     Step,
     decide,
@@ -115,18 +114,18 @@ def test_a_refusal_names_an_option_or_the_corrupt_file(outcomes):
 @pytest.mark.parametrize(
     ("options", "memory", "disk", "expected"),
     [
-        ({}, WARM, OWN, (Source.WARM, False, "warm with 1 keys")),
-        ({}, Memory(), Disk(), (Source.EMPTY, False, "empty")),
-        ({"is_cold": True}, WARM, OWN, (Source.FILES, False, "1 keys read")),
-        ({"until_ms": 5}, Memory(), OWN, (Source.FILES, True, "1 keys read")),
-        ({}, WARM, replace(OWN, is_restored=True), (Source.FILES, True, "1 keys read")),
-        ({"restore_url": "url"}, Memory(), OWN, (Source.FILES, False, "1 keys read")),
-        ({"restore_url": "url"}, Memory(), Disk(), (Source.ARCHIVE, False, "1 keys read")),
+        ({}, WARM, OWN, (False, "warm with 1 keys")),
+        ({}, Memory(), Disk(), (False, "empty")),
+        ({"is_cold": True}, WARM, OWN, (False, "1 keys read")),
+        ({"until_ms": 5}, Memory(), OWN, (True, "1 keys read")),
+        ({}, WARM, replace(OWN, is_restored=True), (True, "1 keys read")),
+        ({"restore_url": "url"}, Memory(), OWN, (False, "1 keys read")),
+        ({"restore_url": "url"}, Memory(), Disk(), (False, "1 keys read")),
     ],
 )
 def test_the_source_and_whether_it_goes_back(options, memory, disk, expected):
     start = settle(replace(PLAIN, **options), memory, disk, AOF if disk.has_files else Saved())
-    assert (start.source, bool(start.rewound_ms), start.text(1).partition(" from")[0]) == expected
+    assert (bool(start.rewound_ms), start.text(1).partition(" from")[0]) == expected
 
 
 @pytest.mark.parametrize(

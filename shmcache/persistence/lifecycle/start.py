@@ -11,6 +11,7 @@ from typing import Final
 from ...errors import ConfigError, ShmcacheError
 from ...protocol.shm.directory import SHARDS_MAX
 from ...protocol.shm.replication import Followed
+from ...protocol.wire.frames import stamp_before
 from ..recovery import Restore, followed_from, time_text
 from ..segments import Scan
 from .facts import Facts, Memory
@@ -33,13 +34,6 @@ class Options:
     """Warm data were not written under this sharded node's slots."""
     needs_long_headers: bool = False
     always_syncs: bool = False
-
-
-class Source(Enum):
-    WARM = auto()
-    FILES = auto()
-    ARCHIVE = auto()
-    EMPTY = auto()
 
 
 class Step(Enum):
@@ -83,7 +77,6 @@ class ReadFiles:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    source: Source
     steps: tuple[Step, ...] = ()
     warnings: tuple[str, ...] = ()
     warm: frozenset[int] = frozenset()
@@ -127,7 +120,7 @@ def decide(options: Options, facts: Facts) -> Refusal | Fetch | ReadFiles | Star
     if not options.data_dir:
         if trouble:
             return Refusal(trouble)
-        found = _warm(options, facts) if memory.shards else Start(Source.EMPTY)
+        found = _warm(options, facts) if memory.shards else Start()
     else:
         is_warm, warning = False, ""
         if trouble:
@@ -208,7 +201,6 @@ def _warm(options: Options, facts: Facts) -> Refusal | Start:
     if memory.replication_error and (options.in_cluster or not (stays and is_complete)):
         return Refusal(memory.replication_error)
     return Start(
-        Source.WARM,
         warm=memory.shards if stays else frozenset(range(options.workers)),
         is_complete=is_complete,
         needs_relay=bool(identity or memory.replication_error),
@@ -243,7 +235,6 @@ def _from_disk(
     resuming = f"repeating a point-in-time recovery whose snapshot had not finished: {time_text(resumed_ms)}"
     stamp, is_exact = _last_stamp(options, restore, last)
     return Start(
-        Source.EMPTY if restore is None else Source.ARCHIVE if facts.is_fetched else Source.FILES,
         warnings=(resuming,) if resumed_ms else (),
         restore=restore,
         rewound_ms=options.now_ms if goes_back else 0,
@@ -258,17 +249,17 @@ def _from_disk(
 
 
 def _last_stamp(options: Options, restore: Restore | None, last: Scan | None) -> tuple[int, bool]:
-    """As `Start.stamp` and `Start.is_exact`. A stamp is the Unix time in ms, followed by 16 bits."""
+    """As `Start.stamp` and `Start.is_exact`."""
     if restore is None:
         return 0, False
     if restore.until_ms:
-        return (restore.until_ms + 1 << 16) - 1, False
+        return stamp_before(restore.until_ms + 1), False
     if last is not None and restore.segments[-1:] == (last.meta.number,):
         # After a crash, one shard's log may have reached the disk and another's not.
-        return last.last_stamp or max(0, (last.meta.created_ms << 16) - 1), options.always_syncs
+        return last.last_stamp or stamp_before(last.meta.created_ms), options.always_syncs
     if (snapshot := restore.snapshot) is None:
         return 0, False
-    return max((snapshot.began_ms << 16) - 1, min(shard.last_stamp for shard in snapshot.shards)), True
+    return max(stamp_before(snapshot.began_ms), min(shard.last_stamp for shard in snapshot.shards)), True
 
 
 def _has_gap(restore: Restore | None, last: Scan | None) -> bool:

@@ -95,6 +95,11 @@ def stamp_of(data: bytes) -> int:
     return int.from_bytes(data[16:24], "little")
 
 
+def stamp_before(unix_ms: int) -> int:
+    """Every write from this time on has a later stamp: its Unix time in ms, followed by 16 bits."""
+    return max(0, (unix_ms << 16) - 1)
+
+
 def deadline_at(at: float, endpoint: str, clock: RemoteClock | None = None) -> tuple[int, int]:
     """Flag and field for a request to an endpoint that may be executed until `at`, of the own monotonic clock (`inf`: at any time); `clock`: the one there."""
     if at == math.inf:
