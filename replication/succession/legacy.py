@@ -1,5 +1,7 @@
 """What an instance needs beside an earlier release, which knows epochs and addresses, but no terms."""
 
+from collections.abc import Sequence
+from functools import lru_cache
 from zlib import crc32
 
 from shmcache.protocol.shm.replication import Identity, ReplicationRegion, Word
@@ -30,7 +32,8 @@ def ancestry_of(identity: Identity, offered_epoch: int, name: str, unix_ms: int)
     return ancestry.with_term(own).with_last(kind="promotion" if identity.fence else "unknown")
 
 
-def unfenced(terms: Terms) -> list[str]:
+@lru_cache(maxsize=1)
+def unfenced(terms: Terms) -> Sequence[str]:
     """A fence erases whatever earlier release has the address. So each former primary gets only one."""
     addresses = dict.fromkeys(term.address for term in terms[:-1] if not term.has_ended)
     return [one for one in addresses if (former := predecessor(terms, one)) and not former.has_ended]
