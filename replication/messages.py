@@ -409,3 +409,9 @@ class ReportMove(Message, call="move_report"):
 
 class SaveMove(Message, call="move_save"):
     attempt: Text
+
+
+def prepare_role_changes() -> None:
+    """Building a validator takes 1 to 3 ms, and the first switchover would do that while writes pause."""
+    for kind in SwitchTo, Promote, Confirm, Confirmed, Promoted, Announce, Announced:
+        adapter(kind)

@@ -49,7 +49,7 @@ from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
 from ...replication import effects, events
 from ...replication.context import Context
-from ...replication.messages import Goodbye, Message, encode
+from ...replication.messages import Goodbye, Message, encode, prepare_role_changes
 from ...replication.node import Node
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs
@@ -153,6 +153,8 @@ class RelayProcess:
 
     def start(self, endpoints: tuple[str, str]) -> bool:
         """Wait for the workers, then map their regions and take up the role. False if a stop was asked for meanwhile."""
+        if self._cluster is None:
+            prepare_role_changes()
         # No deadline: a restore from disk can take an hour, and the supervisor ends a start that fails.
         while not self._stop.set:
             snapshot = self._directory.snapshot()
