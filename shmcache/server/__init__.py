@@ -5,6 +5,8 @@
 
 from typing import TYPE_CHECKING, Any
 
+from .importing import import_without_gc
+
 if TYPE_CHECKING:
     from .supervisor.start import run as run
     from .supervisor.stop import stop as stop
@@ -15,9 +17,7 @@ __all__ = ["run", "stop"]
 def __getattr__(name: str) -> Any:
     # On demand: a worker that is restarted must not wait for the import of what only the supervisor needs.
     if name == "run":
-        from .supervisor.start import run
-
-        return run
+        return import_without_gc(f"{__name__}.supervisor.start").run
     if name == "stop":
         from .supervisor.stop import stop
 

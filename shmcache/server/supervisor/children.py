@@ -1,7 +1,6 @@
 """Child processes of the supervisor: started, watched by SIGCHLD, heard and told to end through a pair of sockets."""
 
 import contextlib
-import importlib
 import json
 import os
 import signal
@@ -13,6 +12,7 @@ from typing import Any, Final
 from ..common.role import STOP_ORDER
 from ..common.settings import Settings
 from ..common.spawn import fork, may_fork, spawn
+from ..importing import import_without_gc
 from .ports import KeptPorts
 from .processes import Kind
 from .restarting.successors import Successor
@@ -28,7 +28,7 @@ class Child:
         self.kind, self.settings = kind, settings
         self.role = f"{kind.role} {number}" if kind.is_numbered else kind.role
         # Now, so that what is forked later has it, as old as the rest.
-        importlib.import_module(kind.module)
+        import_without_gc(kind.module)
         self.is_replaced = False
         """Whether its next process takes the package as it is installed then, because a rolling restart asked for that."""
         self.successor: Successor | None = None
