@@ -1,5 +1,8 @@
 """The file `ancestry` prevents no role change and no start, and its loss costs no data."""
 
+import errno
+import fcntl
+
 import pytest
 
 from tests.simulation import survival
@@ -38,3 +41,26 @@ def test_a_corrupt_or_missing_file_stops_no_start_and_loses_no_write(names, dama
     assert not world.settle(), survival.report(world)
     assert keys <= {key for name, node in world.nodes.items() for key in node.keys() | saved(world, name)}
     assert len(world.writers()) == 1
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "role"),
+    [(1, 2, "primary"), (1, 1, "replica"), (None, None, "replica")],
+    ids=["copied", "moved", "no generations"],
+)
+def test_a_copy_with_the_originals_inode_number_does_not_get_its_role(before, after, role, monkeypatch):
+    def ioctl(fd, request, buffer):
+        if generation is None:
+            raise OSError(errno.ENOTTY, "not supported")
+        return generation.to_bytes(len(buffer), "little")
+
+    monkeypatch.setattr(fcntl, "ioctl", ioctl)
+    generation = before
+    world = deployed("ba")
+    world.switchover("a", "b")
+    written(world, "b", "a")
+    world.power_off("a")
+    # The same directory starts at another address.
+    generation, world.down["x"] = after, world.down.pop("a")
+    world.start("x")
+    assert world.nodes["x"].status()["role"] == role
