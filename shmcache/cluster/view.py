@@ -6,8 +6,17 @@ Times are microseconds of the node's own clock. `roles.decide` acts on a view.
 import json
 from dataclasses import dataclass, field, replace
 
+from ..limits import REPLICAS_STOP_SILENCE_MS_MAX
 from ..protocol.shm.cluster import Memory
-from ..protocol.wire.membership import NodeRecord, RelayReport, Report, SetState, canonical, name_of
+from ..protocol.wire.membership import (
+    NodeRecord,
+    RelayReport,
+    Report,
+    SetState,
+    canonical,
+    name_of,
+    replica_id_of,
+)
 from ..protocol.wire.slot_owners import SlotOwners
 from .copies import election_stamp
 from .timing import Timing
@@ -243,6 +252,14 @@ class View:
             now_us - one.heard_us < self.timing.silence and not one.report.is_leaving for one in peers
         )
         return self.is_primary and stays
+
+    def has_connected_replica(self, now_us: int) -> bool:
+        """Like `has_staying_replica`, but it may be paused. Only a stopping relay knows that one is dead."""
+        connected = self.relay.connected if self.relay and self.relay.is_stopping else None
+        ids = (node.id for node in self.eligible_others())
+        peers = (self.peer(one) for one in ids if connected is None or replica_id_of(one) in connected)
+        since_us = max(0, now_us - REPLICAS_STOP_SILENCE_MS_MAX * 1000)
+        return self.is_primary and any(one.heard_us > since_us and not one.report.is_leaving for one in peers)
 
     def _rank(self) -> int:
         """A copy can have the newest write of one shard, and still lack older writes of another."""

@@ -18,7 +18,8 @@ from tests.support import words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import RunningInstance, remove_objects, wait_until
 from tests.support.releases import LATEST, output, release_python, served_by
-from tests.support.replica_set import SETTLE_S, memory_of
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.signals import stopped
 from tests.support.stopped_sets import (
     assert_waits,
     outlast_timeout,
@@ -162,3 +163,24 @@ def test_the_latest_release_runs_with_the_record_after_a_rollback(etcd):
         assert [output(python, program, url) for url in (first.url, first.tcp)] == ["3\n", "4\n"]
         state = stored_state(etcd, nodes)
         assert state.stop_stamp and not state.awaited
+
+
+def test_a_stopping_primary_waits_for_a_paused_node(etcd):
+    keys = [f"k{n}" for n in range(60)]
+    with replica_set(etcd, (1, 1), log_size="32MB", memory="128MB") as nodes:
+        primary, replica = nodes.settle()
+
+        def connected():
+            return (agent_call(primary, "state")["relay"] or {}).get("connected")
+
+        with stopped(replica.pid, *replica.child_pids()):
+            wait_until(lambda: not memory_of(primary).state.has_standby, SETTLE_S, "the standby is dropped")
+            with shmcache.connect(primary.url, timeout=SETTLE_S) as client:
+                for key in keys:
+                    client.set(key, bytes(200_000))
+            primary.process.terminate()
+            wait_until(connected, SETTLE_S, "the stop finds the paused node")
+            # Otherwise the agent would have recorded its stop before the second answer.
+            assert connected() and not memory_of(primary).node.is_stopped
+        assert primary.process.wait(SETTLE_S) == primary.stop() == 0
+        assert execute(replica, "EXISTS", *keys) == len(keys)

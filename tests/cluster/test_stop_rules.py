@@ -132,3 +132,19 @@ def test_a_set_stops_under_writes_and_its_last_primary_returns_late(order, gap_m
     world.write_chance = 0
     world.run_until_healthy(180_000)
     assert any(written.values()) and world.data.has(world.primary, written)
+
+
+@pytest.mark.parametrize(
+    ("relay", "silent_s", "is_leaving", "waits"),
+    [
+        pytest.param(RelayReport(is_stopping=True, connected=("1",)), 5, False, True, id="paused"),
+        pytest.param(RelayReport(is_stopping=True, connected=("1",)), 5, True, False, id="leaving"),
+        pytest.param(RelayReport(is_stopping=True), 5, False, False, id="dead"),
+        pytest.param(RelayReport(), 5, False, True, id="not probed yet"),
+        pytest.param(None, 61, False, False, id="long gone"),
+    ],
+)
+def test_a_stop_waits_for_a_silent_replica_only_if_it_may_be_paused(relay, silent_s, is_leaving, waits):
+    view = view_of("a", CRASHED)
+    view.relay, view.peers["b.1"] = relay, Peer(Report(is_leaving=is_leaving), NOW_US - silent_s * 10**6)
+    assert view.has_connected_replica(NOW_US) == waits

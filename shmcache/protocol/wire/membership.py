@@ -232,6 +232,9 @@ class RelayReport(Record):
     """Members that are connected and within the standby's lag limits, the closest first."""
     lags: tuple[tuple[str, int, int], ...] = ()
     """Of each connected member and read replica: its id, and its lag in milliseconds and bytes."""
+    is_stopping: bool = False
+    connected: tuple[str, ...] = ()
+    """Only while it is stopping: the replica ids whose connection is open, even if they are paused."""
     reached: tuple[str, ...] = ()
     """Standbys that have every write that was acknowledged without them."""
     is_drained: bool = False

@@ -227,7 +227,7 @@ class Agent:
         view, node = self._view, self._node
         self._leave()
         until = time.monotonic() + SWITCHOVER_S_MAX
-        while not has_left(view) and self._can_leave() and time.monotonic() < until:
+        while not has_left(view) and self._can_leave(is_stopping=True) and time.monotonic() < until:
             self._step()
         view.records_stop = _has_aof(self._settings.instance)
         until = max(until, time.monotonic() + AGENT_SIGN_OFF_S)
@@ -255,12 +255,13 @@ class Agent:
         if view.is_primary and view.handover is None:
             view.handover = Handover("", boot_us() + int(SWITCHOVER_S_MAX * 1e6))
 
-    def _can_leave(self) -> bool:
+    def _can_leave(self, *, is_stopping: bool = False) -> bool:
         """Whether waiting can get this node out of its role."""
         view, now_us = self._view, boot_us()
         peers = [view.peer(other.id) for other in view.others()]
         willing = (peer for peer in peers if peer.report.can_stand_by)
         has_successor = any(now_us - peer.heard_us < view.timing.silence for peer in willing)
+        has_successor |= is_stopping and view.has_connected_replica(now_us)
         # One slow answer must not turn a planned failover into an unplanned one.
         has_etcd = (
             view.reaches_etcd or now_us - self._region.word(Word.ETCD_CONTACT_US) < ETCD_SILENCE_S * 1e6

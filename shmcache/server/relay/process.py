@@ -47,9 +47,11 @@ from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.shm.streams import stream_threads
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.control import read_reply, seal, unseal
+from ...protocol.wire.membership import RelayReport
 from ...replication import effects, events
+from ...replication.acks import Follower
 from ...replication.context import Context
-from ...replication.messages import Goodbye, Message, encode, prepare_role_changes
+from ...replication.messages import Message, encode, prepare_role_changes
 from ...replication.node import Node
 from ...replication.relay import Relay
 from ...replication.shipping import OwnLogs
@@ -127,7 +129,7 @@ class RelayProcess:
         self._look_at = 0.0
         self._ringer = Ringer()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, "relay"), settings.gid)
-        self._version = -1
+        self._version, self._is_stopping = -1, False
         self._hub: tuple[str, int] = ("", 0)
         self._hub_connection: Connection | None = None
         self._told_hub: Any = None
@@ -202,13 +204,12 @@ class RelayProcess:
 
     def _await_replicas(self) -> None:
         """Serve the connected replicas until the workers have ended, and the replicas have all their writes."""
-        node, began = self.relay.node, time.monotonic()
+        began = time.monotonic()
         self.selector.remove(self._admin)
         while True:
             # Before the ends of the logs are read.
             may_write = any(record.owner_pid for record in self._directory.snapshot().shards)
-            recent = (one for one in node.acks.followers.values() if one.is_connected(began, REPLICAS_STOP_SILENCE_MS_MAX))
-            awaited = [one.name for one in recent if (may_write or not self.relay.followers.has_everything(one)) and self._has_connection(one.route)]
+            awaited = [one.name for one in self._connected(began) if may_write or not self.relay.followers.has_everything(one)]
             if not awaited:
                 return
             if time.monotonic() > began + REPLICAS_STOP_S_MAX:
@@ -219,11 +220,16 @@ class RelayProcess:
                 self.selector.run(max(0, min(until, self.relay.due_at) - now) * 1000)
                 self._step(events.Tick(time.time()))
 
+    def _connected(self, now: float) -> list[Follower]:
+        """The replicas that a graceful stop may wait for."""
+        recent = (one for one in self.relay.node.acks.followers.values() if one.is_connected(now, REPLICAS_STOP_SILENCE_MS_MAX))
+        return [one for one in recent if self._has_connection(one.route)]
+
     def _has_connection(self, route: list[bytes]) -> bool:
-        """True of a paused replica, false of a dead one. ZeroMQ tells only a sender; outside a cluster, replicas ignore this notice."""
+        """True of a paused replica, false of a dead one. ZeroMQ tells only a sender; replicas ignore an unknown notice."""
         self._peers.router_mandatory = 1
         try:
-            send_now(self._peers, seal([*route, *control.request(Goodbye.CALL, {})]))
+            send_now(self._peers, seal([*route, *control.request("probe", {})]))
         except zmq.ZMQError as error:
             return error.errno == zmq.EAGAIN
         finally:
@@ -293,6 +299,8 @@ class RelayProcess:
     def _execute(self, effect: effects.ControlEffect) -> None:
         match effect:
             case effects.Answer(caller, result):
+                if self._is_stopping and isinstance(result, RelayReport):
+                    result = replace(result, is_stopping=True, connected=tuple(one.replica_id for one in self._connected(time.monotonic())))
                 self._answer(caller, self._calls.on_wire(result))
             case effects.Connect(peer) | effects.Subscribe(peer) | effects.Disconnect(peer) | effects.Send(peer):
                 sockets = self._links.pop(peer, None) or LinkSockets(self._network, self._threads, peer, self._step)
@@ -365,6 +373,7 @@ class RelayProcess:
     def _follow_directory(self) -> None:
         self._version = self._directory.version
         snapshot = self._directory.snapshot()
+        self._is_stopping = snapshot.state == "stopping"
         self._hub = (snapshot.hub_endpoints[0] if snapshot.hub_endpoints else "", snapshot.hub_generation)
         for shard, record in enumerate(snapshot.shards):
             generation = record.generation if record.state == "serving" and record.endpoints else None
