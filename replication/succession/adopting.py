@@ -60,8 +60,8 @@ def _save_tail(node: Node, address: str, welcome: Welcome, terms: Terms) -> None
         and len(positions_to_follow(welcome, own, heads)) < welcome.shards
     ):
         stamp = fork_stamp(node.state.terms, terms)
-        if stamp is None and welcome.role == "replica" and not node.state.upstream_history:
-            # A primary was told to follow an outdated copy of its own term.
+        if stamp is None and welcome.role == "replica":
+            # That replica may be behind this instance, and may never catch up.
             stamp = stamp_before(welcome.current_ms)
         # All records of unrelated data are lost. Counting them is not worth a delay.
         if stamp or (stamp == 0 and node.settings.lost_writes_folder):

@@ -79,6 +79,8 @@ class Instance:
 
     def log(self, event, **fields):
         self.world.logged[event] += 1
+        if "split from its primary" in event:
+            self.world.split_at[fields["other"]] = self.world.t
         if IS_VERBOSE:
             print(self.world.t, f"{self.name}{self.life}", event, fields)
 

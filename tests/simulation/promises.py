@@ -198,6 +198,8 @@ class Oracle:
         keys, family = node.keys(), record.descent.family
         descent = self.writes[max(keys)]._replace(family=family) if keys else Descent(family)
         is_detached = any(split["instance"] == upstream for split in status["splits"])
+        # The status forgets a split as soon as one side follows the other again.
+        is_detached |= self.world.split_at.get(upstream) == self.world.t
         is_known = record.request in ("promote", "detach") and not (is_detached or record.is_outdated)
         record.descent = (
             descent if is_known else Descent(family, is_detached=is_detached or descent.is_detached)

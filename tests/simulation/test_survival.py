@@ -283,6 +283,17 @@ def test_a_primary_that_follows_its_own_outdated_copy_saves_its_later_writes():
     assert keys <= lost_writes(world.nodes["a"].host)
 
 
+def test_a_replica_that_follows_an_outdated_sibling_saves_its_later_writes():
+    world = deployed("ba", "ca", b="memory")
+    world.isolate("c")
+    keys = written(world, "a")
+    world.retire("a")
+    world.heal()
+    assert world.succeeds(world.replicate("b", "c"))
+    world.run(3_000)
+    assert keys <= lost_writes(world.nodes["b"].host)
+
+
 @pytest.mark.parametrize("seed", [10069, 10403])
 def test_lost_writes_are_saved_although_the_clocks_differ(seed):
     assert not (world := survival.history(seed)).oracle.findings, survival.report(world)
