@@ -63,6 +63,12 @@ class HeldRegions:
             return os.stat(paths.get(name) or paths[directory_name(self._instance)]).st_nlink == 0
         return False
 
+    def is_absent(self, name: str) -> bool:
+        """Whether an own object is neither named nor held. Cheap, because a keeper asks in each turn."""
+        if not self._list or instance_of(name) != self._instance:
+            return False
+        return not os.access(f"/dev/shm{name}", os.F_OK) and name not in self.paths()
+
     def has_lost_any(self) -> bool:
         return any(map(self.has_lost, self.paths()))
 

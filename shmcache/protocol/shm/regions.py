@@ -60,6 +60,8 @@ def status_of(name: str) -> os.stat_result:
 def open_region(name: str, *, writable: bool = False) -> int:
     """A descriptor of the object. Raises FileNotFoundError, InstanceNotFound if it is another user's."""
     check_local_instances()
+    if HELD.is_absent(name):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
     try:
         if HELD.has_lost(name):
             return os.open(path_of(name), os.O_RDWR if writable else os.O_RDONLY)
