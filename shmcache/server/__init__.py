@@ -5,8 +5,6 @@
 
 from typing import TYPE_CHECKING, Any
 
-from .importing import import_without_gc
-
 if TYPE_CHECKING:
     from .supervisor.start import run as run
     from .supervisor.stop import stop as stop
@@ -17,6 +15,8 @@ __all__ = ["run", "stop"]
 def __getattr__(name: str) -> Any:
     # On demand: a worker that is restarted must not wait for the import of what only the supervisor needs.
     if name == "run":
+        from .common.spawn import import_without_gc
+
         return import_without_gc(f"{__name__}.supervisor.start").run
     if name == "stop":
         from .supervisor.stop import stop

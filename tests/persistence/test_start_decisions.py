@@ -144,7 +144,7 @@ def test_the_decisions_import_nothing_for_io():
     imports = [node for node in nodes if isinstance(node, ast.ImportFrom)]
     assert {node.module for node in imports if not node.level} <= {"dataclasses", "enum", "typing"}
     functions = {one.name for node in imports if node.level for one in node.names if one.name.islower()}
-    assert functions <= {"followed_from", "time_text"}
+    assert functions <= {"followed_from", "stamp_before", "time_text"}
 
 
 def test_only_one_module_builds_the_paths_of_marker_files():

@@ -5,11 +5,13 @@ inherits, so it closes the supervisor's descriptors and never returns from here:
 """
 
 import gc
+import importlib
 import json
 import os
 import signal
 import sys
 import traceback
+from types import ModuleType
 from typing import Final
 
 from ...protocol.connections.descriptors import close_inherited
@@ -18,6 +20,17 @@ from .settings import Settings
 
 _OWN_INTERPRETER: Final = ("-P", "-m")
 """-P: a file of ours shall not be shadowed by one in the working directory."""
+
+
+def import_without_gc(name: str) -> ModuleType:
+    """Imports create many objects and almost no garbage, so collections during them only delay a start."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return importlib.import_module(name)
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def may_fork() -> bool:

@@ -11,8 +11,7 @@ from typing import Any, Final
 
 from ..common.role import STOP_ORDER
 from ..common.settings import Settings
-from ..common.spawn import fork, may_fork, spawn
-from ..importing import import_without_gc
+from ..common.spawn import fork, import_without_gc, may_fork, spawn
 from .ports import KeptPorts
 from .processes import Kind
 from .restarting.successors import Successor
