@@ -271,7 +271,8 @@ class Oracle:
                 continue
             if other not in self.production() or self.of(other).descent.is_detached:
                 continue
-            if len(chain) > 1 and not (_follows(chain, statuses) and node.keys() & other.keys()):
+            is_related = node.keys() & other.keys() and not self.of(node).descent.is_detached
+            if len(chain) > 1 and not (_follows(chain, statuses) and is_related):
                 continue
             parties = [node, *chain]
             names = {name for one in parties for name in (one.address, statuses[one]["instance"])}
