@@ -330,6 +330,8 @@ class Roles:
         term = node.new_term("promotion", state.epoch + 1)
         term = replace(granted, began_ms=term.began_ms) if granted else term
         seen_ms = 0 if state.is_primary else node.region.word(Word.CURRENT_AS_OF_MS)
+        if not (seen_ms or granted or state.is_primary):
+            term = rules.of_unknown_age(term, state.terms)
         state.ancestry = rules.after_promotion(state.ancestry, term, seen_ms).with_members(state.upstream)
         return state.terms[-1].epoch
 

@@ -149,6 +149,12 @@ def after_promotion(ancestry: Ancestry, term: Term, seen_ms: int) -> Ancestry:
     return ancestry.with_term(replace(term, epoch=max(term.epoch, ancestry.terms[-1].epoch + 1)))
 
 
+def of_unknown_age(promotion: Term, terms: Terms) -> Term:
+    """A replica that does not know when it was last current may lack any write of the last term."""
+    stamps = [stamp_before(last.began_ms) for last in terms[-1:]]
+    return replace(promotion, stamp=min([promotion.stamp, *stamps]))
+
+
 def after_handshake(own: Ancestry, terms: Terms, members: tuple[str, ...], history: int) -> Ancestry:
     """The other arguments are the upstream's."""
     known = own.members if diverge(own.terms, terms) is not None else ()

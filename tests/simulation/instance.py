@@ -7,7 +7,7 @@ import os
 import zlib
 from collections import deque
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from types import SimpleNamespace
 
 from shmcache import _engine
@@ -77,10 +77,14 @@ class Instance:
         for name in [name for name in self.world.objects if f".{self.snapshot.instance}." in name]:
             os.close(self.world.objects.pop(name))
 
+    @cached_property
+    def logged_at(self):
+        """When each message, up to its first comma, was last logged."""
+        return {}
+
     def log(self, event, **fields):
         self.world.logged[event] += 1
-        if "split from its primary" in event:
-            self.world.split_at[fields["other"]] = self.world.t
+        self.logged_at[event.partition(",")[0]] = self.world.t
         if IS_VERBOSE:
             print(self.world.t, f"{self.name}{self.life}", event, fields)
 

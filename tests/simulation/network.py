@@ -35,8 +35,6 @@ class Network:
         """No message is late or lost, so that pauses can be compared with the documented times."""
         self.story, self.logged, self.trace = [], Counter(), 0
         """The faults, the relays' log events, and a checksum of their messages."""
-        self.split_at = {}
-        """By address: when a replica last logged its split from there."""
         self.patch(secrets, randbits=self.random.getrandbits)
         # A small shard then takes many slices and steps, like a large one.
         self.patch(copying, SLICE_BYTES_MAX=2_000)

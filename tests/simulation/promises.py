@@ -1,8 +1,8 @@
 """What users are promised about which copy survives, outside a cluster.
 
 The oracle knows the operator's commands. Beyond those it uses only what users see: keys, replies, the
-status, lost-writes files, and the sets in `aside/`, which it loads. It collects its findings, so that none
-hides another. Each begins with the name of its clause:
+status, the log, lost-writes files, and the sets in `aside/`, which it loads. It collects its findings, so
+that none hides another. Each begins with the name of its clause:
 
 durable      A write that was on a disk is served or saved. Excused are a destroyed disk, the operator's
              restore of that disk, and a set that two later ones have displaced.
@@ -185,7 +185,9 @@ class Oracle:
             others = [one for one in self.records.values() if one is not record]
             # The oracle may not have watched the successor yet in this step.
             has_successor = any(one.led_at >= since for one in others) or any(
-                self.of(one).is_promoted and one.stored.role == "primary" for one in self.world.nodes.values()
+                self.of(one).is_promoted
+                and (one.stored.role == "primary" or one.logged_at.get("promoted", since - 1) >= since)
+                for one in self.world.nodes.values()
             )
             if not (record.may_step_down or has_successor):
                 self.find("deposed: no promoted instance leads", f"{node.name} yields to {record.role[1]}")
@@ -199,7 +201,7 @@ class Oracle:
         descent = self.writes[max(keys)]._replace(family=family) if keys else Descent(family)
         is_detached = any(split["instance"] == upstream for split in status["splits"])
         # The status forgets a split as soon as one side follows the other again.
-        is_detached |= self.world.split_at.get(upstream) == self.world.t
+        is_detached |= node.logged_at.get("this instance was split from its primary") == self.world.t
         is_known = record.request in ("promote", "detach") and not (is_detached or record.is_outdated)
         record.descent = (
             descent if is_known else Descent(family, is_detached=is_detached or descent.is_detached)
