@@ -10,6 +10,7 @@ from shmcache.cli.bench.common.timing import percentiles
 from shmcache.cli.bench.common.turns import void
 from shmcache.cli.bench.suite import BENCHMARKS
 from tests.support import preloaded
+from tests.support.small_bench import bench_rows
 
 
 @pytest.mark.slow_after_first
@@ -54,8 +55,7 @@ def test_percentiles_take_the_clock_off():
 
 @pytest.mark.slow
 def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
-    command = [sys.executable, "-m", "shmcache.cli", "bench", "cache", "--json", "--seconds", "0.002", "--processes", "4", "--mb", "1"]
-    rows = json.loads(preloaded.check_output(command))["rows"]
+    rows = bench_rows("cache --seconds 0.002 --processes 4 --mb 1")
     assert all(row["value"] > 0 for row in rows)
     assert {row["peer"] for row in rows} >= {"diskcache", "dogpile.cache, Redis", "Django, Redis", "functools.lru_cache", "shm://"}
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}

@@ -1,8 +1,6 @@
 """The groups of `shmcache bench commands`, and their load generator."""
 
-import json
 import socket
-import sys
 import threading
 import time
 
@@ -11,7 +9,7 @@ import pytest
 from shmcache.cli.bench.commands import groups
 from shmcache.cli.bench.common import load
 from shmcache.cli.bench.common.contest import RunFailed
-from tests.support import preloaded
+from tests.support.small_bench import bench_rows
 from tests.support.tiers import scaled
 
 WITH_MANY_WORKERS = scaled({"remote:wide", "workers:16", "workers:64"}, set())
@@ -24,8 +22,7 @@ ROWS = [name for name in groups.NAMES if ":" in name and name not in WITH_MANY_W
 def test_rows_have_a_ratio_and_cpu_times(redis_server_program: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHMCACHE_WORKERS", "1")  # on a busy machine, a cross-shard write can time out
     rows = ",".join(ROWS).replace("sparse:set", "sparse")  # a group's name selects its rows
-    words = f"-m shmcache.cli bench commands --json --seconds 0.001 --rounds 1 --pipelines 1 --rows {rows}"
-    found = json.loads(preloaded.check_output([sys.executable, *words.split()]))["rows"]
+    found = bench_rows(f"commands --seconds 0.001 --rounds 1 --pipelines 1 --rows {rows}")
     measured = [row for row in found if not row["note"].startswith(("peer missing", "skipped"))]
     assert {"MULTI of 5 SETs", "BRPOP with data", "delete of 3"} <= {row["work"] for row in measured}, found
     for row in measured:

@@ -34,6 +34,8 @@ def test_every_row_is_measured(monkeypatch):
 def test_the_rows_with_load_and_clients_are_measured(redis_server_program):
     program = """
 from shmcache.cli.bench.host import clients, host_command, stages
+from tests.support import preloaded
+preloaded.use_in_benchmarks()
 stages.SECONDS, clients.CLIENTS, clients.WRITERS = 0.01, 3, 2
 host_command.host("stages,clients,growth", workers=2, small_gb=0.001, as_json=True)
 """
