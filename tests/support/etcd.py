@@ -1,6 +1,7 @@
 """Real etcd processes for tests."""
 
 import contextlib
+import os
 import signal
 import subprocess
 import tempfile
@@ -14,6 +15,9 @@ from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
 from tests.support.signals import suspend
+
+_GO_SETTINGS = {"GOMAXPROCS": "1", "GOGC": "400"}
+"""They save a quarter of etcd's CPU time."""
 
 
 class EtcdCluster:
@@ -51,7 +55,7 @@ class EtcdCluster:
             with open(self.folder / f"e{number}.log", "ab") as log:
                 command = [*self._prefixes[number], "etcd", *words, *self._words]
                 self.processes[number] = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                    command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=os.environ | _GO_SETTINGS
                 )
 
     def wait_ready(self, **settings: str) -> None:
