@@ -9,6 +9,7 @@ from tests.lifecycles import workload
 from tests.lifecycles.lifecycle import SETTLE_S, connected
 from tests.persistence.calls import keeper_call
 from tests.support.instance import CheckFailed, RunningInstance, instance_folder, wait_until
+from tests.support.object_store import CHEAP_RESTORE
 from tests.support.signals import stopped
 
 
@@ -52,6 +53,7 @@ def restored(node: RunningInstance, source: str, until: str = "0") -> dict | Non
         directory = other.options["data_dir"] = other.folder / "data"
         if source == "archive":
             other.options["restore"] = node.options["archive"]
+            other.environment |= CHEAP_RESTORE
         else:
             with stopped(node.child_pid("keeper")):
                 shutil.copytree(

@@ -20,7 +20,7 @@ from shmcache.persistence.archiving import Archiver, Wanted
 from shmcache.persistence.segments import segment_numbers
 from tests.persistence.calls import begin_cold, keeper_call, refusal
 from tests.support.instance import RunningInstance, running_instance, wait_until
-from tests.support.object_store import S3, environment, s3_server
+from tests.support.object_store import CHEAP_RESTORE, S3, environment, s3_server
 from tests.support.ports import free_port
 from tests.support.valve import Valve
 
@@ -72,8 +72,10 @@ def archiving(tmp_path: Path, url: str, **options: Any) -> Any:
     return running_instance(**given | options)
 
 
-def restored(tmp_path: Path, url: str, **options: Any) -> Any:
+def restored(tmp_path: Path, url: str, *, is_cheap: bool = True, **options: Any) -> Any:
     """Another instance that begins with the archive."""
+    if is_cheap:
+        options["environment"] = options.get("environment", {}) | CHEAP_RESTORE
     return running_instance(**{"workers": 3, "data_dir": str(tmp_path / "elsewhere"), "aof": "everysec", "restore": url} | options)
 
 
@@ -101,7 +103,7 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
 
         # No snapshot, no stop: the time alone ends the segment.
         wait_archived(instance, segment=wait_until(filled_segment, 60))
-        with restored(tmp_path, url, **common) as other:
+        with restored(tmp_path, url, is_cheap=False, **common) as other:
             assert "keys read from snapshot 1" in other.ready_line
             assert has(other)
             assert has(other, "late")
@@ -117,7 +119,7 @@ def test_last_words(tmp_path: Path, s3: S3) -> None:
         fill(instance)
         instance.stop()
         assert [name for name in s3.names() if name.startswith("log/")] == ["log/0000000001.aof"]
-        with restored(tmp_path, s3.url, environment=s3.environment) as other:
+        with restored(tmp_path, s3.url, is_cheap=False, environment=s3.environment) as other:
             assert "read from the append-only file" in other.ready_line
             assert has(other)
             assert (tmp_path / "elsewhere/log/0000000001.aof").stat().st_mode & 0o777 == 0o600
@@ -302,7 +304,7 @@ def test_damaged(copied: Path, tmp_path: Path, change: Any, name: str, message: 
     """Each is refused with the name of the object, no data are served, and the same start succeeds when the object is whole again."""
     whole = (copied / name).read_bytes()
     change(copied / name)
-    with running_instance(workers=1) as instance:
+    with running_instance(workers=1, environment=CHEAP_RESTORE) as instance:
         instance.stop()
         options = {"data_dir": str(tmp_path / "data"), "restore": f"file://{copied}"}
         said = refusal(instance, **options)

@@ -15,6 +15,7 @@ from tests.lifecycles.backups import starts, troubles, wait_saved
 from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.support import words
 from tests.support.instance import STOP_S_MAX, instance_folder, running_instance, wait_until
+from tests.support.object_store import CHEAP_RESTORE
 from tests.support.slow_work import SlowWork
 from tests.support.small_disk import small_disk
 
@@ -119,7 +120,7 @@ def test_uploads_that_are_slower_than_compactions_still_give_a_backup(tmp_path):
         wait_saved(instance)
         assert not troubles(instance)
         assert keeper_call(instance, "status")["archive"]["uploaded"] < ARCHIVE_HELD_SEGMENTS_MAX
-    with running_instance(data_dir=tmp_path / "new", restore=archive) as restored:
+    with running_instance(data_dir=tmp_path / "new", restore=archive, environment=CHEAP_RESTORE) as restored:
         assert execute(restored, "GET", "key") == last
 
 

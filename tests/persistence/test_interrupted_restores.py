@@ -15,6 +15,7 @@ from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.replication.pairs import digests
 from tests.support import words
 from tests.support.instance import running_instance, wait_until
+from tests.support.object_store import CHEAP_RESTORE
 from tests.support.replica_set import ReplicaSet
 from tests.support.signals import stopped
 from tests.support.slow_work import SlowWork
@@ -134,5 +135,5 @@ def test_an_emptied_archive_is_filled_again(tmp_path):
             for path in list(tmp_path.glob("archive/*")):
                 shutil.rmtree(path)
         wait_until(is_archived, 60)
-    with running_instance(data_dir=tmp_path / "new", restore=url) as restored:
+    with running_instance(data_dir=tmp_path / "new", restore=url, environment=CHEAP_RESTORE) as restored:
         assert digests(restored) == expected

@@ -16,6 +16,7 @@ from tests.lifecycles.chores import moment
 from tests.persistence.calls import begin_cold, execute, keeper_call, refusal
 from tests.support import words
 from tests.support.instance import instance_folder, running_instance, wait_until
+from tests.support.object_store import CHEAP_RESTORE
 from tests.support.owners import root_or_skip
 from tests.support.replica_set import is_alive
 from tests.support.signals import stopped
@@ -50,7 +51,7 @@ def stop(node):
 
 
 def restored(node, **options):
-    with instance_folder(restore=node.options["archive"], **options) as other:
+    with instance_folder(restore=node.options["archive"], environment=CHEAP_RESTORE, **options) as other:
         return got(other.start(data_dir=other.folder / "data"))
 
 

@@ -6,11 +6,15 @@ import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
+from tests.support.tiers import scaled
 
 BUCKET = "bucket"
+CHEAP_RESTORE = scaled({"PYTHONPATH": str(Path(__file__).with_name("forking_hooks"))}, {})
+"""The environment of an instance that only shows what an archive holds. It starts with a tenth of the CPU."""
 
 
 def environment(port: int) -> dict[str, str]:
