@@ -22,9 +22,9 @@ ARRIVAL_POLL_MS: Final = 1
 WAIT_MARGIN_MS: Final = 50
 """WAIT ends this long before its call does, so that its answer still comes."""
 CLIENT_POLL_MS: Final = 50
-"""How often a waiting local client looks whether the worker it waits for was replaced."""
+"""The first wait for a reply or a handshake, before a client looks at anything else."""
 CLIENT_PARKED_POLL_MS: Final = 1_000
-"""The same while its request waits for a lock or a lease. The end of the worker's line wakes it sooner."""
+"""Each further wait. It bounds the delay of a signal that another thread has received."""
 CLIENT_CALLS_PER_TURN_MAX: Final = 32
 """Requests of an asyncio client that may be answered in a row before it yields to the event loop."""
 CLIENT_READS_PER_TURN_MAX: Final = 256
@@ -43,13 +43,30 @@ CLIENT_RETRY_DELAY_MAX_MS: Final = 100
 READ_AGAIN_MS: Final = 1
 """Before keys of several shards that were being written are read again from shared memory."""
 CLIENT_RESEND_MS: Final = 500
-"""A tcp client asks again for an idempotent command after this long without a reply (doubles each time)."""
+"""The pause before a client asks again for a topology that it has not got."""
 CLIENT_RESEND_BYTES_PER_S: Final = 8 * 1024 * 1024
-"""Later by the time that a large request takes at this rate: it may still be on its way."""
-CLIENT_HEARTBEAT_S: Final = 5.0
-"""An asyncio client sends a heartbeat on a plain connection that has owed a reply for this long."""
-CLIENT_HEARTBEATS_MAX: Final = 5
-"""It replaces the connection after so many intervals of silence."""
+"""A forwarded write gets the time that its transfer takes at this rate."""
+CLIENT_PING_AFTER_S: Final = 1.1
+"""A client pings a connection that has owed a reply for this long. It exceeds CLIENT_WAIT_S_MAX, so blocked clients send none."""
+CLIENT_PING_WAIT_S: Final = 0.4
+"""If the ping has no answer after this time, it tries a new connection."""
+CLIENT_PING_ROUND_TRIPS: Final = 4
+"""Both times are at least so many round trips."""
+CLIENT_BUFFERED_BYTES_PER_S: Final = 128 << 10
+"""The ping gets the time that a large request needs to leave a proxy's buffer at this rate, up to CLIENT_BUFFERED_S_MAX."""
+CLIENT_BUFFERED_S_MAX: Final = 20.0
+CLIENT_DIAL_AGAIN_S: Final = 1.0
+"""Beside a handshake that has taken this long, a client tries the next address. The time doubles."""
+CLIENT_CURVE_POLL_S: Final = 0.025
+"""The first pause after which a waiting client checks whether its CURVE connection has ended."""
+CLIENT_OUTCOMES_MAX: Final = 1_024
+"""Requests of a broken connection that one `outcomes` call asks about."""
+CLIENT_INQUIRY_S: Final = 0.5
+"""The interval of inquiries about a late reply, at a router of an earlier release."""
+CLIENT_CLOCK_AGE_S_MAX: Final = 30.0
+"""A connection in use asks for the server's clock so often."""
+CLIENT_CLOCK_DRIFT_MAX: Final = 1e-4
+"""Deadlines allow for clocks whose rates differ by this share."""
 CLIENT_TOPOLOGY_CALLS_MAX: Final = 32
 """Concurrent calls of a client that may ask for the topology within CLIENT_RESEND_MS. The others wait for their result."""
 CLIENT_OVERDUE_MS: Final = 100
@@ -159,8 +176,6 @@ DNS_REPEAT_S: Final = 0.05
 """The shortest pause between two lookups of a name."""
 DNS_PREFETCH_S: Final = 60.0
 """How often the names of a cluster's nodes are looked up while no connection needs them."""
-DNS_SILENCE_S: Final = 1.0
-"""A client checks its server's address before it uses a ZeroMQ socket that has had no reply for so long."""
 DNS_LISTEN_S: Final = 30.0
 """A starting process waits so long for the address of a name that it listens at."""
 DNS_LOOKUPS_MAX: Final = 64
@@ -1193,7 +1208,6 @@ NEAR_SESSION_S: Final = 10.0
 NEAR_SESSION_BYTES_MAX: Final = 64 << 20
 NEAR_HUB_BYTES_MAX: Final = 256 << 20
 """The hub's memory for one near cache, and for all. Beyond it the hub confirms no copies."""
-assert NEAR_WAIT_MS_MAX < CLIENT_RESEND_MS
 assert 2 * NEAR_WAIT_MS_MAX / 1000 < NEAR_STALE_S_MAX < NEAR_CALL_S < NEAR_SESSION_S
 assert NEAR_KEY_BYTES_MAX + NEAR_VALUE_BYTES_MAX <= NEAR_BYTES_MAX
 

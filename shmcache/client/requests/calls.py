@@ -90,7 +90,7 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
         "guards": guards,
         "epoch": attachment.snapshot.epoch,
         "plan": slots.tag,
-        "ahead_us": route.clock.ahead_us or 0,
+        "ahead_us": route.ahead_us,
         "reaches": slots.reaches,
     }
 
@@ -98,9 +98,6 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
 def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]] | None:
     target, slots = route.target(0), route.known
     if target is None or slots is None or route.forwards or not pools.can_lend(target.endpoint):
-        return None
-    ahead_us = (target.node or route).clock.ahead_us
-    if ahead_us is None:
         return None
     return array("H", slots.shard_of).tobytes(), {
         "reader": None,
@@ -110,7 +107,7 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         "guards": [],
         "epoch": route.epoch if target.epoch is None else with_epoch(0, target.epoch),
         "plan": slots.tag if target.epoch is None else with_epoch(slots.tag, target.epoch),
-        "ahead_us": ahead_us,
+        "ahead_us": 0,
         "bundles": route.takes_bundles,
         "reaches": slots.reaches,
     }

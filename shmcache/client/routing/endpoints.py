@@ -15,9 +15,15 @@ MEMORY_HUB: Final = "memory://hub"
 DATA: Final = "data"
 """A message is accepted only while the connection exists, so an unsent write can go to another node."""
 PROBE: Final = "probe"
-"""A message waits for the connection. Sending never blocks, and refused keys arrive as an error reply."""
+"""A message waits for the connection. It is sent again on each new one, and has no session."""
 REFUSED: Final = "NOAUTH"
-"""The code of that reply."""
+"""The code of a reply that the client makes itself: the server refuses the keys."""
+LOST: Final = "LOST"
+"""Likewise: a process on this host has exited with the request."""
+FORGOTTEN: Final = "FORGOTTEN"
+"""Likewise: the router no longer has the reply. The write has probably run, so it is not repeated."""
+OVERDUE: Final = "OVERDUE"
+"""Likewise: a router of an earlier release is silent. The real reply may still follow."""
 
 
 def marked(address: str, use: str, server_key: bytes | None, epoch: int | None = None) -> str:

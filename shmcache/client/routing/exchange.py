@@ -9,14 +9,15 @@ import math
 import time
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum, auto
-from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
+from ..._engine import are_repeatable
+from ..._engine import next_request_id as next_request_id
 from ...errors import (
     REPLICA,
     CacheTimeout,
     LimitExceeded,
+    NotAuthorized,
     OutcomeUnknown,
     ProtocolError,
     ReadOnly,
@@ -31,16 +32,13 @@ from ...limits import (
     CLIENT_OVERDUE_MS,
     CLIENT_PARKED_POLL_MS,
     CLIENT_POLL_MS,
-    CLIENT_RESEND_BYTES_PER_S,
     CLIENT_RESEND_MS,
     OPTIONS_BYTES_MAX,
     REQUEST_BYTES_SOFT_MAX,
 )
 from ...protocol.commands import READ_ONLY, Args
-from ...protocol.repeats import are_repeatable
 from ...protocol.waits import wait_ms, with_wait
 from ...protocol.wire import frames
-from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import (
     decode_error,
     decode_results,
@@ -50,8 +48,9 @@ from ...protocol.wire.codec import (
     encode_options,
 )
 from ...protocol.wire.plans import with_epoch
+from .endpoints import FORGOTTEN, LOST, OVERDUE, REFUSED
 from .explanation import explanation
-from .policy import Next, Silence, after_silence, refusal_error, retry_delay, silence_error, tries_again
+from .policy import refusal_error, retry_delay, silence_error, tries_again
 
 if TYPE_CHECKING:
     from .nodes import Node
@@ -64,15 +63,15 @@ _OTHER_TIME_NAMESPACE = (
     "or upgrade the server and let both read /proc/self/timens_offsets"
 )
 _OVERDUE_S = CLIENT_OVERDUE_MS / 1000
-INQUIRY = encode_commands([])
+_OVERDUE = encode_error(OVERDUE, "")
+_INQUIRY = encode_commands([])
 """The payload of an inquiry, and of its reply."""
-next_request_id = count(1).__next__
 _clock = time.monotonic
 
 
 @final
 class Send(NamedTuple):
-    """Send one message. Answered by True, or False if the queue to that endpoint is full."""
+    """Send one message. Answered by True, and later by one reply; or by False if it cannot be sent now."""
 
     endpoint: str
     request_id: int
@@ -84,10 +83,7 @@ class Send(NamedTuple):
 
 @final
 class Receive(NamedTuple):
-    """Wait for a reply until a moment of the monotonic clock. Answered by a `Reply` or None, which may come sooner.
-
-    While a line that owes a reply has ended, the wait takes CLIENT_POLL_MS at most.
-    """
+    """Wait for a reply until a moment of the monotonic clock. Answered by a `Reply` or None, which may come sooner."""
 
     until: float
     catches: bool = False
@@ -122,6 +118,7 @@ class Probes(Protocol):
     def take(self, reply: Reply | None) -> bool: ...
     def departure(self) -> ShmcacheError | None: ...
     def has_moved(self) -> bool: ...
+    def has_lost(self, node: "Node") -> bool: ...
     def close(self) -> None: ...
 
 
@@ -131,13 +128,15 @@ class Route(Protocol):
     where: str
     """For messages to people."""
     epoch: int
-    clock: RemoteClock
-    """Of the host there, or of the server's time namespace on this host."""
     sees_workers: bool
-    """Whether a change of `target` tells that a worker was replaced."""
+    """Whether the instance is on this host."""
 
     message_bytes: int
     """The largest request that is taken there."""
+
+    @property
+    def ahead_us(self) -> int:
+        """By how much the clock of a local server's time namespace is ahead."""
 
     @property
     def set_epoch(self) -> int | None:
@@ -148,9 +147,6 @@ class Route(Protocol):
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
         """Where a request with these flags for the slot goes now; None while nobody is there."""
-
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        """Whether what was sent there will not be answered any more. A worker that ends in order still answers."""
 
     def revive(self, deadline: "Deadline") -> Iterable[Step]:
         """A request could not be sent: start the server if it is gone and this client may. Raises StartFailed."""
@@ -176,19 +172,6 @@ class Arbiter(Protocol):
         """The error that a refused request ends with; None: the usual rules apply."""
 
 
-class Inquiry(Enum):
-    """A late reply need not be lost, and a second SET could undo another client's write. So the client asks first.
-
-    An inquiry is an empty batch with the request's id. The router drops it, or answers it after the request. Only
-    if its reply comes first is the request lost.
-    """
-
-    SENT = auto()
-    ANSWERED = auto()
-    REPEATED = auto()
-    """The request itself was sent again."""
-
-
 @dataclass(slots=True, eq=False)
 class Request:
     """One message to one shard, and where it stands."""
@@ -200,7 +183,7 @@ class Request:
     commands: Sequence[Args] = ()
     """What the payload packs; empty for a control call."""
     number: int = 0
-    """Request id; a message that is sent again through a router keeps it, so that either reply counts."""
+    """The request id of its latest attempt."""
     attempts: int = 0
     sent_to: Target | None = None
     sent_at: float = 0.0
@@ -218,29 +201,23 @@ class Request:
     """The reply's payload, or why there is none."""
     plan: int = 0
     """The tag of the slot map that it depends on (protocol/wire/plans.py); 0: it is right with any map."""
-    inquiry: Inquiry | None = None
-    is_repeated: bool = False
-    """More than an inquiry has followed its first message."""
+    is_inquired: bool = False
+    """Its reply may be that to an inquiry."""
 
     @property
     def repeatable(self) -> bool:
         """Whether sending it twice does no harm. Asked only when a reply does not come."""
         return are_repeatable(self.commands)
 
-    def header(self, route: "Route", at: float, endpoint: str) -> bytes:
-        """Of the message, which keeps its number when it is sent once more. `at`: its deadline, monotonic clock."""
-        number = self.number = self.number or next_request_id()
-        flag, deadline_us = frames.deadline_at(at, endpoint, route.clock)
-        return frames.pack_header(self.flags | flag, self.slot, self.plan or route.epoch, number, deadline_us)
+    @property
+    def may_write(self) -> bool:
+        return not self.flags & (frames.READ_ONLY | frames.CONTROL)
 
-    def header_for(self, route: "Route", at: float, target: Target) -> bytes:
-        """As `header`; in a cluster with the target's epoch and clock."""
-        if target.epoch is None:
-            return self.header(route, at, target.endpoint)
-        number = self.number = self.number or next_request_id()
-        clock = target.node.clock if target.node else route.clock if route.sees_workers else None
-        flag, deadline_us = frames.deadline_at(at, target.endpoint, clock)
-        return frames.pack_header(self.flags | flag, self.slot, with_epoch(self.plan, target.epoch), number, deadline_us)
+    def sending(self, route: "Route", deadline: "Deadline", target: Target) -> Send:
+        flag, deadline_us = frames.deadline_at(deadline.of_message(target), target.endpoint, route.ahead_us)
+        epoch = self.plan or route.epoch if target.epoch is None else with_epoch(self.plan, target.epoch)
+        header = frames.pack_header(self.flags | flag, self.slot, epoch, self.number, deadline_us)
+        return Send(target.endpoint, self.number, header, self.payload, deadline.at)
 
     def shorten_wait(self, now: float) -> None:
         """Before it is sent again: a command with WAIT asks only for the rest of its time."""
@@ -347,6 +324,10 @@ def refusal_of(number: int, code: str, text: str) -> Reply:
     return Reply(frames.pack_header(frames.ERROR, request_id=number), encode_error(code, text))
 
 
+def lost(number: int) -> Reply:
+    return refusal_of(number, LOST, "")
+
+
 def met_a_replica(route: Route, request: Request, reply: Reply) -> bool:
     """Whether a cluster node refused all writes of the request because its role was changing."""
     if request.flags & (frames.READ_ONLY | frames.CONTROL) or b"READONLY" not in reply.payload or route.set_epoch is None:
@@ -363,8 +344,8 @@ def exchange(
 
     With `until_first` it returns at the first outcome; another exchange can continue the other requests.
     """
-    waiting = {request.number: request for request in requests if request.sent_to is not None}
-    idle = [request for request in requests if request.sent_to is None]
+    waiting = {request.number: request for request in requests if request.number}
+    idle = [request for request in requests if not request.number]
     pause = POLL_S
     search = route.search()
     try:
@@ -382,22 +363,20 @@ def exchange(
                 # A node counts as silent only when no reply is left unread.
                 reply = yield Receive(_clock())
             if reply is None:
-                _review(route, waiting, idle, deadline)
+                _review(route, search, waiting, idle, deadline)
                 if search is not None and (error := search.departure()):
                     _abandon(error, waiting, idle, deadline)
             elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
-                if request.inquiry is None or reply.payload != INQUIRY:
+                if reply.payload == _OVERDUE:
+                    yield from _inquire(route, request, deadline)
+                else:
                     _take(route, waiting.pop(request.number), reply, idle, deadline)
-                elif request.inquiry is Inquiry.SENT:
-                    request.inquiry = Inquiry.ANSWERED
-                    request.attempts -= 1
-                    idle += [] if request in idle else [request]
             if until_first and any(request.outcome is not None for request in requests):
                 break
             if search is not None and idle and search.has_moved():
                 for request in idle:
                     request.not_before, request.attempts = 0.0, 0
-            pause = POLL_S if reply is not None or idle else _pause(route, waiting)
+            pause = POLL_S if reply is not None or idle else CLIENT_PARKED_POLL_MS / 1000
             reply = None
     finally:
         if search is not None:
@@ -430,23 +409,16 @@ def _abandon(error: ShmcacheError, waiting: dict[int, Request], idle: list[Reque
     idle.clear()
 
 
-def _pause(route: Route, waiting: dict[int, Request]) -> float:
-    """Seconds until the next review. A request that the worker has parked (WAIT) sleeps until it is due to be sent again."""
-    if not waiting or not all(wait_ms(request.commands) for request in waiting.values()):
-        return POLL_S
-    left = min(_resend_at(route, request) or math.inf for request in waiting.values()) - _clock()
-    return max(POLL_S, min(left, CLIENT_PARKED_POLL_MS / 1000))
+def _inquire(route: Route, request: Request, deadline: Deadline) -> Iterable[Step]:
+    """A router of an earlier release does not report that a worker has died with a request.
 
-
-def _resend_at(route: Route, request: Request) -> float | None:
-    """When a request without a reply is sent again. None where the directory tells that its worker was replaced."""
-    assert request.sent_to is not None
-    # A replica's directory tells nothing of the primary's workers.
-    if route.sees_workers and not (request.sent_to.worker == (0, 0) and wait_ms(request.commands)):
-        return None
-    # A waiter's silence is no sign of overload, and only its next copy finds a new worker.
-    pauses = min(request.attempts, 2) if request.waits_until else request.attempts
-    return request.sent_at + CLIENT_RESEND_MS * pauses / 1000 + len(request.payload) / CLIENT_RESEND_BYTES_PER_S
+    An inquiry is an empty batch with the request's id. The router drops it, or answers it after the request. Only
+    if its reply comes first is the request lost.
+    """
+    if request.sent_to is not None and request.repeatable:
+        request.is_inquired = bool(request.commands)
+        inquiry = replace(request, flags=request.flags & frames.READ_ONLY, payload=_INQUIRY)
+        yield (inquiry if request.commands else request).sending(route, deadline, request.sent_to)
 
 
 def _see_own_writes(route: Route, requests: Sequence[Request], deadline: Deadline) -> Generator[Step, Any, None]:
@@ -475,7 +447,6 @@ def _send_all(
             continue
         now = _clock()
         if now >= deadline.at:
-            waiting.pop(request.number, None)
             refusal = request.refusal or Unavailable(_unreachable(route, request, deadline))
             request.outcome = _final(route, request, refusal, deadline)
             continue
@@ -483,47 +454,22 @@ def _send_all(
             left.append(request)
             continue
         target = route.target(request.slot, request.flags)
-        if target is not None and target.node is not None and request.number in waiting:
-            target = _target_of_copy(request, target, waiting)
         if target is not None and request.plan and not route.fits(request.plan, request.flags):
-            waiting.pop(request.number, None)
             request.outcome = _final(route, request, StalePlan(StalePlan.default_code, "the slot map has changed; not executed"), deadline)
             continue
         if target is not None:
             if request.sent_to is not None:
                 request.shorten_wait(now)
-            inquires = request.number in waiting and request.inquiry is not Inquiry.ANSWERED
-            # A worker recognises the copy of a request with WAIT.
-            inquires = inquires and bool(request.commands) and not request.waits_until
-            message = replace(request, flags=request.flags & frames.READ_ONLY, payload=INQUIRY) if inquires else request
-            header = message.header_for(route, deadline.of_message(target), target)
-            sent = yield Send(target.endpoint, request.number, header, message.payload, deadline.at)
-            if sent:
-                request.is_repeated |= request.sent_to is not None and not inquires
-                request.inquiry = Inquiry.SENT if inquires else request.inquiry and Inquiry.REPEATED
+            request.number, request.is_inquired = next_request_id(), False
+            if (yield request.sending(route, deadline, target)):
                 request.is_sent(target, now)
                 waiting[request.number] = request
                 continue
         if not waiting:
             # Its pauses would drop the replies to requests that are out.
             yield from route.revive(deadline)
-        # If an earlier copy is still awaited, the reply to the next one has to end that wait.
-        _postpone(request, left, keeps_number=request.number in waiting)
+        _postpone(request, left)
     return left
-
-
-def _target_of_copy(request: Request, target: Target, waiting: dict[int, Request]) -> Target:
-    """Where an unanswered request is repeated, now that the client uses `target`."""
-    former = request.sent_to
-    assert former is not None
-    if former == target:
-        return target
-    if former.epoch == target.epoch and not request.flags & (frames.READ_ONLY | frames.CONTROL):
-        # The first copy can still be executed. On another connection it might arrive after later writes.
-        return former
-    del waiting[request.number]
-    request.number = 0
-    return target
 
 
 def _final(route: Route, request: Request, refusal: ShmcacheError, deadline: Deadline) -> ShmcacheError:
@@ -545,45 +491,55 @@ def _unreachable(route: Route, request: Request, deadline: Deadline) -> str:
     return f"{text}: {why}" if why else text
 
 
-def _postpone(request: Request, idle: list[Request], *, keeps_number: bool = False) -> None:
+def _postpone(request: Request, idle: list[Request]) -> None:
     request.attempts += 1
-    if not keeps_number:
-        request.number = 0
-    request.not_before = _clock() + retry_delay(request.attempts)
-    if request not in idle:
-        idle.append(request)
+    request.number, request.not_before = 0, _clock() + retry_delay(request.attempts)
+    idle.append(request)
 
 
 def _take(route: Route, request: Request, reply: Reply, idle: list[Request], deadline: Deadline) -> None:
-    node = request.sent_to and request.sent_to.node
-    if node:
-        node.heard()
+    target = request.sent_to
+    assert target is not None
+    if request.is_inquired and reply.payload == _INQUIRY:
+        return _after_loss(route, request, idle, deadline)
     if not reply.header[1] & frames.ERROR and met_a_replica(route, request, reply):
         reply = refusal_of(request.number, "UNAVAILABLE", "the node is changing its role; not executed")
-    if not reply.header[1] & frames.ERROR:
-        request.stamp = frames.stamp_of(reply.header)
-        request.forwarded = bool(reply.header[1] & frames.FORWARDED)
-        if not request.flags & (frames.READ_ONLY | frames.CONTROL):
-            route.wrote(forwarded=request.forwarded)
-        if request.inquiry is not None and not request.is_repeated:
-            request.may_have_happened = False
-        request.outcome = reply.payload
+    if reply.header[1] & frames.ERROR:
+        return _take_refusal(route, request, decode_error(reply.payload), idle, deadline)
+    if target.node:
+        target.node.heard()
+    request.stamp = frames.stamp_of(reply.header)
+    request.forwarded = bool(reply.header[1] & frames.FORWARDED)
+    if request.may_write:
+        route.wrote(forwarded=request.forwarded)
+    request.outcome = reply.payload
+
+
+def _take_refusal(route: Route, request: Request, refusal: ShmcacheError, idle: list[Request], deadline: Deadline) -> None:
+    assert request.sent_to is not None
+    if request.is_inquired and request.may_write:
+        request.may_have_happened = deadline.has_doubt = True
+    code, text = (refusal.code, refusal.message) if isinstance(refusal, ResponseError) else ("", "")
+    only_reads = code == FORGOTTEN and all(command[0] in READ_ONLY for command in request.commands)
+    if code == LOST or only_reads:
+        deadline.is_renewed(request.sent_to)
+        return _after_loss(route, request, idle, deadline)
+    if code in (FORGOTTEN, REFUSED):
+        request.outcome = _final(route, request, (NotAuthorized if code == REFUSED else OutcomeUnknown)(text), deadline)
         return
-    refusal = decode_error(reply.payload)
     if isinstance(route, Arbiter) and (error := route.final_error(request, refusal)) is not None:
         request.outcome = _final(route, request, error, deadline)
         return
-    clock = node.clock if node else route.clock
-    if isinstance(refusal, CacheTimeout) and route.sees_workers:
+    if isinstance(refusal, CacheTimeout) and request.sent_to.worker != (0, 0):
         if (early_s := deadline.at - _clock()) > _CLOCK_SKEW_S_MIN:
             refusal = CacheTimeout(f"{refusal}, {early_s:.1f} s early: {_OTHER_TIME_NAMESPACE}")
     elif isinstance(refusal, CacheTimeout) and _clock() < deadline.at:
-        # Too late by a clock that is not the one there any more: another host answers at that address, or it has started anew.
-        clock.forget()
+        # The connection is asking for the server's clock again.
         return _postpone(request, idle)
     if isinstance(refusal, OutcomeUnknown) and request.repeatable:
-        request.may_have_happened = deadline.has_doubt = True
-    elif not tries_again(refusal):
+        route.forget()
+        return _after_loss(route, request, idle, deadline)
+    if not tries_again(refusal):
         request.outcome = _final(route, request, refusal, deadline)
         return
     request.refusal = refusal
@@ -592,39 +548,34 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
     _postpone(request, idle)
 
 
-def _review(route: Route, waiting: dict[int, Request], idle: list[Request], deadline: Deadline) -> None:
-    """Nothing came: decide about every request that is out."""
+def _after_loss(route: Route, request: Request, idle: list[Request], deadline: Deadline) -> None:
+    """The request may have run, and no reply will come. Only here can a write be sent again after that."""
+    is_repeatable = request.repeatable
+    if not is_repeatable or _clock() >= deadline.at:
+        request.outcome = silence_error(request.shard, route.where, deadline.timeout, is_repeatable=is_repeatable)
+        return
+    if request.may_write:
+        request.may_have_happened = deadline.has_doubt = True
+    _postpone(request, idle)
+
+
+def _review(route: Route, search: Probes | None, waiting: dict[int, Request], idle: list[Request], deadline: Deadline) -> None:
+    """Silence ends a request only at its deadline, or when a cluster has left its node."""
     now = _clock()
     for number, request in list(waiting.items()):
-        sent_to = request.sent_to
-        assert sent_to is not None
-        is_replaced = (route.sees_workers or sent_to.epoch is not None) and route.replaced(sent_to, request.slot, request.flags)
-        # After a failover the former primary may still reply, but it can no longer execute the request.
-        is_void = sent_to.node is not None and sent_to.epoch != route.set_epoch and now - request.sent_at >= _OVERDUE_S and request.repeatable
-        if not is_replaced and deadline.is_renewed(sent_to):
+        assert request.sent_to is not None
+        if deadline.is_renewed(request.sent_to):
             continue
-        resend = _resend_at(route, request)
-        step = after_silence(
-            Silence(
-                now,
-                deadline.at,
-                request.repeatable,
-                worker_replaced=is_replaced or is_void,
-                resend_at=resend,
-            )
-        )
-        if step is Next.WAIT:
-            continue
-        if step is Next.SEND_AGAIN and not request.flags & (frames.READ_ONLY | frames.CONTROL):
-            request.may_have_happened = deadline.has_doubt = True
-        if step is Next.SEND_AGAIN and resend is not None and not is_void:
-            if request not in idle:
-                idle.append(request)
-            continue
-        del waiting[number]
-        if step is Next.SEND_AGAIN:
-            request.number, request.not_before = 0, 0.0
-            if request not in idle:
-                idle.append(request)
-        else:
-            request.outcome = silence_error(step, request.shard, route.where, deadline.timeout)
+        if now >= deadline.at or (search is not None and _is_left_behind(route, search, request, now)):
+            _after_loss(route, waiting.pop(number), idle, deadline)
+            request.not_before = 0.0
+
+
+def _is_left_behind(route: Route, search: Probes, request: Request, now: float) -> bool:
+    former = request.sent_to
+    if former is None or former.node is None or now - request.sent_at < _OVERDUE_S:
+        return False
+    if former.epoch != route.set_epoch:
+        # The former primary may still reply, but it can no longer execute the request.
+        return request.repeatable or search.has_lost(former.node)
+    return not request.may_write and request.repeatable and route.target(request.slot, request.flags) not in (None, former)

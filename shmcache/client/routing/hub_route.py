@@ -24,8 +24,6 @@ class HubRoute:
     def __init__(self, route: AnyRoute) -> None:
         self.where = f"the hub of {route.where}"
         self._route = route
-        # The hub is on the router's host.
-        self.clock = route.clock
         self.sees_workers = isinstance(route, LocalRoute)
         self._remote: tuple[str, str] | None = None
         self._is_doubtful = False
@@ -41,6 +39,10 @@ class HubRoute:
             return UNIX + stream_path(self._route.attach().snapshot.hub_endpoints[1])
         assert self._remote is not None
         return self._remote[1]
+
+    @property
+    def ahead_us(self) -> int:
+        return self._route.ahead_us
 
     @property
     def set_epoch(self) -> int | None:
@@ -95,13 +97,6 @@ class HubRoute:
 
     def wrote(self, *, forwarded: bool) -> None:
         """Hubs have ways of their own to each other."""
-
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        return (
-            self.target(slot, flags) != target
-            if self.sees_workers
-            else self._route.replaced(target, slot, flags)
-        )
 
     def forget(self) -> None:
         """It did not answer: ask the router again where it is."""

@@ -6,7 +6,7 @@ requests of another epoch, so no outdated choice can cause a wrong write (docs/i
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from ...errors import ConfigError, NotAuthorized, ProtocolError, ShmcacheError
@@ -19,7 +19,6 @@ from ...limits import (
     CLIENT_PRIMARY_WAIT_MS,
 )
 from ...protocol.connections.curve import is_loopback
-from ...protocol.wire.clocks import RemoteClock
 from .url import router_address
 
 _PREFERENCE: Final = ("primary", "standby", "replica")
@@ -80,7 +79,6 @@ class Node:
     is_seed: bool = False
     """The application gave this address."""
     name: str = ""
-    clock: RemoteClock = field(default_factory=RemoteClock)
     answer: Answer | None = None
     error: ShmcacheError | None = None
     """Why its latest reply was unusable."""
@@ -155,7 +153,6 @@ class Nodes:
         except ShmcacheError as error:
             node.answer, node.error = None, error
             return
-        node.clock.learn(int(reply["clock_us"]))
         node.name, node.answer, node.error = str(reply["cluster"].get("node")), answer, None
         if not self._is_direct and (self.current is None or answer.cluster_id == self.current[1].cluster_id):
             self._learn(answer)

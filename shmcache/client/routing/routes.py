@@ -14,7 +14,15 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from ..._engine import Embedded, Pages, Reader
-from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError, StartFailed, Unavailable, WrongSet
+from ...errors import (
+    InstanceNotFound,
+    LayoutMismatch,
+    NotAuthorized,
+    ShmcacheError,
+    StartFailed,
+    Unavailable,
+    WrongSet,
+)
 from ...limits import (
     CLIENT_RECHECK_S,
     CLIENT_RESEND_MS,
@@ -40,7 +48,6 @@ from ...protocol.shm.search import (
     own_instance,
 )
 from ...protocol.wire import frames
-from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results
 from ...protocol.wire.lines import endpoint_of
 from ...protocol.wire.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
@@ -136,8 +143,7 @@ class LocalRoute:
         self._searches, self._as_client, self._start = instance is None, as_client, start
         instance = instance or (own_instance() if start else DEFAULT_INSTANCE)
         self.where = f"instance {instance!r}"
-        self.epoch = 0
-        self.clock = RemoteClock()
+        self.epoch = self.ahead_us = 0
         self.attachment: Attachment | None = None
         self._replication: tuple[ReplicationRegion | None, int] = (None, -1)
         """The region, and the directory's version at which it was looked for."""
@@ -267,7 +273,7 @@ class LocalRoute:
         region_paths = tuple((f"/dev/shm{shard.data_name}", f"/dev/shm{shard.hints_name}") for shard in snapshot.shards)
         new = Attachment(directory, snapshot, version, reader, slots, targets, mark, region_paths)
         self.epoch = snapshot.epoch
-        self.clock.ahead_us = directory.clock_lead().monotonic_us
+        self.ahead_us = directory.clock_lead().monotonic_us
         self.message_bytes = most_of(snapshot.shards[0].message_bytes)
         self.attachment = new
         self.known = slots
@@ -371,23 +377,6 @@ class LocalRoute:
             return Target(attachment.snapshot.router_endpoints[-1], (0, 0), self.set_epoch)
         return attachment.targets[attachment.slots.shard_of[slot]]
 
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        """A change of roles sends later writes elsewhere; a worker that lives still answers what it has, one that ends in order as well."""
-        if self._needs_server():
-            return True
-        if target.epoch is not None:
-            # A cluster node's router answers all that it has forwarded, also after a failover.
-            return False
-        # To a router: it forgets what it has forwarded when the role changes.
-        now = self.target(slot, flags if target.worker == (0, 0) else flags | frames.READ_ONLY)
-        if now is not None:
-            return now != target
-        attachment = self.attachment
-        if attachment is None or attachment.directory.version != attachment.version:
-            return True
-        record = attachment.snapshot.shards[attachment.slots.shard_of[slot]]
-        return record.state != "draining" or (record.owner_pid, record.generation) != target.worker
-
     def _forwards(self, attachment: Attachment) -> bool:
         region = self._replication_region()
         return (
@@ -454,8 +443,7 @@ class RouterRoute:
         self.seeds = seeds or {endpoint: None}
         self.endpoint = endpoint
         self.where = ",".join(self.seeds) + (" (with CURVE)" if secured else "")
-        self.epoch = 0
-        self.clock = RemoteClock()
+        self.epoch = self.ahead_us = 0
         self._target: Target | None = Target(endpoint, (0, 0))
         self.known: SlotMap | None = None
         self._write_slots: SlotMap | None = None
@@ -496,7 +484,6 @@ class RouterRoute:
             node, answer = choice
             target = Target(marked(node.address, DATA, node.server_key, answer.epoch), (0, 0), answer.epoch, node)
             if target != former or not self.ready or self.forwards != ("write_slots" in answer.topology):
-                self.clock = node.clock
                 self.learn_layout(node, answer.topology["cluster"])
                 self._adopt(answer.topology)
                 self._target, self.set_epoch, self._stale = target, answer.epoch, False
@@ -517,15 +504,14 @@ class RouterRoute:
             self.layout = Layout.of_node(node, cluster)
             self._changed(self)
 
-    def _adopt(self, answer: Any) -> int:
-        """Take the slot maps of a `topology` reply. Returns the clock there."""
-        known, self.epoch, clock_us = read_topology(answer)
+    def _adopt(self, answer: Any) -> None:
+        """Take the slot maps of a `topology` reply."""
+        known, self.epoch, _ = read_topology(answer)
         self._write_slots = read_write_slots(answer)
         self.is_replicated = self.forwards or answer.get("is_replicated") is True
         self.takes_bundles = answer.get("bundles") is True
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
-        return clock_us
 
     def find(self, deadline: Deadline) -> Generator[Step, Any, None]:
         """In a cluster: confirm the current node, or move to a better one."""
@@ -546,7 +532,7 @@ class RouterRoute:
     @property
     def ready(self) -> bool:
         """Whether `slots` are known."""
-        return self.known is not None and not self._stale and self.clock.ahead_us is not None
+        return self.known is not None and not self._stale
 
     @property
     def slots(self) -> SlotMap:
@@ -568,7 +554,7 @@ class RouterRoute:
         self.known = self.layout = None
 
     def prepare(self, deadline: Deadline) -> Generator[Step, Any, None]:
-        """Ask the router for the topology and its clock, once, and again when an answer shows that one of them has changed."""
+        """Ask the router for the topology, once, and again when an answer shows that it has changed."""
         while not self.ready and self._must_wait_to_ask(deadline):
             yield Receive(time.monotonic() + POLL_S)
         if self.ready:
@@ -579,6 +565,8 @@ class RouterRoute:
         self._asked_at.append(time.monotonic())
         yield from exchange(self, [request], deadline)
         self._asked_at.clear()
+        if isinstance(request.outcome, NotAuthorized):
+            raise request.outcome
         if not isinstance(request.outcome, bytes):
             assert request.outcome is not None
             why = explanation(self.endpoint) or request.outcome
@@ -591,7 +579,7 @@ class RouterRoute:
             nodes.note(nodes.seeds[0], answer, time.monotonic())
             prefetch(hosts_of(nodes.known))
             return (yield from self.prepare(deadline))
-        self.clock.learn(self._adopt(answer))
+        self._adopt(answer)
         self._stale = False
 
     def _must_wait_to_ask(self, deadline: Deadline) -> bool:
@@ -602,11 +590,6 @@ class RouterRoute:
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
         return self._target
-
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        """Seen only in a cluster: there was a failover, and the former node does not answer."""
-        nodes, node = self.nodes, target.node
-        return bool(nodes and node and target.epoch != self.set_epoch and nodes.has_lost(node, time.monotonic()))
 
     def revive(self, deadline: Deadline) -> Iterable[Step]:
         """Nothing is started on other hosts."""

@@ -35,8 +35,8 @@ class Search:
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes, self._moves = nodes, nodes.moves
-        self._out: dict[Node, tuple[int, float]] = {}
-        """Unanswered probes: the request id, and when it was last sent."""
+        self._out: dict[Node, int] = {}
+        """The request ids of the unanswered probes."""
 
     def ask(self, *, is_urgent: bool, also: Node | None = None) -> Generator[Step, Any, float]:
         """Send the probes that are due. Returns when to call again.
@@ -60,24 +60,18 @@ class Search:
         return now + (CLIENT_OVERDUE_MS / 1000 if is_healthy and not is_urgent else _STEP_S)
 
     def _probe(self, node: Node, now: float, pause_s: float) -> Generator[Step, Any, None]:
-        number, sent_at = self._out.get(node, (0, 0.0))
-        if number:
-            # The probe was lost if its connection broke.
-            is_due = now - sent_at >= CLIENT_RESEND_MS / 1000
-        else:
-            is_due = now - node.asked_at >= (CLIENT_RESEND_MS / 1000 if node.error else pause_s)
-        if number or is_due:
+        if node in self._out:
             node.asked(now)
-        if is_due:
-            number = number or next_request_id()
-            self._out[node] = number, now
+        elif now - node.asked_at >= (CLIENT_RESEND_MS / 1000 if node.error else pause_s):
+            node.asked(now)
+            number = self._out[node] = next_request_id()
             header, payload = control.request("topology", QUESTION, number)
             yield Send(marked(node.address, PROBE, node.server_key), number, header, payload)
 
     def take(self, reply: Reply | None) -> bool:
         """Whether this was the reply to a probe."""
         number = reply and frames.request_id_of(reply.header)
-        node = next((node for node, (sent, _) in self._out.items() if sent == number), None)
+        node = next((node for node, sent in self._out.items() if sent == number), None)
         if reply is None or node is None:
             return False
         del self._out[node]
@@ -99,6 +93,9 @@ class Search:
         """Whether requests have got a new destination since the last call."""
         seen, self._moves = self._moves, self._nodes.moves
         return seen != self._moves
+
+    def has_lost(self, node: Node) -> bool:
+        return self._nodes.has_lost(node, time.monotonic())
 
     def close(self) -> None:
         if self._nodes.searcher[0] is self:

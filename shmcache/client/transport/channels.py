@@ -3,6 +3,8 @@
 Thread-safe: every call has its own sockets, from a pool that `budget` limits.
 """
 
+import math
+import select
 import time
 from collections import defaultdict, deque
 from collections.abc import Generator, Sequence
@@ -11,17 +13,20 @@ from typing import TypeVar, cast
 
 import zmq
 
-from ..._engine import Dispatcher, Line, LinePool, unbundle
-from ...limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS, DNS_SILENCE_S
+from ..._engine import Dispatcher, Line, LinePool
+from ...limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS
 from ...protocol.connections import libzmq
+from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import same_path
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ..routing.access import Access
-from ..routing.endpoints import DATA, PROBE, REFUSED, UNIX, unmarked
-from ..routing.exchange import INQUIRY, Reply, Send, Step, refusal_of
+from ..routing.endpoints import UNIX, unmarked
+from ..routing.exchange import Reply, Send, Step
 from .budget import BUDGET
-from .lines import LineChannel, Sent, answered_by, has_lines
-from .sockets import MORE_NOW, close_dealer, leave_alone, open_dealer
+from .lines import LineChannel, Sent, has_lines
+from .links import awaited_by
+from .socket_channel import SocketChannel, await_channels
+from .sockets import leave_alone
 from .streams import StreamChannel
 
 _Result = TypeVar("_Result")
@@ -29,118 +34,7 @@ _POLL_S = CLIENT_POLL_MS / 1000
 _READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
 
 
-class _Channel:
-    """One socket to one endpoint, in use by at most one call."""
-
-    __slots__ = ("_access", "_heard_at", "_inquired", "endpoint", "owed", "ready", "socket", "use", "watch")
-
-    def __init__(self, endpoint: str, access: Access | None) -> None:
-        self.endpoint, self._access, self.use = endpoint, access, unmarked(endpoint)[1]
-        self.socket, self.watch = open_dealer(endpoint, access)
-        """The watch is there until the first reply."""
-        self.owed: list[int] = []
-        """Numbers of the requests that are not answered, one for each time that they were sent."""
-        self._inquired: set[int] = set()
-        self.ready: deque[Reply] = deque()
-        """The rest of a bundle."""
-        self._heard_at = time.monotonic()
-
-    def send(self, number: int, header: bytes, payload: bytes) -> bool:
-        if not self.owed and (not self.socket.dialed or time.monotonic() - self._heard_at > DNS_SILENCE_S):
-            self.socket.follow()
-        if self.use == DATA and self.watch is not None:
-            # The socket accepts nothing before its handshake is complete.
-            self.socket.poll(CLIENT_POLL_MS, _WRITABLE)
-        # First, so that a send that an interrupt breaks off leaves a socket that is not used again.
-        self.owed.append(number)
-        try:
-            self.socket.send(header, MORE_NOW)
-            self.socket.send(payload)
-        except zmq.Again:
-            self.owed.remove(number)
-            self._check()
-            if not self.owed and not (self.use == DATA and self.watch is not None):
-                # Its connection was refused when it came back: ZeroMQ gives such a socket up for good.
-                self.close()
-                self.socket, self.watch = open_dealer(self.endpoint, self._access)
-            return False
-        if payload == INQUIRY and self.owed.count(number) > 1:
-            self.owed.remove(number)
-            self._inquired.add(number)
-        return True
-
-    def _check(self) -> None:
-        """Raise NotAuthorized if the server refuses the connection, unless a request may have got through."""
-        if self.watch is None or self.use == PROBE:
-            return
-        refusal = self.watch.refusal()
-        if refusal is not None and not (self.owed and self.watch.connected_once):
-            raise refusal
-
-    def refused_probe(self) -> Reply | None:
-        """The reply to a probe whose node refuses the keys."""
-        refusal = self.watch.refusal() if self.use == PROBE and self.watch is not None else None
-        return None if refusal is None else refusal_of(self.owed.pop(), REFUSED, str(refusal))
-
-    def receive(self, flags: int = 0) -> Reply | None:
-        """The next message, empty if it is no reply. Waits up to CLIENT_POLL_MS; with DONTWAIT not at all."""
-        if self.ready:
-            return self._next_ready()
-        try:
-            message = self.socket.recv_multipart(flags)
-        except zmq.Again:
-            self._check()
-            return None
-        self._heard_at = time.monotonic()
-        if self.watch is not None:
-            self.watch.close()
-            self.watch = None
-        if len(message) == 2:
-            self.ready.extend(map(Reply._make, unbundle(*message)))
-        return self._next_ready() if self.ready else Reply(b"", b"")
-
-    def _next_ready(self) -> Reply:
-        reply = self.ready.popleft()
-        number = answered_by(reply, self._inquired)
-        if number in self.owed:
-            self.owed.remove(number)
-        return reply
-
-    @property
-    def is_reusable(self) -> bool:
-        """Not if a reply is owed: what the socket may still hold unsent must not go out later. Nor if it never had any: nobody would look at its watch."""
-        return not self.owed and self.watch is None
-
-    def lend(self) -> Line:
-        """For the dispatcher. Only the line refers to this channel, until `take_back`."""
-        return Line.of_dealer(self.socket.underlying, _Lent(self), DNS_SILENCE_S)
-
-    @staticmethod
-    def take_back(line: Line) -> "_Channel":
-        channel: _Channel = line.owner.pop()
-        channel._heard_at = time.monotonic() - line.part()
-        return channel
-
-    def expect(self, number: int) -> None:
-        """The dispatcher has sent this request."""
-        self.owed.append(number)
-
-    def close(self) -> None:
-        close_dealer(self.socket, self.watch)
-
-
-class _Lent(list[_Channel]):
-    """Closes the channel of a line that is dropped."""
-
-    def __init__(self, channel: _Channel) -> None:
-        super().__init__([channel])
-
-    def __del__(self) -> None:
-        for channel in self:
-            channel.close()
-
-
-AnyChannel = _Channel | StreamChannel | LineChannel
+AnyChannel = SocketChannel | StreamChannel | LineChannel
 
 
 class Channels:
@@ -190,11 +84,14 @@ class Channels:
         """The frames for a router share one line."""
         for one in sent:
             endpoint = one.known[0].endpoint
-            if endpoint not in used and (one.line is not None or self.has_lines(endpoint)):
+            if endpoint not in used and (one.line is not None or endpoint.startswith(LINE)):
                 used[endpoint] = _channel_of(endpoint, one.line)
-            if one.number and not one.reply:
-                cast(_Channel | LineChannel, used[endpoint]).expect(one.number)
-            early.extend([Reply(*one.reply)] if one.reply else [])
+            if one.number and type(channel := used[endpoint]) is SocketChannel:
+                channel.expect(one.number, one.reply)
+            elif one.reply:
+                early.append(Reply(*one.reply))
+            elif one.number:
+                cast(LineChannel, channel).expect(one.number)
 
     def _drive(self, steps: Generator[Step, object, _Result], used: dict[str, AnyChannel], early: deque[Reply]) -> _Result:
         answer: object = None
@@ -209,7 +106,10 @@ class Channels:
                         turn = BUDGET.take_turn(step.until)
                     if (channel := channel or self._find_room(step.endpoint, used, early)) is not None:
                         used[step.endpoint] = channel
-                    answer = channel is not None and channel.send(step.request_id, step.header, step.payload)
+                    if isinstance(channel, SocketChannel):
+                        answer = channel.send(step)
+                    else:
+                        answer = channel is not None and channel.send(step.request_id, step.header, step.payload)
                 else:
                     try:
                         answer = early.popleft() if early else _receive(used, step.until)
@@ -255,9 +155,9 @@ class Channels:
     def _new(self, endpoint: str) -> AnyChannel:
         if self.has_lines(endpoint) or unmarked(endpoint)[1]:
             self._close_predecessors(endpoint)
-        if self.has_lines(endpoint):
+        if endpoint.startswith(LINE):
             return LineChannel(endpoint)
-        return StreamChannel(endpoint) if endpoint.startswith(UNIX) else _Channel(endpoint, self.access)
+        return StreamChannel(endpoint) if endpoint.startswith(UNIX) else SocketChannel(endpoint, self.access)
 
     def _close_predecessors(self, endpoint: str) -> None:
         """Lines to workers that this one has replaced will not be used again."""
@@ -266,32 +166,38 @@ class Channels:
                 channel.close()
 
     def _give_back(self, channel: AnyChannel) -> None:
+        if type(channel) is SocketChannel and channel.lost_at < math.inf:
+            self._close_silent(channel.endpoint, channel.lost_at)
         if self._closed or not channel.is_reusable:
             channel.close()
-        elif type(channel) is LineChannel and (line := channel.part()) is not None:
+        elif not isinstance(channel, StreamChannel) and (line := channel.part()) is not None:
             self.lines(channel.endpoint).give(line)
             del line
             BUDGET.trim()
-        elif type(channel) is _Channel and channel.endpoint in self._lines:
-            self.lines(channel.endpoint).give(channel.lend())
-            BUDGET.trim()
-        elif type(channel) is LineChannel and not (channel.is_opening and BUDGET.is_below_target()):
+        elif (type(channel) is LineChannel and not channel.is_opening) or (not isinstance(channel, StreamChannel) and channel.is_opening and not BUDGET.is_below_target()):
             channel.close()
         elif len(free := self._free[channel.endpoint]) < CLIENT_IDLE_SOCKETS_MAX:
             free.append(channel)
         else:
             channel.close()
 
+    def _close_silent(self, endpoint: str, since: float) -> None:
+        """A middlebox that has forgotten one connection has probably forgotten the idle ones too."""
+        if (pool := self._lines.get(endpoint)) is not None:
+            for line in reversed([*iter(pool.take, None)]):
+                if line.heard_at > since:
+                    pool.give(line)
+
     def after_fork(self) -> None:
         """In a child: the parent's sockets stay the parent's."""
         # Their descriptors are this process' own copies, and the other side would take them for the parent.
         for pool in self._lines.values():
             while (line := pool.take()) is not None:
-                if line.owner is not None:
-                    leave_alone(_Channel.take_back(line))
+                if line.owner is not None and (lent := SocketChannel.of_line(line)).uses_libzmq:
+                    leave_alone(lent)
         inherited, self._free = self._free, defaultdict(list)
         for channel in chain.from_iterable(inherited.values()):
-            if isinstance(channel, _Channel):
+            if isinstance(channel, SocketChannel) and channel.uses_libzmq:
                 leave_alone(channel)
             else:
                 channel.close()
@@ -306,41 +212,49 @@ class Channels:
                 channels.pop().close()
 
 
-def _channel_of(endpoint: str, line: Line | None) -> _Channel | LineChannel:
-    return LineChannel(endpoint, line) if line is None or line.owner is None else _Channel.take_back(line)
+def _channel_of(endpoint: str, line: Line | None) -> SocketChannel | LineChannel:
+    return LineChannel(endpoint, line) if line is None or line.owner is None else SocketChannel.of_line(line)
 
 
 def _settled(used: dict[str, AnyChannel]) -> list[str]:
     """The endpoints whose channels the call does not need at present."""
-    return [name for name, one in used.items() if not one.owed and not (type(one) is LineChannel and one.is_opening)]
+    return [name for name, one in used.items() if not one.owed and (isinstance(one, StreamChannel) or not one.is_opening)]
 
 
 def _receive(used: dict[str, AnyChannel], until: float) -> Reply | None:
     """One reply of any channel that is owed one; sleeps if there is none."""
-    owed = [channel for channel in used.values() if channel.owed]
-    left = until - time.monotonic()
-    if not owed:
-        time.sleep(max(0.0, left))
-        return None
-    if len(owed) == 1 and left > 0.9 * _POLL_S and (left <= _POLL_S or owed[0].socket == -1):
+    sockets = [channel for channel in used.values() if isinstance(channel, SocketChannel)]
+    local = [channel for channel in used.values() if not isinstance(channel, SocketChannel) and channel.owed]
+    while True:
+        for socket in sockets:
+            if (reply := socket.receive()) is not None:
+                return reply
+        left = until - time.monotonic()
+        if local:
+            return _receive_local(local, sockets, left)
+        if not sockets or left <= 0:
+            time.sleep(max(0.0, left))
+            return None
+        await_channels(sockets, until)
+
+
+def _receive_local(owed: list[StreamChannel | LineChannel], sockets: list[SocketChannel], left: float) -> Reply | None:
+    """It also returns when one of the `sockets` has something to do."""
+    if len(owed) == 1 and not sockets and 0.9 * _POLL_S < left <= _POLL_S:
         # The usual case: no poller, one system call. It waits as long as the socket's own timeout says.
         return owed[0].receive()
-    for channel in owed:
-        # A line rings only for those who have looked before.
-        if type(channel) is LineChannel and (reply := channel.receive(zmq.DONTWAIT)) is not None:
-            return reply
-        if type(channel) is _Channel and channel.ready:
-            return channel.receive()
-        if type(channel) is _Channel and (reply := channel.refused_probe()) is not None:
-            return reply
     poller = zmq.Poller()
     for channel in owed:
-        socket = channel.socket
-        if socket == -1:
-            left = min(left, _POLL_S)
-        poller.register(socket, _READABLE | _WRITABLE if type(channel) is LineChannel and channel.waits_to_write else _READABLE)
-    ready = {socket for socket, _ in poller.poll(max(0, int(left * 1000) + 1))}
+        # A line rings only for those who have looked before.
+        if (reply := channel.receive(zmq.DONTWAIT)) is not None:
+            return reply
+        poller.register(channel.socket, _READABLE)
+    for socket in sockets:
+        left = min(left, socket.connection.due_at - time.monotonic())
+        for fd, events in awaited_by(socket.connection).items():
+            poller.register(fd, _READABLE | _WRITABLE if events & select.POLLOUT else _READABLE)
+    ready = dict(poller.poll(max(0, int(left * 1000) + 1)))
     for channel in owed:
-        if channel.socket in ready:
-            return channel.receive(zmq.DONTWAIT)
-    return None
+        if channel.socket in ready and (reply := channel.receive(zmq.DONTWAIT)) is not None:
+            return reply
+    return next(filter(None, (socket.receive() for socket in sockets)), None)

@@ -11,18 +11,17 @@ from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_int
 from ...limits import CLIENT_CALLS_PER_TURN_MAX
 from ...protocol.connections import libzmq
 from ...protocol.wire.frames import request_id_of
-from ...protocol.wire.lines import PARKED, Opening, same_path
 from ...protocol.wire.lines import SCHEME as LINE
+from ...protocol.wire.lines import Opening, same_path
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
 from ..routing.access import Access
-from ..routing.endpoints import DATA, PROBE, UNIX, unmarked
+from ..routing.endpoints import DATA, UNIX, unmarked
 from ..routing.exchange import POLL_S, Reply, Send, Step
 from .budget import BUDGET
 from .lines import Rest, has_lines, refusals
-from .loop_dealer import LoopDealer
 from .loop_inbox import Inbox, wait_for_reply
+from .loop_socket import LoopSocket
 from .loop_stream import LoopStream
-from .loop_wire import LoopWire
 from .sockets import leave_alone
 
 _Result = TypeVar("_Result")
@@ -32,8 +31,6 @@ _OPEN_MS = 5
 
 class _LineChannel:
     """One line in one loop, and who waits for which reply."""
-
-    refused = False
 
     def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool) -> None:
         """`pool` lends the line to the dispatcher for as long as it is open."""
@@ -64,6 +61,7 @@ class _LineChannel:
         try:
             is_whole = self._line.send(header, payload)
         except LineGone:
+            self.drain()
             self._hang_up()
             return False
         self.expect(request_id, inbox)
@@ -105,13 +103,7 @@ class _LineChannel:
             while self._line is not None and (found := self._line.take()) is not None:
                 self._put(Reply(*found))
         except LineGone:
-            # Who waits for more learns from the directory that the worker was replaced.
-            assert self._line is not None
-            refused = refusals(self._line, self._ends)
-            self._ends.clear()
             self._hang_up()
-            for reply in refused:
-                self._put(reply)
 
     def _put(self, reply: Reply) -> None:
         number = request_id_of(reply.header)
@@ -123,14 +115,13 @@ class _LineChannel:
             inbox.put(reply)
 
     def _hang_up(self) -> None:
-        if self._line is not None:
+        line, self._line = self._line, None
+        if line is not None:
             self._pool.take()
-        if self._line is not None and not self._loop.is_closed():
-            self._loop.remove_reader(self._line.fileno())
-            for inbox in self.waiting.values():
-                if type(inbox) is Inbox:
-                    inbox.wake()
-        self._line = None
+        if line is not None and not self._loop.is_closed():
+            self._loop.remove_reader(line.fileno())
+            for reply in refusals(line, self._ends):
+                self._put(reply)
 
     def _give_up_opening(self) -> None:
         if self._opening is not None:
@@ -138,16 +129,11 @@ class _LineChannel:
             self._opening = None
 
     def close(self) -> None:
-        parked = {number: end for number, end in self._ends.items() if number & PARKED}
-        if parked and self._line is not None and not self._loop.is_closed():
-            # Nothing else would end their waits.
-            for reply in refusals(self._line, parked):
-                self._put(reply)
         self._hang_up()
         self._give_up_opening()
 
 
-Channel = LoopDealer | _LineChannel | LoopStream | LoopWire
+Channel = _LineChannel | LoopStream | LoopSocket
 
 
 class LoopChannels:
@@ -254,34 +240,28 @@ class LoopChannels:
             while True:
                 step = steps.send(answer)
                 if type(step) is Send:
-                    channel = used.get(step.endpoint)
-                    if channel is None or (type(channel) is LoopDealer and channel.socket.closed) or type(channel) is LoopWire:
-                        channel = used[step.endpoint] = self.channel(step.endpoint)
+                    channel = used[step.endpoint] = self.channel(step.endpoint)
                     may_send = True
                     if type(channel) is _LineChannel and not channel.has_descriptor:
                         may_send = await self._make_room(used, inbox)
                         # Another task may have replaced it meanwhile.
                         channel = used[step.endpoint] = self.channel(step.endpoint)
-                    elif type(channel) is LoopWire and channel.line is None:
-                        await channel.connect(step.until)
-                    answer = may_send and channel.send(step.request_id, step.header, step.payload, inbox)
+                    if isinstance(channel, LoopSocket):
+                        answer = await channel.send(step, inbox)
+                    else:
+                        answer = may_send and channel.send(step.request_id, step.header, step.payload, inbox)
                     if answer:
                         sent.append((channel, step.request_id))
-                    elif channel.refused and not sent:
-                        # Nothing of this call is on its way: the next attempt may have a new channel.
-                        del used[step.endpoint]
                 elif inbox.replies:
                     answer = inbox.replies.pop(0)
                 else:
                     try:
-                        await wait_for_reply(inbox, _next_review(step.until, used))
+                        await wait_for_reply(inbox, step.until)
                         answer = inbox.replies.pop(0) if inbox.replies else None
                     except asyncio.CancelledError as cancelled:
                         if not step.catches:
                             raise
                         answer = cancelled
-                if inbox.refusal is not None:
-                    raise inbox.refusal
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
         finally:
@@ -297,7 +277,7 @@ class LoopChannels:
     def _close_probes(self, unanswered: list[Channel]) -> None:
         """The next probe to a silent node connects again, and so resolves its name again."""
         for endpoint, channel in list(self._channels.items()):
-            if type(channel) is LoopDealer and channel.use == PROBE and channel in unanswered and not channel.waiting:
+            if type(channel) is LoopSocket and channel.is_probe and channel in unanswered and not channel.waiting:
                 self._channels.pop(endpoint).close()
 
     async def _make_room(self, used: dict[str, Channel], inbox: Inbox) -> bool:
@@ -317,42 +297,23 @@ class LoopChannels:
                 return True
         return False
 
-    def withdraw(self, endpoint: str, request_id: int) -> None:
-        """The reply to that message is not wanted any more."""
-        channel = self._channels.get(endpoint)
-        if channel is not None:
-            channel.waiting.pop(request_id, None)
-
     def channel(self, endpoint: str) -> Channel:
-        """The connection to that endpoint, for as long as it is not `refused`. Its `send(request_id, header, payload, inbox)` gives the reply to `inbox.put`, and is False if
-        the queue is full."""
         loop = asyncio.get_running_loop()
         if (own := self._of_this_loop()) is not self:
             return own.channel(endpoint)
         channel = self._channels.get(endpoint)
-        if channel is not None and channel.refused:
-            self._channels.pop(endpoint).close()
-            channel = None
         if channel is None:
             is_line = endpoint.startswith(LINE)
-            for other in [known for known in self._channels if is_line and same_path(known, endpoint)]:
-                # Of a worker that this one has replaced.
-                gone = self._channels.pop(other)
-                # It may have answered, or refused, what this loop had no time to take.
-                gone.drain()
-                gone.close()
-            if unmarked(endpoint)[1] == DATA:
-                # Those of earlier epochs, unless a reply may still come.
+            if is_line or unmarked(endpoint)[1] == DATA:
+                # Those of earlier workers and epochs, unless a reply may still come.
                 for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
                     self._channels.pop(other).close()
             if is_line:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
             elif endpoint.startswith(UNIX):
                 channel = LoopStream(endpoint, loop)
-            elif has_lines(endpoint, self.access):
-                channel = LoopWire(endpoint, loop, self.lines(endpoint))
             else:
-                channel = LoopDealer(endpoint, loop, self.access, LinePool() if unmarked(endpoint)[1] == PROBE else self.lines(endpoint))
+                channel = LoopSocket(endpoint, loop, self.access, self.lines(endpoint))
             self._channels[endpoint] = channel
         return channel
 
@@ -391,11 +352,3 @@ class LoopChannels:
             channel.close()
         self._channels.clear()
         self.dispatchers = {}
-
-
-def _next_review(until: float, used: dict[str, Channel]) -> float:
-    """Nothing wakes a call whose line has ended: it polls the directory for the next worker."""
-    soon = time.monotonic() + POLL_S
-    if until > soon and any(type(channel) is _LineChannel and not channel.has_line for channel in used.values()):
-        return soon
-    return until

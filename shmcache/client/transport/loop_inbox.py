@@ -2,40 +2,30 @@
 
 import asyncio
 import time
+from collections.abc import Sequence
 
-from ...errors import NotAuthorized
-from ...protocol.wire.frames import request_id_of
-from ..routing.exchange import INQUIRY, Reply
+from ..routing.exchange import Reply
 
 
 class Inbox:
     """Replies of one call, and the future that it waits with."""
 
-    __slots__ = ("refusal", "replies", "waiter")
+    __slots__ = ("replies", "waiter")
 
     def __init__(self) -> None:
         self.replies: list[Reply] = []
-        self.refusal: NotAuthorized | None = None
         self.waiter: asyncio.Future[None] | None = None
 
     def put(self, reply: Reply) -> None:
         self.replies.append(reply)
         self.wake()
 
-    def refuse(self, error: NotAuthorized) -> None:
-        self.refusal = error
-        self.wake()
+    def take(self, reply: Sequence[bytes]) -> None:
+        self.put(Reply(*reply))
 
     def wake(self) -> None:
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
-
-
-def deliver(waiting: dict[int, Inbox], header: bytes, payload: bytes) -> None:
-    """Give a router's reply to its call. After that to an inquiry, the request's own may still follow."""
-    number = request_id_of(header)
-    if (inbox := waiting.get(number) if payload == INQUIRY else waiting.pop(number, None)) is not None:
-        inbox.put(Reply(header, payload))
 
 
 async def wait_for_reply(inbox: Inbox, until: float) -> None:

@@ -8,17 +8,15 @@ from ...limits import CHANNEL_STREAM_READ_BYTES, MESSAGE_BYTES_MAX
 from ...protocol.wire.frames import request_id_of
 from ...protocol.wire.streams import REPLY, REQUEST, Records, prefix, split_request
 from ..routing.endpoints import UNIX
-from ..routing.exchange import Reply
+from ..routing.exchange import Reply, lost
 from .streams import HubSocket, connect
 
 
 class LoopStream:
     """One connection, and who waits for which reply.
 
-    It is made anew when it is used after it broke. Who waits then learns from the directory that the hub was replaced.
+    It is made anew when it is used after it broke.
     """
-
-    refused = False
 
     def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop) -> None:
         self._path, self._loop = endpoint.removeprefix(UNIX), loop
@@ -92,4 +90,6 @@ class LoopStream:
             if not self._loop.is_closed():
                 self._loop.remove_reader(stream.fileno())
                 self._loop.remove_writer(stream.fileno())
+                for number in [*self.waiting]:
+                    self.waiting.pop(number).put(lost(number))
             stream.close()

@@ -9,14 +9,13 @@ import zmq
 
 from ...limits import CHANNEL_RECEIVE_MESSAGES, CLIENT_OUTSTANDING_MAX, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
 from ...protocol.connections.families import FollowingSocket
-from ..routing.endpoints import DATA, unmarked
+from ..routing.endpoints import unmarked
 
 if TYPE_CHECKING:
-    from ...protocol.connections.handshake import HandshakeWatch
     from ..routing.access import Access
 
-MORE_NOW: Final = int(zmq.SNDMORE | zmq.DONTWAIT)
-"""Flags of a first frame. As int: combining pyzmq's enums takes a microsecond."""
+_NEVER_MS: Final = 1 << 29
+"""Six days. libzmq adds as much again at random, in 31 bits."""
 _SOCKETS_MAX = 65535
 _context: "zmq.Context[zmq.Socket[bytes]] | None" = None
 _left_alone: list[Any] = []
@@ -61,26 +60,19 @@ def _new_socket(kind: int) -> FollowingSocket:
     return cast(FollowingSocket, _own_context().socket(kind, socket_class))
 
 
-def open_dealer(
-    endpoint: str, access: "Access | None" = None
-) -> "tuple[FollowingSocket, HandshakeWatch | None]":
-    """A DEALER that connects in the background and drops what is unsent at close; `recv` waits
-    CLIENT_POLL_MS. By tcp with what tells why it does not connect; `close_dealer` closes both.
-    """
-    endpoint, use, server_key = unmarked(endpoint)
+def new_dealer(identity: bytes) -> "zmq.Socket[bytes]":
+    """A DEALER for one TCP connection. It drops what is unsent at close; `recv` waits CLIENT_POLL_MS."""
     socket = _new_socket(zmq.DEALER)
-    socket.set(zmq.IMMEDIATE, int(use == DATA))
     socket.set(zmq.RCVTIMEO, CLIENT_POLL_MS)
-    _prepare(socket, endpoint, CLIENT_OUTSTANDING_MAX)
-    watch = None
-    if endpoint.startswith("tcp://"):
-        from ...protocol.connections.handshake import HandshakeWatch
-
-        if access is not None:
-            access.secure(socket, server_key)
-        watch = HandshakeWatch(socket, endpoint, access is not None)
-    socket.dial(endpoint)
-    return socket, watch
+    _prepare(socket, "tcp://", CLIENT_OUTSTANDING_MAX)
+    # With IMMEDIATE, or with reconnects turned off, the end of the connection would discard unread replies.
+    socket.set(zmq.RECONNECT_IVL, _NEVER_MS)
+    socket.set(zmq.RECONNECT_IVL_MAX, 0)
+    # As on plain connections, so that middleboxes remember an idle one.
+    socket.set(zmq.TCP_KEEPALIVE_IDLE, 10)
+    if identity:
+        socket.set(zmq.ROUTING_ID, identity)
+    return socket
 
 
 def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
@@ -91,7 +83,6 @@ def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
     # ZeroMQ silently drops the subscriptions beyond this limit.
     socket.set(zmq.SNDHWM, 0)
     # With a full queue it reads no heartbeats, so TCP has to detect a dead hub.
-    socket.set(zmq.HEARTBEAT_IVL, 0)
     socket.set(zmq.TCP_MAXRT, 30_000)
     if access is not None and endpoint.startswith("tcp://"):
         access.secure(socket, server_key)
@@ -109,12 +100,3 @@ def _prepare(socket: "zmq.Socket[bytes]", endpoint: str, queue_messages: int) ->
     socket.set(zmq.RECONNECT_IVL_MAX, 200)
     if endpoint.startswith("tcp://"):
         socket.set(zmq.TCP_KEEPALIVE, 1)
-        socket.set(zmq.HEARTBEAT_IVL, 10_000)
-        socket.set(zmq.HEARTBEAT_TIMEOUT, 30_000)
-
-
-def close_dealer(socket: "zmq.Socket[bytes]", watch: "HandshakeWatch | None") -> None:
-    """Close what `open_dealer` opened."""
-    if watch is not None:
-        watch.close()
-    socket.close()

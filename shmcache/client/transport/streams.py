@@ -29,10 +29,9 @@ from ...protocol.wire.streams import (
     split_request,
 )
 from ..routing.endpoints import UNIX
-from ..routing.exchange import Reply
+from ..routing.exchange import Reply, lost
 
 _RECONNECT_S: Final = 0.02
-_POLL_S: Final = CLIENT_POLL_MS / 1000
 _POLL: Final = struct.pack("@ll", 0, CLIENT_POLL_MS * 1000)
 """The kernel's timeout of a blocking call: Python's own costs a system call more."""
 
@@ -97,7 +96,7 @@ class StreamChannel:
         # A record that is not whole is not executed, so what fails may be sent again: once over a new
         # connection, because the hub may have been restarted since the last call.
         if self._stream is not None and not self._stream.is_whole:
-            self._break()
+            self._break(number)
         for _ in range(2 if self._stream is not None else 1):
             if self._stream is None:
                 self._records, self._stream = Records(2 * MESSAGE_BYTES_MAX), connect(self._path)
@@ -107,7 +106,7 @@ class StreamChannel:
                 self._stream.sendall(data)
                 return True
             except OSError as error:
-                self._break()
+                self._break(number)
                 if is_interrupt(error):
                     raise
         self.owed.remove(number)
@@ -117,9 +116,6 @@ class StreamChannel:
         """The next reply; None if there is none within CLIENT_POLL_MS, or with a flag at once."""
         while not self._replies:
             if self._stream is None:
-                # Broken: it is told by the directory who answers now.
-                if not flags:
-                    time.sleep(_POLL_S)
                 return None
             try:
                 data = self._stream.recv(CHANNEL_STREAM_READ_BYTES, sockets.MSG_DONTWAIT if flags else 0) if self._stream.is_whole else b""
@@ -143,10 +139,12 @@ class StreamChannel:
             self.owed.remove(number)
         return reply
 
-    def _break(self) -> None:
+    def _break(self, unsent: int = 0) -> None:
         if self._stream is not None:
             self._stream.close()
             self._stream = None
+            answered = {unsent, *(request_id_of(reply.header) for reply in self._replies)}
+            self._replies += (lost(number) for number in self.owed if number not in answered)
 
     @property
     def is_reusable(self) -> bool:

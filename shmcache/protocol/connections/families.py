@@ -9,7 +9,7 @@ from ...limits import DNS_LISTEN_S, DNS_QUICK_S
 from .host_addresses import Unresolved, addresses_of, host_of
 
 
-def _candidates(endpoint: str, timeout_s: float) -> list[str]:
+def resolved(endpoint: str, timeout_s: float = DNS_QUICK_S) -> list[str]:
     """The endpoint with each of its host's addresses, the preferred one first. Raises Unresolved."""
     if not endpoint.startswith("tcp://"):
         return [endpoint]
@@ -25,7 +25,7 @@ def _choose_family(socket: "zmq.Socket[bytes]", endpoint: str) -> None:
 def bind(socket: "zmq.Socket[bytes]", endpoint: str) -> None:
     """The host may also be `*` or a network interface. Raises Unresolved, zmq.ZMQError."""
     if not _is_interface(host_of(endpoint)):
-        endpoint = _candidates(endpoint, DNS_LISTEN_S)[0]
+        endpoint = resolved(endpoint, DNS_LISTEN_S)[0]
     _choose_family(socket, endpoint)
     socket.bind(endpoint)
 
@@ -41,7 +41,7 @@ def connect(socket: "zmq.Socket[bytes]", endpoint: str, timeout_s: float = DNS_Q
 
     `timeout_s`: as for `addresses_of`.
     """
-    endpoint = _candidates(endpoint, timeout_s)[0]
+    endpoint = resolved(endpoint, timeout_s)[0]
     _choose_family(socket, endpoint)
     socket.connect(endpoint)
 
@@ -61,7 +61,7 @@ class FollowingSocket(zmq.Socket[bytes]):
     def follow(self, timeout_s: float = DNS_QUICK_S) -> None:
         """Moves to another address if the name no longer has this one. That drops the queued messages."""
         try:
-            candidates = _candidates(self._endpoint, timeout_s)
+            candidates = resolved(self._endpoint, timeout_s)
         except Unresolved:
             return
         if self.dialed not in candidates:

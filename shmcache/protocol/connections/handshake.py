@@ -2,14 +2,15 @@
 
 A handshake that is refused by key (AUTH), or because one side uses CURVE and the other does not, ends the
 connection for good: libzmq does not try again, the socket is dead. A wrong server key only breaks the
-connection off, again and again, as a server does that is being restarted behind a proxy: that is
-called a refusal when it has lasted for HANDSHAKE_BROKEN_S.
+connection off, again and again. That counts as a refusal when it has lasted for HANDSHAKE_BROKEN_S, and the
+server still sends its greeting: a proxy without its server does not.
 
 A server that sees the wrong mechanism often closes the connection before it has sent its own, and libzmq then
 reports no cause. So a probe reads the server's mechanism after an aborted handshake.
 """
 
 import contextlib
+import math
 import time
 from itertools import count
 from typing import Final
@@ -31,6 +32,22 @@ _EVENTS: Final = (
 _numbers = count(1)
 
 
+class Aborts:
+    """Since when a server has aborted every handshake. Several sockets may share it."""
+
+    _since = _latest = -math.inf
+
+    def has_lasted(self, now: float) -> bool:
+        """Count another one, and return whether they amount to a refusal."""
+        if now - self._latest > 2 * HANDSHAKE_BROKEN_S:
+            self._since = now
+        self._latest = now
+        return now - self._since >= HANDSHAKE_BROKEN_S
+
+    def end(self) -> None:
+        self._latest = -math.inf
+
+
 class HandshakeWatch:
     """Watches one connecting socket that has one endpoint. To be made before `connect`.
 
@@ -38,12 +55,14 @@ class HandshakeWatch:
     connection works.
     """
 
-    def __init__(self, socket: "zmq.Socket[bytes]", endpoint: str, secured: bool) -> None:
+    _events = _EVENTS
+
+    def __init__(self, socket: "zmq.Socket[bytes]", endpoint: str, secured: bool, aborts: Aborts | None = None) -> None:
         self._socket, self._endpoint, self._secured = socket, endpoint, secured
         # Not `get_monitor_socket`: at its high-water mark, when nobody reads for a while, libzmq's I/O thread
         # waits for the reader, and with it all sockets of the process.
         address = f"inproc://handshakes.{next(_numbers)}"
-        socket.monitor(address, _EVENTS)
+        socket.monitor(address, self._events)
         self._monitor = socket.context.socket(zmq.PAIR)
         self._monitor.rcvhwm = 0
         self._monitor.connect(address)
@@ -54,7 +73,7 @@ class HandshakeWatch:
         self.is_connected = False
         """As of the latest call of `refusal`."""
         self._probe: MechanismProbe | None = None
-        self._broken_since: float | None = None
+        self._aborts = aborts or Aborts()
         self._refusal: NotAuthorized | None = None
         # The descriptor tells only of what comes after a look that found nothing.
         self.refusal()
@@ -67,29 +86,23 @@ class HandshakeWatch:
             except zmq.Again:
                 self._read_probe()
                 return self._refusal
-            kind, value = event["event"], event["value"]
-            self.is_connected = kind == zmq.EVENT_HANDSHAKE_SUCCEEDED
-            if kind == zmq.EVENT_DISCONNECTED:
-                continue
-            if self.is_connected:
-                self.connected_once, self._broken_since = True, None
-                self._close_probe()
-            elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-                self._refuse("does not accept this client's key: add it to the server's --authorized keys")
-            elif value == zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH:
-                self._refuse_mechanism()
-            else:
-                self._note_abort(event["endpoint"].decode())
+            self._note(event["event"], event["value"], event["endpoint"].decode())
 
-    def _note_abort(self, address: str) -> None:
-        if self._probe is None and self._refusal is None:
+    def _note(self, kind: int, value: int, address: str) -> None:
+        self.is_connected = kind == zmq.EVENT_HANDSHAKE_SUCCEEDED
+        if kind == zmq.EVENT_DISCONNECTED:
+            return
+        if self.is_connected:
+            self.connected_once = True
+            self._aborts.end()
+            self._close_probe()
+        elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
+            self._refuse("does not accept this client's key: add it to the server's --authorized keys")
+        elif value == zmq.PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH:
+            self._refuse_mechanism()
+        elif self._probe is None and self._refusal is None:
             with contextlib.suppress(OSError):
                 self._probe = MechanismProbe(address)
-        now = time.monotonic()
-        if self._broken_since is None:
-            self._broken_since = now
-        elif self._secured and self._refusal is None and now - self._broken_since >= HANDSHAKE_BROKEN_S:
-            self._refuse("aborts every handshake: check that server_key is the public key of that server")
 
     def _read_probe(self) -> None:
         if self._probe is None:
@@ -100,6 +113,8 @@ class HandshakeWatch:
                 return
             if requires_curve != self._secured:
                 self._refuse_mechanism()
+            elif self._secured and self._aborts.has_lasted(time.monotonic()):
+                self._refuse("aborts every handshake: check that server_key is the public key of that server")
         self._close_probe()
 
     def _close_probe(self) -> None:
@@ -123,3 +138,25 @@ class HandshakeWatch:
         self._close_probe()
         self._socket.disable_monitor()
         self._monitor.close(linger=0)
+
+
+class AttemptWatch(HandshakeWatch):
+    """For a socket that connects only once."""
+
+    _events = _EVENTS | zmq.EVENT_CONNECTED | zmq.EVENT_CONNECT_RETRIED
+    _connection, _has_failed = -1, False
+
+    def _note(self, kind: int, value: int, address: str) -> None:
+        self._has_failed |= kind in (zmq.EVENT_CONNECT_RETRIED, zmq.EVENT_DISCONNECTED)
+        if kind == zmq.EVENT_CONNECTED:
+            self._connection = value
+        elif kind != zmq.EVENT_CONNECT_RETRIED:
+            super()._note(kind, value, address)
+
+    def connection(self) -> int | None:
+        """libzmq's descriptor, once the handshake has succeeded. Raises OSError, also NotAuthorized."""
+        if (refusal := self.refusal()) is not None:
+            raise refusal
+        if self._has_failed and self._probe is None:
+            raise ConnectionError("no handshake")
+        return self._connection if self.is_connected else None

@@ -23,10 +23,16 @@ def is_monkey_patched() -> bool:
 
 def await_events(socket: PlainSocket, events: int, timeout_ms: float) -> bool:
     """Whether POLLIN or POLLOUT comes in time. Other greenlets run meanwhile."""
-    fd = socket.fileno()
+    return await_any({socket.fileno(): events}, timeout_ms)
+
+
+def await_any(awaited: dict[int, int], timeout_ms: float) -> bool:
+    """The same for the events of several descriptors."""
     if not hasattr(select, "poll"):
         # eventlet removes it; its `select` takes descriptors of any number.
-        return any(select.select([fd] * bool(events & select.POLLIN), [fd] * bool(events & select.POLLOUT), [], timeout_ms / 1000))
+        readers, writers = ([fd for fd in awaited if awaited[fd] & one] for one in (select.POLLIN, select.POLLOUT))
+        return any(select.select(readers, writers, [], timeout_ms / 1000))
     waiting = select.poll()
-    waiting.register(fd, events)
+    for fd, events in awaited.items():
+        waiting.register(fd, events)
     return bool(waiting.poll(timeout_ms))

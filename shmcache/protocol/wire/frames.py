@@ -4,7 +4,7 @@
 | version | flags |  slot   |   epoch   |     request id     |    deadline, us    |   in a reply: the shard's last stamp
 
 A deadline is a moment of the receiving host's monotonic clock (flag HOST_CLOCK): processes of one time namespace share it, others learn it
-(clocks.py), so that time spent in queues and on the wire counts. Who does not know it yet says what time is left; that becomes a moment in the first
+(client/transport/remote_clock.py), so that time spent in queues and on the wire counts. Who does not know it yet says what time is left; that becomes a moment in the first
 process of the server that reads it.
 """
 
@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 from ...errors import ProtocolError
 from ...limits import HEADER_BYTES
-from .clocks import RemoteClock
 
 VERSION: Final = 2
 SLOT_MAX: Final = 16383
@@ -85,6 +84,11 @@ def renumbered(data: bytes, request_id: int) -> bytes:
     return data[:8] + request_id.to_bytes(8, "little") + data[16:]
 
 
+def with_deadline(data: bytes, at_us: int) -> bytes:
+    """A header whose deadline is this moment of the receiver's clock."""
+    return bytes((data[0], data[1] | HOST_CLOCK)) + data[2:16] + min(max(1, at_us), 1 << 63).to_bytes(8, "little")
+
+
 def as_forwarded(data: bytes) -> bytes:
     """A reply's header with the flag FORWARDED."""
     return data[:1] + bytes((data[1] | FORWARDED,)) + data[2:] if len(data) == HEADER_BYTES else data
@@ -100,14 +104,12 @@ def stamp_before(unix_ms: int) -> int:
     return max(0, (unix_ms << 16) - 1)
 
 
-def deadline_at(at: float, endpoint: str, clock: RemoteClock | None = None) -> tuple[int, int]:
-    """Flag and field for a request to an endpoint that may be executed until `at`, of the own monotonic clock (`inf`: at any time); `clock`: the one there."""
+def deadline_at(at: float, endpoint: str, ahead_us: int = 0) -> tuple[int, int]:
+    """Flag and field for a request to an endpoint that may be executed until `at`, of the own monotonic clock (`inf`: at any time); `ahead_us`: the lead of a local server's time namespace."""
     if at == math.inf:
         return 0, 0
     if endpoint.startswith(("line:", "ipc:", "unix:")):
-        return HOST_CLOCK, max(1, int(at * 1e6) + 1 + ((clock and clock.ahead_us) or 0))
-    if clock is not None and clock.ahead_us is not None:
-        return HOST_CLOCK, max(1, int(at * 1e6) + clock.ahead_us)
+        return HOST_CLOCK, max(1, int(at * 1e6) + 1 + ahead_us)
     return 0, max(1, int((at - time.monotonic()) * 1e6))
 
 

@@ -28,7 +28,7 @@ _VERSION_AT: Final = 10
 _MECHANISM: Final = slice(12, 32)
 _COMMAND: Final = 4
 _READY: Final = b"\x05READY"
-_TYPE: Final = _READY + b"\x0bSocket-Type" + struct.pack(">I", 6) + b"DEALER" + b"\x08Identity" + bytes(4)
+_TYPE: Final = _READY + b"\x0bSocket-Type" + struct.pack(">I", 6) + b"DEALER" + b"\x08Identity"
 _POLL: Final = struct.pack("@ll", 0, CLIENT_POLL_MS * 1000)
 _GONE_MS: Final = 30_000
 """What is not acknowledged for so long has nobody at the other end."""
@@ -46,7 +46,6 @@ class _Handshake:
 
     def __init__(self, endpoint: str) -> None:
         """Raises OSError: there is no such place, or its address is not known yet."""
-        self._endpoint = endpoint
         self._until = time.monotonic() + HANDSHAKE_MS_MAX / 1000
         scheme, _, place = endpoint.partition("://")
         address: Any
@@ -124,10 +123,15 @@ class MechanismProbe(_Handshake):
 class Dialing(_Handshake):
     """A connection that is being made, waited for in pieces."""
 
+    def __init__(self, endpoint: str, identity: bytes = b"", name: str = "") -> None:
+        """`name`: the endpoint as the user has given it, for messages."""
+        super().__init__(endpoint)
+        self._name, self._ready = name or endpoint, _TYPE + struct.pack(">I", len(identity)) + identity
+
     @property
-    def awaited(self) -> tuple[int, int | None]:
+    def awaited(self) -> tuple[int, int]:
         """After `line` has returned None: the descriptor, and the event of `poll` that it waits for."""
-        return self._socket.fileno(), self._event
+        return self._socket.fileno(), self._event or 0
 
     def line(self, wait_s: float = CLIENT_POLL_MS / 1000) -> _engine.Line | None:
         """The connection, None if it has not come about within `wait_s`.
@@ -148,8 +152,8 @@ class Dialing(_Handshake):
         """Returns what came behind the handshake."""
         came = yield from super()._shake_hands(address)
         if not _is_plain(came):
-            raise NotAuthorized(f"{self._endpoint} {REQUIRES_CURVE}")
-        self._socket.send(_GREETING[_VERSION_AT + 1 :] + bytes((_COMMAND, len(_TYPE))) + _TYPE)
+            raise NotAuthorized(f"{self._name} {REQUIRES_CURVE}")
+        self._socket.send(_GREETING[_VERSION_AT + 1 :] + bytes((_COMMAND, len(self._ready))) + self._ready)
         came = yield from self._read(came[len(_GREETING) :], 2)
         end = 2 + came[1]
         came = yield from self._read(came, end)

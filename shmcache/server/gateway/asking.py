@@ -10,7 +10,6 @@ from ...errors import CommandFailed, ConfigError, InstanceNotFound, ShmcacheErro
 from ...limits import KEEPER_STATUS_S_MAX, KEEPER_STATUS_S_MIN, MESSAGE_BYTES_MAX, RESP_TIMEOUT_S
 from ...protocol.shm.persistence import PersistenceRegion, State, Word
 from ...protocol.wire import frames
-from ...protocol.wire.clocks import RemoteClock
 from ...protocol.wire.codec import decode_results, encode_control
 from ...protocol.wire.supervisor_requests import ask_supervisor
 from ..common.administration import Administration
@@ -33,14 +32,13 @@ class Asker(Protocol):
 class _ProcessRoute:
     """One process of this host, at its own socket."""
 
-    epoch = 0
+    epoch = ahead_us = 0
     sees_workers = True
     set_epoch = None
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(self, endpoint: str, where: str) -> None:
         self.where = where
-        self.clock = RemoteClock()
         self._target = Target(endpoint, (0, 0))
 
     def search(self) -> None:
@@ -48,9 +46,6 @@ class _ProcessRoute:
 
     def target(self, slot: int, flags: int = 0) -> Target:
         return self._target
-
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        return False
 
     def revive(self, deadline: Deadline) -> tuple[()]:
         return ()

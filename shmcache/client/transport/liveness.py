@@ -1,0 +1,65 @@
+"""Whether a link that owes a reply is alive. No I/O, no clock of its own.
+
+Silence leads to a ping, and more silence makes the link suspect. It is given up only if a new link answers
+first, so a stopped server loses no connection. Moving bytes count as life.
+"""
+
+import math
+from typing import Any, Final
+
+from ...limits import (
+    CLIENT_BUFFERED_BYTES_PER_S,
+    CLIENT_BUFFERED_S_MAX,
+    CLIENT_PING_AFTER_S,
+    CLIENT_PING_ROUND_TRIPS,
+    CLIENT_PING_WAIT_S,
+)
+from .dialing import Peer
+
+_ROUND_TRIP_S_MAX: Final = 2.0
+"""A longer one is that of an answer which was read late."""
+
+
+def _at_least(seconds: float, peer: Peer[Any]) -> float:
+    round_trip_s = min(peer.clock.round_trip_s, _ROUND_TRIP_S_MAX) if peer.clock else 0
+    return max(seconds, CLIENT_PING_ROUND_TRIPS * round_trip_s)
+
+
+class Liveness:
+    __slots__ = ("_pinged", "is_suspect", "silent_since", "suspect_at")
+
+    def __init__(self) -> None:
+        self.suspect_at = math.inf
+        """Valid once the link has been pinged."""
+        self.restart(math.inf)
+
+    def restart(self, silent_since: float) -> None:
+        self.silent_since, self.is_suspect = silent_since, False
+        self._pinged: tuple[float, int, int] | None = None
+        """When the ping's answer is late, and the bytes that were received and acknowledged before it."""
+
+    def needs_ping(self, peer: Peer[Any], now: float) -> bool:
+        """It also updates `is_suspect`."""
+        if now < self.silent_since + _at_least(CLIENT_PING_AFTER_S, peer):
+            return False
+        received, acked, has_unsent = peer.link.traffic()
+        if self._pinged is None:
+            self.suspect_at = now + _at_least(CLIENT_PING_WAIT_S, peer)
+            self._pinged = self.suspect_at, received, acked
+            return True
+        late_at, received_before, acked_before = self._pinged
+        # A proxy acknowledges small requests even if it has lost the server.
+        if received != received_before or (acked != acked_before and has_unsent):
+            self.restart(now)
+            return False
+        if acked != acked_before or has_unsent:
+            # A large request may be leaving a proxy's buffer, ahead of the ping.
+            buffered_s = peer.link.largest_owed / CLIENT_BUFFERED_BYTES_PER_S
+            self.suspect_at = late_at + min(buffered_s, CLIENT_BUFFERED_S_MAX)
+        self.is_suspect = now >= self.suspect_at
+        return False
+
+    def due_at(self, peer: Peer[Any], now: float) -> float:
+        if self._pinged is None:
+            return self.silent_since + _at_least(CLIENT_PING_AFTER_S, peer)
+        return now + CLIENT_PING_AFTER_S if self.is_suspect else self.suspect_at
