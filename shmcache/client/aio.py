@@ -324,6 +324,7 @@ def connect(
     ack_timeout: float | None = None,
     max_staleness: float | None = None,
     read_from_replicas: bool = False,
+    retry_writes: bool = True,
     server_key: str | None = None,
     client_key: str | None = None,
     curve: str | None = None,
@@ -332,6 +333,6 @@ def connect(
 
     The arguments are those of `shmcache.connect`.
     """
-    options = RequestOptions(ack, ack_timeout, max_staleness, read_from_replicas)
+    options = RequestOptions(ack, ack_timeout, max_staleness, read_from_replicas, retry_writes)
     keys = {"server_key": server_key, "client_key": client_key, "curve": curve}
     return Client(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)

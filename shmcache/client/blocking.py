@@ -349,6 +349,7 @@ def connect(
     ack_timeout: float | None = None,
     max_staleness: float | None = None,
     read_from_replicas: bool = False,
+    retry_writes: bool = True,
     server_key: str | None = None,
     client_key: str | None = None,
     curve: str | None = None,
@@ -363,6 +364,8 @@ def connect(
     * `db`: the database, 0 to 15.
     * `start`: start a server on this host whenever none runs (docs/guides/auto-start.md).
     * `ack`, `ack_timeout`, `max_staleness`, `read_from_replicas`: see `Client.with_options`.
+    * `retry_writes`: after a crash or failover, repeat writes such as SET and DEL that may already have run. With
+      False they raise OutcomeUnknown.
     * `server_key`, `client_key`: for TCP, the server's public key or its file, and the file of this client's
       key pair (docs/operations/security.md).
     * `curve`: "off" allows an unencrypted connection to an address that is not loopback.
@@ -370,7 +373,7 @@ def connect(
     Raise ConfigError for an invalid argument, NotAuthorized if the server refuses the keys, and
     InstanceNotFound, StartFailed, Unavailable or LayoutMismatch if the instance cannot be used.
     """
-    options = RequestOptions(ack, ack_timeout, max_staleness, read_from_replicas)
+    options = RequestOptions(ack, ack_timeout, max_staleness, read_from_replicas, retry_writes)
     keys = {"server_key": server_key, "client_key": client_key, "curve": curve}
     client = Client(url, decode_responses=decode_responses, timeout=timeout, options=options, db=db, start=start, **keys)
     try:

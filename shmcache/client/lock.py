@@ -72,9 +72,11 @@ class LockCore:
         is_plain = client._route.set_epoch is None or client._options.ack is not None
         return client if is_plain else client.with_options(ack="standby")
 
-    def _may_repeat(self, began: float) -> bool:
-        """After a write whose outcome is open. The token tells what became of it."""
-        return self.client._route.set_epoch is not None and time.monotonic() < began + self.client.timeout
+    def _may_repeat(self, error: object, began: float) -> bool:
+        """Whether a write's outcome is open, and it may be tried again. The token tells what became of it."""
+        client = self.client
+        is_open = isinstance(error, OutcomeUnknown) or (isinstance(error, NotReplicated) and client._route.set_epoch is not None)
+        return is_open and client._options.retry_writes and time.monotonic() < began + client.timeout
 
     def _attempt(self, writer: Any, mine: bytes) -> Calls:
         return self._try(writer, mine)
@@ -89,8 +91,8 @@ class LockCore:
                     return bool((yield writer.set(self.name, mine, nx=True, px=expiry)))
                 holder = yield writer.set(self.name, mine, nx=True, px=expiry, get=True)
                 break
-            except (OutcomeUnknown, NotReplicated):
-                if not self._may_repeat(began):
+            except ShmcacheError as error:
+                if self.client._route.set_epoch is None or not self._may_repeat(error, began):
                     raise
                 is_repeated = True
         if holder not in (mine, mine.decode("utf-8", "replace")):
@@ -138,8 +140,6 @@ class LockCore:
             if not may_be_done:
                 left = (yield self.client.pttl(self.name)) if is_added else 0
                 words = [command, self.name] if milliseconds is None else [command, self.name, milliseconds + max(0, left)]
-            # In a cluster also an ABORTED may answer the second copy of a transaction.
-            may_be_done = self.client._route.set_epoch is not None
             steps = writer.pipeline(transaction=True)
             steps.execute_command("CHECKSTAMP", self.name, found[1])
             steps.execute_command(*words)
@@ -147,7 +147,8 @@ class LockCore:
             if isinstance(guard, ResponseError) and guard.code == "ABORTED":
                 # Written in between: whose it is now is looked up again.
                 continue
-            if isinstance(done, OutcomeUnknown | NotReplicated) and self._may_repeat(began):
+            if self._may_repeat(done, began):
+                may_be_done = True
                 continue
             if isinstance(done, Exception):
                 raise done

@@ -29,6 +29,7 @@ class ConnectOptions(TypedDict, total=False):
     ack_timeout: float | None
     max_staleness: float | None
     read_from_replicas: bool
+    retry_writes: bool
     server_key: str | None
     client_key: str | None
     curve: str | None

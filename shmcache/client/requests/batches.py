@@ -131,7 +131,9 @@ def batch_request(
     payload = encode_commands(commands) if batch.payload is None else batch.payload
     if front := options.for_reads if flags & frames.READ_ONLY else options.for_writes:
         flags, payload = flags | frames.OPTIONS, front + payload
-    return Request(batch.shard, batch.slot, flags, payload, commands, plan=tag)
+    return Request(
+        batch.shard, batch.slot, flags, payload, commands, plan=tag, retries_writes=options.retry_writes
+    )
 
 
 def batch_results(request: Request) -> list[Any]:

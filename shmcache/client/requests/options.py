@@ -1,4 +1,4 @@
-"""What a client asks of replication with each request: acknowledgements for writes, freshness for reads. No I/O."""
+"""What a client asks for with each request: acknowledgements and retries for writes, freshness for reads. No I/O."""
 
 from dataclasses import dataclass
 from functools import cached_property
@@ -21,8 +21,12 @@ class RequestOptions:
     """Seconds that a replica may be behind when it answers a read."""
     read_from_replicas: bool = False
     """Whether reads over TCP go to all nodes of a replica set in turn."""
+    retry_writes: bool = True
+    """Whether an idempotent write that may have run is repeated."""
 
     def __post_init__(self) -> None:
+        if type(self.retry_writes) is not bool:
+            raise ConfigError(f"retry_writes is {self.retry_writes!r}; it must be True or False")
         if self.read_from_replicas and self.max_staleness is None:
             raise ConfigError("read_from_replicas needs max_staleness, the seconds that a replica may lag")
         if self.ack is not None:
@@ -35,7 +39,11 @@ class RequestOptions:
     @cached_property
     def for_reads(self) -> bytes:
         """What stands before a batch of reads; empty: nothing."""
-        return b"" if self.max_staleness is None else encode_options({"max_staleness_ms": int(self.max_staleness * 1000)})
+        return (
+            b""
+            if self.max_staleness is None
+            else encode_options({"max_staleness_ms": int(self.max_staleness * 1000)})
+        )
 
     @cached_property
     def for_writes(self) -> bytes:

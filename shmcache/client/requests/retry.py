@@ -21,6 +21,7 @@ from ...errors import (
     Wider,
     WrongSet,
 )
+from ...protocol.commands import READ_ONLY
 from ..routing.exchange import Step, Steps
 from .batches import Merge, Results, merged
 from .ordering import Uses, keys_used
@@ -88,13 +89,15 @@ class Planner(Protocol):
         """Prepare the retry of these parts of the last wave. Raises ShmcacheError at the deadline."""
 
 
-def run_steps(planner: Planner, units: Sequence[Any], sent: Wave | None = None) -> Results:
+def run_steps(
+    planner: Planner, units: Sequence[Any], sent: Wave | None = None, retry_writes: bool = True
+) -> Results:
     """Execute the units in order. `sent`: a wave of the first units that is in flight already.
 
     An error in planning or sending the first wave is raised. Later ones are the results of all unfinished
     units.
     """
-    call = _Call(units)
+    call = _Call(units, retry_writes)
     runs: list[Sequence[int]] = [range(len(units))]
     """The places of the unfinished units. The last run is the next."""
     if sent is not None:
@@ -180,8 +183,8 @@ class _Call:
     the executed ones are not sent again.
     """
 
-    def __init__(self, units: Sequence[Any]) -> None:
-        self.units, self._count = list(units), len(units)
+    def __init__(self, units: Sequence[Any], retry_writes: bool) -> None:
+        self.units, self._count, self._retry_writes = list(units), len(units), retry_writes
         self._results: list[Any] = [None] * len(units)
         self._splits: list[tuple[int, Merge]] = []
         self.at_first: set[int] = set()
@@ -209,7 +212,11 @@ class _Call:
                     results += [answers[part] for part in parts]
                     self._splits.append((place, (merge, [part + moved_by for part in parts])))
                     again += [part + moved_by for part in own]
-                elif len(own) < len(parts) and len(places) > 1 and type(answers[own[0]]) is StalePlan:
+                elif (
+                    len(own) < len(parts)
+                    and type(answers[own[0]]) is StalePlan
+                    and (len(places) > 1 or not (self._retry_writes or args[0] in READ_ONLY))
+                ):
                     # Later commands have run in the other shards, and repeating a flush would undo them.
                     text = f"the slot map changed during {args[0]}: only some shards have executed it"
                     results[place] = OutcomeUnknown(text)

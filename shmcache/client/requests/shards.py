@@ -58,7 +58,7 @@ class ShardPlanner:
     def steps(self, commands: Sequence[Args], rest: Rest | None = None) -> Results:
         """`rest`: the native dispatcher has sent the first commands."""
         sent = None if rest is None else Wave(commands[: rest.count], self.resume(rest, commands))
-        return run_steps(self, commands, sent)
+        return run_steps(self, commands, sent, self.options.retry_writes)
 
     def choose_slots(self, commands: Sequence[Args]) -> SlotMap:
         self.writes = self.go_with_writes(commands)
@@ -284,9 +284,9 @@ def command_steps(
     name = args[0]
     if name in administration.COMMANDS:
         yield from route.prepare(deadline)
-        return (yield from administration.administration_steps(route, args, deadline))
+        return (yield from administration.administration_steps(route, args, deadline, options.retry_writes))
     planner = _WAITS.get(name, CommandPlanner)(route, deadline, options, name not in READ_ONLY)
-    results = yield from run_steps(planner, [args])
+    results = yield from run_steps(planner, [args], None, options.retry_writes)
     if name in _OF_SCRIPT_CACHE and _needs_primary(route, name, results[0]):
         planner.writes = True
         results = yield from run_steps(planner, [args])

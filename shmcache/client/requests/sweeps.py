@@ -10,8 +10,8 @@ from itertools import count
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final
 
-from ...errors import CommandFailed, ShmcacheError, WrongSet
-from ...protocol.commands import Args, slots_of_keys
+from ...errors import CommandFailed, OutcomeUnknown, ShmcacheError, WrongSet
+from ...protocol.commands import READ_ONLY, Args, slots_of_keys
 from ...protocol.wire.slot_owners import ALL_SLOTS, bitmap_of
 from ..routing.exchange import Deadline, Step, Steps
 from ..routing.layout import DIGEST_BYTES, Pass
@@ -69,6 +69,8 @@ def sweep_steps(session: Session, sets: "Sets", args: Args, deadline: Deadline) 
             raise plan.result(failures)
         if sum(masks) == reduce(or_, masks, 0) == ALL_SLOTS:
             return plan.result(results)
+        if not session.options.retry_writes and args[0] not in READ_ONLY:
+            raise OutcomeUnknown(f"slots moved during {args[0]}: it may have missed some of them")
         sets.layout.look()
         yield from cutover_steps(attempt, deadline, _UNSERVED)
 

@@ -203,10 +203,14 @@ class Request:
     """The tag of the slot map that it depends on (protocol/wire/plans.py); 0: it is right with any map."""
     is_inquired: bool = False
     """Its reply may be that to an inquiry."""
+    retries_writes: bool = True
+    """The client's `retry_writes`. A control call has False only if it changes something."""
 
     @property
     def repeatable(self) -> bool:
         """Whether sending it twice does no harm. Asked only when a reply does not come."""
+        if not (self.retries_writes or (self.commands and all(one[0] in READ_ONLY for one in self.commands))):
+            return False
         return are_repeatable(self.commands)
 
     @property
