@@ -77,7 +77,9 @@ def test_a_repeated_call_gets_no_reply_that_lacks_a_key(hub, client):
     client.set("k", 2)
     hub.read_logs()
     assert waiting == [[[], [b"k"]]]
-    assert session.call(seq=session.seq) == []
+    assert session.call(seq=session.seq) == [None]
+    waiting = session.call(wait_ms=250)
+    assert session.call(seq=session.seq) == [None] and waiting == [[[], []]]
 
 
 def test_memory_is_bounded_and_given_back(hub, client, monkeypatch):

@@ -91,8 +91,9 @@ class NearSessions:
         if (session := self._sessions.get(number)) is None:
             return reply(None)
         if seq != session.seq + 1:
-            # Clients repeat a request whose reply is late. A second reply would lack what the first one told.
-            return None
+            # A second reply would lack what the first one told, so a client that misses the first starts anew.
+            self._answer(session, [])
+            return reply(None)
         session.seq, session.waiting = seq, reply
         session.due = time.monotonic() + min(wait_ms, NEAR_WAIT_MS_MAX) / 1000
         for name in dropped + add:

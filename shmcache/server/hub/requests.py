@@ -31,6 +31,7 @@ from ...protocol.wire.channels import (
     name_of,
     topic_of,
 )
+from ...protocol.wire.clocks import now_us
 from .earlier_hubs import EarlierHubs
 from .losses import Losses
 from .near import NearSessions
@@ -176,6 +177,8 @@ class Requests:
                 self._earlier.note(is_direct=True)
             sizes = {"any_size": True, "has_earlier_hub": self._earlier.has_neighbour}
             return {"generation": core.generation, "knows_links": True, **sizes}
+        if call == "clock":
+            return {"us": now_us(), "router": None}
         if call == "stats":
             return {"hub": self._stats()}
         if call == "replay":
