@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, final
 import zmq
 
 from ..._engine import EmbeddedSub
-from ...errors import CacheTimeout, LimitExceeded, ShmcacheError, Unavailable
+from ...errors import CacheTimeout, LimitExceeded, NotAuthorized, ShmcacheError, Unavailable
 from ...limits import (
     CHANNEL_CHECK_S,
     CHANNEL_PATTERNS_MAX,
@@ -30,7 +30,7 @@ from ...protocol.clock import real_seconds
 from ...protocol.connections.families import FollowingSocket
 from ...protocol.wire.channels import FOREIGN, PATTERN, name_of
 from ..requests.session import Session
-from ..routing.endpoints import UNIX
+from ..routing.endpoints import UNIX, unmarked
 from ..routing.exchange import Deadline, Steps, calling
 from ..routing.hub_route import HubRoute
 from ..transport.sockets import leave_alone, open_sub
@@ -350,7 +350,7 @@ class HubLink:
     def check_steps(self, left_s: float) -> PubSubSteps:
         """Ask how far some topics are, and look the hub up again if it has not answered since the last check.
 
-        `left_s`: how long the caller wants to wait.
+        `left_s`: how long the caller wants to wait. Raises NotAuthorized.
         """
         state, silent = self.state, self._silent_checks
         self.check_at, self._silent_checks = real_seconds() + CHANNEL_CHECK_S, silent + 1
@@ -367,10 +367,33 @@ class HubLink:
         if silent or self.socket is None or (is_quiet and self.hub.set_epoch is not None):
             self._failed_lookups += 1
             least_s = CHANNEL_REFRESH_S if self._failed_lookups % _PATIENT_CHECK else CHANNEL_CHECK_S
-            with contextlib.suppress(ShmcacheError):
-                yield from self._lookup_steps(Deadline.after(min(max(left_s, least_s), CHANNEL_CHECK_S)))
-                self._failed_lookups = 0
+            deadline = Deadline.after(min(max(left_s, least_s), CHANNEL_CHECK_S))
+            try:
+                yield from self._lookup_steps(deadline)
+                if not silent or (yield from self._handshake_steps(deadline)):
+                    self._failed_lookups = 0
+            except ShmcacheError as error:
+                if isinstance(error, NotAuthorized) and (silent or self.socket is None):
+                    # ZeroMQ never reconnects a refused socket, and the key may be authorized again.
+                    self._disconnect()
+                    raise
             self.check_at = real_seconds() + CHANNEL_CHECK_S
+
+    def _handshake_steps(self, deadline: Deadline) -> PubSubSteps:
+        """Try the CURVE key on a second connection. False if that takes too long. Raises NotAuthorized."""
+        network, endpoint = self._client._session.network, unmarked(self._endpoint)[0]
+        if network is None or network.channels.access is None or not endpoint.startswith("tcp://"):
+            return True
+        from ...protocol.connections.handshake import HandshakeWatch
+
+        socket = open_sub(self._endpoint, network.channels.access, dials=False)
+        with socket, contextlib.closing(HandshakeWatch(socket, endpoint, True)) as watch:
+            socket.dial(endpoint)
+            while (refusal := watch.refusal()) is None:
+                if watch.is_connected or time.monotonic() >= deadline.at:
+                    return watch.is_connected
+                yield Readable((), real_seconds() + _HURRY_S)
+        raise refusal
 
     def report_steps(self) -> PubSubSteps:
         """Tell the hub which messages its queue for this subscriber had no room for."""

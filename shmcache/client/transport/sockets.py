@@ -75,8 +75,8 @@ def new_dealer(identity: bytes) -> "zmq.Socket[bytes]":
     return socket
 
 
-def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
-    """A subscriber's socket that connects in the background."""
+def open_sub(endpoint: str, access: "Access | None" = None, *, dials: bool = True) -> FollowingSocket:
+    """A subscriber's socket that connects in the background. Without `dials`, the caller starts that."""
     endpoint, _, server_key = unmarked(endpoint)
     socket = _new_socket(zmq.XSUB)
     _prepare(socket, endpoint, CHANNEL_RECEIVE_MESSAGES)
@@ -86,7 +86,8 @@ def open_sub(endpoint: str, access: "Access | None" = None) -> FollowingSocket:
     socket.set(zmq.TCP_MAXRT, 30_000)
     if access is not None and endpoint.startswith("tcp://"):
         access.secure(socket, server_key)
-    socket.dial(endpoint)
+    if dials:
+        socket.dial(endpoint)
     return socket
 
 
