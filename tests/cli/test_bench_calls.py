@@ -37,8 +37,9 @@ def test_a_release_is_compared_with_another():
     assert found["rows"][-1]["work"] == "ZADD and ZREM"
     assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
     if scaled(False, True):
-        rows = bench("against", sys.executable, "--pairs", "2", "--roles")["rows"]
-        assert len(rows) == 6 and all(row["ratio"] > 0 for row in rows)
+        for words in ["--roles"], ["--tcp", "plain"], ["--tcp", "curve"]:
+            rows = bench("against", sys.executable, "--pairs", "2", *words)["rows"]
+            assert len(rows) == 6 and all(row["ratio"] > 0 for row in rows)
 
 
 @pytest.mark.slow

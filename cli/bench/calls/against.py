@@ -19,12 +19,15 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any, Final
 
+import psutil
 import typer
 
 import shmcache
 from shmcache.errors import ConfigError, Unavailable
+from shmcache.protocol.connections import curve
 
 from ...common.options import Json
+from ..bulk.usage import role_of
 from ..common import temporary
 from ..common.cores import on_cores
 from ..common.plot import Plot
@@ -43,6 +46,11 @@ class Durability(StrEnum):
     AOF = "aof"
     ACK = "ack"
     FULL = "full"
+
+
+class Tcp(StrEnum):
+    PLAIN = "plain"
+    CURVE = "curve"
 
 
 def against(
@@ -69,16 +77,20 @@ def against(
     roles: Annotated[
         bool, typer.Option("--roles", help="Compare cold starts, switchovers and promotions instead.")
     ] = False,
+    tcp: Annotated[
+        Tcp | None,
+        typer.Option("--tcp", help="Compare round trips over TCP, and the router's CPU time, instead."),
+    ] = None,
     as_json: Json = False,
     plot: Plot = None,
 ) -> None:
     """Compare local calls on strings, collections and `Cache` with another shmcache release."""
-    if roles and pipelines:
-        raise ConfigError("use either --roles or --pipelines")
+    if sum(map(bool, (roles, pipelines, tcp))) > 1:
+        raise ConfigError("use only one of --roles, --pipelines and --tcp")
     # Not resolved: a virtual environment's Python is a symbolic link.
     other = str(python.absolute())
     with on_cores(sorted(os.sched_getaffinity(0))[-_CORES:]):
-        rows, about = _run_roles(other, pairs) if roles else _run(other, pairs, seconds, pipelines)
+        rows, about = _run_roles(other, pairs) if roles else _run(other, pairs, seconds, pipelines, tcp)
     if not as_json:
         ours, theirs = (f"{one['package']} (Python {one['python']})" for one in about)
         print(f"{ours}\nagainst {theirs}")
@@ -139,7 +151,7 @@ def _prefix(python: str | None) -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def _probe(python: str | None, pipelines: Durability | None) -> Iterator[_Probe]:
+def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = None) -> Iterator[_Probe]:
     """A server and a client of the release in that Python; None: of this one."""
     prefix = _prefix(python)
     name = f"bench-{os.getpid()}-{'b' if python else 'a'}"
@@ -157,7 +169,17 @@ def _probe(python: str | None, pipelines: Durability | None) -> Iterator[_Probe]
             options |= {"data_dir": f"{directory}/data", "aof": "always"}
         if pipelines is Durability.ACK:
             options |= {"listen": "tcp://127.0.0.1:0", "ack": 1}
+        query = ""
+        if tcp:
+            options |= {"listen": "tcp://127.0.0.1:0"}
+        if tcp is Tcp.CURVE:
+            query = "?client_key={}&server_key={}".format(*curve.generate(Path(directory), "node"))
+            options |= {"curve": "on", "keys": directory}
         running.enter_context(temporary.instance(prefix, python, **options))
+        if tcp:
+            children = psutil.Process(temporary.snapshot_of(name).supervisor_pid).children()
+            router = next(child for child in children if role_of(child) == "router")
+            command[-1:] = temporary.tcp_endpoint(name) + query, str(router.pid)
         if pipelines is Durability.ACK:
             running.enter_context(temporary.replica_of(name, workers=1, memory=256 << 20, pin="false"))
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
@@ -175,13 +197,13 @@ def pin(client_pid: int, instance: str) -> None:
 
 
 def _run(
-    other: str, pairs: int, seconds: float, pipelines: Durability | None
+    other: str, pairs: int, seconds: float, pipelines: Durability | None, tcp: Tcp | None
 ) -> tuple[list[Row], list[dict[str, Any]]]:
     times: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
     for pair in range(pairs):
         with contextlib.ExitStack() as running:
             order = (other, None) if pair % 2 else (None, other)
-            probes = {python: running.enter_context(_probe(python, pipelines)) for python in order}
+            probes = {python: running.enter_context(_probe(python, pipelines, tcp)) for python in order}
             ours, theirs = probes[None], probes[other]
             for call in ours.about["calls"]:
                 if call in theirs.about["calls"]:

@@ -1,10 +1,12 @@
 """The client of `shmcache bench against`. It runs by its path in either release, so it uses public API only.
 
 Its arguments are an instance's URL and, to measure pipelines, the Unix socket of its Redis port; then "full"
-to fill the cache first. It prints a line of JSON that describes it, then answers each input line
+to fill the cache first. A TCP URL is followed by the router's pid.
+It prints a line of JSON that describes it, then answers each input line
 "CALL SECONDS" with the median nanoseconds of one such call.
 """
 
+import asyncio
 import json
 import socket
 import statistics
@@ -20,6 +22,7 @@ import shmcache
 
 KEYS = [f"key:{number:012}" for number in range(500)]
 VALUE = bytes(64)
+ROUTER_CPU = ", router's CPU time"
 ORDERS = [{"item": key, "count": 2} for key in KEYS]
 
 
@@ -122,10 +125,32 @@ def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[
     return found
 
 
-def median_ns(batch: Callable[[], Any], seconds: float) -> float:
-    clock, times = time.perf_counter_ns, list[int]()
-    until = clock() + seconds * 1e9
-    while not times or clock() < until:
+def tcp_batches(url: str) -> dict[str, Callable[[], Any]]:
+    """A round trip is slow, so these have fewer keys."""
+    del KEYS[50:]
+    loop, client, awaited = asyncio.new_event_loop(), shmcache.connect(url), shmcache.aio.connect(url)
+
+    async def each(call: Callable[..., Any], *arguments: bytes) -> None:
+        for key in KEYS:
+            await call(key, *arguments)
+
+    found: dict[str, Callable[[], Any]] = {
+        "SET": lambda: map(client.set, KEYS, repeat(VALUE)),
+        "GET": lambda: map(client.get, KEYS),
+        "SET, asyncio": lambda: map(loop.run_until_complete, [each(awaited.set, VALUE)]),
+        "GET, asyncio": lambda: map(loop.run_until_complete, [each(awaited.get)]),
+    }
+    return found | {name + ROUTER_CPU: found[name] for name in ("SET", "GET")}
+
+
+def router_cpu_ns() -> int:
+    # The clock id of clock_getcpuclockid(3).
+    return time.clock_gettime_ns(~int(sys.argv[2]) << 3 | 2)
+
+
+def median_ns(batch: Callable[[], Any], seconds: float, clock: Callable[[], int]) -> float:
+    until, times = time.monotonic() + seconds, list[int]()
+    while not times or time.monotonic() < until:
         calls, begun = batch(), clock()
         deque(calls, 0)
         times.append(clock() - begun)
@@ -133,14 +158,18 @@ def median_ns(batch: Callable[[], Any], seconds: float) -> float:
 
 
 def main() -> None:
-    found = pipeline_batches(*sys.argv[1:]) if sys.argv[2:] else batches(sys.argv[1])
+    if sys.argv[1].startswith("tcp:"):
+        found = tcp_batches(sys.argv[1])
+    else:
+        found = pipeline_batches(*sys.argv[1:]) if sys.argv[2:] else batches(sys.argv[1])
     for batch in [*found.values()] * 3:
         deque(batch(), 0)
     about = {"calls": list(found), "package": shmcache.__path__[0], "python": sys.version.split()[0]}
     print(json.dumps(about), flush=True)
     for line in sys.stdin:
         call, _, seconds = line.rpartition(" ")
-        print(median_ns(found[call], float(seconds)), flush=True)
+        clock = router_cpu_ns if call.endswith(ROUTER_CPU) else time.perf_counter_ns
+        print(median_ns(found[call], float(seconds), clock), flush=True)
 
 
 if __name__ == "__main__":
