@@ -94,6 +94,7 @@ nav:
       - internals/scripting.md
       - internals/protocol.md
       - internals/client.md
+      - internals/connections.md
       - internals/fingerprints.md
       - internals/values.md
       - internals/router.md

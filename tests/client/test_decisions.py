@@ -5,31 +5,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shmcache._engine import is_repeatable
-from shmcache.client.routing.policy import Next, Silence, after_silence, retry_delay
+from shmcache.client.routing.policy import retry_delay
 from shmcache.client.routing.url import Address, parse
 from shmcache.errors import ConfigError, CrossSlot
 from shmcache.protocol.commands import SlotMap, pack_cursor, plan, unpack_cursor
 from shmcache.protocol.repeats import are_repeatable
 
 SLOTS = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
-
-
-@pytest.mark.parametrize(
-    ("silence", "expected"),
-    [
-        (Silence(1, 2, True, False), Next.WAIT),
-        (Silence(1, 2, False, False), Next.WAIT),
-        (Silence(1, 2, True, True), Next.SEND_AGAIN),
-        (Silence(1, 2, False, True), Next.OUTCOME_UNKNOWN),
-        (Silence(2, 2, True, True), Next.TIMED_OUT),
-        (Silence(2, 2, False, False), Next.OUTCOME_UNKNOWN),
-        (Silence(1, 2, True, False, resend_at=1), Next.SEND_AGAIN),
-        (Silence(1, 2, False, False, resend_at=1), Next.WAIT),
-    ],
-)
-def test_after_silence(silence: Silence, expected: Next) -> None:
-    """A write that cannot be repeated is never sent twice."""
-    assert after_silence(silence) is expected
 
 
 def test_delays_are_bounded() -> None:

@@ -8,7 +8,7 @@ import pytest
 from shmcache.client.requests.batches import batch_results
 from shmcache.client.requests.retry import only_result
 from shmcache.client.requests.shards import command_steps
-from shmcache.client.routing.exchange import Deadline, Reply, Request, Send, Steps, Target, exchange
+from shmcache.client.routing.exchange import Deadline, Reply, Request, Send, Steps, Target, exchange, lost
 from shmcache.errors import (
     CommandFailed,
     NotReplicated,
@@ -20,7 +20,6 @@ from shmcache.errors import (
 )
 from shmcache.protocol.commands import READ_ONLY, Args, SlotMap
 from shmcache.protocol.wire import codec, frames
-from shmcache.protocol.wire.clocks import RemoteClock
 
 ONE, TWO = Target("ipc:///one", (1, 1)), Target("ipc:///two", (2, 1))
 
@@ -29,7 +28,7 @@ class Replaced:
     """A route whose first worker goes away without an answer, once it has been sent something."""
 
     where, epoch, sees_workers, message_bytes = "instance 'x'", 1, True, 1 << 20
-    clock = RemoteClock()
+    ahead_us = 0
     slots = write_slots = known = SlotMap.of([0] * 16384, 1)
     sends = 0
     set_epoch, by_shard = None, False
@@ -42,9 +41,6 @@ class Replaced:
 
     def target(self, slot: int, flags: int = 0) -> Target | None:
         return TWO if self.sends else ONE
-
-    def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
-        return target is not TWO
 
     def revive(self, deadline: Deadline) -> tuple[()]:
         return ()
@@ -77,7 +73,7 @@ def drive(steps: Steps, route: Replaced, answers: Sequence[tuple[int, bytes]]) -
             if isinstance(step, Send):
                 route.sends += 1
                 scripted = script.pop(0) if script else None
-                reply = None if scripted is None else Reply(frames.pack_header(scripted[0], request_id=step.request_id), scripted[1])
+                reply = lost(step.request_id) if scripted is None else Reply(frames.pack_header(scripted[0], request_id=step.request_id), scripted[1])
                 answer = True
             else:
                 answer, reply = reply, None
@@ -112,6 +108,12 @@ def test_a_command_that_is_refused_the_second_time_may_have_been_executed_the_fi
 @pytest.mark.parametrize("code", ["READONLY", "LIMIT", "NOREPLICAS", "PROTOCOL"])
 def test_a_message_that_is_refused_the_second_time_may_have_been_executed_the_first(code: str) -> None:
     assert isinstance(ask(refusal(code)).outcome, OutcomeUnknown)
+
+
+def test_a_lost_write_is_repeated_only_if_that_is_safe_and_its_router_is_gone():
+    assert type(ask(results(2), commands=[("INCR", "k")]).outcome) is OutcomeUnknown
+    assert type(ask(refusal("FORGOTTEN"), results("OK")).outcome) is OutcomeUnknown
+    assert sole_result(ask(refusal("FORGOTTEN"), results(b"1"), commands=[("GET", "k")])) == b"1"
 
 
 def test_errors_that_say_what_happened_stay_what_they_are() -> None:

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from shmcache.errors import ProtocolError
 from shmcache.protocol.wire import frames
-from shmcache.protocol.wire.clocks import RemoteClock
 
 U64 = st.integers(0, 2**64 - 1)
 
@@ -60,11 +59,6 @@ def test_deadlines_of_two_hosts() -> None:
     assert flag == 0
     assert int((at - time.monotonic()) * 1e6) <= left <= 2_000_000_000
     assert frames.deadline_at(at - 2010, "tcp://h:1") == (0, 1), "0 would be none"
-    clock = RemoteClock()
-    clock.learn(1_000_000)
-    flag, there = frames.deadline_at(at, "tcp://h:1", clock)
-    assert flag == frames.HOST_CLOCK
-    assert (at - time.monotonic()) * 1e6 - 1 <= there - 1_000_000 <= 2_000_000_001, "counted from what the clock there showed"
 
 
 @given(st.integers(0, 2**64 - 1))

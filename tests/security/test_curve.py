@@ -14,9 +14,9 @@ import pytest
 import zmq
 
 import shmcache
-from shmcache.client.transport.sockets import open_dealer
 from shmcache.errors import CacheTimeout, ConfigError, NotAuthorized, Unavailable
 from shmcache.protocol.connections import curve
+from shmcache.protocol.connections.handshake import AttemptWatch, HandshakeWatch
 from tests.security.conftest import Keys, make_keys, router_figures
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, instance_folder, running_instance, wait_until
@@ -118,12 +118,13 @@ def test_plain_client_is_told_and_hurts_nobody(secured: RunningInstance, keys: K
 
 
 def test_a_refusal_that_precedes_the_first_request_reaches_the_asyncio_client(secured, keys, monkeypatch):
-    def open_until_refused(*arguments):
-        socket, watch = open_dealer(*arguments)
-        wait_until(watch.refusal, what="the refusal")
-        return socket, watch
+    connection = AttemptWatch.connection
 
-    monkeypatch.setattr("shmcache.client.transport.loop_dealer.open_dealer", open_until_refused)
+    def after_refusal(watch):
+        wait_until(watch.refusal, what="the refusal")
+        return connection(watch)
+
+    monkeypatch.setattr(AttemptWatch, "connection", after_refusal)
     with pytest.raises(NotAuthorized, match="does not accept this client's key"):
         ask_async(secured.tcp, **keys.of_client("stranger"))
 
@@ -323,19 +324,17 @@ def test_connection_that_is_refused_when_it_comes_back(tmp_path: Path) -> None:
 def test_watch_that_nobody_reads_holds_up_nobody(secured: RunningInstance, keys: Keys) -> None:
     """Thousands of failed handshakes of a forgotten client do not stop the process' other clients."""
     from shmcache.client.routing.access import Access
-    from shmcache.client.transport.sockets import close_dealer, open_dealer
+    from shmcache.client.transport.sockets import new_dealer
 
     wrong = Access(curve.load_keypair(keys.file("client")), keys.public("stranger").encode())
-    forgotten = [open_dealer(secured.tcp, wrong)]
-    for socket, _ in forgotten:
-        socket.reconnect_ivl = 1
-        for _ in range(20):
-            socket.connect(secured.tcp)
+    wrong.secure(socket := new_dealer(b""))
+    watch, socket.reconnect_ivl = HandshakeWatch(socket, secured.tcp, True), 1
+    socket.connect(secured.tcp)
     try:
         before = router_figures(secured)["handshakes_failed"]
         wait_until(lambda: router_figures(secured)["handshakes_failed"] > before + 2_200, 60, "many failures")
         with shmcache.connect(secured.tcp, **keys.of_client()) as cache:
             assert cache.ping()
     finally:
-        for socket, watch in forgotten:
-            close_dealer(socket, watch)
+        watch.close()
+        socket.close()

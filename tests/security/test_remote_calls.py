@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -11,12 +12,10 @@ import pytest
 import shmcache
 from shmcache._engine import open_lines
 from shmcache.client.routing import exchange, routes
-from shmcache.client.transport import loop_wire
-from shmcache.errors import CacheTimeout, Unavailable
-from shmcache.limits import CLIENT_HEARTBEATS_MAX
+from shmcache.client.transport import connection, liveness
 from tests.security.conftest import router_figures
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import EARLY_RELEASES, cases, release_python, served_by
+from tests.support.releases import EARLY_RELEASES, LATEST, cases, release_python, served_by
 from tests.support.signals import stopped
 from tests.support.tiers import scaled
 from tests.support.valve import Valve
@@ -60,7 +59,7 @@ def counting(client):
 
 @both_clients
 def test_a_pipeline_is_one_message(site, module, monkeypatch):
-    monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 60_000)
+    monkeypatch.setattr(liveness, "CLIENT_PING_AFTER_S", 60)
     site.local.delete(*KEYS)
     with connected(module, site.instance.tcp, **site.options) as (client, result):
         mixed = client.pipeline().set(KEYS[1], "a").mget(KEYS[:9]).delete(*KEYS).get(KEYS[2])
@@ -81,29 +80,42 @@ def test_pipelines_with_large_requests_and_replies(site, module):
         assert result(pipeline.execute())[1::2] == list(values.values())
 
 
+@pytest.mark.parametrize("release", cases(LATEST))
 @both_clients
-def test_a_late_reply_does_not_make_the_client_repeat_its_commands(site, module, monkeypatch):
-    """A second SET would undo the other client's write, and a second GET would send the value again."""
-    # A slow handshake must not be repeated: that would take a second connection.
-    monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 60_000)
-    site.local.mset({"{a}k": "old", "{b}k": (large := bytes(100_000))})
+def test_at_an_earlier_router_a_late_write_runs_once_and_a_lost_one_is_repeated(release, module, monkeypatch):
+    monkeypatch.setattr(connection, "CLIENT_INQUIRY_S", 0.02)
+    monkeypatch.setattr(liveness, "CLIENT_PING_AFTER_S", 60)
     with (
-        contextlib.closing(Valve(int(site.instance.tcp.rpartition(":")[2]), of_replies=True)) as valve,
-        connected(module, f"tcp://127.0.0.1:{valve.port}", **site.options) as (client, result),
+        running_instance(workers=1, prefix=served_by(release_python(release))) as instance,
+        shmcache.connect(instance.url, timeout=30) as local,
+        contextlib.closing(Valve(int(instance.tcp.rpartition(":")[2]), of_replies=True)) as valve,
+        connected(module, f"tcp://127.0.0.1:{valve.port}", timeout=30) as (client, result),
         ThreadPoolExecutor(1) as pool,
     ):
-        monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 20)
         valve.set(0)
-        results = pool.submit(lambda: result(client.pipeline().set("{a}k", "first").get("{b}k").execute()))
-        wait_until(lambda: site.local.get("{a}k") == b"first")
-        site.local.set("{a}k", "second")
-        before, polls = router_figures(site.instance)["replies"], iter(range(1, 1 << 20))
-        wait_until(lambda: router_figures(site.instance)["replies"] - next(polls) >= before + 4)
-        monkeypatch.setattr(exchange, "CLIENT_RESEND_MS", 60_000)
+        is_set = pool.submit(lambda: result(client.set("k", "first")))
+        wait_until(lambda: local.get("k") == b"first")
+        local.set("k", "second")
+        before, polls = router_figures(instance)["replies"], iter(range(1, 1 << 20))
+        wait_until(lambda: router_figures(instance)["replies"] - next(polls) >= before + 4)
         valve.set(None)
-        assert results.result() == [True, large]
-        assert result(client.get("{a}k")) == b"second"
-        assert (valve.passed < 2 * len(large), valve.connections) == (True, 1)
+        assert (is_set.result(), result(client.get("k"))) == (True, b"second")
+
+        # The worker has taken the request when its waiter shows.
+        local.execute_command("LEASE", "held", "owner", 60_000)
+        lease = pool.submit(
+            lambda: result(client.execute_command("LEASE", "held", "next", 60_000, "WAIT", 25_000))
+        )
+        wait_until(lambda: local._drive(waiters(local)))
+        psutil.Process(instance.worker_pid(0)).kill()
+        assert lease.result()
+
+
+def waiters(client):
+    yield from exchange.exchange(
+        client._route, [request := exchange.calling("leases")], client._deadline(None)
+    )
+    return exchange.sole(request)["waiters"]
 
 
 @both_clients
@@ -176,36 +188,13 @@ def test_a_burst_of_first_calls_shares_the_topology_and_waits_at_the_routers_lim
 def test_concurrent_calls_survive_a_wrong_idea_of_the_servers_clock(site):
     async def run():
         async with shmcache.aio.connect(site.instance.tcp, **site.options) as client:
-            client._route.clock.ahead_us -= 100_000_000
-            client._leave_reader()
+            channel = client._channels.channel(site.instance.tcp)
+            now = time.monotonic()
+            channel._connection.peer.clock.learn(int((now - 100) * 1e6), now, now)
+            channel._advance()
             return await asyncio.gather(*(client.set(key, 1) for key in KEYS[:10]))
 
     assert all(asyncio.run(run()))
-
-
-@pytest.mark.parametrize("site", ["plain"], indirect=True)
-def test_asyncio_replaces_a_silent_connection_but_waits_for_a_slow_worker(site, monkeypatch):
-    monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 0.6)
-
-    async def run(valve):
-        async with shmcache.aio.connect(f"tcp://127.0.0.1:{valve.port}", **site.options) as client:
-            await client.set("", 1)
-            with stopped(site.instance.worker_pid(0)):
-                counted = asyncio.create_task(client.incr(""))
-                await asyncio.sleep(0.6 * (CLIENT_HEARTBEATS_MAX + 2))
-            assert (await counted, valve.connections) == (2, 1)
-            monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 0.1)
-            valve.set(0)
-            async with asyncio.timeout(30):
-                while valve.connections == 1:
-                    with pytest.raises((CacheTimeout, Unavailable)):
-                        await client.get("", timeout=0.1)
-            monkeypatch.setattr(loop_wire, "CLIENT_HEARTBEAT_S", 60)
-            valve.set(None)
-            assert await client.get("") == b"2"
-
-    with contextlib.closing(Valve(int(site.instance.tcp.rpartition(":")[2]))) as valve:
-        asyncio.run(run(valve))
 
 
 @pytest.mark.parametrize("release", cases(*EARLY_RELEASES, "d4b18a8b", "265e0536"))
