@@ -168,8 +168,11 @@ def option_position(args: Sequence[Any], name: str) -> int:
 def key_uses(args: Sequence[Any]) -> list[tuple[int, str, int]]:
     """For each key: its index, its use as in `CommandSpec.access`, and the permissions that it needs (`KEY_READ`, `KEY_WRITE`)."""
 
-def is_repeatable(args: Sequence[Any]) -> bool:
-    """Whether the command may be sent again after its reply was lost."""
+def are_repeatable(commands: Sequence[Sequence[Any]]) -> bool:
+    """Whether the commands may be sent again when their outcome is unknown.
+
+    Not with a condition, or if a result or a write depends on a key that they change.
+    """
 
 def push_order(commands: Sequence[Sequence[Any]], places: Sequence[int | None]) -> tuple[int, bool]:
     """How a pipeline keeps its pushes after its earlier writes. `places`: each command's shard or replica set; None for several.
@@ -472,6 +475,23 @@ class Pages:
     def write(self, at: int, data: bytes) -> None:
         """Word by word. The other bytes of a partly covered word keep their values."""
 
+SESSION_PREFIX: Final[bytes]
+"""A session's token is this and 16 random bytes."""
+
+def next_request_id() -> int:
+    """Counts from 1. `Dispatcher` uses the same counter."""
+
+@final
+class TcpWatch:
+    """Borrows the descriptor of a connection, whose owner may close it at any time. It never raises."""
+
+    def __new__(cls, fd: int) -> TcpWatch: ...
+    @property
+    def is_open(self) -> bool:
+        """Whether the descriptor is still the same connection. This also works for a Unix socket."""
+    def traffic(self) -> tuple[int, int, bool]:
+        """Bytes received, bytes acknowledged, and whether any are unsent or unacknowledged. Zeros on failure."""
+
 @final
 class Line:
     """The client's side of a line. Frames are (24 bytes of header, payload), see docs/internals/protocol.md. Not for two threads at once."""
@@ -479,17 +499,29 @@ class Line:
     is_awaited: bool
     """An event loop waits for a reply on it, so `Dispatcher` must not read from it."""
 
+    owner: Any
+    """None at first. It is dropped after the connection, so it can keep a DEALER open. Cycles through it are never collected."""
+
     @staticmethod
-    def of_dealer(address: int, owner: object, silence_s_max: float) -> Line:
+    def of_dealer(address: int, watch: TcpWatch) -> Line:
         """Over a DEALER, by pyzmq's `underlying`. It must stay open, and unused by other threads, until `part`.
 
-        `Dispatcher` leaves it to Python after `silence_s_max` without a reply. It needs `load_libzmq`.
+        `send` raises `LineGone` once the watched connection is closed. It needs `load_libzmq`.
+        """
+    def part(self) -> None:
+        """Stop using the DEALER."""
+    def set_session(self, ahead_us: int, valid_until: float, has_session: bool) -> None:
+        """For a connection to a router, whose clock is ahead of this host's by at least `ahead_us`.
+
+        `Dispatcher` leaves the line to Python after `valid_until` (`time.monotonic`). With `has_session`, a message that
+        is sent while no reply is owed gets the flag CAUGHT_UP.
         """
     @property
-    def owner(self) -> Any:
-        """As given to `of_dealer`. None for other lines, and after `part`."""
-    def part(self) -> float:
-        """Stop using the DEALER. Returns the seconds since its last reply."""
+    def heard_at(self) -> float:
+        """The coarse `time.monotonic` of a router's last reply, or of the line's creation."""
+    @property
+    def largest_owed(self) -> int:
+        """Bytes of the largest payload that was sent to a router since no reply was owed."""
     def __init__(self, memory_fd: int, bell_fd: int, frame_bytes_max: int) -> None:
         """`bell_fd`: a connected socket; how long reading it waits is how long `wait` does. Both descriptors are copied. A payload over
         `frame_bytes_max` ends the line. Raises `EngineError`: that is no line of this layout.
@@ -573,12 +605,12 @@ class Router:
     def __new__(cls, sockets: list[tuple[int, int]], shards: int, /, **limits: Any) -> Router:
         """`sockets`: by number, each ROUTER's thread and pyzmq's `underlying`. Python leaves them alone until `stop`.
 
-        `limits`: the fields of `net::router::Limits`, with `unavailable_wait_ms`. It needs `load_libzmq`.
+        `limits`: the fields of `GivenLimits` in `python/src/router.rs`. It needs `load_libzmq`.
         """
     def fileno(self) -> int:
         """Readable while there are events."""
     def take_events(self) -> list[tuple[str, Any]]:
-        """Each is a kind and its subject, as in `net::router::Event`."""
+        """Each is a kind and its subject, as in `net::router::Event`. That of `asked` is the message and its CURVE key."""
     def set_view(self, **view: Any) -> None:
         """The fields of `net::router::View`, with the packed `slots`, and `cluster` as a tuple."""
     def expire_view(self) -> None:
@@ -590,6 +622,10 @@ class Router:
     def end_lines(self, shard: int) -> None: ...
     def resume(self, request: list[bytes], passes: bool) -> None:
         """Once for each event `asked`. If the request does not pass, the caller answers or refuses it."""
+    def check_session(self, request: list[bytes], curve_key: bytes, opens: bool) -> bool | None:
+        """Whether its client has an open session, or None if that is no token. `opens` creates a missing session."""
+    def outcomes(self, token: bytes, curve_key: bytes, ids: list[int]) -> list[list[bytes] | str] | None:
+        """Close the session, and return the result of the control call `outcomes`."""
     def answer(self, reply: list[bytes]) -> None: ...
     def refuse(self, request: list[bytes], code: str, text: str) -> None: ...
     def finish(self, route: list[bytes], request_id: int, reply: list[bytes] | None) -> None:
@@ -705,7 +741,7 @@ class Dispatcher:
         * `ways`: for each shard the lines to its worker, and what the caller knows it by.
         * `guards`: words (region, offset, value) that stay the same as long as all of this is true.
         * `epoch`, `plan`: for the header of a command with one key, and of all other frames.
-        * `ahead_us`: by how much the server's clock is ahead of this host's, at least.
+        * `ahead_us`: by how much the server's clock is ahead of this host's, at least. For shared memory only: see `Line.set_session`.
         * `reaches`: whether workers coordinate other shards. If not, only commands with one key are taken.
         * `frame_bytes`, `frame_commands`: the limits of a frame.
         * `in_loop`: it never sleeps, and lines stay in their pools after a `Detour`.

@@ -224,6 +224,17 @@ ROUTER_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Above this, the replies that workers still deliver for that client are dropped."""
 ROUTER_DEFERRED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Of one client's deferred requests, of which there are at most HIGH_WATER_MESSAGES. Further ones get LIMIT."""
+SESSIONS_MAX: Final = 65_536
+"""Sessions that a router remembers, divided among its routing threads. The least recently used go first."""
+SESSIONS_BYTES_MAX: Final = 128 * 1024 * 1024
+"""All sessions with their kept replies, divided likewise. The largest sessions lose their oldest replies first."""
+SESSION_REPLIES_MAX: Final = 32_768
+SESSION_BYTES_MAX: Final = 16 * 1024 * 1024
+SESSION_REPLY_AGE_MS_MAX: Final = 60_000
+"""Of the replies that a router keeps for one session. Beyond these limits, a write's outcome is unknown."""
+OUTCOMES_IDS_MAX: Final = 1024
+OUTCOMES_BYTES_MAX: Final = 1024 * 1024
+"""Of the replies in one result of `outcomes`, unless it has only one. The others are reported as pending."""
 ROUTER_SPARE_BYTES: Final = 32 * 1024 * 1024
 """A router that has grown by more returns its free memory to the system, every IDLE_SLEEP_MS_MAX."""
 ROUTER_OBSERVERS_MAX: Final = 32

@@ -4,12 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shmcache._engine import is_repeatable
+from shmcache._engine import are_repeatable
 from shmcache.client.routing.policy import retry_delay
 from shmcache.client.routing.url import Address, parse
 from shmcache.errors import ConfigError, CrossSlot
 from shmcache.protocol.commands import SlotMap, pack_cursor, plan, unpack_cursor
-from shmcache.protocol.repeats import are_repeatable
 
 SLOTS = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
 
@@ -48,15 +47,27 @@ def test_one_slot_commands() -> None:
 
 def test_repeatable() -> None:
     """SET may be repeated unless it has a condition or tells the old value."""
-    assert is_repeatable(("SET", "k", 1))
-    assert is_repeatable(("SET", "k", "NX", "EX", 5))
-    assert not is_repeatable(("SET", "k", 1, "NX"))
-    assert not is_repeatable(("SET", "k", 1, b"get"))
-    assert not is_repeatable(("INCR", "k"))
-    assert is_repeatable(("SET", "k", "holder", "nx", "Wait", 5))
-    assert not is_repeatable(("SET", "k", 1, "IFEQ", "wait"))
-    assert is_repeatable(("EVAL_RO", "return 1", 0)) and is_repeatable(("SCRIPT", "LOAD", "return 1"))
-    assert not is_repeatable(("EVAL", "return 1", 0)) and not is_repeatable(("NOSUCH",))
+    assert are_repeatable([("SET", "k", 1)])
+    assert are_repeatable([("SET", "k", "NX", "EX", 5)])
+    assert not are_repeatable([("SET", "k", 1, "NX")])
+    assert not are_repeatable([("SET", "k", 1, b"get")])
+    assert not are_repeatable([("INCR", "k")])
+    assert are_repeatable([("SET", "k", "holder", "nx", "Wait", 5)])
+    assert not are_repeatable([("SET", "k", 1, "IFEQ", "wait")])
+    assert are_repeatable([("EVAL_RO", "return 1", 0)]) and are_repeatable([("SCRIPT", "LOAD", "return 1")])
+    assert not are_repeatable([("EVAL", "return 1", 0)]) and not are_repeatable([("NOSUCH",)])
+
+
+def test_no_repetition_reports_a_false_condition_or_uses_a_changed_source() -> None:
+    def repeats(unit: str) -> bool:
+        return are_repeatable([command.split() for command in unit.split(",")])
+
+    for unit in ("HSET h f 1, EXPIREAT h 9, DEL k", "CHECKSTAMP k 1, GET k", "ZDIFFSTORE d 2 a b, DEL c", "LEASE k me 9, FILL k 1 v"):
+        assert repeats(unit), unit
+    for unit in ("CHECKSTAMP k 1, SET k 2", "CHECKSTAMP k 1, DEL other", "PEXPIREAT k 9 GT", "EXPIREAT h 9, HSET h f 1"):
+        assert not repeats(unit), unit
+    for unit in ("ZDIFFSTORE d 2 a b, DEL a", "ZDIFFSTORE b 2 a b", "PFMERGE d a, FLUSHDB", "SORT_RO l GET w*, DEL w1", "EVAL_RO s 0, DEL k"):
+        assert not repeats(unit), unit
 
 
 def test_addresses() -> None:

@@ -10,7 +10,7 @@ import pytest
 import redis
 
 import shmcache
-from shmcache._engine import is_repeatable
+from shmcache._engine import are_repeatable
 from shmcache.protocol.commands import SlotMap, plan
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 
@@ -92,8 +92,8 @@ def test_older_workers_are_flushed_one_by_one() -> None:
 
 
 def test_a_swap_is_never_sent_again() -> None:
-    assert is_repeatable(("FLUSHDB", "SWEEP", 1))
-    assert not is_repeatable(("FLUSHDB", "SWEEP", 1, 2))
+    assert are_repeatable([("FLUSHDB", "SWEEP", 1)])
+    assert not are_repeatable([("FLUSHDB", "SWEEP", 1, 2)])
 
 
 @pytest.mark.slow

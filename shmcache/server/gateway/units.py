@@ -7,12 +7,13 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
+from ..._engine import are_repeatable
 from ...client.pubsub.hub import asking
 from ...client.requests.legacy import divide_by_shards
 from ...client.requests.shards import ShardPlanner
 from ...client.requests.transactions import TransactionPlanner
 from ...client.routing.exchange import Deadline, Patience
-from ...client.routing.policy import Next, refusal_error, silence_error
+from ...client.routing.policy import refusal_error, silence_error
 from ...errors import (
     IN_MEMORY,
     CacheTimeout,
@@ -27,7 +28,6 @@ from ...errors import (
 from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
 from ...protocol.databases import OF_ALL_KEYS
-from ...protocol.repeats import are_repeatable
 from ...protocol.scripts import split_caller
 from ...protocol.wire import codec
 from . import blocking, databases
@@ -76,7 +76,7 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
         # A read that is repeated would see the writes that came after it.
         error = later if not unit.writes else unit.refusal if _may_have_happened(unit.refusal) else None
         if unit.is_lost and not are_repeatable(unit.commands):
-            error = silence_error(Next.OUTCOME_UNKNOWN, 0, gateway.route.where, RESP_TIMEOUT_S)
+            error = silence_error(0, gateway.route.where, RESP_TIMEOUT_S, is_repeatable=False)
         elif unit.writes:
             later = error or later
         unit.result, unit.is_done = error, error is not None

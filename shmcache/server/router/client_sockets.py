@@ -62,6 +62,8 @@ class Front:
         # A host that restarts its client within the same port must not be locked out by the dead
         # connection's identity.
         socket.router_handover = 1
+        # A reply that cannot be sent has to close its session.
+        socket.router_mandatory = 1
         self.connections = ConnectionCounter(socket, is_secured=socket.get(zmq.MECHANISM) == zmq.CURVE)
         self.unfinished = Unfinished(poll, self.connections, message_bytes, log)
 

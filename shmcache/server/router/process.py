@@ -13,6 +13,7 @@ from ...limits import (
     ARRIVAL_POLL_MS,
     HIGH_WATER_MESSAGES,
     IDLE_SLEEP_MS_MAX,
+    OUTCOMES_BYTES_MAX,
     ROUTER_BACKLOG_BYTES_MAX,
     ROUTER_DEFERRED_BYTES_MAX,
     ROUTER_DRAIN_S_MAX,
@@ -21,6 +22,11 @@ from ...limits import (
     ROUTER_TIDY_MS,
     ROUTER_UNREAD_BYTES,
     ROUTER_UNREAD_BYTES_MAX,
+    SESSION_BYTES_MAX,
+    SESSION_REPLIES_MAX,
+    SESSION_REPLY_AGE_MS_MAX,
+    SESSIONS_BYTES_MAX,
+    SESSIONS_MAX,
     SOCKETS_MAX,
     WAITERS_MAX,
 )
@@ -62,6 +68,12 @@ def _start_threads(settings: RouterSettings, fronts: Fronts, shards: int) -> _en
         deferred_requests=HIGH_WATER_MESSAGES,
         deferred_bytes=ROUTER_DEFERRED_BYTES_MAX,
         unread_bytes=(ROUTER_UNREAD_BYTES, ROUTER_UNREAD_BYTES_MAX),
+        sessions=SESSIONS_MAX,
+        session_replies=SESSION_REPLIES_MAX,
+        session_bytes=SESSION_BYTES_MAX,
+        sessions_bytes=SESSIONS_BYTES_MAX,
+        reply_age_ms=SESSION_REPLY_AGE_MS_MAX,
+        outcomes_bytes=OUTCOMES_BYTES_MAX,
     )
     fronts.take_heard = native.take_heard
     return native
@@ -182,7 +194,7 @@ class Router:
         self._view.refresh(is_awaited="stale" in kinds)
         for kind, subject in events:
             if kind == "asked":
-                self._questions.decide(subject)
+                self._questions.decide(*subject)
             elif kind == "write":
                 self._upstream.write(subject)
             elif kind == "lost":

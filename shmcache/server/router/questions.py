@@ -1,12 +1,14 @@
 """The requests that the native threads leave to Python: control calls, and a cluster's rare refusals."""
 
+import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from ... import _engine
 from ...errors import ProtocolError, ResponseError, ShmcacheError
+from ...limits import OUTCOMES_IDS_MAX
 from ...protocol.shm.replication import RELAY_CALLS
 from ...protocol.wire import codec, frames
 from ...protocol.wire.clocks import now_us
@@ -27,13 +29,15 @@ class Questions:
     """`Settings.public`."""
     figures: Callable[[], dict[str, int]]
     start_relay: Callable[[], None]
+    run: bytes = field(default_factory=lambda: os.urandom(8))
+    """Tells this router process from its successors."""
 
-    def decide(self, message: Message) -> None:
+    def decide(self, message: Message, curve_key: bytes) -> None:
         """Answer the request or let it pass. Its client's later requests wait until then."""
         header, passes = frames.unpack_header(message[-2]), False
         try:
             passes = (
-                self._passes_control(message)
+                self._passes_control(message, curve_key)
                 if header.flags & frames.CONTROL
                 else self._check(message, header)
             )
@@ -53,14 +57,20 @@ class Questions:
             raise ResponseError(*refusal)
         return True
 
-    def _passes_control(self, message: Message) -> bool:
+    def _passes_control(self, message: Message, curve_key: bytes) -> bool:
         """Answer a call that concerns the router. True if it is one for a worker."""
         call, arguments = codec.decode_control(message[-1])
         tell = partial(self._tell, message)
+        opens = call == "clock" and arguments.get("open") is True
+        has_session = self.native.check_session(message, curve_key, opens)
+        if has_session is False:
+            raise ResponseError("NOSESSION", "the connection has no open session; not executed")
         if call == "topology":
             tell(self._topology(is_compact=arguments.get("compact") is True))
         elif call == "clock":
-            tell({"us": now_us()})
+            tell({"us": now_us(), "router": self.run} if has_session else {"us": now_us()})
+        elif call == "outcomes":
+            tell(self._outcomes(arguments.get("token"), arguments.get("ids"), curve_key))
         elif call == "channels":
             tell({"endpoints": self._hub_endpoints()} | ({"in_cluster": True} if self.view.cluster else {}))
         elif call == "stats" and arguments.get("router"):
@@ -78,6 +88,15 @@ class Questions:
                 message[-1] = codec.encode_control(call, {**arguments, "by_router": True})
             return True
         return False
+
+    def _outcomes(self, token: object, ids: object, curve_key: bytes) -> list[list[bytes] | str] | None:
+        if not isinstance(token, bytes):
+            raise ProtocolError("outcomes: `token` must be a binary string")
+        if not isinstance(ids, list) or len(ids) > OUTCOMES_IDS_MAX:
+            raise ProtocolError(f"outcomes: `ids` must be an array of at most {OUTCOMES_IDS_MAX} request ids")
+        if not all(type(one) is int and one >= 0 for one in ids):
+            raise ProtocolError("outcomes: `ids` must be unsigned integers")
+        return self.native.outcomes(token, curve_key, ids)
 
     def _topology(self, *, is_compact: bool) -> dict[str, Any]:
         view, replication = self.view, self.view.replication

@@ -18,6 +18,7 @@ pub mod number;
 pub mod plan;
 pub mod prefixes;
 pub mod pushes;
+pub mod repeats;
 pub mod reply;
 pub mod reply_types;
 pub mod requests;

@@ -2,9 +2,7 @@
 //!
 //! A unit is what runs atomically: a command, a script or a transaction. The Redis port and the Python client share this module.
 
-use crate::keys::{Words, SET_OPTIONS};
 use crate::pushes::{Effect, Order};
-use crate::rows::Row;
 use crate::table::{Command, Spec};
 use crate::{table, Args};
 use shm::layout::SLOT_COUNT;
@@ -169,21 +167,6 @@ impl Wave {
                 Wave::joining(reaches, long_run_end.map_or(all, |end| end + 1 - FOLLOWING_MAX))
             }
         }
-    }
-}
-
-/// Whether a command may be sent again after its reply was lost.
-pub fn is_repeatable<W: Words + ?Sized>(args: &W) -> bool {
-    const CONDITIONS: [&str; 8] = ["NX", "XX", "GET", "IFSTAMP", "IFEQ", "IFNE", "IFDEQ", "IFDNE"];
-    let Some(spec) = args.word(0, table::find).flatten() else {
-        return Row::named(args).is_some_and(|row| row.is_repeatable);
-    };
-    match spec.command {
-        // With WAIT the value names the holder, so the worker recognises a repetition.
-        Command::Set => !SET_OPTIONS.has_any(args, &CONDITIONS) || spec.option_at(args, "WAIT").is_some(),
-        // FLUSHDB SWEEP with two databases swaps them.
-        Command::Flushdb => args.count() < 4,
-        _ => spec.flags & (table::WRITE | table::IDEMPOTENT) != table::WRITE,
     }
 }
 

@@ -4,7 +4,7 @@
 //! functions are resolved at run time through pyzmq's extension module.
 #![allow(unsafe_code)]
 
-use std::ffi::{c_int, c_void, CString};
+use std::ffi::{c_char, c_int, c_void, CStr, CString};
 use std::io::{Error, ErrorKind};
 use std::ops::Deref;
 use std::os::fd::RawFd;
@@ -50,6 +50,7 @@ library! {
     zmq_msg_close(*mut Raw) -> c_int;
     zmq_msg_data(*const Raw) -> *const u8;
     zmq_msg_get(*const Raw, c_int) -> c_int;
+    zmq_msg_gets(*const Raw, *const c_char) -> *const c_char;
     zmq_msg_init(*mut Raw) -> c_int;
     zmq_msg_init_data(*mut Raw, *const u8, usize, Free, Handle) -> c_int;
     zmq_msg_more(*const Raw) -> c_int;
@@ -111,6 +112,18 @@ impl Frame {
         let result = unsafe { (library().zmq_msg_init_data)(&mut raw, data.cast(), data.len(), free::<T>, owner) };
         assert_eq!(result, 0, "libzmq is out of memory");
         Frame(raw)
+    }
+
+    /// The sender's CURVE key, as pyzmq's authenticator has named it. Empty without CURVE.
+    pub fn user_id(&self) -> &[u8] {
+        // SAFETY: the message is initialised. The result is null, or a string that lasts as long as the message.
+        unsafe {
+            let text = (library().zmq_msg_gets)(&self.0, c"User-Id".as_ptr());
+            if text.is_null() {
+                return &[];
+            }
+            CStr::from_ptr(text).to_bytes()
+        }
     }
 
     /// The descriptor of the connection by which it came.

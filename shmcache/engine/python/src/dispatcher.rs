@@ -220,7 +220,7 @@ impl PyDispatcher {
         let (pool, _) = self.instance.ways[frame.shard as usize].as_ref()?;
         let line = host.map_or_else(|| pool.get().take(), |line| Some(line.clone_ref(py)))?;
         let is_new_at_router = self.instance.reader.is_none() && host.is_none();
-        if is_new_at_router && matches!(&line.borrow(py).line, Link::Dealer(dealer) if dealer.is_outdated()) {
+        if is_new_at_router && line.borrow(py).line.session().is_some_and(|session| monotonic_coarse_us() >= session.valid_until_us) {
             pool.get().give(py, line);
             return None;
         }

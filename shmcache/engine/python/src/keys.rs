@@ -8,7 +8,7 @@ use protocol::prefixes::{prefixed, KeysAt, MATCH_ALL};
 use protocol::pushes::{may_push, Effect, Order};
 use protocol::rows::Row;
 use protocol::table::{self, Command, Spec};
-use protocol::{acl, plan};
+use protocol::{acl, repeats};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFrozenSet, PyList};
 use shm::databases;
@@ -67,8 +67,8 @@ fn key_uses(args: &Bound<PyAny>) -> Vec<(usize, &'static str, u8)> {
 }
 
 #[pyfunction]
-fn is_repeatable(args: &Bound<PyAny>) -> bool {
-    plan::is_repeatable(&PyWords(args))
+fn are_repeatable(commands: Vec<Bound<PyAny>>) -> bool {
+    repeats::are_repeatable(&commands.iter().map(PyWords).collect::<Vec<_>>())
 }
 
 fn effect_of(args: &Bound<PyAny>) -> Option<Effect> {
@@ -144,7 +144,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(pattern_positions, module)?)?;
     module.add_function(wrap_pyfunction!(option_position, module)?)?;
     module.add_function(wrap_pyfunction!(key_uses, module)?)?;
-    module.add_function(wrap_pyfunction!(is_repeatable, module)?)?;
+    module.add_function(wrap_pyfunction!(are_repeatable, module)?)?;
     module.add_function(wrap_pyfunction!(with_prefix, module)?)?;
     module.add_function(wrap_pyfunction!(without_prefixes, module)?)?;
     module.add_function(wrap_pyfunction!(split_database, module)?)

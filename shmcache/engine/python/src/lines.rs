@@ -8,7 +8,7 @@ use crate::errors::{EngineError, LineGone};
 use crate::owning::owner::{damaged, PyOwner};
 use crate::owning::suspended::PySuspended;
 use protocol::bundle;
-use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, Wire};
+use protocol::lines::{self, Bell, Dealer, Gone, Header, Line, Link, TcpWatch, Wire};
 #[cfg(target_os = "linux")]
 use protocol::sockets::{has_events, watch, Events, ENDED};
 use pyo3::prelude::*;
@@ -82,6 +82,31 @@ fn open_lines() -> usize {
     OPEN_LINES.load(Relaxed)
 }
 
+#[pyfunction]
+fn next_request_id() -> u64 {
+    protocol::dispatch::next_request_id()
+}
+
+#[pyclass(name = "TcpWatch", module = "shmcache._engine", frozen)]
+struct PyTcpWatch(TcpWatch);
+
+#[pymethods]
+impl PyTcpWatch {
+    #[new]
+    fn new(fd: i32) -> PyTcpWatch {
+        PyTcpWatch(TcpWatch::new(fd))
+    }
+
+    #[getter]
+    fn is_open(&self) -> bool {
+        self.0.is_open()
+    }
+
+    fn traffic(&self) -> (u64, u64, bool) {
+        self.0.traffic().unwrap_or_default()
+    }
+}
+
 /// The client's side.
 #[pyclass(name = "Line", module = "shmcache._engine")]
 pub struct PyLine {
@@ -89,8 +114,8 @@ pub struct PyLine {
     /// An event loop waits for a reply on this line, so `Dispatcher` must not read from it.
     #[pyo3(get, set)]
     pub is_awaited: bool,
-    /// What keeps a dealer's socket open. It is dropped after `line`.
-    #[pyo3(get)]
+    /// It is dropped after `line`, so it can keep a dealer's socket open.
+    #[pyo3(get, set)]
     owner: Option<Py<PyAny>>,
 }
 
@@ -131,19 +156,32 @@ impl PyLine {
 
     #[staticmethod]
     #[allow(unsafe_code)]
-    fn of_dealer(address: usize, owner: Py<PyAny>, silence_s_max: f64) -> PyResult<PyLine> {
-        // SAFETY: Python lends the socket, as `_engine.pyi` requires, and the line keeps its owner alive.
+    fn of_dealer(address: usize, watch: &PyTcpWatch) -> PyResult<PyLine> {
+        // SAFETY: Python lends the socket, as `_engine.pyi` requires.
         let socket = unsafe { zmq_socket(address) }?;
-        let mut line = PyLine::of(Link::Dealer(Dealer::new(socket, (silence_s_max * 1e6) as u64)));
-        line.owner = Some(owner);
-        Ok(line)
+        Ok(PyLine::of(Link::Dealer(Dealer::new(socket, watch.0))))
     }
 
-    fn part(&mut self) -> f64 {
-        let Link::Dealer(dealer) = &mut self.line else { return 0.0 };
-        let silence_us = dealer.part();
-        self.owner = None;
-        silence_us as f64 / 1e6
+    fn part(&mut self) {
+        if let Link::Dealer(dealer) = &mut self.line {
+            dealer.part();
+        }
+    }
+
+    fn set_session(&mut self, ahead_us: i64, valid_until: f64, has_session: bool) {
+        if let Some(session) = self.line.session_mut() {
+            (session.ahead_us, session.valid_until_us, session.is_open) = (ahead_us, (valid_until * 1e6) as u64, has_session);
+        }
+    }
+
+    #[getter]
+    fn heard_at(&self) -> f64 {
+        self.line.session().map_or(0.0, |session| session.heard_us as f64 / 1e6)
+    }
+
+    #[getter]
+    fn largest_owed(&self) -> usize {
+        self.line.session().map_or(0, |session| session.largest_owed)
     }
 
     fn fileno(&self) -> i32 {
@@ -568,6 +606,8 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(load_libzmq, module)?)?;
     module.add_function(wrap_pyfunction!(open_lines, module)?)?;
     module.add_function(wrap_pyfunction!(unbundle, module)?)?;
+    module.add_function(wrap_pyfunction!(next_request_id, module)?)?;
+    module.add("SESSION_PREFIX", PyBytes::new(module.py(), lines::SESSION_PREFIX))?;
     module.add("LINE_BYTES", line_bytes(RING_BYTES))?;
     module.add("LARGE_LINE_BYTES", line_bytes(LARGE_RING_BYTES))?;
     module.add("LEASE_UNTIL_AT", shm::served::LEASE_UNTIL_AT)?;
@@ -580,6 +620,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LINES_HELD", HELD)?;
     module.add("PEERS_VERSION", worker::cross::peers::VERSION)?;
     module.add_class::<PyLine>()?;
+    module.add_class::<PyTcpWatch>()?;
     module.add_class::<PySocketGuard>()?;
     module.add_class::<PyLines>()
 }

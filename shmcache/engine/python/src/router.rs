@@ -4,7 +4,7 @@ use crate::convert::{owned_fd, slot_table, zmq_socket};
 use crate::errors::EngineError;
 use crate::pages::PyPages;
 use crate::reading::reader::PyReader;
-use net::router::{Cluster, Event, Limits, Loop, Plan, Request, Route, Shared, Thread, View};
+use net::router::{Cluster, Event, Limits, Loop, Outcome, Plan, Request, Route, SessionLimits, Shared, Thread, View};
 use protocol::lines::{Header, Line};
 use protocol::Fail;
 use pyo3::prelude::*;
@@ -32,6 +32,12 @@ struct GivenLimits {
     deferred_requests: usize,
     deferred_bytes: usize,
     unread_bytes: [usize; 2],
+    sessions: usize,
+    session_replies: usize,
+    session_bytes: usize,
+    sessions_bytes: usize,
+    reply_age_ms: u64,
+    outcomes_bytes: usize,
 }
 
 /// The keyword arguments of `set_view`.
@@ -73,6 +79,7 @@ fn message_of(frames: &[PyBackedBytes]) -> PyResult<Request<'_>> {
         route: route_of(route)?,
         header,
         payload: Cow::Borrowed(payload),
+        curve_key: Cow::Borrowed(&[]),
     })
 }
 
@@ -133,6 +140,14 @@ impl PyRouter {
             deferred_requests: given.deferred_requests,
             deferred_bytes: given.deferred_bytes,
             unread_bytes: given.unread_bytes,
+            sessions: SessionLimits {
+                count: given.sessions / count,
+                replies: given.session_replies,
+                bytes: given.session_bytes,
+                total_bytes: given.sessions_bytes / count,
+                age_us: given.reply_age_ms * 1000,
+                outcomes_bytes: given.outcomes_bytes,
+            },
         };
         let shared = Arc::new(Shared::new(shards, limits).map_err(failed)?);
         let start = |thread: usize| {
@@ -154,7 +169,7 @@ impl PyRouter {
 
     fn take_events(&self, py: Python) -> PyResult<Vec<Py<PyAny>>> {
         let row = |event| match event {
-            Event::Asked(request) => ("asked", frames_of(py, &request)?).into_py_any(py),
+            Event::Asked(request) => ("asked", (frames_of(py, &request)?, PyBytes::new(py, &request.curve_key))).into_py_any(py),
             Event::Write(request) => ("write", frames_of(py, &request)?).into_py_any(py),
             Event::Lost(thread, shard) => ("lost", (thread, shard)).into_py_any(py),
             Event::Retired => ("retired", py.None()).into_py_any(py),
@@ -232,8 +247,41 @@ impl PyRouter {
         })
     }
 
+    fn check_session(&self, py: Python, request: Frames, curve_key: &[u8], opens: bool) -> PyResult<Option<bool>> {
+        let request = message_of(&request)?;
+        let client = &request.route.client;
+        let check = |state: &mut Loop| {
+            if opens {
+                state.routing.sessions.open(client, curve_key, request.id());
+            }
+            state.routing.sessions.admits(client, Some(curve_key))
+        };
+        net::router::is_token(client)
+            .then(|| self.at_socket(py, request.route.socket(), check))
+            .transpose()
+    }
+
+    fn outcomes(&self, py: Python, token: &[u8], curve_key: &[u8], ids: Vec<u64>) -> PyResult<Option<Vec<Py<PyAny>>>> {
+        let mut found = Vec::new();
+        for socket in (0..=u8::MAX).take(self.thread_of.len()) {
+            let client = [token, &[socket]].concat();
+            found.extend(self.at_socket(py, socket, |state| state.routing.outcomes(&client, curve_key, &ids))?);
+        }
+        let row = |outcome| match outcome {
+            Outcome::Reply(frames) => frames.into_py_any(py),
+            Outcome::Pending => "pending".into_py_any(py),
+            Outcome::Never => "never".into_py_any(py),
+            Outcome::Forgotten => "forgotten".into_py_any(py),
+        };
+        // If a client has used its token at two sockets, neither session knows all of its writes.
+        let sole = found.pop().filter(|_| found.is_empty());
+        sole.map(|outcomes| outcomes.into_iter().map(row).collect()).transpose()
+    }
+
     fn answer(&self, py: Python, reply: Frames) -> PyResult<()> {
-        let Request { route, header, payload } = message_of(&reply)?;
+        let Request {
+            route, header, payload, ..
+        } = message_of(&reply)?;
         self.at_socket(py, route.socket(), |state| state.routing.answer(&route, &header, payload))
     }
 

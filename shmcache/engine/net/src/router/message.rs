@@ -13,7 +13,7 @@ pub const ENVELOPE: &[u8] = b"\0\xffSHMFWD";
 pub const FRAMES_MAX: usize = 64;
 
 /// A connection's identity, and then the number of its socket: identities of two sockets may be equal.
-pub type Client = SmallVec<[u8; 16]>;
+pub type Client = SmallVec<[u8; 24]>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Route {
@@ -62,6 +62,8 @@ pub struct Request<'a> {
     pub route: Route,
     pub header: Header,
     pub payload: Cow<'a, [u8]>,
+    /// Of its connection. Empty without CURVE.
+    pub curve_key: Cow<'a, [u8]>,
 }
 
 impl<'a> Request<'a> {
@@ -89,6 +91,7 @@ impl<'a> Request<'a> {
             route,
             header,
             payload: Cow::Borrowed(payload),
+            curve_key: Cow::Borrowed(&[]),
         })
     }
 
@@ -114,6 +117,7 @@ impl<'a> Request<'a> {
             route: self.route.clone(),
             header,
             payload: Cow::Borrowed(payload),
+            curve_key: Cow::Borrowed(&self.curve_key),
         };
         Ok(parts.into_iter().map(request).collect())
     }
@@ -142,6 +146,7 @@ impl<'a> Request<'a> {
     pub fn into_owned(self) -> Request<'static> {
         Request {
             payload: Cow::Owned(self.payload.into_owned()),
+            curve_key: Cow::Owned(self.curve_key.into_owned()),
             route: self.route,
             header: self.header,
         }
@@ -155,7 +160,8 @@ pub enum Payload<'a> {
     Large(Queued),
 }
 
-/// Where replies go. A client that is gone, or whose queue is full, loses them.
+/// Where replies go.
 pub trait Outlet {
-    fn send(&mut self, route: &Route, header: &Header, payload: Payload);
+    /// False if the reply is lost, because its client is gone or has a full queue.
+    fn send(&mut self, route: &Route, header: &Header, payload: Payload) -> bool;
 }

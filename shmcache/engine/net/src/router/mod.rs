@@ -8,6 +8,7 @@ mod clients;
 mod lanes;
 mod message;
 mod routing;
+mod sessions;
 mod sockets;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ pub use checks::{plan_refusal, Plan};
 pub(crate) use message::{Outlet, FRAMES_MAX};
 pub use message::{Payload, Request, Route};
 pub use routing::Counts;
+pub use sessions::{is_token, Outcome, SessionLimits};
 pub use sockets::Listeners;
 pub use thread::{Loop, Thread};
 
@@ -69,6 +71,7 @@ pub struct Limits {
     pub deferred_bytes: usize,
     /// With more bytes of unread replies, a client's requests are deferred; and its replies are dropped.
     pub unread_bytes: [usize; 2],
+    pub sessions: SessionLimits,
 }
 
 pub enum Event {

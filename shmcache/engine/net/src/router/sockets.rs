@@ -64,18 +64,21 @@ impl Listeners {
 }
 
 impl Outlet for Listeners {
-    fn send(&mut self, route: &Route, header: &Header, payload: Payload) {
+    fn send(&mut self, route: &Route, header: &Header, payload: Payload) -> bool {
         let Some(Listener { socket, is_due, .. }) = self.numbered(route.socket()) else {
-            return;
+            return false;
         };
         *is_due = true;
-        // A ROUTER accepts every frame, and drops the message if it cannot be delivered.
-        socket.send(&route.client[..route.client.len() - 1], true);
+        // Only the first frame can fail, and only with ROUTER_MANDATORY. The hub's sockets drop the message silently.
+        if !socket.send(&route.client[..route.client.len() - 1], true) {
+            return false;
+        }
         route.hops.iter().for_each(|hop| _ = socket.send(hop, true));
         socket.send(header, true);
         match payload {
             Payload::Small(payload) => _ = socket.send(payload, false),
             Payload::Large(queued) => socket.send_last(Frame::of(queued)),
         }
+        true
     }
 }

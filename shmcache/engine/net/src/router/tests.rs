@@ -20,6 +20,14 @@ const LIMITS: Limits = Limits {
     deferred_requests: 4,
     deferred_bytes: 1 << 20,
     unread_bytes: [20_000, 40_000],
+    sessions: SessionLimits {
+        count: 2,
+        replies: 4,
+        bytes: 1 << 16,
+        total_bytes: 1 << 20,
+        age_us: 1 << 40,
+        outcomes_bytes: 1 << 16,
+    },
 };
 const EMPTY: &[u8] = b"\x90";
 
@@ -31,7 +39,7 @@ struct Recorded {
 }
 
 impl Outlet for Recorded {
-    fn send(&mut self, route: &Route, header: &Header, payload: Payload) {
+    fn send(&mut self, route: &Route, header: &Header, payload: Payload) -> bool {
         let mut code = "OK".to_string();
         match payload {
             Payload::Small(payload) if bundle::is_bundle(header, payload) => {
@@ -51,6 +59,7 @@ impl Outlet for Recorded {
             Payload::Small(_) => {}
         }
         self.replies.push((route.clone(), fields::request_id(header), code));
+        true
     }
 }
 
@@ -121,7 +130,7 @@ impl Bench {
     }
 
     fn send(&mut self, name: &str, header: Header, payload: &[u8]) {
-        self.routing.accept(client(name), &[&header[..], payload]);
+        self.routing.accept(client(name), b"", &[&header[..], payload]);
     }
 
     fn write(&mut self, name: &str, id: u64) {
@@ -138,6 +147,7 @@ impl Bench {
     fn forward(&mut self, id: u64, envelope: &[u8]) {
         self.routing.accept(
             client("node"),
+            b"",
             &[&b"client"[..], &[ENVELOPE, envelope].concat(), &header(id, 0), EMPTY],
         );
     }
@@ -508,7 +518,7 @@ fn no_history_panics_or_leaves_a_request_counted() {
             8 => bench.routing.expire_view(),
             _ => {}
         }
-        bench.routing.accept(client(["a", "b", "c"][random(3)]), &frames);
+        bench.routing.accept(client(["a", "b", "c"][random(3)]), b"", &frames);
         if step == 0 {
             bench.routing.close();
         }

@@ -128,7 +128,8 @@ impl Loop {
                 let Some(client) = may_receive.then(|| listener.receive(&mut self.frames)).flatten() else {
                     break;
                 };
-                self.routing.accept(client, &self.frames[1..]);
+                let curve_key = self.frames.last().map_or(&[][..], Frame::user_id);
+                self.routing.accept(client, curve_key, &self.frames[1..]);
             }
         }
         self.frames.clear();

@@ -5,7 +5,7 @@
 mod units;
 
 use crate::bundle::{Bundle, ID_BIT};
-use crate::lines::{header as fields, Gone, Header, Link, Spin};
+use crate::lines::{header as fields, Gone, Header, Link, Session, Spin};
 use shm::clock::monotonic_coarse_us;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
@@ -19,8 +19,13 @@ const LOOKS: u32 = 128;
 /// A signal that another thread has taken is noticed after this time.
 const SLEEP_MS: u64 = 1000;
 
-/// The next request id. `exchange` tells the replies of all lines apart by it, and counts its own ids from 1.
-static NUMBERS: AtomicU64 = AtomicU64::new(1 << 63);
+/// One counter for the process, also for Python, so the ids of each connection rise.
+static NUMBERS: AtomicU64 = AtomicU64::new(1);
+
+#[inline(always)]
+pub fn next_request_id() -> u64 {
+    NUMBERS.fetch_add(1, Relaxed)
+}
 
 /// A request that is out.
 pub struct Asked {
@@ -38,7 +43,7 @@ pub struct Request {
     pub epoch: u32,
     /// Until when it may be executed, by this host's monotonic clock.
     pub until_us: u64,
-    /// By how much the server's monotonic clock is ahead of this host's, at least.
+    /// By how much the server's monotonic clock is ahead of this host's, at least. A connection to a router has its own.
     pub ahead_us: i64,
 }
 
@@ -46,19 +51,20 @@ impl Request {
     /// A new request id, and the header with it.
     #[inline(always)]
     pub fn numbered(&self) -> (u64, Header) {
-        let number = NUMBERS.fetch_add(1, Relaxed);
-        (number, self.header(number))
+        let number = next_request_id();
+        (number, self.header(number, None))
     }
 
     #[inline(always)]
-    fn header(&self, number: u64) -> Header {
+    fn header(&self, number: u64, session: Option<&Session>) -> Header {
+        let ahead_us = session.map_or(self.ahead_us, |session| session.ahead_us);
         let mut header: Header = [0; size_of::<Header>()];
         header[0] = fields::VERSION;
         header[1] = fields::HOST_CLOCK | self.flags;
         header[2..4].copy_from_slice(&self.slot.to_le_bytes());
         header[4..8].copy_from_slice(&self.epoch.to_le_bytes());
         header[8..16].copy_from_slice(&number.to_le_bytes());
-        header[16..].copy_from_slice(&self.until_us.saturating_add_signed(self.ahead_us).max(1).to_le_bytes());
+        header[16..].copy_from_slice(&self.until_us.saturating_add_signed(ahead_us).max(1).to_le_bytes());
         header
     }
 }
@@ -66,7 +72,8 @@ impl Request {
 /// `is_further`: the call has sent another request by this link.
 #[inline(always)]
 pub fn ask(line: &mut Link, request: &Request, payload: &[u8], is_further: bool) -> Result<Asked, Gone> {
-    let (number, header) = request.numbered();
+    let number = next_request_id();
+    let header = request.header(number, line.session());
     match is_further {
         true => line.send_more(&header, payload)?,
         false => line.send(&header, payload)?,
@@ -82,7 +89,7 @@ pub fn ask(line: &mut Link, request: &Request, payload: &[u8], is_further: bool)
 pub fn ask_all(line: &mut Link, requests: &[(Request, &[u8])]) -> Result<Vec<Asked>, Gone> {
     let (first, mut bundle) = (NUMBERS.fetch_add(requests.len() as u64, Relaxed), Bundle::default());
     let add = |(number, (request, payload)): (u64, &(Request, &[u8]))| {
-        bundle.push(&request.header(number), payload);
+        bundle.push(&request.header(number, line.session()), payload);
         Asked { number, until_us: request.until_us, spin: Spin::default() }
     };
     let asked = (first..).zip(requests).map(add).collect();

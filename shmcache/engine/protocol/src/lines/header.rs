@@ -12,6 +12,8 @@ pub const OPTIONS: u8 = 16;
 pub const HOST_CLOCK: u8 = 32;
 pub const FORWARDED: u8 = 64;
 pub const SCRIPTS: u8 = 128;
+/// In a request of a session: the client has the replies to all its earlier requests.
+pub const CAUGHT_UP: u8 = 8;
 /// In a request: tell whether all its scripts can only touch their declared keys. A reply says so with SCRIPTS.
 pub const ASKS_CONFINED: u8 = 64;
 /// In a reply with SCRIPTS: none of those scripts can push (`pushes.rs`).

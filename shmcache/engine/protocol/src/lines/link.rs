@@ -1,7 +1,7 @@
 //! How a client sends requests: through the memory that it shares with a worker, or by a connection to a router.
 
 use super::wire::Wire;
-use super::{Dealer, Gone, Header, Line, Spin};
+use super::{Dealer, Gone, Header, Line, Session, Spin};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, RawFd};
 
@@ -25,6 +25,22 @@ macro_rules! each {
 }
 
 impl Link {
+    /// None for shared memory.
+    #[inline]
+    pub fn session(&self) -> Option<&Session> {
+        match self {
+            Link::Line(_) => None,
+            Link::Wire(Wire { session, .. }) | Link::Dealer(Dealer { session, .. }) => Some(session),
+        }
+    }
+
+    pub fn session_mut(&mut self) -> Option<&mut Session> {
+        match self {
+            Link::Line(_) => None,
+            Link::Wire(Wire { session, .. }) | Link::Dealer(Dealer { session, .. }) => Some(session),
+        }
+    }
+
     #[inline]
     pub fn send(&mut self, header: &Header, payload: &[u8]) -> Result<(), Gone> {
         each!(self, one => one.send(header, payload))

@@ -12,6 +12,8 @@ pub mod header;
 mod link;
 pub mod patience;
 pub mod ring;
+mod session;
+mod tcp_watch;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod wire;
@@ -32,6 +34,8 @@ pub use bell::Bell;
 pub use dealer::Dealer;
 pub use link::Link;
 pub use patience::{Patience, Spin};
+pub use session::{Session, SESSION_PREFIX, TOKEN_BYTES};
+pub use tcp_watch::TcpWatch;
 pub use wire::Wire;
 
 /// The line has ended: the other side is gone, or does not keep to the protocol.

@@ -8,7 +8,7 @@
 
 use super::bell::{Bell, Heard};
 use super::buffers::{empty, reserve};
-use super::{Gone, Header};
+use super::{Gone, Header, Session};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -37,6 +37,7 @@ pub struct Wire {
     /// Of the message that was found last.
     header: Header,
     frame_bytes_max: usize,
+    pub(super) session: Session,
 }
 
 impl Wire {
@@ -50,6 +51,7 @@ impl Wire {
             pushed: 0,
             header: [0; size_of::<Header>()],
             frame_bytes_max,
+            session: Session::new(),
         }
     }
 
@@ -63,7 +65,8 @@ impl Wire {
 
     /// The message goes out with the next `push`, `wait` or `take`.
     pub fn queue(&mut self, header: &Header, payload: &[u8]) {
-        put(&mut self.outbox, MORE, header);
+        put(&mut self.outbox, MORE, &self.session.flagged(*header));
+        self.session.note_request(header, payload);
         reserve(&mut self.outbox, payload.len());
         put(&mut self.outbox, 0, payload);
     }
@@ -177,6 +180,7 @@ impl Wire {
                 }
             } else if let (2, Ok(header)) = (frames, self.inbox[first].try_into()) {
                 self.header = header;
+                self.session.note_reply(header);
                 return Ok(Some(body));
             }
             // What is no message of ours is passed over.

@@ -1,6 +1,6 @@
 //! What a thread decides: where a request goes, what waits, and what is refused. No sockets.
 //!
-//! A request passes `accept` (its client may have to wait), `check` (the role and the plan), `admit` (the limits) and
+//! A request passes `accept` (its client may have to wait), `check` (session, role and plan), `admit` (the limits) and
 //! `dispatch`. Each one that `admit` has counted ends in `settle` exactly once.
 
 mod replies;
@@ -10,6 +10,7 @@ use super::checks;
 use super::clients::{Clients, State};
 use super::lanes::Lane;
 use super::message::{Client, Outlet, Request, Route};
+use super::sessions::{is_token, Sessions};
 use super::{Event, Shared, View};
 use protocol::bundle;
 use protocol::lines::{header as fields, Header};
@@ -48,6 +49,7 @@ enum Phase {
 pub struct Routing<O> {
     pub outlet: O,
     pub counts: Counts,
+    pub sessions: Sessions,
     shared: Arc<Shared>,
     thread: usize,
     alarm: Arc<Alarm>,
@@ -87,6 +89,7 @@ impl<O: Outlet> Routing<O> {
         Routing {
             outlet,
             counts: Counts::default(),
+            sessions: Sessions::new(shared.limits.sessions),
             lanes: (0..shared.shards()).map(|_| Lane::default()).collect(),
             shared,
             thread,
@@ -134,12 +137,19 @@ impl<O: Outlet> Routing<O> {
     // --- from clients ---
 
     /// Take a message. `frames`: those after the identity.
-    pub fn accept(&mut self, client: Client, frames: &[impl Deref<Target = [u8]>]) {
+    pub fn accept(&mut self, client: Client, curve_key: &[u8], frames: &[impl Deref<Target = [u8]>]) {
         self.counts.requests += 1;
-        match Request::parse(client, frames) {
-            Ok(request) if bundle::is_bundle(&request.header, &request.payload) => self.accept_bundle(&request),
-            Ok(request) => self.accept_one(request),
-            Err((route, fail)) => self.refuse(route, &Header::default(), fail),
+        let mut request = match Request::parse(client, frames) {
+            Ok(request) => request,
+            Err((route, fail)) => return self.refuse(route, &Header::default(), fail),
+        };
+        request.curve_key = Cow::Borrowed(curve_key);
+        if request.flags() & fields::CAUGHT_UP != 0 {
+            self.sessions.release(&request.route.client, curve_key);
+        }
+        match bundle::is_bundle(&request.header, &request.payload) {
+            true => self.accept_bundle(&request),
+            false => self.accept_one(request),
         }
     }
 
@@ -157,6 +167,9 @@ impl<O: Outlet> Routing<O> {
     }
 
     fn accept_one(&mut self, mut request: Request) {
+        if is_token(&request.route.client) {
+            request.header[1] &= !fields::CAUGHT_UP;
+        }
         request.fix_deadline();
         let state = self.clients.get(&request.route.client);
         let must_wait = state.is_some_and(|state| !state.deferred.is_empty() || self.is_blocked(state));
@@ -180,7 +193,7 @@ impl<O: Outlet> Routing<O> {
         if state.deferred.len() < limits.deferred_requests && state.deferred_bytes < limits.deferred_bytes {
             state.deferred_bytes += request.payload.len();
             state.deferred.push_back(request.into_owned());
-        } else if request.id() == 0 || request.id() > newest.id() {
+        } else if request.id() == 0 || request.id() > newest.id() || is_token(&request.route.client) {
             // An older id may be that of a deferred write, which will still be executed and answered.
             let (requests, bytes) = (limits.deferred_requests, limits.deferred_bytes);
             let text = format!("{requests} requests or {bytes} bytes of this client wait, because it does not read its replies or sends control calls too fast");
@@ -224,6 +237,17 @@ impl<O: Outlet> Routing<O> {
                 request.route,
                 &request.header,
                 unavailable("the router stopped; not executed"),
+            );
+        }
+        // Python checks the session of a control call first, because the call may open it.
+        let curve_key = (!has_passed_python).then_some(&*request.curve_key);
+        if (has_passed_python || request.flags() & fields::CONTROL == 0)
+            && !self.sessions.admits(&request.route.client, curve_key)
+        {
+            return self.refuse(
+                request.route,
+                &request.header,
+                Fail::new("NOSESSION", "the connection has no open session; not executed"),
             );
         }
         if let Some(fail) = checks::refusal(&self.view, &request) {
@@ -281,7 +305,7 @@ impl<O: Outlet> Routing<O> {
             false => self.lanes[shard].has(&request),
         };
         // The client gets the reply to its first copy.
-        if !is_waiter && is_repeated() {
+        if !is_waiter && !is_token(&request.route.client) && is_repeated() {
             return;
         }
         // Another node's router speaks for many clients, and has applied the limit to each.
@@ -304,6 +328,9 @@ impl<O: Outlet> Routing<O> {
                 false => state.outstanding += 1,
             }
             self.counts.outstanding += 1;
+            if request.flags() & fields::READ_ONLY == 0 {
+                self.sessions.note_write(&request.route.client, request.id());
+            }
             return if is_forwarded {
                 self.forward(request, is_waiter)
             } else {

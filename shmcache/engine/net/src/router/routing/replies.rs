@@ -107,12 +107,15 @@ impl<O: Outlet> Routing<O> {
         header[4..8].copy_from_slice(&self.view.epoch.to_le_bytes());
         header[16..].fill(0);
         payload.error_with(code, text, reason);
+        let route = route.with_envelope(&[]);
+        self.sessions.note_reply(&route, &header, &payload);
         if !self.collect(&route, &header, &payload) {
-            self.send(&route.with_envelope(&[]), &header, Cow::Owned(payload));
+            self.send(&route, &header, Cow::Owned(payload));
         }
     }
 
     pub fn answer(&mut self, route: &Route, header: &Header, payload: Cow<[u8]>) {
+        self.sessions.note_reply(route, header, &payload);
         if !self.collect(route, header, &payload) {
             self.counts.replies += 1;
             self.send(route, header, payload);
@@ -120,13 +123,21 @@ impl<O: Outlet> Routing<O> {
     }
 
     fn send(&mut self, route: &Route, header: &Header, payload: Cow<[u8]>) {
+        // An open session gets every reply. Its client learns of the loss from its next request or ping.
+        if !self.try_send(route, header, payload) {
+            self.sessions.close(&route.client, None);
+        }
+    }
+
+    fn try_send(&mut self, route: &Route, header: &Header, payload: Cow<[u8]>) -> bool {
         if payload.len() < LARGE_REPLY_BYTES {
             return self.outlet.send(route, header, Payload::Small(&payload));
         }
         let ([resume_below, bytes_max], state) = (self.shared.limits.unread_bytes, self.clients.state(&route.client));
-        if state.unread_bytes() < bytes_max {
-            let queued = state.queue(payload.into_owned(), resume_below, &self.alarm);
-            self.outlet.send(route, header, Payload::Large(queued));
+        if state.unread_bytes() >= bytes_max {
+            return false;
         }
+        let queued = state.queue(payload.into_owned(), resume_below, &self.alarm);
+        self.outlet.send(route, header, Payload::Large(queued))
     }
 }

@@ -3,6 +3,7 @@
 use super::{unavailable, Routing};
 use crate::router::lanes::{Lane, Sent, Waiting};
 use crate::router::message::{Outlet, Request};
+use crate::router::sessions::{is_token, Outcome};
 use crate::router::Event;
 use protocol::lines::{header as fields, Header, Line};
 use protocol::Fail;
@@ -26,8 +27,7 @@ impl<O: Outlet> Routing<O> {
         let lane = self.lane(shard);
         if !lane.is_up() && lane.backlog_bytes + request.payload.len() <= limits.backlog_bytes {
             let refused_at = Instant::now() + limits.unavailable_wait;
-            lane.backlog_bytes += request.payload.len();
-            lane.backlog.push_back(Waiting {
+            lane.push_backlog(Waiting {
                 request: request.into_owned(),
                 is_waiter,
                 refused_at,
@@ -43,9 +43,9 @@ impl<O: Outlet> Routing<O> {
             );
         };
         let client = request.route.client.clone();
-        let former = lane
-            .newest
-            .insert((client.clone(), id), number)
+        let former = (!is_token(&client))
+            .then(|| lane.newest.insert((client.clone(), id), number))
+            .flatten()
             .map(|former| lane.sent[&former].is_waiter);
         lane.sent.insert(
             number,
@@ -67,6 +67,20 @@ impl<O: Outlet> Routing<O> {
 
     pub(super) fn pop_backlog(&mut self, shard: usize) -> Option<Waiting> {
         self.lanes[shard].pop_backlog().inspect(|_| self.counts.waiting -= 1)
+    }
+
+    /// Close a session, and tell what became of its writes. None if it is unknown, or has another key.
+    pub fn outcomes(&mut self, client: &[u8], curve_key: &[u8], ids: &[u64]) -> Option<Vec<Outcome>> {
+        if !self.sessions.close(client, Some(curve_key)) {
+            return None;
+        }
+        for shard in 0..self.lanes.len() {
+            for waiting in self.lanes[shard].withdraw(client) {
+                self.counts.waiting -= 1;
+                self.give_up(shard, waiting.request, waiting.is_waiter, "the session was closed".into());
+            }
+        }
+        self.sessions.outcomes(client, ids)
     }
 
     fn remove_sent(&mut self, shard: usize, number: u64) -> Option<Sent> {
@@ -101,7 +115,7 @@ impl<O: Outlet> Routing<O> {
             if header[1] & fields::ERROR != 0 {
                 // SUPERSEDED names the number of a newer copy of the request, whose reply the client waits for.
                 let newer = self.lanes[shard].sent.get(&fields::deadline_us(header));
-                if newer.is_some_and(|newer| newer.id == id && newer.route == route) {
+                if newer.is_some_and(|newer| newer.id == id && newer.route == route) && !is_token(&route.client) {
                     continue;
                 }
             } else if route.envelope().is_some() {
@@ -145,6 +159,11 @@ impl<O: Outlet> Routing<O> {
                     "OUTCOMEUNKNOWN",
                     "a worker of the primary has exited; the write may or may not have been executed",
                 )
+            } else if is_token(&route.client) {
+                Fail::new(
+                    "OUTCOMEUNKNOWN",
+                    "the worker has exited; the request may or may not have been executed",
+                )
             } else {
                 continue;
             };
@@ -185,6 +204,7 @@ impl<O: Outlet> Routing<O> {
             .next_due()
             .map(|due| due.saturating_duration_since(Instant::now()));
         let mut limit = |time: Duration| wait = Some(wait.map_or(time, |wait| wait.min(time)));
+        self.sessions.expire().into_iter().for_each(&mut limit);
         self.active.retain(|&shard| {
             let lane = &mut self.lanes[shard];
             if lane.has_ended || !lane.sent.is_empty() && lane.line.as_mut().is_some_and(|line| !line.may_sleep()) {
