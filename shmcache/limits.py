@@ -59,8 +59,6 @@ CLIENT_DIAL_AGAIN_S: Final = 1.0
 """Beside a handshake that has taken this long, a client tries the next address. The time doubles."""
 CLIENT_CURVE_POLL_S: Final = 0.025
 """The first pause after which a waiting client checks whether its CURVE connection has ended."""
-CLIENT_OUTCOMES_MAX: Final = 1_024
-"""Requests of a broken connection that one `outcomes` call asks about."""
 CLIENT_INQUIRY_S: Final = 0.5
 """The interval of inquiries about a late reply, at a router of an earlier release."""
 CLIENT_CLOCK_AGE_S_MAX: Final = 30.0

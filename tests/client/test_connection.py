@@ -154,7 +154,7 @@ def test_a_forgotten_link_is_replaced_within_two_seconds_although_a_proxy_acknow
     world = World()
     for step in range(16):
         world.send(A + step, timeout=0.1)
-        world.links[0].moved = 0, 100 * step, False
+        world.links[0].moved = 0, 100 * step, True
         world.run(0.1)
         world.connection.waiting.clear()
     world.greet()
@@ -175,6 +175,7 @@ def test_a_stopped_server_keeps_its_link():
 def test_moving_bytes_count_as_life(is_upload):
     world = World()
     world.send(A)
+    world.links[0].largest_owed = 1 << 20
     for step in range(200):
         world.links[0].moved = (0, step, True) if is_upload else (step, 0, False)
         world.run(0.25)

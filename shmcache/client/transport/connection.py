@@ -12,18 +12,19 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, Protocol
 
+from ..._engine import next_request_id
 from ...errors import CacheTimeout, NotAuthorized, ShmcacheError
 from ...limits import (
     CLIENT_DIAL_AGAIN_S,
     CLIENT_INQUIRY_S,
-    CLIENT_OUTCOMES_MAX,
     CLIENT_RETRY_DELAY_MAX_MS,
+    OUTCOMES_IDS_MAX,
 )
 from ...protocol.wire import codec, control, frames
 from ..routing.endpoints import FORGOTTEN, OVERDUE, REFUSED
 from ..routing.exchange import refusal_of
 from ..routing.policy import retry_delay, tries_again
-from .dialing import Dialer, L, Message, Peer, call, clock_in
+from .dialing import Dialer, L, Link, Message, Peer, clock_in
 from .liveness import Liveness
 
 _NEVER_RAN: Final = "UNAVAILABLE", "the connection broke; not executed"
@@ -41,6 +42,12 @@ class Receiver(Protocol):
 class _Session(NamedTuple):
     token: bytes
     router: bytes
+
+
+def _call(link: Link, name: str, arguments: dict[str, Any]) -> int:
+    """Send a control call. Returns its request id, or 0 if it was not sent."""
+    number = next_request_id()
+    return number if link.send(control.request(name, arguments, number)) else 0
 
 
 class Connection(Generic[L]):
@@ -164,7 +171,7 @@ class Connection(Generic[L]):
     def _send_ping(self, peer: Peer[L]) -> None:
         if not self._ping[0]:
             self.due_at = now = self._clock()
-            self._ping = call(peer.link, "clock", {}), now
+            self._ping = _call(peer.link, "clock", {}), now
             self.liveness.silent_since = min(self.liveness.silent_since, now)
 
     def _end(self, numbers: Iterable[int], code: str, text: str) -> None:
@@ -256,8 +263,8 @@ class Connection(Generic[L]):
         if self._doubts and not self._query[0] and now >= self._query_at:
             session = next(iter(self._doubts.values()))
             own = (number for number, one in self._doubts.items() if one == session)
-            numbers = [*islice(own, CLIENT_OUTCOMES_MAX)]
-            self._query = call(peer.link, "outcomes", {"token": session.token, "ids": numbers}), numbers
+            numbers = [*islice(own, OUTCOMES_IDS_MAX)]
+            self._query = _call(peer.link, "outcomes", {"token": session.token, "ids": numbers}), numbers
             self._queries += 1
             self._query_at = now + retry_delay(self._queries)
         return self._query_at if self._doubts and not self._query[0] else math.inf

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from ..._engine import SESSION_PREFIX, is_interrupt, next_request_id
+from ..._engine import SESSION_PREFIX, is_interrupt
 from ...errors import NotAuthorized, ShmcacheError
 from ...limits import CLIENT_DIAL_AGAIN_S, HANDSHAKE_MS_MAX
 from ...protocol.wire import control
@@ -60,12 +60,6 @@ class Peer(Generic[L]):
     """Identifies the router process. None: the server keeps no session."""
     may_stay_silent: bool = False
     """It is a router of an earlier release, which does not report a worker's death."""
-
-
-def call(link: Link, name: str, arguments: dict[str, Any]) -> int:
-    """Send a control call. Returns its request id, or 0 if it was not sent."""
-    number = next_request_id()
-    return number if link.send(control.request(name, arguments, number)) else 0
 
 
 def clock_in(result: Any) -> int | None:
@@ -127,7 +121,8 @@ class Dialer(Generic[L]):
             if not self._greets:
                 return True
             peer.is_greeted, peer.began_at = True, now
-            call(peer.link, "clock", {"open": True})
+            # With id 0, because the requests that wait for this link have their ids already.
+            peer.link.send(control.request("clock", {"open": True}))
         if not (replies := peer.link.receive()):
             if peer.link.has_ended:
                 raise ConnectionResetError("the server closed the connection")

@@ -16,6 +16,7 @@ from ...limits import (
 )
 from .dialing import Peer
 
+_UPLOAD_BYTES_MIN: Final = 4096
 _ROUND_TRIP_S_MAX: Final = 2.0
 """A longer one is that of an answer which was read late."""
 
@@ -49,7 +50,8 @@ class Liveness:
             return True
         late_at, received_before, acked_before = self._pinged
         # A proxy acknowledges small requests even if it has lost the server.
-        if received != received_before or (acked != acked_before and has_unsent):
+        is_uploading = has_unsent and peer.link.largest_owed >= _UPLOAD_BYTES_MIN
+        if received != received_before or (acked != acked_before and is_uploading):
             self.restart(now)
             return False
         if acked != acked_before or has_unsent:

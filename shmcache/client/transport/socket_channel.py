@@ -4,18 +4,25 @@ import math
 import time
 from collections import deque
 from collections.abc import Sequence
+from typing import NamedTuple
 
-from ..._engine import Line
+from ..._engine import Line, next_request_id
 from ...protocol.connections.plain_sockets import await_any
+from ...protocol.wire.frames import renumbered
 from ..routing.access import Access
 from ..routing.exchange import POLL_S, Reply, Send
 from .dialing import Message
 from .links import awaited_by, native_line, new_connection
 
 
-class _Replies(deque[Reply]):
+class _Caller(NamedTuple):
+    """Takes the reply to one request, under the id that its caller knows."""
+
+    replies: deque[Reply]
+    number: int
+
     def take(self, reply: Message) -> None:
-        self.append(Reply(*reply))
+        self.replies.append(Reply(renumbered(reply[0], self.number), reply[1]))
 
 
 class SocketChannel:
@@ -24,7 +31,7 @@ class SocketChannel:
     def __init__(self, endpoint: str, access: Access | None) -> None:
         self.endpoint, self.connection = endpoint, new_connection(endpoint, access)
         self.uses_libzmq = access is not None and endpoint.startswith("tcp://")
-        self._replies = _Replies()
+        self._replies: deque[Reply] = deque()
         self._is_whole = True
         """False if an exception of a signal handler may have interrupted the connection's code."""
 
@@ -52,7 +59,11 @@ class SocketChannel:
     def send(self, step: Send) -> bool:
         """It waits briefly for a new handshake."""
         connection, was_whole, self._is_whole = self.connection, self._is_whole, False
-        arguments = step.request_id, (step.header, step.payload), self._replies, step.until
+        # Another thread may have sent higher ids here meanwhile, and those of a session must rise.
+        has_session = connection.peer is not None and connection.peer.router is not None
+        number = next_request_id() if has_session else step.request_id
+        message = renumbered(step.header, number), step.payload
+        arguments = number, message, _Caller(self._replies, step.request_id), step.until
         if not (is_sent := connection.send(*arguments)):
             connection.advance()
             while self.is_opening:
@@ -67,7 +78,7 @@ class SocketChannel:
 
     def expect(self, number: int, reply: Message | None) -> None:
         """The dispatcher has sent this request, and may have read its reply."""
-        self.connection.expect(number, self._replies)
+        self.connection.expect(number, _Caller(self._replies, number))
         if reply is not None:
             self.connection.take([reply])
 
