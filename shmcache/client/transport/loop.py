@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
 from ...limits import CLIENT_CALLS_PER_TURN_MAX
 from ...protocol.connections import libzmq
-from ...protocol.wire.frames import request_id_of
+from ...protocol.wire.frames import CONTROL, READ_ONLY, request_id_of
 from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import Opening, same_path
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
@@ -174,10 +174,9 @@ class LoopChannels:
         return not self._calls % CLIENT_CALLS_PER_TURN_MAX
 
     async def resume(
-        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result]
+        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result], inbox: Inbox
     ) -> _Result:
         """Await the replies to the dispatcher's frames, and `finish` the results. `steps` handle any other outcome."""
-        inbox = Inbox()
         sent: list[tuple[Channel, int]] = []
         used: dict[str, Channel] = {}
         for one in rest.sent:
@@ -196,8 +195,8 @@ class LoopChannels:
         try:
             while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
                 await wait_for_reply(inbox, until)
-        except BaseException:
-            self._end_call(sent)
+        except BaseException as error:
+            self._end_call(self._cancel(inbox, sent, set()) if isinstance(error, asyncio.CancelledError) else sent)
             raise
         results = rest.results(inbox.replies, commands)
         if results is None:
@@ -208,9 +207,9 @@ class LoopChannels:
             await asyncio.sleep(0)
         return finish(results)
 
-    async def run(self, steps: Generator[Step, object, _Result]) -> _Result:
+    async def run(self, steps: Generator[Step, object, _Result], inbox: Inbox | None = None) -> _Result:
         """Drive an exchange to its end."""
-        return await self._of_this_loop()._drive(steps, Inbox(), [], {})
+        return await self._of_this_loop()._drive(steps, inbox or Inbox(), [], {})
 
     def _of_this_loop(self) -> "LoopChannels":
         if (loop := asyncio.get_running_loop()) is self.loop:
@@ -236,6 +235,7 @@ class LoopChannels:
         self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
     ) -> _Result:
         answer: object = None
+        reads: set[int] = set()
         try:
             while True:
                 step = steps.send(answer)
@@ -252,6 +252,8 @@ class LoopChannels:
                         answer = may_send and channel.send(step.request_id, step.header, step.payload, inbox)
                     if answer:
                         sent.append((channel, step.request_id))
+                        if step.header[1] & (READ_ONLY | CONTROL):
+                            reads.add(step.request_id)
                 elif inbox.replies:
                     answer = inbox.replies.pop(0)
                 else:
@@ -264,9 +266,17 @@ class LoopChannels:
                         answer = cancelled
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
+        except asyncio.CancelledError:
+            sent = self._cancel(inbox, sent, reads)
+            raise
         finally:
             steps.close()
             self._end_call(sent)
+
+    def _cancel(self, inbox: Inbox, sent: list[tuple[Channel, int]], reads: set[int]) -> list[tuple[Channel, int]]:
+        """Offer the unanswered writes to the inbox. Returns the requests that end now."""
+        writes = [(channel, number) for channel, number in sent if number in channel.waiting and number not in reads]
+        return [one for one in sent if one[1] in reads] if inbox.outlast(writes, self._end_call) else sent
 
     def _end_call(self, sent: list[tuple[Channel, int]]) -> None:
         if unanswered := [channel for channel, request_id in sent if channel.waiting.pop(request_id, None)]:

@@ -2,7 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from ..routing.exchange import Reply
 
@@ -22,6 +23,10 @@ class Inbox:
 
     def take(self, reply: Sequence[bytes]) -> None:
         self.put(Reply(*reply))
+
+    def outlast(self, writes: list[tuple[Any, int]], end_call: Callable[[Any], None]) -> bool:
+        """The call is cancelled. True: this inbox still awaits these replies, and calls `end_call` for them."""
+        return False
 
     def wake(self) -> None:
         if self.waiter is not None and not self.waiter.done():
