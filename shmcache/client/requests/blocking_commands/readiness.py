@@ -64,8 +64,12 @@ class Readiness:
         if (yield from self._ask(wait_ms)):
             return
         # Sleep only if the workers have not waited.
-        until = started + min(self._poll_s, seconds)
-        if time.monotonic() < (until if polls else min(until, started + wait_ms / 1000)):
+        now = time.monotonic()
+        # Other greenlets stood still during the round trip, so they get at least as much time.
+        until = min(
+            now + max(self._poll_s, now - started) if polls else started + self._poll_s, started + seconds
+        )
+        if polls or now < min(until, started + wait_ms / 1000):
             self._poll_s = min(2 * self._poll_s, self._poll_s_max)
             yield Receive(until)
 
