@@ -29,6 +29,10 @@ CLIENT_CALLS_PER_TURN_MAX: Final = 32
 """Requests of an asyncio client that may be answered in a row before it yields to the event loop."""
 CLIENT_READS_PER_TURN_MAX: Final = 256
 """The same for calls that need no server. Yielding costs as much as dozens of them."""
+CLIENT_PUT_BACK_WAIT_S: Final = 0.1
+"""A cancelled blocking pop waits so long for its element to be put back, which then goes on in a task."""
+CLIENT_CANCELLED_CLOSE_S: Final = 1.0
+"""An asyncio client's `close` waits so long for the replies to cancelled writes."""
 CLIENT_LINES_MAX: Final = 8_192
 """Lines that a process keeps, at most half of its descriptor limit (client/transport/budget.py)."""
 CLIENT_SHORTAGE_S: Final = 10.0

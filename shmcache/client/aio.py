@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from inspect import isawaitable
 from types import TracebackType
@@ -10,9 +11,10 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, ShmcacheError, WatchError
-from ..limits import CLIENT_TIMEOUT_S
+from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
+from .cancellation import CancelledWrites, PopInbox, WriteInbox
 from .commands.script_methods import AsyncScript
 from .core import NOT_READ
 from .lock import AsyncLock
@@ -20,6 +22,7 @@ from .pubsub.hub import ShardRequest, asking_steps
 from .pubsub.pubsub_aio import PubSub
 from .pubsub.subscriber import Missed
 from .requests.arguments import Key, Value, key_list, plain
+from .requests.blocking_commands.putting_back import POPS, put_back_steps
 from .requests.options import RequestOptions
 from .requests.replies import Data
 from .routing.exchange import Request, Steps
@@ -41,9 +44,15 @@ class Client(AsyncCommands[Data]):
     objects. Use `async for` with the `*_iter` methods. `aclose` is an alias of `close`.
     """
 
+    __slots__ = ("__weakref__", "_cancelled")
+
     _channels: LoopChannels
     _new_channels = LoopChannels
     _new_memory_channels = LoopMemoryChannels
+
+    def _open_channels(self) -> None:
+        super()._open_channels()
+        self._cancelled = CancelledWrites()
 
     def register_script(self, script: str | bytes) -> AsyncScript:
         """Return an `AsyncScript`, which is called with `keys=` and `args=`."""
@@ -53,6 +62,8 @@ class Client(AsyncCommands[Data]):
         channels, is_read = self._channels, args[0] in LOCAL and self._route.sees_workers
         timeout = self.timeout if timeout is None else timeout
         sent: tuple[Any, ...] = ()
+        if not is_read and self._cancelled:
+            timeout = await self._cancelled.wait([self._session.entered(plain(args))], timeout)
         if is_read or channels.loop is asyncio.get_running_loop():
             try:
                 result = self._call(args, timeout)
@@ -63,21 +74,51 @@ class Client(AsyncCommands[Data]):
                 raise
             else:
                 if is_turn_over() if is_read else channels.owes_a_turn():
-                    await end_turn()
+                    try:
+                        await end_turn()
+                    except asyncio.CancelledError:
+                        if args[0] in POPS and result:
+                            key = self._session.entered(("GET", result[0]))[1]
+                            await self._put_back(self._session.entered(plain(args)), PopInbox(), [key, *result[1:]])
+                        raise
                 return result
         args = plain(args)
+        inbox, deadline = PopInbox() if args[0] in POPS else WriteInbox(), time.monotonic() + timeout
         try:
             if sent:
                 rest = Rest(sent, timeout)
-                return await channels.resume(rest, 1, self._rest_steps(args, rest), lambda raw: self._finished(args, raw[0]))
+                return await channels.resume(rest, 1, self._rest_steps(args, rest), lambda raw: self._finished(args, raw[0]), inbox)
             if (result := self._read_now(args)) is NOT_READ:
-                result = await channels.run(self._steps(args, timeout))
+                result = await channels.run(self._steps(args, timeout), inbox)
+        except asyncio.CancelledError:
+            await self._abandon(args, inbox, deadline)
+            raise
         except ShmcacheError:
             await end_turn()
             raise
         if is_read and is_turn_over():
             await end_turn()
         return result
+
+    async def _abandon(self, args: tuple[Any, ...], inbox: WriteInbox, deadline: float) -> None:
+        stored = self._session.entered(plain(args))
+        if args[0] in POPS and isinstance(inbox, PopInbox) and (inbox.owed or inbox.seen):
+            await self._put_back(stored, inbox)
+        else:
+            self._cancelled.add([stored], inbox, deadline)
+
+    async def _put_back(self, pop: tuple[Any, ...], inbox: PopInbox, result: Any = None) -> None:
+        async def work() -> None:
+            settled = inbox.settle(time.monotonic() + self.timeout)
+            try:
+                await asyncio.wait([settled])
+            except asyncio.CancelledError:
+                # `asyncio.run` cancels this task at its end, and then awaits it.
+                await asyncio.wait([settled], timeout=CLIENT_CANCELLED_CLOSE_S)
+                settled.cancel()
+            await self._channels.run(put_back_steps(self._session, pop, result or inbox.taken(pop), self.timeout))
+
+        await self._cancelled.put_back(pop, work())
 
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Coroutine[Any, Any, Any]:
         return self._run_async(args, timeout)
@@ -104,13 +145,25 @@ class Client(AsyncCommands[Data]):
             except StopIteration as end:
                 return end.value
             try:
-                result = await (self._drive(step) if isinstance(step, Generator) else self._run_async((*step,), None))
+                result = await (self._wait(args, step) if isinstance(step, Generator) else self._run_async((*step,), None))
             except ReadOnly as error:
                 result = error
 
-    async def _drive(self, steps: Steps) -> Any:
+    async def _wait(self, args: tuple[Any, ...], steps: Steps) -> Any:
+        inbox = PopInbox()
         try:
-            return await self._channels.run(steps)
+            return await self._drive(steps, inbox)
+        except asyncio.CancelledError:
+            # Only a parked command takes something while it waits.
+            if inbox.has_parked:
+                await self._abandon(args, inbox, time.monotonic() + self.timeout)
+            else:
+                inbox.release()
+            raise
+
+    async def _drive(self, steps: Steps, inbox: WriteInbox | None = None) -> Any:
+        try:
+            return await self._channels.run(steps, inbox)
         except ShmcacheError:
             # It may have failed without waiting, and its caller may retry at once.
             await end_turn()
@@ -142,6 +195,7 @@ class Client(AsyncCommands[Data]):
 
     def _after_fork(self) -> None:
         self._channels.after_fork()
+        self._cancelled.clear()
 
     async def open(self) -> Self:
         """Connect now. Raise InstanceNotFound, Unavailable or LayoutMismatch on failure."""
@@ -166,9 +220,13 @@ class Client(AsyncCommands[Data]):
 
     async def close(self) -> None:
         """Close sockets and unmap shared memory. Calls in flight go on. The client reconnects if it is used again."""
-        self._channels.close()
-        self._leave_reader()
-        self._route.detach()
+        try:
+            if self._cancelled:
+                await self._cancelled.close()
+        finally:
+            self._channels.close()
+            self._leave_reader()
+            self._route.detach()
 
     aclose = close
 
@@ -277,13 +335,22 @@ class Pipeline(QueuedCommands):
         if not commands:
             return []
         channels, timeout = self._client._channels, self._client.timeout if timeout is None else timeout
+        if cancelled := self._client._cancelled:
+            timeout = await cancelled.wait(commands, timeout)
         results: list[Any] | Rest | None = self._read_now(commands, names)
         if results is None and channels.loop is asyncio.get_running_loop():
             results = self._call(commands, names, timeout)
-        if isinstance(results, Rest):
-            results = await channels.resume(results, len(commands), self._steps(commands, names, timeout, results), list)
-        elif results is None:
-            results = await self._client._drive(self._steps(commands, names, timeout, None))
+        if not isinstance(results, list):
+            inbox, deadline = WriteInbox(), time.monotonic() + timeout
+            steps = self._steps(commands, names, timeout, results)
+            try:
+                if results is None:
+                    results = await self._client._drive(steps, inbox)
+                else:
+                    results = await channels.resume(results, len(commands), steps, list, inbox)
+            except asyncio.CancelledError:
+                cancelled.add(commands, inbox, deadline)
+                raise
         if channels.owes_a_turn():
             await end_turn()
         return self._finish(commands, names, results, raise_on_error)

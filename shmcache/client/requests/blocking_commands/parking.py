@@ -1,6 +1,5 @@
 """A blocking command that waits in a worker on this host (PARK in docs/internals/protocol.md). No I/O."""
 
-import logging
 import time
 from collections.abc import Callable, Generator
 from enum import Enum, auto
@@ -12,12 +11,12 @@ from ....protocol.commands import READ_ONLY, Args, keys_in, slot_of_key
 from ....protocol.connections.plain_sockets import is_monkey_patched
 from ....protocol.wire import codec, frames
 from ....protocol.wire.lines import PARKED, SCHEME
-from ...routing.exchange import Deadline, Receive, Reply, Send, Step, Steps, next_request_id
+from ...routing.exchange import Receive, Reply, Send, Step, Steps, next_request_id
 from ...routing.policy import tries_again
 from ...routing.routes import LocalRoute
 from ..arguments import plain
 from ..session import Session
-from ..shards import command_steps
+from .putting_back import put_back_steps
 
 _NOT_EXECUTED: Final = ("UNAVAILABLE", "LIMIT", "WIDER", "CROSSSLOT")
 
@@ -37,7 +36,8 @@ def park_steps(
     """Return the command's finished result, or a `NotServed`. `until`: when its own timeout ends.
 
     `timeout`: the client's. `finish` takes the command and its raw result.
-    If the wait is interrupted or cancelled, an element that was already popped is put back.
+    If the wait is interrupted, an element that was already popped is put back. The asyncio client does that
+    itself, so that a cancelled task need not wait for a stalled worker.
     """
     route = session.route
     # A native wait would stop all greenlets. Only a wait that takes nothing can follow a cluster's failover.
@@ -63,10 +63,12 @@ def park_steps(
     ):
         yield from wait.receive(min(until, time.monotonic() + CLIENT_PARKED_POLL_MS / 1000))
     interrupt = wait.interrupt
-    yield from wait.unpark()
+    in_loop = session.network is not None and session.network.channels.in_loop
+    yield from wait.unpark(waits=interrupt is None or not in_loop or route.memory is not None)
     result = wait.result()
     if (interrupt := wait.interrupt or interrupt) is not None:
-        yield from wait.put_back(result)
+        if not in_loop:
+            yield from put_back_steps(session, args, result, timeout)
         raise interrupt
     if isinstance(result, ShmcacheError):
         raise result
@@ -113,7 +115,7 @@ class _Wait:
         elif answer is not None and frames.request_id_of(answer.header) == self._number:
             self.reply = answer
 
-    def unpark(self) -> Steps:
+    def unpark(self, *, waits: bool) -> Steps:
         """End the wait and await its reply, for the client's timeout at most, or until the next interrupt."""
         self.interrupt = None
         if self.reply is None:
@@ -121,7 +123,7 @@ class _Wait:
                 frames.READ_ONLY, next_request_id(), codec.encode_commands([("UNPARK", self._number)])
             )
         until = time.monotonic() + self._timeout
-        while self.reply is None and self.interrupt is None and time.monotonic() < until:
+        while waits and self.reply is None and self.interrupt is None and time.monotonic() < until:
             yield from self.receive(until)
 
     def result(self) -> Any:
@@ -144,41 +146,3 @@ class _Wait:
         if code in ("READONLY", "UNBLOCKED") or (isinstance(result, OutcomeUnknown) and self.only_reads):
             return NotServed.TRY_AGAIN
         return NotServed.CANNOT_PARK if tries_again(result) or code in _NOT_EXECUTED else result
-
-    def put_back(self, result: Any) -> Steps:
-        """Undo a pop whose caller is gone. What a move or XREADGROUP has taken is still on the server."""
-        if isinstance(result, ShmcacheError):
-            error: ShmcacheError | None = (
-                None if isinstance(result, ResponseError) and result.code != "NOTDURABLE" else result
-            )
-        else:
-            error = None
-            try:
-                if not isinstance(result, NotServed) and (undo := _undo(self._args, result)):
-                    yield from command_steps(self._route, undo, Deadline.after(self._timeout))
-            except ShmcacheError as failure:
-                error = failure
-        if error is not None and not self.only_reads:
-            logging.getLogger("shmcache").warning(
-                "an interrupted %s may have lost an element: %s", self._args[0], error
-            )
-
-
-def _undo(args: Args, result: Any) -> Args:
-    """The command that puts back what a pop has taken; empty for other commands."""
-    match args[0]:
-        case "BLPOP" | "BRPOP":
-            return ("LPUSH" if args[0] == "BLPOP" else "RPUSH", *result)
-        case "BLMPOP":
-            is_left = args[3 + int(args[2])].upper() in ("LEFT", b"LEFT")
-            return ("LPUSH" if is_left else "RPUSH", result[0], *reversed(result[1]))
-        case "BZPOPMIN" | "BZPOPMAX":
-            return ("ZADD", result[0], "NX", result[2], result[1])
-        case "BZMPOP":
-            return (
-                "ZADD",
-                result[0],
-                "NX",
-                *(word for member, score in result[1] for word in (score, member)),
-            )
-    return ()
