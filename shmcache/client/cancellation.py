@@ -17,11 +17,13 @@ from ..protocol.waits import wait_ms
 from ..protocol.wire import codec, frames
 from ..protocol.wire.lines import PARKED
 from .requests.ordering import keys_used
+from .routing.endpoints import FORGOTTEN, LOST, OVERDUE
 from .routing.exchange import Reply
 from .transport.loop_inbox import Inbox
 
 _WRITES: Final = TABLE.keys() - READ_ONLY - {"UNLEASE"}
 """UNLEASE has no key, and changes no data."""
+_OVERDUE: Final = codec.encode_error(OVERDUE, "")
 _ANY_KEY: Final = None
 _Key = bytes | None
 _Ends = set[asyncio.Future[None]]
@@ -56,7 +58,7 @@ class WriteInbox(Inbox):
     @property
     def is_in_doubt(self) -> bool:
         """After OUTCOMEUNKNOWN, a request may still be on its way over a broken connection."""
-        answered = {frames.request_id_of(reply.header) for reply in self.replies}
+        answered = {frames.request_id_of(one.header) for one in self.replies if one.payload != _OVERDUE}
         errors = (codec.decode_error(one.payload) for one in self.replies if one.header[1] & frames.ERROR)
         return any(number not in answered for _, number in self.owed) or OutcomeUnknown in map(type, errors)
 
@@ -92,7 +94,8 @@ class PopInbox(WriteInbox):
                 if type(result) is list and result and result[0] in keys:
                     return result
                 found = result if isinstance(result, Exception) else found
-        return OutcomeUnknown("its reply was lost") if self.is_in_doubt else found
+        is_lost = self.is_in_doubt or getattr(found, "code", "") in (LOST, FORGOTTEN)
+        return OutcomeUnknown("its reply was lost") if is_lost else found
 
 
 class _OfLoop:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import socket
 import uuid
 
 import pytest
@@ -16,6 +17,7 @@ from shmcache.protocol.commands import slot_of_key
 from tests.server.test_parked import counted
 from tests.support.instance import wait_until
 from tests.support.signals import stopped
+from tests.support.valve import Valve
 
 WRITES = {
     "command": lambda client, values: client.mset(values),
@@ -125,6 +127,25 @@ def test_a_cancelled_pop_does_not_wait_for_a_stalled_worker(three_workers, monke
 
     with shmcache.connect(three_workers.url) as reader:
         assert reader.lrange(asyncio.run(run()), 0, -1) == [b"a", b"b"]
+
+
+def test_a_cancelled_pop_is_put_back_before_later_writes_after_its_connection_breaks(three_workers):
+    async def run(key):
+        async with shmcache.aio.connect(f"tcp://127.0.0.1:{valve.port}", timeout=60) as client:
+            await client.rpush(key, "popped")
+            valve.set(0)
+            await cancel_after(1, client.blpop(key))
+            wait_until(lambda: not reader.exists(key), 20)
+            for connection in valve._sockets:
+                with contextlib.suppress(OSError):
+                    connection.shutdown(socket.SHUT_RDWR)
+            valve.set(None)
+            await client.lpush(key, "later")
+            assert reader.lrange(key, 0, -1) == [b"later", b"popped"]
+
+    valve = Valve(int(three_workers.tcp.rpartition(":")[2]), of_replies=True)
+    with contextlib.closing(valve), shmcache.connect(three_workers.url) as reader:
+        asyncio.run(run(uuid.uuid4().hex))
 
 
 def test_a_polling_greenlet_sleeps_also_after_a_round_trip_longer_than_its_pause(monkeypatch):

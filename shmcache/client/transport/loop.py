@@ -32,7 +32,9 @@ _OPEN_MS = 5
 class _LineChannel:
     """One line in one loop, and who waits for which reply."""
 
-    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool) -> None:
+    def __init__(
+        self, endpoint: str, loop: asyncio.AbstractEventLoop, is_large: bool, pool: LinePool
+    ) -> None:
         """`pool` lends the line to the dispatcher for as long as it is open."""
         self._endpoint, self._loop, self._is_large, self._pool = endpoint, loop, is_large, pool
         self._opening: Opening | None = None
@@ -80,7 +82,9 @@ class _LineChannel:
     def _open(self) -> bool:
         try:
             if self._opening is None:
-                self._opening = Opening(self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS)
+                self._opening = Opening(
+                    self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS
+                )
                 BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
         except BaseException as error:
@@ -165,7 +169,9 @@ class LoopChannels:
     def lines(self, endpoint: str) -> LinePool:
         """Holds the line to one worker, if there is one."""
         if endpoint not in self._pools:
-            self._pools = {known: pool for known, pool in self._pools.copy().items() if not same_path(known, endpoint)}
+            self._pools = {
+                known: pool for known, pool in self._pools.copy().items() if not same_path(known, endpoint)
+            }
         return self._pools.setdefault(endpoint, LinePool())
 
     def owes_a_turn(self) -> bool:
@@ -174,7 +180,12 @@ class LoopChannels:
         return not self._calls % CLIENT_CALLS_PER_TURN_MAX
 
     async def resume(
-        self, rest: Rest, commands: int, steps: Generator[Step, object, _Result], finish: Callable[[list[Any]], _Result], inbox: Inbox
+        self,
+        rest: Rest,
+        commands: int,
+        steps: Generator[Step, object, _Result],
+        finish: Callable[[list[Any]], _Result],
+        inbox: Inbox,
     ) -> _Result:
         """Await the replies to the dispatcher's frames, and `finish` the results. `steps` handle any other outcome."""
         sent: list[tuple[Channel, int]] = []
@@ -196,7 +207,9 @@ class LoopChannels:
             while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
                 await wait_for_reply(inbox, until)
         except BaseException as error:
-            self._end_call(self._cancel(inbox, sent, set()) if isinstance(error, asyncio.CancelledError) else sent)
+            self._end_call(
+                self._cancel(inbox, sent, set()) if isinstance(error, asyncio.CancelledError) else sent
+            )
             raise
         results = rest.results(inbox.replies, commands)
         if results is None:
@@ -229,10 +242,16 @@ class LoopChannels:
         """Whether no other thread can be using the channels."""
         if self.loop is None or self.loop.is_closed():
             return True
-        return not self.loop.is_running() and (self._thread is threading.current_thread() or not self._thread.is_alive())
+        return not self.loop.is_running() and (
+            self._thread is threading.current_thread() or not self._thread.is_alive()
+        )
 
     async def _drive(
-        self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
+        self,
+        steps: Generator[Step, object, _Result],
+        inbox: Inbox,
+        sent: list[tuple[Channel, int]],
+        used: dict[str, Channel],
     ) -> _Result:
         answer: object = None
         reads: set[int] = set()
@@ -273,9 +292,13 @@ class LoopChannels:
             steps.close()
             self._end_call(sent)
 
-    def _cancel(self, inbox: Inbox, sent: list[tuple[Channel, int]], reads: set[int]) -> list[tuple[Channel, int]]:
+    def _cancel(
+        self, inbox: Inbox, sent: list[tuple[Channel, int]], reads: set[int]
+    ) -> list[tuple[Channel, int]]:
         """Offer the unanswered writes to the inbox. Returns the requests that end now."""
-        writes = [(channel, number) for channel, number in sent if number in channel.waiting and number not in reads]
+        writes = [
+            (channel, number) for channel, number in sent if number in channel.waiting and number not in reads
+        ]
         return [one for one in sent if one[1] in reads] if inbox.outlast(writes, self._end_call) else sent
 
     def _end_call(self, sent: list[tuple[Channel, int]]) -> None:
@@ -287,17 +310,27 @@ class LoopChannels:
     def _close_probes(self, unanswered: list[Channel]) -> None:
         """The next probe to a silent node connects again, and so resolves its name again."""
         for endpoint, channel in list(self._channels.items()):
-            if type(channel) is LoopSocket and channel.is_probe and channel in unanswered and not channel.waiting:
+            if (
+                type(channel) is LoopSocket
+                and channel.is_probe
+                and channel in unanswered
+                and not channel.waiting
+            ):
                 self._channels.pop(endpoint).close()
 
     async def _make_room(self, used: dict[str, Channel], inbox: Inbox) -> bool:
         """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
         if self._speaks_for_many or BUDGET.make_room() or self._close_idle():
             return True
-        lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
+        lines = [
+            channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor
+        ]
         if any(inbox in channel.waiting.values() for channel in lines):
             await wait_for_reply(inbox, time.monotonic() + POLL_S)
-        is_under_way = any(channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line) for channel in lines)
+        is_under_way = any(
+            channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line)
+            for channel in lines
+        )
         return self._close_idle() or BUDGET.is_below_ceiling() or not is_under_way
 
     def _close_idle(self) -> bool:
@@ -316,7 +349,11 @@ class LoopChannels:
             is_line = endpoint.startswith(LINE)
             if is_line or unmarked(endpoint)[1] == DATA:
                 # Those of earlier workers and epochs, unless a reply may still come.
-                for other in [known for known, one in self._channels.items() if same_path(known, endpoint) and not one.waiting]:
+                for other in [
+                    known
+                    for known, one in self._channels.items()
+                    if same_path(known, endpoint) and not one.waiting
+                ]:
                     self._channels.pop(other).close()
             if is_line:
                 channel = _LineChannel(endpoint, loop, self._speaks_for_many, self.lines(endpoint))
