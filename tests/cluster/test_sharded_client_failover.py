@@ -11,6 +11,7 @@ import shmcache.aio
 from shmcache.errors import CacheTimeout, NotAuthorized, TooStale, Unavailable, WatchError
 from shmcache.protocol.connections import curve
 from tests.cluster.applications import frozen
+from tests.leases.callers import counted
 from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S
 from tests.support.sharded import sharded_cluster
@@ -42,9 +43,11 @@ def test_a_failover_pauses_only_its_set_and_a_dead_set_fails_only_its_keys(etcd)
             async with shmcache.aio.connect(healthy.tcp, timeout=SETTLE_S) as client:
                 return await client.mget(far, far, cluster.key_in("s0", "absent"))
 
+        # A first attempt that reached the frozen primary would have an unknown outcome.
+        popped = pool.submit(clients[0].blpop, queue, SETTLE_S)
+        wait_until(lambda: counted(primary, "waiters"), SETTLE_S, "the blocked client")
         with frozen(primary):
             paused = [pool.submit(client.mget, far, near) for client in clients]
-            popped = pool.submit(clients[0].blpop, queue, SETTLE_S)
             in_loop = pool.submit(asyncio.run, read_in_loop())
             assert [client.incr(near) for client in clients] == [1, 2, 3]
             assert not any(call.done() for call in paused)
