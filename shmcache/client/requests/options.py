@@ -39,11 +39,7 @@ class RequestOptions:
     @cached_property
     def for_reads(self) -> bytes:
         """What stands before a batch of reads; empty: nothing."""
-        return (
-            b""
-            if self.max_staleness is None
-            else encode_options({"max_staleness_ms": int(self.max_staleness * 1000)})
-        )
+        return b"" if self.max_staleness is None else encode_options({"max_staleness_ms": int(self.max_staleness * 1000)})
 
     @cached_property
     def for_writes(self) -> bytes:

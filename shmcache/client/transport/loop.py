@@ -82,9 +82,7 @@ class _LineChannel:
     def _open(self) -> bool:
         try:
             if self._opening is None:
-                self._opening = Opening(
-                    self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS
-                )
+                self._opening = Opening(self._endpoint, waits=False, is_large=self._is_large, open_ms=_OPEN_MS)
                 BUDGET.count_opening(self._opening)
             self._line = self._opening.line()
         except BaseException as error:
@@ -169,9 +167,7 @@ class LoopChannels:
     def lines(self, endpoint: str) -> LinePool:
         """Holds the line to one worker, if there is one."""
         if endpoint not in self._pools:
-            self._pools = {
-                known: pool for known, pool in self._pools.copy().items() if not same_path(known, endpoint)
-            }
+            self._pools = {known: pool for known, pool in self._pools.copy().items() if not same_path(known, endpoint)}
         return self._pools.setdefault(endpoint, LinePool())
 
     def owes_a_turn(self) -> bool:
@@ -242,16 +238,10 @@ class LoopChannels:
         """Whether no other thread can be using the channels."""
         if self.loop is None or self.loop.is_closed():
             return True
-        return not self.loop.is_running() and (
-            self._thread is threading.current_thread() or not self._thread.is_alive()
-        )
+        return not self.loop.is_running() and (self._thread is threading.current_thread() or not self._thread.is_alive())
 
     async def _drive(
-        self,
-        steps: Generator[Step, object, _Result],
-        inbox: Inbox,
-        sent: list[tuple[Channel, int]],
-        used: dict[str, Channel],
+        self, steps: Generator[Step, object, _Result], inbox: Inbox, sent: list[tuple[Channel, int]], used: dict[str, Channel]
     ) -> _Result:
         answer: object = None
         reads: set[int] = set()
@@ -322,15 +312,10 @@ class LoopChannels:
         """Whether a call may open another line now (`budget`). It may wait for one of its replies, to close that line."""
         if self._speaks_for_many or BUDGET.make_room() or self._close_idle():
             return True
-        lines = [
-            channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor
-        ]
+        lines = [channel for channel in used.values() if type(channel) is _LineChannel and channel.has_descriptor]
         if any(inbox in channel.waiting.values() for channel in lines):
             await wait_for_reply(inbox, time.monotonic() + POLL_S)
-        is_under_way = any(
-            channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line)
-            for channel in lines
-        )
+        is_under_way = any(channel.has_descriptor and (inbox in channel.waiting.values() or not channel.has_line) for channel in lines)
         return self._close_idle() or BUDGET.is_below_ceiling() or not is_under_way
 
     def _close_idle(self) -> bool:
