@@ -32,7 +32,6 @@ fn is_repeatable(spec: &Spec, args: &impl Words) -> bool {
     match spec.command {
         // With WAIT the value names the holder, so the worker recognises a repetition.
         Command::Set => !SET_OPTIONS.has_any(args, &CONDITIONS) || spec.option_at(args, "WAIT").is_some(),
-        Command::Hset => true,
         // A fourth word is a condition, or makes FLUSHDB SWEEP swap two databases.
         Command::Expireat | Command::Pexpireat | Command::Flushdb => args.count() < 4,
         _ => spec.flags & (table::WRITE | table::IDEMPOTENT) != table::WRITE,

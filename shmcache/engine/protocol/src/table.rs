@@ -201,7 +201,7 @@ commands! {
     Hpttl       "HPTTL"       -5 (1 1 1) [READONLY | FAST] "none" "hash" "hash" "" PLAIN "" "<key> FIELDS <numfields> <field> [<field> ...]" "Like HTTL, in milliseconds.";
     Hrandfield  "HRANDFIELD"  -2 (1 1 1) [READONLY | LOCAL] "none" "hash" "hash" "" SOME_FIELDS "" "<key> [<count> [WITHVALUES]]" "Return random fields of a hash. A negative count allows repeats.";
     Hscan       "HSCAN"       -3 (1 1 1) [READONLY] "none" "hash" "hash" "" HASH_STEP "" "<key> <cursor> [MATCH <pattern>] [COUNT <count>] [NOVALUES]" "Return the next batch of a hash's fields and values, and a new cursor.";
-    Hset        "HSET"        -4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> <field> <value> [<field> <value> ...]" "Set hash fields and return how many are new.";
+    Hset        "HSET"        -4 (1 1 1) [WRITE | FAST | DENYOOM | IDEMPOTENT] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> <field> <value> [<field> <value> ...]" "Set hash fields and return how many are new.";
     Hsetex      "HSETEX"      -6 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW update" PLAIN "hset" "<key> [NX|XX] [FNX|FXX] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL] FIELDS <numfields> <field> <value> [<field> <value> ...]" "Set hash fields with a TTL. Return 1 if they were set.";
     Hsetnx      "HSETNX"       4 (1 1 1) [WRITE | FAST | DENYOOM] "none" "hash" "hash" "RW insert" PLAIN "hset" "<key> <field> <value>" "Set a hash field unless it exists.";
     Hstrlen     "HSTRLEN"      3 (1 1 1) [READONLY | FAST | LOCAL] "none" "hash" "hash" "RO" PLAIN "" "<key> <field>" "Return the length of a hash field's value in bytes.";
