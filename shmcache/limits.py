@@ -550,10 +550,6 @@ READY_PATIENCE_S: Final = 2.0
 """A replica that starts without data has so long to get them before it says that it is there, without them."""
 IDENTITY_SAVE_MS: Final = 100
 """How often a replica notes how far it has come. What it applied since then it applies again: that changes nothing."""
-CLOCK_RETRY_MS: Final = 500
-"""A question for the primary's clock that is not answered by then is asked again; until the first answer no write is forwarded."""
-CLOCK_ASK_MS: Final = 5_000
-"""How often it is asked again after an answer: two hosts' clocks run apart by some 50 us a second."""
 REPLICATION_LOOK_S: Final = 1.0
 """How often a router looks for a relay between directory changes: supervisors of earlier releases do not announce one."""
 ARRIVALS_ASK_MS: Final = 2
@@ -613,6 +609,12 @@ FORWARD_HOLD_MS_MAX: Final = 60_000
 """A router holds the reply to a forwarded write at most this long for the write to be replicated."""
 FORWARD_HOLD_MARGIN_MS: Final = 500
 """It sends the reply this long before the client's deadline in any case."""
+FORWARD_REPLICAS_MAX: Final = 30
+"""Replicas that a write may pass. It ends a circle before a router rejects the message for its frames."""
+FORWARD_DOUBT_S_MAX: Final = 60.0
+"""Outside of a cluster, the writes of a broken connection wait at most this long for the next connection."""
+FORWARD_PROBE_S: Final = 5.0
+"""Outside of a cluster, how often a forwarding router probes its primary and reads its clock."""
 FORWARD_PROBES_PER_TIMEOUT: Final = 6
 """How often a cluster node's router probes its primary within `failover_after`."""
 FORWARD_LOST_TIMEOUTS: Final = 2

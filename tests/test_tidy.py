@@ -129,14 +129,14 @@ def layer(part: str) -> int:
 
 
 def test_imports_go_one_way():
-    """Of the server only the gateway, which is a client of it too, uses the client."""
+    """Of the server only the gateway, and the router as its primary's client, use the client."""
     for path in set(SOURCES) - {ROOT / "shmcache/__init__.py"}:
         own = part_of(module_parts(path)[0])
         used = {part_of(module[0]) for module in imported(path)} - {own}
         assert not [part for part in used if layer(part) > layer(own)], f"{name(path)}: from above"
         assert own in ("server", "cli") or not [part for part in used if layer(part) == 2 == layer(own)], f"{name(path)}: from beside"
         assert own != "cache" or not used & {"server", "config", "replication", "persistence"}, name(path)
-        assert own != "server" or "client" not in used or "gateway" in path.parts, name(path)
+        assert own != "server" or "client" not in used or {"gateway", "router"} & {*path.parts}, name(path)
 
 
 CLIENT_LAYERS = ("routing", "transport", "requests", "pubsub", "commands", "")

@@ -1,23 +1,28 @@
 """What a replica's router does with writes when its primary changes or falls silent. No processes."""
 
+import math
 import socket
 import struct
+import time
 from types import SimpleNamespace
 
+import pytest
 import zmq
 
-from shmcache.errors import OutcomeUnknown, StalePlan, Unavailable
-from shmcache.limits import FORWARD_DRAIN_MS_MAX
+from shmcache._engine import SESSION_PREFIX
+from shmcache.errors import OutcomeUnknown, ResponseError, StalePlan, Unavailable
+from shmcache.limits import FORWARD_DOUBT_S_MAX, FORWARD_DRAIN_MS_MAX
 from shmcache.protocol.connections.security import Security
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.shm.slot_table import SlotTable
-from shmcache.protocol.wire import codec, envelopes, frames
+from shmcache.protocol.wire import codec, control, envelopes, frames
 from shmcache.protocol.wire.plans import plan_tag
 from shmcache.server.common.network.connection import Network
 from shmcache.server.common.network.poller import Selector
 from shmcache.server.router.forwarder import Primary
 from shmcache.server.router.upstream import Upstream
-from shmcache.server.router.upstream_sockets import UpstreamSocket
+from shmcache.server.router.upstream_sockets import links_to
+from shmcache.server.router.upstream_writes import UpstreamWrites
 from tests.support.instance import wait_until
 
 MS = 1000
@@ -25,24 +30,50 @@ AHEAD_US = 1_000_000 * MS
 """How far the primary's clock is ahead."""
 A, B = (Primary(f"tcp://{name}:1", name.encode(), 1500 * MS) for name in "ab")
 CLUSTER = SimpleNamespace(memory=Memory)
+PLAIN = Primary("tcp://plain:1")
+SESSION = (SESSION_PREFIX + bytes(17),)
 
 
 class FakeWire:
-    def __init__(self, take):
-        self.take, self.writes, self.questions = take, [], []
-        self.is_broken = self.is_closed = self.is_frozen = False
+    poll_s, largest_owed = math.inf, 0
+
+    def __init__(self, wake, is_frozen):
+        self._wake, self._replies, self.writes, self.questions = wake, [], [], []
+        self.has_ended, self.is_closed, self.is_frozen = False, False, is_frozen
+
+    def connect(self):
+        return True
+
+    def traffic(self):
+        return 0, 0, False
 
     def send(self, message):
-        (self.questions if len(message) == 3 else self.writes).append(message)
+        (self.questions if len(message) == 2 else self.writes).append(message)
         return True
+
+    def receive(self):
+        replies, self._replies = self._replies, []
+        return replies
+
+    def take(self, reply):
+        self._replies.append(reply)
+        self._wake()
+
+    def end(self):
+        self.has_ended = True
+        self._wake()
+
+    def refuse(self, code):
+        *hops, header, _ = self.writes[-1]
+        self.take([*hops, *control.reply(ResponseError(code, ""), frames.request_id_of(header))])
 
     def close(self):
         self.is_closed = True
 
-    def answer(self, place=-1, stamps=(0, 0)):
+    def answer(self, place=-1, stamps=(0, 0), results=("OK",)):
         *route, _, header, _ = self.writes[place]
         reply = frames.pack_header(request_id=frames.request_id_of(header), deadline_us=99)
-        self.take([*route, envelopes.for_reply(stamps), reply, codec.encode_results(["OK"])])
+        self.take([*route, envelopes.for_reply(stamps), reply, codec.encode_results([*results])])
 
 
 class Replica:
@@ -50,11 +81,13 @@ class Replica:
 
     is_replica, primary_table = True, SlotTable(2)
 
-    def __init__(self, primary=A):
+    def __init__(self, primary=A, *, has_sessions=True):
+        self.hello = {"router": b"first"} if has_sessions else {}
+        self.outcome, self.is_cut_off = "pending", False
         self.now_us, self.applied, self.wires, self.replies = 1000 * MS, [0, 0], [], []
         self.outstanding, cluster = 0, CLUSTER if primary.term else None
         self.upstream = Upstream(
-            self._finish, self._refuse, self._connect, self, cluster, 5, lambda: self.now_us / 1e6
+            self._finish, self._refuse, lambda _: self._connect, self, cluster, 5, lambda: self.now_us / 1e6
         )
         self.follow(primary)
 
@@ -66,8 +99,8 @@ class Replica:
         header = frames.pack_header(frames.ERROR, request_id=frames.request_id_of(message[-2]))
         self.replies.append([*message[:-2], header, codec.encode_error(code, text)])
 
-    def _connect(self, _primary, take):
-        self.wires.append(FakeWire(take))
+    def _connect(self, _token, _attempt, wake):
+        self.wires.append(FakeWire(wake, self.is_cut_off))
         return self.wires[-1]
 
     def primary(self):
@@ -87,11 +120,14 @@ class Replica:
             self.upstream.tick()
             for wire in self.wires:
                 while wire.questions and not wire.is_frozen and not wire.is_closed:
-                    route, header, _ = wire.questions.pop()
-                    wire.take([route, header, codec.encode_results([{"us": self.now_us + AHEAD_US}])])
+                    header, payload = wire.questions.pop(0)
+                    ids = codec.decode_control(payload)[1].get("ids", ())
+                    result = [self.outcome for _ in ids] or {"us": self.now_us + AHEAD_US, **self.hello}
+                    wire.take(control.reply(result, frames.request_id_of(header)))
 
-    def write(self, number, *, route=(b"client",), tag=0):
-        header = frames.pack_header(frames.HOST_CLOCK, 0, tag, number, self.now_us + 30_000 * MS)
+    def write(self, number, *, route=(b"client",), tag=0, has_deadline=True):
+        deadline_us = self.now_us + 30_000 * MS if has_deadline else 0
+        header = frames.pack_header(frames.HOST_CLOCK, 0, tag, number, deadline_us)
         self.outstanding += 1
         self.upstream.write([*route, header, codec.encode_commands([("INCR", "n")])])
 
@@ -109,7 +145,8 @@ def test_a_reply_waits_until_every_log_of_the_primary_is_applied():
     replica = Replica()
     replica.write(1)
     (wire,) = replica.wires
-    assert frames.unpack_header(wire.writes[0][-2]).deadline_us == replica.now_us + 30_000 * MS + AHEAD_US
+    early_us = replica.now_us + 30_000 * MS + AHEAD_US - frames.unpack_header(wire.writes[0][-2]).deadline_us
+    assert 0 <= early_us < MS
     wire.answer(stamps=(5, 7))
     replica.applied = [5, 6]
     replica.run(1000)
@@ -151,7 +188,7 @@ def test_a_failover_from_a_frozen_primary_sends_nothing_twice():
     replica.follow(B)
     new = replica.wires[1]
     assert old.is_closed
-    assert [frames.request_id_of(message[-2]) for message in new.writes] == [2]
+    assert len(new.writes) == 1
     assert new.writes[0][-3].endswith(B.term)
     new.answer()
     assert replica.outcomes() == {1: OutcomeUnknown, 2: "OK", 3: StalePlan}
@@ -175,24 +212,90 @@ def test_a_former_primary_that_lives_still_answers():
 def test_without_a_failover_a_write_is_given_up_only_when_the_primary_would_refuse_it():
     replica = Replica()
     (wire,) = replica.wires
-    wire.is_frozen = True
+    wire.is_frozen = replica.is_cut_off = True
     replica.run(300)
     replica.write(1)
     arrive_by_us = struct.unpack_from("<Q", wire.writes[0][-3], len(envelopes.MARK))[0] - AHEAD_US
     replica.run((arrive_by_us - replica.now_us) // MS)
     assert not replica.replies
-    replica.run(10)
+    replica.run(20)
     assert replica.outcomes() == {1: OutcomeUnknown}
-    assert len(replica.wires) == 2
+    assert wire.is_closed
 
 
-def test_a_broken_connection_ends_its_requests_at_once():
-    for primary, expected in ((A, {1: OutcomeUnknown}), (Primary("tcp://plain:1"), {})):
-        replica = Replica(primary)
-        replica.write(1)
-        replica.wires[0].is_broken = True
-        replica.run(10)
-        assert (replica.outcomes(), replica.outstanding) == (expected, 0)
+@pytest.mark.parametrize(
+    ("primary", "route", "outcome", "expected"),
+    [
+        (A, SESSION, "never", {1: Unavailable}),
+        (A, SESSION, "forgotten", {1: ResponseError}),
+        (A, (b"earlier",), "forgotten", {1: OutcomeUnknown}),
+        (PLAIN, (b"earlier",), "forgotten", {}),
+    ],
+)
+def test_a_broken_connection_is_settled_in_terms_that_the_client_knows(primary, route, outcome, expected):
+    replica = Replica(primary)
+    replica.write(1, route=route)
+    replica.wires[0].end()
+    replica.run(5000)
+    assert replica.outstanding == 1
+    replica.outcome = outcome
+    replica.run(200)
+    assert (replica.outcomes(), replica.outstanding, replica.wires[1].writes) == (expected, 0, [])
+
+
+@pytest.mark.parametrize("primary", [A, PLAIN])
+def test_a_write_in_doubt_does_not_delay_a_failover(primary):
+    replica = Replica(primary)
+    replica.write(1, route=SESSION)
+    replica.is_cut_off = True
+    replica.wires[0].end()
+    replica.follow(B)
+    assert replica.outcomes() == {1: OutcomeUnknown}
+
+
+def test_writes_are_answered_if_the_primary_never_returns():
+    replica = Replica(PLAIN)
+    replica.write(1, route=SESSION)
+    replica.write(2, route=SESSION, has_deadline=False)
+    replica.is_cut_off = True
+    replica.wires[0].end()
+    replica.run(41_000)
+    assert replica.outcomes() == {1: OutcomeUnknown}
+    replica.run(int(FORWARD_DOUBT_S_MAX * 1000))
+    assert replica.outcomes() == {1: OutcomeUnknown, 2: OutcomeUnknown}
+
+
+def test_a_closed_session_is_no_concern_of_the_client():
+    replica = Replica()
+    replica.write(1, route=SESSION)
+    replica.wires[0].refuse("NOSESSION")
+    assert replica.outcomes() == {1: Unavailable}
+
+
+def test_the_primary_keeps_its_replies_while_any_is_missing():
+    replica = Replica()
+    replica.write(0)
+    replica.write(0)
+    assert [one[-2][1] & frames.CAUGHT_UP for one in replica.wires[0].writes] == [frames.CAUGHT_UP, 0]
+
+
+@pytest.mark.parametrize(
+    ("react", "expected"),
+    [
+        (FakeWire.answer, "OK"),
+        (FakeWire.end, OutcomeUnknown),
+        (lambda wire: wire.answer(results=()), OutcomeUnknown),
+        (lambda wire: wire.refuse("UNAVAILABLE"), OutcomeUnknown),
+    ],
+)
+def test_a_silent_primary_of_an_earlier_release_gets_inquiries(react, expected):
+    replica = Replica(PLAIN, has_sessions=False)
+    replica.write(1, route=SESSION)
+    replica.run(2000)
+    (wire,) = replica.wires
+    assert {one[-1] for one in wire.writes[1:]} == {codec.encode_commands([])}
+    react(wire)
+    assert replica.outcomes() == {1: expected}
 
 
 def test_without_a_primary_writes_are_unavailable():
@@ -215,7 +318,7 @@ def test_a_replica_passes_on_writes_from_outside_of_its_cluster():
 
 
 def test_a_new_connection_resolves_the_name_again(monkeypatch):
-    selector, port = Selector(), "*"
+    selector, port, writes = Selector(), "*", None
     with zmq.Context() as context:
         network = Network(context, selector, Security("off"))
         for ip in ("127.0.0.1", "127.0.0.2"):
@@ -224,9 +327,12 @@ def test_a_new_connection_resolves_the_name_again(monkeypatch):
                 router.linger = 0
                 router.bind(f"tcp://{ip}:{port}")
                 port = router.last_endpoint.decode().rpartition(":")[2]
-                wire = UpstreamSocket(network, f"tcp://primary.invalid:{port}", print)
-                wait_until(lambda wire=wire: wire.send([b"hello"]), 30, "a connection")
-                assert router.poll(30_000)
-            wait_until(lambda wire=wire: (selector.run(10), wire.is_broken)[1], 30, "the disconnect")
-            wire.close()
+                address = f"tcp://primary.invalid:{port}"
+                writes = writes or UpstreamWrites(
+                    Primary(address), links_to(network, address), print, time.monotonic
+                )
+                wait_until(
+                    lambda one=writes: (one.tick(), selector.run(10), router.poll(0))[2], 30, "a hello"
+                )
+        writes.close("")
     selector.close()

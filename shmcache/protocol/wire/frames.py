@@ -27,6 +27,8 @@ CONTROL: Final = 4
 """Request: the payload is one control call."""
 ERROR: Final = 8
 """Reply: the whole message was refused; the payload is one error."""
+CAUGHT_UP: Final = 8
+"""Request of a session: the client has all earlier replies."""
 OPTIONS: Final = 16
 """Request: a msgpack map of options stands before the batch."""
 HOST_CLOCK: Final = 32

@@ -6,53 +6,26 @@ had logged when it replied, so the client reads its own write in whichever shard
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
+from ..._engine import SESSION_PREFIX
+from ...client.routing.endpoints import FORGOTTEN
+from ...errors import OutcomeUnknown
 from ...limits import (
-    CLIENT_RESEND_BYTES_PER_S,
-    CLOCK_ASK_MS,
     FORWARD_DRAIN_MS_MAX,
     FORWARD_HOLD_MARGIN_MS,
     FORWARD_HOLD_MS_MAX,
-    FORWARD_LOST_TIMEOUTS,
-    FORWARD_PROBES_PER_TIMEOUT,
+    FORWARD_REPLICAS_MAX,
     ROUTER_BACKLOG_BYTES_MAX,
 )
 from ...protocol.shm.slot_table import SlotTable
 from ...protocol.wire import codec, envelopes, frames
-from .upstream_clock import UpstreamClock
+from .upstream_writes import Message as Message
+from .upstream_writes import OpenLink, Sent, UpstreamWrites, outcome_unknown
+from .upstream_writes import Primary as Primary
 
-Message = list[bytes]
 Key = tuple[tuple[bytes, ...], int]
 """Route and request id. A replica behind this one forwards the requests of many clients."""
-
-MAY_BE_EXECUTED: Final = "; the write may or may not have been executed"
-
-
-@dataclass(frozen=True, slots=True)
-class Primary:
-    """Where writes go."""
-
-    address: str
-    """Empty while a cluster node knows of no primary."""
-    term: bytes = b""
-    """In a cluster: `envelopes.term_of` that primary."""
-    failover_us: int = 0
-    """In a cluster: its `failover_after`, which the timeouts here scale with."""
-
-
-class Wire(Protocol):
-    """One connection to a primary's router."""
-
-    is_broken: bool
-
-    def send(self, message: Message) -> bool:
-        """False if nothing was sent."""
-
-    def close(self) -> None:
-        """Deliver the replies that have arrived, and discard what is not sent yet."""
 
 
 class Replica(Protocol):
@@ -65,11 +38,6 @@ class Replica(Protocol):
     def has_applied(self, stamps: Sequence[int]) -> bool: ...
 
 
-class _Sent(NamedTuple):
-    header: frames.Header
-    size_bytes: int
-
-
 class _Held(NamedTuple):
     route: Message
     header: bytes
@@ -79,40 +47,10 @@ class _Held(NamedTuple):
     until_us: int
 
 
-class _Connection:
-    wire: Wire
-
-    def __init__(self, primary: Primary, now: int) -> None:
-        self.primary = primary
-        probe_us = primary.failover_us // FORWARD_PROBES_PER_TIMEOUT
-        self.clock = UpstreamClock(probe_us or CLOCK_ASK_MS * 1000)
-        self.pending: dict[Key, _Sent] = {}
-        self.pending_bytes = 0
-        self.silent_since_us: int | None = now
-        """When the first question was sent after which nothing has arrived."""
-        self.arrive_by_us = 0
-        """After this time the primary refuses every request that was sent so far."""
-        self.retired_us = 0
-
-    def silence_us(self, now: int) -> int:
-        return 0 if self.silent_since_us is None else now - self.silent_since_us
-
-    def is_silent(self, now: int) -> bool:
-        """In a cluster: whether the answer to a question is two probe intervals late."""
-        limit_us = 2 * self.primary.failover_us // FORWARD_PROBES_PER_TIMEOUT
-        return 0 < limit_us < self.silence_us(now)
-
-    def is_lost(self, now: int) -> bool:
-        """In a cluster: whether to connect again. A request is given up only when it can no longer arrive."""
-        if not 0 < self.primary.failover_us < self.silence_us(now):
-            return False
-        return not self.pending or now > self.arrive_by_us
-
-
 class Forwarder:
     def __init__(
         self,
-        connect: Callable[[Primary, Callable[[Message], None]], Wire | None],
+        connect: Callable[[Primary], OpenLink | None],
         replica: Replica,
         finish: Callable[[Message, int, Message | None], None],
         clock: Callable[[], int],
@@ -123,12 +61,13 @@ class Forwarder:
         """
         self._connect, self._replica, self._finish, self._clock = connect, replica, finish, clock
         self.primary: Primary | None = None
-        self._current: _Connection | None = None
-        self._retired: _Connection | None = None
+        self._current: UpstreamWrites | None = None
+        self._retired: UpstreamWrites | None = None
         """To the former primary, while it still answers what it was sent."""
-        self._opened_us = 0
+        self._opened_us = self._retired_us = 0
         self._held: deque[_Held] = deque()
-        self._held_keys: set[Key] = set()
+        self._unanswered: set[Key] = set()
+        """Sent or held."""
         self._held_bytes = 0
 
     @property
@@ -139,12 +78,10 @@ class Forwarder:
     @property
     def is_ready(self) -> bool:
         """Whether to send now. A write that waits instead is known not to have been executed."""
-        connection = self._current
-        if connection is None or connection.wire.is_broken or not connection.clock.is_known:
+        current = self._current
+        if current is None or not current.is_responsive:
             return False
-        if not connection.primary.term:
-            return True
-        return self._replica.primary_table.shards > 0 and not connection.is_silent(self._clock())
+        return not current.primary.term or self._replica.primary_table.shards > 0
 
     @property
     def is_holding(self) -> bool:
@@ -156,9 +93,9 @@ class Forwarder:
         # A role change takes several steps, and only the first leaves requests behind.
         if former is not None and former.pending:
             self._close_retired()
-            self._retired, former.retired_us = former, self._clock()
+            self._retired, self._retired_us = former, self._clock()
         elif former is not None:
-            former.wire.close()
+            former.close("the primary has changed")
         # Stamps of the former primary say nothing about the logs of the next.
         self._release_all()
         self._open()
@@ -169,30 +106,16 @@ class Forwarder:
 
     def send(self, message: Message, header: frames.Header) -> bool:
         """False if the request was not sent. Only while `is_ready`."""
-        connection, route = self._current, message[:-2]
-        assert connection is not None
+        assert self._current is not None
+        route = message[:-2]
         key = (tuple(route), header.request_id)
-        if key in self._held_keys:
-            # The client has asked again, and its reply is here already.
+        if header.request_id and key in self._unanswered:
+            # An earlier client's inquiry or copy. It gets the reply to the first request.
             self._finish(route, header.request_id, None)
             return True
-        envelope, size_bytes, arrive_by_us = envelopes.MARK, len(message[-1]), 0
-        if connection.primary.term:
-            transfer_us = (connection.pending_bytes + size_bytes) * 1_000_000 // CLIENT_RESEND_BYTES_PER_S
-            arrive_by_us = (
-                self._clock() + FORWARD_LOST_TIMEOUTS * connection.primary.failover_us + transfer_us
-            )
-            envelope = envelopes.for_request(connection.clock.there(arrive_by_us), connection.primary.term)
-        translated = frames.pack_header(*connection.clock.translated(header))
-        if not connection.wire.send([*route, envelope, translated, message[-1]]):
+        if len(route) > 2 * FORWARD_REPLICAS_MAX or not self._current.send(route, header, message[-1]):
             return False
-        connection.arrive_by_us = max(connection.arrive_by_us, arrive_by_us)
-        if key in connection.pending:
-            # The client has asked again, and the first reply counts.
-            self._finish(route, header.request_id, None)
-        else:
-            connection.pending[key] = _Sent(header, size_bytes)
-            connection.pending_bytes += size_bytes
+        self._unanswered.add(key)
         return True
 
     @property
@@ -204,17 +127,12 @@ class Forwarder:
         """Probe the primary, and act on timeouts. To be called often."""
         now = self._clock()
         if (retired := self._retired) is not None:
-            is_late = now - retired.retired_us > FORWARD_DRAIN_MS_MAX * 1000
-            if not retired.pending or retired.wire.is_broken or retired.is_silent(now) or is_late:
+            retired.tick()
+            is_late = now - self._retired_us > FORWARD_DRAIN_MS_MAX * 1000
+            if not retired.pending or not retired.is_responsive or is_late:
                 self._close_retired()
-            else:
-                self._probe(retired, now)
-        if (current := self._current) is not None:
-            if current.wire.is_broken or current.is_lost(now):
-                self._end(current, "the connection to the primary was lost")
-                self._open()
-            else:
-                self._probe(current, now)
+        if self._current is not None:
+            self._current.tick()
         elif self.primary is not None and 0 < self.primary.failover_us < now - self._opened_us:
             self._open()
         self.release()
@@ -235,68 +153,40 @@ class Forwarder:
         self._current, self._opened_us = None, self._clock()
         if self.primary is None or not self.primary.address:
             return
-        connection = _Connection(self.primary, self._clock())
-        if (wire := self._connect(self.primary, partial(self._take, connection))) is not None:
-            connection.wire, self._current = wire, connection
-
-    def _probe(self, connection: _Connection, now: int) -> None:
-        if (question := connection.clock.question(now)) is None:
-            return
-        if not connection.wire.send(question):
-            connection.clock.ask_again()
-        elif connection.primary.term:
-            # A router drops replies when its queue is full.
-            due_us = now - connection.primary.failover_us
-            overdue = [
-                key for key, sent in connection.pending.items() if 0 < sent.header.deadline_us < due_us
-            ]
-            self._give_up(connection, overdue, "the primary did not answer in time")
-        if connection.silent_since_us is None:
-            connection.silent_since_us = now
+        if (open_link := self._connect(self.primary)) is not None:
+            self._current = UpstreamWrites(self.primary, open_link, self._take, lambda: self._clock() / 1e6)
+            self._current.tick()
 
     def _close_retired(self, reason: str = "the primary has changed") -> None:
         if self._retired is not None:
-            self._end(self._retired, reason)
+            self._retired.close(reason)
             self._retired = None
 
-    def _end(self, connection: _Connection, reason: str) -> None:
-        connection.wire.close()
-        self._give_up(connection, list(connection.pending), reason)
-
-    def _give_up(self, connection: _Connection, keys: list[Key], reason: str) -> None:
-        for route, request_id in keys:
-            sent = connection.pending.pop((route, request_id))
-            connection.pending_bytes -= sent.size_bytes
-            header = frames.pack_header(frames.ERROR, sent.header.slot, 0, request_id)
-            reply = [header, codec.encode_error("OUTCOMEUNKNOWN", reason + MAY_BE_EXECUTED)]
-            # Clients of earlier releases do not know this error. After silence they repeat what they may.
-            self._finish([*route], request_id, reply if connection.primary.term else None)
-
-    def _take(self, connection: _Connection, message: Message) -> None:
-        now, connection.silent_since_us = self._clock(), None
-        if message[0] == connection.clock.route:
-            return connection.clock.answer(message, now)
-        if len(message) < 4:
-            return None
-        *route, envelope, header, payload = message
-        key = (tuple(route), frames.request_id_of(header))
-        if (sent := connection.pending.pop(key, None)) is None:
-            return None
-        connection.pending_bytes -= sent.size_bytes
-        header, stamps = frames.as_forwarded(header), envelopes.read_reply(envelope)
-        if not stamps:
+    def _take(self, writes: UpstreamWrites, sent: Sent, reply: Sequence[bytes]) -> None:
+        (*hops, header, payload), route, request = reply, sent.route, sent.header
+        header = frames.as_forwarded(frames.renumbered(header, request.request_id))
+        if header[1] & frames.ERROR and not route[0].startswith(SESSION_PREFIX):
+            if getattr(codec.decode_error(payload), "code", "") == FORGOTTEN:
+                payload = outcome_unknown("the connection to the primary was lost")
+            if not writes.primary.term and isinstance(codec.decode_error(payload), OutcomeUnknown):
+                # The earliest clients do not know this error. After silence they repeat what they may.
+                return self._answer(route, request.request_id, None)
+        if not hops or not (stamps := envelopes.read_reply(hops[-1])):
             # An error, or an earlier release: then the client waits for the stamp in the header.
-            return self._finish(route, key[1], [header, payload])
-        held = _Held(route, header, payload, stamps, sent.header.slot, _hold_until(sent.header, now))
-        self._held_keys.add(key)
+            return self._answer(route, request.request_id, [header, payload])
+        held = _Held(route, header, payload, stamps, request.slot, _hold_until(request, self._clock()))
         self._held_bytes += len(payload)
-        if connection is not self._current:
+        if writes is not self._current:
             return self._release(held._replace(stamps=()))
         self._held.append(held)
         self.release()
         while self._held_bytes > ROUTER_BACKLOG_BYTES_MAX and len(self._held) > 1:
             self._release_early(self._held.popleft())
         return None
+
+    def _answer(self, route: Message, request_id: int, reply: Message | None) -> None:
+        self._unanswered.discard((tuple(route), request_id))
+        self._finish(route, request_id, reply)
 
     def _release_all(self) -> None:
         while self._held:
@@ -309,7 +199,7 @@ class Forwarder:
 
     def _release(self, held: _Held, stamp: int = 0) -> None:
         route, request_id = held.route, frames.request_id_of(held.header)
-        self._held_keys.discard((tuple(route), request_id))
+        self._unanswered.discard((tuple(route), request_id))
         self._held_bytes -= len(held.payload)
         if route[-1] == envelopes.MARK:
             # The replica behind this one waits for the same writes.

@@ -2,7 +2,6 @@
 
 import threading
 import time
-from collections.abc import Callable
 from typing import Any
 
 import zmq
@@ -44,13 +43,13 @@ from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import RouterSettings
 from .client_sockets import Fronts
 from .cluster_view import ClusterView
-from .forwarder import Message, Primary, Wire
 from .instance_view import InstanceView
 from .observers import Observers
 from .questions import Questions
 from .replication_view import ReplicationView
 from .upstream import Upstream
-from .upstream_sockets import UpstreamSocket
+from .upstream_sockets import links_to
+from .upstream_writes import OpenLink, Primary
 from .worker_lines import WorkerLines
 
 _COUNTS = "requests", "replies", "refused", "outstanding", "waiting"
@@ -205,9 +204,9 @@ class Router:
         figures["waiting"] += self._upstream.waiting
         return figures | self._fronts.figures()
 
-    def _connect(self, primary: Primary, take: Callable[[Message], None]) -> Wire | None:
+    def _connect(self, primary: Primary) -> OpenLink | None:
         try:
-            return UpstreamSocket(self._network, primary.address, take)
+            return links_to(self._network, primary.address)
         except ConfigError as error:
             self._log.error(
                 "cannot forward writes to the primary", primary=primary.address, reason=str(error)

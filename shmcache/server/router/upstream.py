@@ -9,8 +9,9 @@ from ..._engine import plan_refusal
 from ...limits import ROUTER_BACKLOG_BYTES_MAX
 from ...protocol.wire import frames
 from .cluster_view import ClusterView
-from .forwarder import Forwarder, Message, Primary, Wire
+from .forwarder import Forwarder, Message, Primary
 from .replication_view import ReplicationView
+from .upstream_writes import OpenLink
 
 _UNREACHED: Final = "UNAVAILABLE", "no primary can be reached; not executed"
 
@@ -20,7 +21,7 @@ class Upstream:
         self,
         finish: Callable[[Message, int, Message | None], None],
         refuse: Callable[[Message, str, str], None],
-        connect: Callable[[Primary, Callable[[Message], None]], Wire | None],
+        connect: Callable[[Primary], OpenLink | None],
         replication: ReplicationView,
         cluster: ClusterView | None,
         wait_s: float,

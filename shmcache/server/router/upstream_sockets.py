@@ -1,57 +1,105 @@
-"""The connection over which a replica's router forwards writes to its primary's."""
+"""The sockets over which a replica's router forwards writes to its primary's."""
 
-import contextlib
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import count
+from typing import Final
 
 import zmq
+from zmq.utils.monitor import parse_monitor_message
 
-from ...protocol.connections.families import FollowingSocket
-from ..common.network.connection import Connection, Network
-from ..common.network.poller import Take, receive
+from ..._engine import TcpWatch
+from ...limits import DNS_QUICK_S, HEADER_BYTES
+from ...protocol.connections.families import connect, resolved
+from ...protocol.wire import frames
+from ..common.network.connection import OPEN_ERRORS, Connection, Network
+from ..common.network.poller import receive
 from ..common.network.sockets import keep_alive, limit_router
+from .upstream_writes import Message, OpenLink
 
+_ENDS: Final = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
+_EVENTS: Final = _ENDS | zmq.EVENT_CONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED
+_READABLE: Final = int(zmq.POLLIN)
+_NEVER_MS: Final = 1 << 29
+"""With reconnects turned off instead, the end of the connection would discard unread replies."""
 _numbers = count()
 
 
+def links_to(network: Network, address: str) -> OpenLink:
+    """Raises ConfigError if a key is missing."""
+    with network.context.socket(zmq.DEALER) as socket:
+        network.security.client(socket, address)
+    return partial(UpstreamSocket, network, address)
+
+
 class UpstreamSocket(Connection):
-    """A `forwarder.Wire`. Until its first message is sent, it follows the name to new addresses."""
+    """A `dialing.Link` that carries hops, and uses the server's keys."""
 
-    _SOCKET_CLASS = FollowingSocket
-    socket: FollowingSocket | None
+    poll_s = math.inf
+    has_ended = _is_connected = False
+    largest_owed = 0
+    _tcp: TcpWatch | None = None
+    _monitor: "zmq.Socket[bytes] | None" = None
 
-    def __init__(self, network: Network, address: str, take: Take) -> None:
-        """Raises ConfigError."""
-        # Without a connection a message is refused at once, and is not sent to whichever server comes later.
-        super().__init__(network, address, take, immediate=1)
-        self.is_broken = self._is_used = False
-        self.open()
+    def __init__(
+        self, network: Network, address: str, token: bytes, attempt: int, wake: Callable[[], None]
+    ) -> None:
+        """Raises OSError."""
+        super().__init__(network, address, self._note_reply, reconnect_ivl=_NEVER_MS)
+        addresses = resolved(address, 0 if attempt else DNS_QUICK_S)
+        self._address, self._token, self._wake = addresses[attempt % len(addresses)], token, wake
+        self._replies: list[Message] = []
+        try:
+            self.open()
+        except OPEN_ERRORS as error:
+            self.close()
+            raise OSError(str(error)) from None
 
-    def _connect(self, socket: FollowingSocket, dns_timeout_s: float) -> None:
+    def _connect(self, socket: "zmq.Socket[bytes]", dns_timeout_s: float) -> None:
         limit_router(socket, -1)
         keep_alive(socket)
-        self._monitor = socket.get_monitor_socket(
-            zmq.EVENT_DISCONNECTED, f"inproc://upstream.{next(_numbers)}"
-        )
-        self._network.selector.add(self._monitor, self._note_disconnect)
-        socket.dial(self.endpoint)
+        socket.set(zmq.ROUTING_ID, self._token)
+        self._monitor = socket.get_monitor_socket(_EVENTS, f"inproc://upstream.{next(_numbers)}")
+        self._network.selector.add(self._monitor, self._note_event)
+        connect(socket, self._address, dns_timeout_s)
 
-    def _note_disconnect(self, _event: list[bytes]) -> None:
-        # ZeroMQ repeats failed handshakes by itself, with pauses.
-        self.is_broken = self._is_used
+    def _note_event(self, message: Message) -> None:
+        event = parse_monitor_message(message)
+        if event["event"] == zmq.EVENT_CONNECTED:
+            self._tcp = TcpWatch(event["value"])
+        self._is_connected |= event["event"] == zmq.EVENT_HANDSHAKE_SUCCEEDED
+        self.has_ended |= bool(event["event"] & _ENDS)
+        self._wake()
 
-    def send(self, message: list[bytes]) -> bool:
-        is_sent = super().send(message)
-        self._is_used |= is_sent
-        if not self._is_used and self.socket is not None:
-            self.socket.follow(0)
-        return is_sent
+    def _note_reply(self, message: Message) -> None:
+        self._replies.append(message)
+        self._wake()
+
+    def connect(self) -> bool:
+        if self.has_ended:
+            raise ConnectionError("no handshake")
+        return self._is_connected
+
+    def send(self, message: Sequence[bytes]) -> bool:
+        if message[-2][1] & frames.CAUGHT_UP:
+            self.largest_owed = 0
+        self.largest_owed = max(self.largest_owed, len(message[-1]))
+        return super().send([*message])
+
+    def receive(self) -> list[Message]:
+        replies, self._replies = self._replies, []
+        while self.socket is not None and self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
+            replies.append(receive(self.socket))
+        return [one for one in replies if len(one) > 1 and len(one[-2]) == HEADER_BYTES]
+
+    def traffic(self) -> tuple[int, int, bool]:
+        return (0, 0, False) if self._tcp is None else self._tcp.traffic()
 
     def close(self) -> None:
         if self.socket is not None:
-            with contextlib.suppress(zmq.Again):
-                while True:
-                    self._take(receive(self.socket))
             self.socket.disable_monitor()
+        if self._monitor is not None:
             self._network.selector.remove(self._monitor)
             self._monitor.close(linger=0)
         super().close()
