@@ -1,0 +1,78 @@
+"""A forwarded write runs once and gets one reply, whatever happens between the replica and its primary."""
+
+import contextlib
+
+import pytest
+import zmq
+
+import shmcache
+from shmcache._engine import SESSION_PREFIX
+from shmcache.errors import OutcomeUnknown
+from tests.client.faults.proxy import BREAKS, REQUEST_BYTES_MIN, REQUEST_STEPS, Fault, Proxy
+from tests.leases.callers import counted
+from tests.replication.pairs import primary, replica
+from tests.replication.test_forwarding import wait_forwarding
+from tests.support.instance import wait_until
+from tests.support.releases import LATEST, cases, release_python, served_by
+from tests.support.wheels import BUILD_S_MAX
+from tests.support.wire import Wire
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def proxied():
+    with (
+        primary(workers=1) as one,
+        contextlib.closing(Proxy(one.tcp)) as proxy,
+        replica(one, replica_of=proxy.url, workers=1, forward_writes=True) as two,
+    ):
+        wait_forwarding(two)
+        yield one, proxy, two
+
+
+def test_a_write_runs_once_through_a_broken_or_forgotten_connection(proxied):
+    _, proxy, two = proxied
+    faults = [Fault(step, action) for step in REQUEST_STEPS for action in BREAKS]
+    faults.append(Fault("before reply", "forget"))
+    key = "n" * REQUEST_BYTES_MIN
+    with shmcache.connect(two.tcp, timeout=60) as remote, shmcache.connect(two.url, timeout=60) as local:
+        for count, fault in enumerate(faults, 1):
+            proxy.inject(fault)
+            client = (remote, local)[count % 2]
+            assert client.incr(key) == count, fault
+            assert client.get(key) == b"%d" % count, fault
+        assert proxy.injected == faults
+        proxy.release()
+        assert remote.incr(key) == len(faults) + 1
+
+
+def check_a_dead_worker_is_reported(one, two):
+    with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
+        socket.linger, socket.rcvtimeo, socket.routing_id = 0, 60_000, SESSION_PREFIX + bytes(16)
+        socket.connect(two.tcp)
+        session = Wire(socket)
+        session.control("clock", open=True)
+        assert session.ask(["SET", "lock", "holder"]) == ["OK"]
+        session.send(["SET", "lock", "next", "NX", "WAIT", 60_000])
+        wait_until(lambda: counted(one, "waiters"), what="the worker has the write")
+        one.kill_worker()
+        assert type(session.receive()[1]) is OutcomeUnknown
+
+
+def test_a_dead_worker_of_the_primary_is_reported(proxied):
+    one, _, two = proxied
+    generation = one.snapshot().shards[0].generation
+    check_a_dead_worker_is_reported(one, two)
+    one.wait_healed(0, generation)
+
+
+@pytest.mark.timeout(BUILD_S_MAX)
+@pytest.mark.parametrize("release", cases(LATEST))
+def test_a_dead_worker_of_an_earlier_release_is_reported(release):
+    with (
+        primary(workers=1, prefix=served_by(release_python(release))) as one,
+        replica(one, workers=1, forward_writes=True) as two,
+    ):
+        wait_forwarding(two)
+        check_a_dead_worker_is_reported(one, two)
