@@ -182,6 +182,24 @@ def test_moving_bytes_count_as_life(is_upload):
     assert len(world.links) == 1
 
 
+def test_a_large_request_gets_more_time_soon_after_a_link_was_replaced():
+    world = World()
+
+    def seconds_until_replaced(number):
+        began, link = world.now, world.links[-1]
+        assert world.send(number)
+        link.largest_owed, link.moved = 128 << 10, (0, 0, True)
+        while link is world.links[-1]:
+            world.run(0.1)
+        world.greet()
+        world.answer("outcomes", ["never"])
+        return int(world.now - began)
+
+    assert [seconds_until_replaced(number) for number in (A, B, C)] == [2, 5, 17]
+    world.run(100)
+    assert seconds_until_replaced(D) == 2
+
+
 def test_a_revoked_key_leaves_a_sent_write_unknown():
     world = World()
     world.send(A)

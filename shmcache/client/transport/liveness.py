@@ -8,6 +8,8 @@ import math
 from typing import Any, Final
 
 from ...limits import (
+    CLIENT_BUFFERED_BACKOFF_MAX,
+    CLIENT_BUFFERED_BACKOFF_S,
     CLIENT_BUFFERED_BYTES_PER_S,
     CLIENT_BUFFERED_S_MAX,
     CLIENT_PING_AFTER_S,
@@ -27,12 +29,21 @@ def _at_least(seconds: float, peer: Peer[Any]) -> float:
 
 
 class Liveness:
-    __slots__ = ("_pinged", "is_suspect", "silent_since", "suspect_at")
+    __slots__ = ("_pinged", "_replaced", "is_suspect", "silent_since", "suspect_at")
 
     def __init__(self) -> None:
         self.suspect_at = math.inf
         """Valid once the link has been pinged."""
+        self._replaced = -math.inf, 1
+        """When a suspect link was last replaced, and how much slower a proxy is assumed to be since then."""
         self.restart(math.inf)
+
+    def _slowdown(self) -> int:
+        return self._replaced[1] if self.silent_since < self._replaced[0] + CLIENT_BUFFERED_BACKOFF_S else 1
+
+    def back_off(self, now: float) -> None:
+        """The replaced link may only have been slow, and then its request needs more time on the next one."""
+        self._replaced = now, min(4 * self._slowdown(), CLIENT_BUFFERED_BACKOFF_MAX)
 
     def restart(self, silent_since: float) -> None:
         self.silent_since, self.is_suspect = silent_since, False
@@ -57,7 +68,7 @@ class Liveness:
         if acked != acked_before or has_unsent:
             # A large request may be leaving a proxy's buffer, ahead of the ping.
             buffered_s = peer.link.largest_owed / CLIENT_BUFFERED_BYTES_PER_S
-            self.suspect_at = late_at + min(buffered_s, CLIENT_BUFFERED_S_MAX)
+            self.suspect_at = late_at + min(buffered_s, CLIENT_BUFFERED_S_MAX) * self._slowdown()
         self.is_suspect = now >= self.suspect_at
         return False
 
