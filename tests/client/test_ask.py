@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterator
 import pytest
 import zmq
 
-from shmcache.client.routing.exchange import Deadline, Request, exchange
+from shmcache.client.routing.exchange import Deadline, Request, calling, exchange
 from shmcache.client.routing.routes import RouterRoute
 from shmcache.client.transport.channels import Channels
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
-from shmcache.protocol.wire import codec, frames
+from shmcache.protocol.wire import codec, control, frames
+from shmcache.protocol.wire.clocks import now_us
 from tests.support.instance import wait_until
 
 Answer = list[bytes]
@@ -41,6 +42,10 @@ class Peer:
             if self._socket.poll(10):
                 identity, header, _ = self._socket.recv_multipart()
                 number = frames.request_id_of(header)
+                if header[1] & frames.CONTROL:
+                    clock = control.reply({"us": now_us(), "router": None}, number)
+                    self._socket.send_multipart([identity, *clock])
+                    continue
                 self.numbers.append(number)
                 for message in self.script.pop(0)(number) if self.script else []:
                     self._socket.send_multipart([identity, *message])
@@ -64,6 +69,7 @@ def ask(peer: Peer, name: str = "SET", timeout: float = 5.0) -> bytes | Shmcache
     request = Request(0, 0, 0, codec.encode_commands([command]), (command,))
     channels = Channels()
     try:
+        channels.run(exchange(RouterRoute(peer.endpoint), [calling("clock")], Deadline.after(30)))
         channels.run(exchange(RouterRoute(peer.endpoint), [request], Deadline.after(timeout)))
     finally:
         channels.close()

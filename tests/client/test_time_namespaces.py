@@ -40,12 +40,13 @@ assert call_process(sys.argv[1].removeprefix("shm://"), "w0", "stats", timeout={
 
 DEADLINE_OF_NOW = """
 import sys, time, shmcache
-from shmcache.client.routing.exchange import Request
+from shmcache.client.routing.exchange import Deadline, Request, Target
 from shmcache.protocol.wire.frames import unpack_header
 
 with shmcache.connect(sys.argv[1]) as client:
     client.open()
-    print(unpack_header(Request(0, 0, 0, b"").header(client._route, time.monotonic(), "line:")).deadline_us)
+    step = Request(0, 0, 0, b"").sending(client._route, Deadline.after(0), Target("line:", (1, 1)))
+    print(unpack_header(step.header).deadline_us)
 """
 
 

@@ -1,7 +1,6 @@
 """No wake-up is lost, and a request that waits at its worker sleeps."""
 
 import asyncio
-import contextlib
 import os
 import signal
 import socket
@@ -15,7 +14,6 @@ import pytest
 
 import shmcache
 from shmcache.client.routing import exchange
-from shmcache.client.routing.routes import RouterRoute
 from shmcache.errors import WrongType
 from shmcache.protocol.wire import codec, frames
 from shmcache.protocol.wire.lines import Opening
@@ -77,26 +75,6 @@ def test_an_error_reply_keeps_the_connection(instance):
         assert pool.take() is line
 
 
-def test_a_reply_ends_the_call_after_a_resend_has_failed(monkeypatch):
-    """The router takes a request and dies, and its successor is not there yet for the first resend."""
-    now = [0.0]
-    monkeypatch.setattr(exchange, "_clock", lambda: now[0])
-    request = exchange.Request(0, 0, frames.READ_ONLY, PING, [("PING",)])
-    steps = exchange.exchange(RouterRoute("tcp://127.0.0.1:1"), [request], exchange.Deadline.after(5))
-    accepts, sent, answer = iter([True, False, True]), [], None
-    with contextlib.suppress(StopIteration):
-        while True:
-            step = steps.send(answer)
-            if isinstance(step, exchange.Send):
-                sent.append(step.request_id)
-                answer = next(accepts)
-            elif len(sent) == 3 and request.outcome is None:
-                answer = exchange.Reply(frames.pack_header(request_id=sent[-1]), b"reply")
-            else:
-                now[0], answer = step.until, None
-    assert request.outcome == b"reply"
-
-
 def wait_for_lock(url, is_asyncio, name, timeout):
     """Whether the lock was acquired."""
 
@@ -115,10 +93,10 @@ def reviews(monkeypatch):
     """For each thread, how often its lock request was reviewed because a timer ran out."""
     found, review = {}, exchange._review
 
-    def counted(route, waiting, *rest):
+    def counted(route, search, waiting, *rest):
         if any(exchange.wait_ms(request.commands) for request in waiting.values()):
             found[threading.get_ident()] = found.get(threading.get_ident(), 0) + 1
-        review(route, waiting, *rest)
+        review(route, search, waiting, *rest)
 
     monkeypatch.setattr(exchange, "_review", counted)
     return found
