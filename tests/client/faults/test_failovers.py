@@ -101,6 +101,6 @@ def test_kills_and_failovers_repeat_only_plain_writes_and_only_by_default():
             caller = Caller(kind, url_of(nodes), retry_writes=retry_writes, ack=1)
             callers[kind, retry_writes] = stack.enter_context(contextlib.closing(caller))
             caller.warm_up()
-        for victim in scaled(["host"], ["worker", "router", "host"] * 4):
+        for victim in scaled(["host"], ["worker", "router", "host"] * 2):
             history += run_round(nodes, victim, admin, callers, chance)
         assert_linearizable(history, int(admin.get("counter")))

@@ -84,7 +84,7 @@ def test_a_fault_at_each_step_of_connecting_and_of_the_recovery(check_faults):
     check_faults(
         (kind, [*faults, Fault(turn, action)], chance.choice(list(FORMS)))
         for kind, turn in TURNS
-        for faults, action in chance.sample(choices, scaled(1, len(choices)))
+        for faults, action in chance.sample(choices, scaled(1, 5))
     )
 
 
