@@ -13,7 +13,16 @@ from collections.abc import Awaitable, Coroutine, Generator
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from ..errors import LockError, LockNotOwnedError, NotReplicated, OutcomeUnknown, ResponseError, ShmcacheError
+from ..errors import (
+    CacheTimeout,
+    LockError,
+    LockNotOwnedError,
+    NotReplicated,
+    OutcomeUnknown,
+    ResponseError,
+    ShmcacheError,
+    Unavailable,
+)
 from ..limits import LOCK_CANCEL_WAIT_S
 from ..protocol.clock import real_seconds
 from .requests.arguments import Key
@@ -38,6 +47,13 @@ def _start(work: Coroutine[Any, Any, Any]) -> "Task[Any]":
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     return task
+
+
+def _reported(error: Exception, may_be_done: bool) -> Exception:
+    """After an attempt that may have run, an error must not tell the caller that it is safe to try again."""
+    if may_be_done and isinstance(error, Unavailable | CacheTimeout):
+        return OutcomeUnknown(f"the lock may or may not have been changed: {error}")
+    return error
 
 
 class LockCore:
@@ -93,7 +109,7 @@ class LockCore:
                 break
             except ShmcacheError as error:
                 if self.client._route.set_epoch is None or not self._may_repeat(error, began):
-                    raise
+                    raise _reported(error, is_repeated) from error.__cause__
                 is_repeated = True
         if holder not in (mine, mine.decode("utf-8", "replace")):
             return holder is None
@@ -132,7 +148,10 @@ class LockCore:
         began, may_be_done = time.monotonic(), False
         words: list[Any] = []
         while True:
-            found = yield self.client.get_stamped(self.name)
+            try:
+                found = yield self.client.get_stamped(self.name)
+            except ShmcacheError as error:
+                raise _reported(error, may_be_done) from error.__cause__
             if found is None or found[0] not in (token, token.decode("utf-8", "replace")):
                 if may_be_done and command == "DEL":
                     return True
@@ -151,7 +170,7 @@ class LockCore:
                 may_be_done = True
                 continue
             if isinstance(done, Exception):
-                raise done
+                raise _reported(done, may_be_done)
             return True
 
     def _release(self, token: bytes | None) -> Calls:

@@ -2,14 +2,16 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
 import shmcache
+from shmcache.client.lock import Lock
 from shmcache.client.requests import administration
 from shmcache.client.requests.batches import Batch, batch_request
 from shmcache.client.requests.options import RequestOptions
-from shmcache.errors import ConfigError, OutcomeUnknown
+from shmcache.errors import CacheTimeout, ConfigError, OutcomeUnknown, Unavailable
 from tests.support.instance import running_instance, wait_until
 
 
@@ -84,3 +86,22 @@ def test_a_lock_finds_out_what_became_of_its_change(has_run, monkeypatch):
         with pytest.raises(OutcomeUnknown):
             crash_in(lock.release)
         assert client.delete("lock") == (not has_run)
+
+
+@pytest.mark.parametrize("failure", [Unavailable("down"), CacheTimeout("late")])
+def test_a_lock_that_cannot_find_out_does_not_invite_a_second_extension(failure, monkeypatch):
+    with shmcache.connect("memory://retries-down") as client:
+        (lock := client.lock(str(failure), timeout=1000)).acquire()
+        found = client.get_stamped(lock.name)
+        monkeypatch.setattr(shmcache.Client, "get_stamped", Mock(side_effect=[found, failure]))
+        monkeypatch.setattr(shmcache.Pipeline, "execute", Mock(return_value=[OutcomeUnknown("lost")] * 2))
+        with pytest.raises(OutcomeUnknown):
+            lock.extend(1000)
+
+
+def test_an_acquire_that_may_have_run_is_not_reported_as_not_executed():
+    client = Mock(timeout=60)
+    client._without_replicas.return_value = client
+    client.set.side_effect = OutcomeUnknown("lost"), Unavailable("no primary")
+    with pytest.raises(OutcomeUnknown):
+        Lock(client, "lock").acquire()
