@@ -30,7 +30,7 @@ def test_a_set_is_not_repeated_after_a_crash():
             await send(client, key)
 
     with (
-        running_instance(workers=1) as instance,
+        running_instance(workers=1, script_time="30s") as instance,
         shmcache.connect(instance.url) as other,
         ThreadPoolExecutor() as pool,
     ):
