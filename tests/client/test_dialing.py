@@ -2,6 +2,8 @@
 
 import contextlib
 import socket
+import subprocess
+import sys
 import threading
 import time
 
@@ -44,3 +46,8 @@ def test_who_is_no_router_is_waited_for_until_the_timeout(said: bytes) -> None:
             thread.join()
             for one in held:
                 one.close()
+
+
+def test_a_sync_client_does_not_pay_for_importing_asyncio() -> None:
+    program = "import sys, shmcache.client.blocking; sys.exit('asyncio' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)

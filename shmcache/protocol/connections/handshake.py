@@ -11,12 +11,12 @@ reports no cause. So a probe reads the server's mechanism after an aborted hands
 
 import contextlib
 import math
+import struct
 import time
 from itertools import count
 from typing import Final
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
 from ...errors import NotAuthorized
 from ...limits import HANDSHAKE_BROKEN_S
@@ -82,11 +82,13 @@ class HandshakeWatch:
         """The error of a connection that will not come about; None as long as it may."""
         while True:
             try:
-                event = parse_monitor_message(self._monitor.recv_multipart(zmq.NOBLOCK))
+                event, address = self._monitor.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 self._read_probe()
                 return self._refusal
-            self._note(event["event"], event["value"], event["endpoint"].decode())
+            # `zmq.utils.monitor` would import asyncio into every client.
+            kind, value = struct.unpack("=hi", event)
+            self._note(kind, value, address.decode())
 
     def _note(self, kind: int, value: int, address: str) -> None:
         self.is_connected = kind == zmq.EVENT_HANDSHAKE_SUCCEEDED
