@@ -43,9 +43,9 @@ class Link:
 
 
 class World:
-    def __init__(self, **hello):
+    def __init__(self, is_local=False, **hello):
         self.now, self.links, self.results = 100.0, [], {}
-        self.connection = Connection(self.open_link, lambda: self.now)
+        self.connection = Connection(self.open_link, lambda: self.now, is_local=is_local)
         assert not self.send(A)
         self.run(0)
         self.greet(**hello)
@@ -159,6 +159,61 @@ def test_a_forgotten_link_is_replaced_within_two_seconds_although_a_proxy_acknow
         world.connection.waiting.clear()
     world.greet()
     assert [link.is_closed for link in world.links] == [True, False]
+
+
+def test_one_short_call_replaces_a_link_that_an_outage_has_left_dead():
+    world = World()
+    world.send(A)
+    world.connection.waiting.clear()
+    world.run(60)
+    before = len(world.links)
+    world.send(B, timeout=0.01)
+    world.connection.waiting.clear()
+    world.run(0.01)
+    world.greet(link=before)
+    assert world.links[0].is_closed
+
+
+def test_a_forgotten_link_is_replaced_although_its_clock_is_too_old_for_any_request():
+    world = World()
+    world.run(3_600)
+    for _ in range(18):
+        assert not world.send(A, timeout=0.1)
+        world.run(0.1)
+        world.connection.rest()
+    world.greet(link=1)
+    assert world.send(A, timeout=0.1)
+
+
+def test_the_clock_is_renewed_by_an_answer_that_comes_after_the_call():
+    world = World()
+    world.run(31)
+    world.send(A)
+    world.reply(A, 1)
+    world.connection.rest()
+    world.greet()
+    assert world.connection.peer.clock.valid_until > world.now
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_an_ended_session_is_replaced_although_its_link_is_congested(is_local):
+    world = World(is_local)
+    world.send(A, B)
+    world.links[0].send = lambda _message: False
+    world.reply(A, ResponseError("NOSESSION", ""))
+    world.reply(B, ResponseError("NOSESSION", ""))
+    world.run(2)
+    world.greet(link=1)
+    assert world.send(C)
+
+
+def test_a_download_may_pause_for_a_second():
+    world = World()
+    world.send(A)
+    for step in range(50):
+        world.links[0].moved = step, 0, False
+        world.run(1)
+    assert len(world.links) == 1
 
 
 def test_a_stopped_server_keeps_its_link():

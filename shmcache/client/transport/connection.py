@@ -4,7 +4,7 @@
                 └─ the link breaks ─▶ in doubt ─▶ settled on the next link
 
 Each request in `waiting` gets one reply: the server's, or an error that tells what is known of it. No
-write is sent twice from here. See docs/internals/client.md.
+write is sent twice from here. See docs/internals/connections.md.
 """
 
 import math
@@ -90,6 +90,10 @@ class Connection(Generic[L]):
     def is_open(self) -> bool:
         return self.peer is not None and not (self._is_closing or self.peer.link.has_ended)
 
+    @property
+    def awaits_ping(self) -> bool:
+        return bool(self._ping[0])
+
     # --- requests ------------------------------------------------------------------------------------
     def send(self, number: int, message: Message, receiver: Receiver, until: float) -> bool:
         """False: it stays unsent, and the caller may try again. The server starts it only before `until`."""
@@ -123,6 +127,11 @@ class Connection(Generic[L]):
         self.waiting[number] = receiver
         if self.liveness.silent_since == math.inf:
             self._begin_silence()
+        elif self.liveness.is_suspect:
+            # The caller may give up before the next timer.
+            now = self._clock()
+            self._wanted_until = now + CLIENT_DIAL_AGAIN_S
+            self.due_at = min(self.due_at, max(now, self.dialer.next_at))
 
     def _begin_silence(self) -> None:
         self.liveness.silent_since = now = self._clock()
@@ -187,9 +196,10 @@ class Connection(Generic[L]):
     def advance(self) -> None:
         self._read()
         now, peer, due = self._clock(), self.peer, [math.inf]
-        self._doubts = {number: one for number, one in self._doubts.items() if number in self.waiting}
         self._probes = {number: one for number, one in self._probes.items() if number in self.waiting}
-        if peer is not None and not self._is_local and self.liveness.needs_ping(peer, now):
+        # A router that has ended the session may drop replies, also on a Unix socket.
+        is_watched = self._is_closing or not self._is_local
+        if peer is not None and is_watched and (self.liveness.needs_ping(peer, now) or self._is_closing):
             self._send_ping(peer)
         if peer is None or self.liveness.is_suspect:
             due += self._dial(now)
@@ -199,7 +209,7 @@ class Connection(Generic[L]):
             due += self._ask_outcomes(peer, now), self._report_overdue(peer, now)
             if (silent_since := self.liveness.silent_since) < math.inf:
                 due += [now + max(peer.link.poll_s, (now - silent_since) / 2)]
-                due += [] if self._is_local else [self.liveness.due_at(peer, now)]
+                due += [self.liveness.due_at(peer, now)] if is_watched else []
         self.due_at = min(due)
         # A ZeroMQ socket signals only after a read that has found nothing.
         self._read()
@@ -246,22 +256,24 @@ class Connection(Generic[L]):
 
     def _drop(self, peer: Peer[L]) -> None:
         self.peer, self._is_closing = None, False
-        self._forget_calls()
-        self.due_at = self._clock()
+        self._ping, self.due_at = (0, 0.0), self._clock()
+        self._forget_query()
+        self.liveness.restart(math.inf)
         peer.link.close()
         if peer.router is not None:
             self._doubts = dict.fromkeys(self.waiting, _Session(peer.token, peer.router)) | self._doubts
         elif not self.is_probe:
             self._end(self.waiting, *_UNKNOWN)
 
-    def _forget_calls(self) -> None:
-        self._ping, self._query, self._query_at, self._queries = (0, 0.0), (0, []), 0.0, 0
-        self.liveness.restart(math.inf)
+    def _forget_query(self) -> None:
+        self._query, self._query_at, self._queries = (0, []), 0.0, 0
 
     # --- requests in doubt ---------------------------------------------------------------------------
     def _ask_outcomes(self, peer: Peer[L], now: float) -> float:
         """Returns when to call it again."""
-        if self._doubts and not self._query[0] and now >= self._query_at:
+        if is_due := not self._query[0] and now >= self._query_at:
+            self._doubts = {number: one for number, one in self._doubts.items() if number in self.waiting}
+        if is_due and self._doubts:
             session = next(iter(self._doubts.values()))
             own = (number for number, one in self._doubts.items() if one == session)
             numbers = [*islice(own, OUTCOMES_IDS_MAX)]
@@ -300,11 +312,14 @@ class Connection(Generic[L]):
 
     # --- the end -------------------------------------------------------------------------------------
     def rest(self) -> None:
-        """Give up all requests. The link, or an unfinished handshake, stays for later ones."""
+        """Give up all requests. The link, an unfinished handshake and an unanswered ping stay."""
         self.waiting.clear()
-        self._doubts, self._probes = {}, {}
-        self._forget_calls()
-        self.due_at = self.lost_at = math.inf
+        self._doubts, self._probes, self.lost_at = {}, {}, math.inf
+        self._forget_query()
+        if self.awaits_ping:
+            return
+        self.liveness.restart(math.inf)
+        self.due_at = math.inf
         if self.peer is not None:
             self.dialer.close()
 

@@ -205,12 +205,12 @@ def awaited_by(connection: Connection[SocketLink]) -> dict[int, int]:
     return {fd: events for fd, events in (one.link.awaited() for one in peers if one) if fd >= 0}
 
 
-def native_line(connection: Connection[SocketLink]) -> Line | None:
-    """The line on which the dispatcher may send now, with the server's clock."""
+def native_line(connection: Connection[SocketLink], *, is_withheld: bool = False) -> Line | None:
+    """The line on which the dispatcher may send now, with the server's clock. `is_withheld`: it may not."""
     peer = connection.peer
     if peer is None or not connection.is_open or peer.link.waits_to_write or peer.link.line is None:
         return None
-    until = peer.clock.valid_until if peer.clock else 0.0
+    until = peer.clock.valid_until if peer.clock and not is_withheld else 0.0
     peer.link.line.set_session(
         peer.clock.ahead_us(until) if peer.clock else 0, until, peer.router is not None
     )

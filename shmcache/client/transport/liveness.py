@@ -29,7 +29,7 @@ def _at_least(seconds: float, peer: Peer[Any]) -> float:
 
 
 class Liveness:
-    __slots__ = ("_pinged", "_replaced", "is_suspect", "silent_since", "suspect_at")
+    __slots__ = ("_pinged", "_received", "_replaced", "is_suspect", "silent_since", "suspect_at")
 
     def __init__(self) -> None:
         self.suspect_at = math.inf
@@ -47,22 +47,29 @@ class Liveness:
 
     def restart(self, silent_since: float) -> None:
         self.silent_since, self.is_suspect = silent_since, False
-        self._pinged: tuple[float, int, int] | None = None
-        """When the ping's answer is late, and the bytes that were received and acknowledged before it."""
+        self._pinged: tuple[float, int] | None = None
+        """When the ping's answer is late, and the bytes that were acknowledged before it."""
+        self._received: int | None = None
+        """As of the latest check during this silence."""
 
     def needs_ping(self, peer: Peer[Any], now: float) -> bool:
         """It also updates `is_suspect`."""
-        if now < self.silent_since + _at_least(CLIENT_PING_AFTER_S, peer):
+        if self.silent_since == math.inf:
             return False
         received, acked, has_unsent = peer.link.traffic()
+        if self._received not in (None, received):
+            self.restart(now)
+        self._received = received
+        if now < self.silent_since + _at_least(CLIENT_PING_AFTER_S, peer):
+            return False
         if self._pinged is None:
             self.suspect_at = now + _at_least(CLIENT_PING_WAIT_S, peer)
-            self._pinged = self.suspect_at, received, acked
+            self._pinged = self.suspect_at, acked
             return True
-        late_at, received_before, acked_before = self._pinged
+        late_at, acked_before = self._pinged
         # A proxy acknowledges small requests even if it has lost the server.
         is_uploading = has_unsent and peer.link.largest_owed >= _UPLOAD_BYTES_MIN
-        if received != received_before or (acked != acked_before and is_uploading):
+        if acked != acked_before and is_uploading:
             self.restart(now)
             return False
         if acked != acked_before or has_unsent:

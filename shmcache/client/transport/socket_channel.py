@@ -97,7 +97,9 @@ class SocketChannel:
         """End a call. If that returns a line, only the line refers to this channel, until `of_line`."""
         self._replies.clear()
         self.connection.rest()
-        if (line := native_line(self.connection)) is not None and self.connection.peer is not None:
+        # A thread's dispatcher would discard the answer to the ping.
+        line = native_line(self.connection, is_withheld=self.connection.awaits_ping)
+        if line is not None and self.connection.peer is not None:
             self.connection.peer.link.line = None
             line.owner = _Lent([self]) if self.uses_libzmq else [self]
         return line
