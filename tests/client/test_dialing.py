@@ -6,10 +6,12 @@ import subprocess
 import sys
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
 import shmcache
+from shmcache.client.routing import explanation
 from shmcache.errors import Unavailable
 from tests.support.instance import running_instance
 
@@ -51,3 +53,12 @@ def test_who_is_no_router_is_waited_for_until_the_timeout(said: bytes) -> None:
 def test_a_sync_client_does_not_pay_for_importing_asyncio() -> None:
     program = "import sys, shmcache.client.blocking; sys.exit('asyncio' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_calls_that_fail_together_wait_for_one_explanation(monkeypatch: pytest.MonkeyPatch) -> None:
+    waits: list[float] = []
+    monkeypatch.setattr(explanation, "_recent", {}, raising=False)
+    monkeypatch.setattr(explanation, "time", SimpleNamespace(monotonic=lambda: sum(waits)), raising=False)
+    monkeypatch.setattr(explanation, "_of_port", lambda _place: waits.append(0.2) or "silent")
+    assert {explanation.explanation("tcp://127.0.0.1:1") for _ in range(100)} == {"silent"}
+    assert len(waits) == 1

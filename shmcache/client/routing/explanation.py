@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import time
 from typing import Final
 
 from ...protocol.connections.host_addresses import addresses_of
@@ -10,12 +11,25 @@ from .endpoints import unmarked
 _WAIT_S: Final = 0.1
 _ZMTP: Final = b"\xff"
 """With it a ZeroMQ socket greets whoever connects."""
+_KEPT_FACTOR: Final = 10
+"""An answer about a port holds so many times as long as it took."""
+_recent: dict[str, tuple[float, str]] = {}
+"""Until when each answer holds. An event loop must not wait once for each failed task."""
 
 
 def explanation(endpoint: str) -> str:
     """What is wrong there; empty if it cannot be told."""
+    global _recent
+    began = time.monotonic()
+    _recent = recent = {name: kept for name, kept in _recent.copy().items() if kept[0] > began}
+    if endpoint in recent:
+        return recent[endpoint][1]
     scheme, _, place = unmarked(endpoint)[0].partition("://")
-    return _of_port(place) if scheme == "tcp" else _of_file(place.partition("#")[0])
+    if scheme != "tcp":
+        return _of_file(place.partition("#")[0])
+    text = _of_port(place)
+    _recent[endpoint] = began + _KEPT_FACTOR * (time.monotonic() - began), text
+    return text
 
 
 def _of_file(path: str) -> str:
@@ -53,7 +67,7 @@ def _of_port(place: str) -> str:
         if not greeting:
             probe.sendall(b"PING\r\n")
             greeting = probe.recv(64)
-        if greeting[:1] in b"+-":
+        if greeting[:1] in (b"+", b"-"):
             return (
                 "that address is a Redis port, for Redis clients such as redis-py. This client needs the "
                 "router's address, from `serve --listen tcp://HOST:PORT`"
