@@ -182,7 +182,7 @@ def test_a_forgotten_link_is_replaced_although_its_clock_is_too_old_for_any_requ
         world.run(0.1)
         world.connection.rest()
     world.greet(link=1)
-    assert world.send(A, timeout=0.1)
+    assert world.links[0].is_closed
 
 
 def test_the_clock_is_renewed_by_an_answer_that_comes_after_the_call():
