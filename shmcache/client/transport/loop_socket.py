@@ -22,7 +22,7 @@ class LoopSocket:
         """The calls that wait for the handshake, in order."""
         self._watched: dict[int, int] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = math.inf
+        self._timer_at, self._advanced_at = math.inf, -math.inf
         self._waits_to_write = self._is_closed = False
 
     async def send(self, step: Send, inbox: Inbox) -> bool:
@@ -30,10 +30,14 @@ class LoopSocket:
         connection = self._connection
         arguments = step.request_id, (step.header, step.payload), inbox, step.until
         if not (is_sent := connection.send(*arguments)):
-            if not self._connecting:
+            # With thousands of waiting tasks, a step for each is too dear, and one for each turn too slow.
+            now, dialer = time.monotonic(), connection.dialer
+            if now >= self._advanced_at + POLL_S or (not dialer.attempts and now >= dialer.next_at):
                 self._advance()
-            if connection.peer is None and (attempts := connection.dialer.attempts):
-                await self._await_handshake(min(step.until, attempts[-1].began_at + POLL_S))
+            if connection.peer is None and dialer.attempts:
+                until = min(step.until, dialer.attempts[-1].began_at + POLL_S)
+                if now < until:
+                    await self._await_handshake(until)
             is_sent = not self._is_closed and connection.send(*arguments)
         if is_sent or connection.peer is not None:
             self.drain()
@@ -60,7 +64,7 @@ class LoopSocket:
             self._advance() if connection.due_at <= time.monotonic() else self._set_timer()
 
     def _advance(self) -> None:
-        connection = self._connection
+        connection, self._advanced_at = self._connection, time.monotonic()
         # The connection may close any of the descriptors.
         self._unwatch()
         try:
