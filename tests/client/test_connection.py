@@ -207,6 +207,16 @@ def test_an_ended_session_is_replaced_although_its_link_is_congested(is_local):
     assert world.send(C)
 
 
+def test_later_requests_do_not_count_as_the_upload_of_a_large_one():
+    world = World()
+    world.send(A)
+    world.links[0].largest_owed = 8_000
+    for step in range(20):
+        world.links[0].moved = 0, 5_000 * step, True
+        world.run(0.1)
+    assert len(world.links) == 2
+
+
 def test_a_download_may_pause_for_a_second():
     world = World()
     world.send(A)

@@ -47,8 +47,8 @@ class Liveness:
 
     def restart(self, silent_since: float) -> None:
         self.silent_since, self.is_suspect = silent_since, False
-        self._pinged: tuple[float, int] | None = None
-        """When the ping's answer is late, and the bytes that were acknowledged before it."""
+        self._pinged: tuple[float, int, int] | None = None
+        """When the ping's answer is late, and the bytes acknowledged before it and at the last progress."""
         self._received: int | None = None
         """As of the latest check during this silence."""
 
@@ -64,13 +64,14 @@ class Liveness:
             return False
         if self._pinged is None:
             self.suspect_at = now + _at_least(CLIENT_PING_WAIT_S, peer)
-            self._pinged = self.suspect_at, acked
+            self._pinged = self.suspect_at, acked, acked
             return True
-        late_at, acked_before = self._pinged
-        # A proxy acknowledges small requests even if it has lost the server.
-        is_uploading = has_unsent and peer.link.largest_owed >= _UPLOAD_BYTES_MIN
-        if acked != acked_before and is_uploading:
-            self.restart(now)
+        late_at, acked_before, progress = self._pinged
+        # A proxy acknowledges small and later requests even if it has lost the server.
+        is_uploading = has_unsent and peer.link.largest_owed >= max(_UPLOAD_BYTES_MIN, acked - acked_before)
+        if acked != progress and is_uploading:
+            self.suspect_at = now + _at_least(CLIENT_PING_WAIT_S, peer)
+            self._pinged, self.is_suspect = (self.suspect_at, acked_before, acked), False
             return False
         if acked != acked_before or has_unsent:
             # A large request may be leaving a proxy's buffer, ahead of the ping.
