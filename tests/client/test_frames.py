@@ -59,6 +59,7 @@ def test_deadlines_of_two_hosts() -> None:
     assert flag == 0
     assert int((at - time.monotonic()) * 1e6) <= left <= 2_000_000_000
     assert frames.deadline_at(at - 2010, "tcp://h:1") == (0, 1), "0 would be none"
+    assert frames.deadline_at(1e15, "tcp://h:1")[1] < 1 << 64
 
 
 @given(st.integers(0, 2**64 - 1))

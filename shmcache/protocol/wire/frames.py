@@ -110,6 +110,7 @@ def deadline_at(at: float, endpoint: str, ahead_us: int = 0) -> tuple[int, int]:
     """Flag and field for a request to an endpoint that may be executed until `at`, of the own monotonic clock (`inf`: at any time); `ahead_us`: the lead of a local server's time namespace."""
     if at == math.inf:
         return 0, 0
+    at = min(at, (1 << 62) / 1e6)
     if endpoint.startswith(("line:", "ipc:", "unix:")):
         return HOST_CLOCK, max(1, int(at * 1e6) + 1 + ahead_us)
     return 0, max(1, int((at - time.monotonic()) * 1e6))
