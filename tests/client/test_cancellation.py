@@ -148,6 +148,46 @@ def test_a_cancelled_pop_is_put_back_before_later_writes_after_its_connection_br
         asyncio.run(run(uuid.uuid4().hex))
 
 
+@pytest.mark.parametrize("turns", [None, 0, 1, 2, 3, 4])
+def test_a_pop_is_put_back_although_the_program_ends(three_workers, monkeypatch, turns):
+    monkeypatch.setattr(cancellation, "CLIENT_PUT_BACK_WAIT_S", 0)
+    monkeypatch.setattr(cancellation, "CLIENT_CANCELLED_CLOSE_S", 60)
+    client, key = shmcache.aio.connect(three_workers.tcp, timeout=60), uuid.uuid4().hex
+
+    async def run(stall):
+        await client.rpush(key, "job")
+        stall.enter_context(stopped(three_workers.router_pid()))
+        task = asyncio.create_task(client.blpop(key))
+        task.add_done_callback(lambda _: task.get_loop().call_later(0.01, stall.close))
+        await asyncio.sleep(0)
+        if turns is not None:
+            task.cancel()
+            for _ in range(turns):
+                await asyncio.sleep(0)
+
+    with contextlib.ExitStack() as stall:
+        asyncio.run(run(stall))
+    asyncio.run(client.close())
+    with shmcache.connect(three_workers.tcp, timeout=60) as reader:
+        assert reader.lpop(key) == b"job"
+
+
+def test_a_write_waits_for_one_cancelled_write_at_a_time():
+    async def run():
+        cancelled, ends = cancellation.CancelledWrites(), [asyncio.Future() for _ in range(10)]
+        for end in ends:
+            cancelled._hold({b"k"}, end, None)
+        write = asyncio.create_task(cancelled.wait([("INCR", b"k")], 60))
+        while ends:
+            for _ in range(3):
+                await asyncio.sleep(0)
+            assert sum(len(end._callbacks) for end in ends) == len(ends) + 1
+            ends.pop().set_result(None)
+        assert await write
+
+    asyncio.run(run())
+
+
 def test_a_polling_greenlet_sleeps_also_after_a_round_trip_longer_than_its_pause(monkeypatch):
     monkeypatch.setattr(readiness, "is_monkey_patched", lambda: True)
     waits = readiness.Readiness(None, 0, [], poll_s=0)
