@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from .._engine import CommandError, Detour, EngineError
 from ..errors import ReadOnly, ShmcacheError, WatchError
-from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_TIMEOUT_S
+from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.commands import LOCAL
 from ..protocol.wire.needs import Ack
 from .cancellation import CancelledWrites, PopInbox, WriteInbox
@@ -22,7 +22,7 @@ from .pubsub.hub import ShardRequest, asking_steps
 from .pubsub.pubsub_aio import PubSub
 from .pubsub.subscriber import Missed
 from .requests.arguments import Key, Value, key_list, plain
-from .requests.blocking_commands.putting_back import POPS, put_back_steps
+from .requests.blocking_commands.putting_back import POPS, put_back_steps, warn_of_loss
 from .requests.options import RequestOptions
 from .requests.replies import Data
 from .routing.exchange import Request, Steps
@@ -112,11 +112,11 @@ class Client(AsyncCommands[Data]):
             settled = inbox.settle(time.monotonic() + self.timeout)
             try:
                 await asyncio.wait([settled])
+                await self._channels.run(put_back_steps(self._session, pop, result or inbox.taken(pop), self.timeout))
             except asyncio.CancelledError:
-                # `asyncio.run` cancels this task at its end, and then awaits it.
-                await asyncio.wait([settled], timeout=CLIENT_CANCELLED_CLOSE_S)
                 settled.cancel()
-            await self._channels.run(put_back_steps(self._session, pop, result or inbox.taken(pop), self.timeout))
+                warn_of_loss(pop, "the server did not answer before the shutdown")
+                raise
 
         await self._cancelled.put_back(pop, work())
 

@@ -5,13 +5,14 @@ replies, and what a blocking pop has taken is put back.
 """
 
 import asyncio
+import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Final
 
 from ..errors import OutcomeUnknown, Unavailable
-from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_PUT_BACK_WAIT_S
+from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_PUT_BACK_EXIT_S, CLIENT_PUT_BACK_WAIT_S
 from ..protocol.commands import LOOK_FURTHER, READ_ONLY, SCRIPTED, TABLE, Args
 from ..protocol.waits import wait_ms
 from ..protocol.wire import codec, frames
@@ -26,7 +27,12 @@ _WRITES: Final = TABLE.keys() - READ_ONLY - {"UNLEASE"}
 _OVERDUE: Final = codec.encode_error(OVERDUE, "")
 _ANY_KEY: Final = None
 _Key = bytes | None
-_Ends = set[asyncio.Future[None]]
+_Ends = dict[asyncio.Future[None], None]
+
+
+def may_still_start(error: Exception) -> bool:
+    """Its request may be on its way over a broken connection, unless a router says that a worker had it."""
+    return type(error) is OutcomeUnknown and " has exited; " not in str(error)
 
 
 class WriteInbox(Inbox):
@@ -57,10 +63,9 @@ class WriteInbox(Inbox):
 
     @property
     def is_in_doubt(self) -> bool:
-        """After OUTCOMEUNKNOWN, a request may still be on its way over a broken connection."""
         answered = {frames.request_id_of(one.header) for one in self.replies if one.payload != _OVERDUE}
         errors = (codec.decode_error(one.payload) for one in self.replies if one.header[1] & frames.ERROR)
-        return any(number not in answered for _, number in self.owed) or OutcomeUnknown in map(type, errors)
+        return any(number not in answered for _, number in self.owed) or any(map(may_still_start, errors))
 
     def wake(self) -> None:
         if self._settled is None:
@@ -98,10 +103,18 @@ class PopInbox(WriteInbox):
         return OutcomeUnknown("its reply was lost") if is_lost else found
 
 
+class _LingeringTask(asyncio.Task[None]):
+    """It gets time to finish when a program cancels all tasks, even if it has not started."""
+
+    def cancel(self, msg: Any = None) -> bool:
+        self.get_loop().call_later(CLIENT_PUT_BACK_EXIT_S, super().cancel, msg)
+        return not self.done()
+
+
 class _OfLoop:
     def __init__(self) -> None:
         self.calls: dict[asyncio.Future[None], WriteInbox | None] = {}
-        self.by_key: defaultdict[_Key, _Ends] = defaultdict(set)
+        self.by_key: defaultdict[_Key, _Ends] = defaultdict(dict)
 
 
 class CancelledWrites(dict[asyncio.AbstractEventLoop, _OfLoop]):
@@ -116,19 +129,37 @@ class CancelledWrites(dict[asyncio.AbstractEventLoop, _OfLoop]):
 
     async def put_back(self, pop: Args, work: Coroutine[Any, Any, None]) -> None:
         """Run `work` in a task. Wait briefly, because the caller may end the event loop next."""
-        task = asyncio.create_task(work, name="shmcache put back")
+
+        async def delay_shutdown() -> AsyncIterator[None]:
+            # `asyncio.run` awaits no task that starts while it cancels the others, but it closes generators.
+            try:
+                yield
+            except GeneratorExit:
+                task.cancel()
+                await asyncio.wait([task])
+
+        async def run() -> None:
+            try:
+                await work
+            finally:
+                # RuntimeError: it is waiting for this task.
+                with contextlib.suppress(RuntimeError):
+                    await anext(guard, None)
+
+        task, guard = _LingeringTask(run(), name="shmcache put back"), delay_shutdown()
         self._hold(_keys_of([pop]), task, None)
+        await anext(guard)
         await asyncio.wait([task], timeout=CLIENT_PUT_BACK_WAIT_S)
 
     def _hold(self, keys: set[_Key], end: asyncio.Future[None], inbox: WriteInbox | None) -> None:
         own = self.setdefault(end.get_loop(), _OfLoop())
         own.calls[end] = inbox
         for key in keys:
-            own.by_key[key].add(end)
+            own.by_key[key][end] = None
 
         def forget(_: object) -> None:
             for key in keys:
-                own.by_key[key].remove(end)
+                del own.by_key[key][end]
                 if not own.by_key[key]:
                     del own.by_key[key]
             del own.calls[end]
@@ -143,14 +174,18 @@ class CancelledWrites(dict[asyncio.AbstractEventLoop, _OfLoop]):
             self.pop(closed, None)
         if (own := self.get(asyncio.get_running_loop())) is None or not (keys := _keys_of(commands)):
             return timeout
-        ends: Iterable[asyncio.Future[None]] = own.calls
-        if _ANY_KEY not in keys:
-            ends = {end for key in (*keys, _ANY_KEY) for end in own.by_key.get(key, ())}
+        if _ANY_KEY in keys:
+            ends = [*own.calls]
+        else:
+            ends = [end for key in (*keys, _ANY_KEY) for end in own.by_key.get(key, ())]
         if not ends:
             return timeout
         deadline = time.monotonic() + timeout
-        _, pending = await asyncio.wait(ends, timeout=timeout)
-        if pending or (left := deadline - time.monotonic()) <= 0:
+        # One at a time: a thousand calls may each be waiting for a thousand writes.
+        for end in reversed(ends):
+            while not end.done() and (left := deadline - time.monotonic()) > 0:
+                await asyncio.wait([end], timeout=left)
+        if (left := deadline - time.monotonic()) <= 0:
             raise Unavailable(f"an earlier, cancelled write had no reply within {timeout:g} s; not executed")
         return left
 

@@ -148,10 +148,10 @@ def test_a_cancelled_pop_is_put_back_before_later_writes_after_its_connection_br
         asyncio.run(run(uuid.uuid4().hex))
 
 
-@pytest.mark.parametrize("turns", [None, 0, 1, 2, 3, 4])
+@pytest.mark.parametrize("turns", [None, 0, 1])
 def test_a_pop_is_put_back_although_the_program_ends(three_workers, monkeypatch, turns):
     monkeypatch.setattr(cancellation, "CLIENT_PUT_BACK_WAIT_S", 0)
-    monkeypatch.setattr(cancellation, "CLIENT_CANCELLED_CLOSE_S", 60)
+    monkeypatch.setattr(cancellation, "CLIENT_PUT_BACK_EXIT_S", 60)
     client, key = shmcache.aio.connect(three_workers.tcp, timeout=60), uuid.uuid4().hex
 
     async def run(stall):

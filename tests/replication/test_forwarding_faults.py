@@ -7,6 +7,7 @@ import zmq
 
 import shmcache
 from shmcache._engine import SESSION_PREFIX
+from shmcache.client.cancellation import may_still_start
 from shmcache.errors import OutcomeUnknown
 from tests.client.faults.proxy import BREAKS, REQUEST_BYTES_MIN, REQUEST_STEPS, Fault, Proxy
 from tests.leases.callers import counted
@@ -57,7 +58,8 @@ def check_a_dead_worker_is_reported(one, two):
         session.send(["SET", "lock", "next", "NX", "WAIT", 60_000])
         wait_until(lambda: counted(one, "waiters"), what="the worker has the write")
         one.kill_worker()
-        assert type(session.receive()[1]) is OutcomeUnknown
+        assert type(error := session.receive()[1]) is OutcomeUnknown
+        assert not may_still_start(error)
 
 
 def test_a_dead_worker_of_the_primary_is_reported(proxied):

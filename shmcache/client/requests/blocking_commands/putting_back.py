@@ -24,9 +24,11 @@ def put_back_steps(session: Session, args: Args, result: Any, timeout: float) ->
     except ShmcacheError as failure:
         error = failure
     if error is not None and args[0] in POPS:
-        logging.getLogger("shmcache").warning(
-            "an interrupted %s may have lost an element: %s", args[0], error
-        )
+        warn_of_loss(args, error)
+
+
+def warn_of_loss(args: Args, reason: object) -> None:
+    logging.getLogger("shmcache").warning("an interrupted %s may have lost an element: %s", args[0], reason)
 
 
 def _undo(args: Args, result: Any) -> Args:
