@@ -362,6 +362,11 @@ def _set_reason(error: ResponseError | NotDurable | LimitExceeded, code: str, me
         error.reason = older[1]
 
 
+def is_of_exited_worker(error: OutcomeUnknown) -> bool:
+    """Whether a router says that a worker has died with the request, which therefore cannot start any more."""
+    return " has exited; " in str(error)
+
+
 def from_reply(code: str, message: str, fields: dict[str, Any] | None = None) -> ResponseError:
     """The error of one failed command; an unknown code gives a plain `ResponseError`."""
     error = _BY_CODE.get(code, ResponseError)(code, message)

@@ -66,7 +66,7 @@ CLIENT_BUFFERED_BACKOFF_MAX: Final = 64
 CLIENT_BUFFERED_BACKOFF_S: Final = 60.0
 CLIENT_DIAL_AGAIN_S: Final = 1.0
 """Beside a handshake that has taken this long, a client tries the next address. The time doubles."""
-CLIENT_CURVE_POLL_S: Final = 0.025
+CLIENT_CURVE_POLL_S: Final = 0.05
 """The first pause after which a waiting client checks whether its CURVE connection has ended."""
 CLIENT_INQUIRY_S: Final = 0.5
 """The interval of inquiries about a late reply, at a router of an earlier release."""

@@ -17,7 +17,9 @@ def test_a_handshake_goes_on_during_a_long_turn_but_not_once_for_each_task(monke
         connect=lambda: steps.append(clock.now), awaited=lambda: (-1, 0), close=lambda: None, poll_s=math.inf
     )
     monkeypatch.setattr(loop_socket, "time", clock)
-    monkeypatch.setattr(loop_socket, "new_connection", lambda *_: Connection(lambda *_: link, clock.monotonic))
+    monkeypatch.setattr(
+        loop_socket, "new_connection", lambda *_: Connection(lambda *_: link, clock.monotonic)
+    )
 
     async def main():
         socket = loop_socket.LoopSocket("", asyncio.get_running_loop(), None, LinePool())
