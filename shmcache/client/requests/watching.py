@@ -44,6 +44,8 @@ def guarded_steps(route: Route, epoch: int | None, deadline: Deadline, steps: St
             if is_transaction and epoch not in (None, route.set_epoch):
                 raise _failure("The primary changed during WATCH.", deadline)
             answer = yield step
+    if isinstance(results[0], OutcomeUnknown):
+        raise results[0]
     if isinstance(results[0], ResponseError) and results[0].code == "ABORTED":
         raise _failure("Watched variable changed.", deadline)
     return results

@@ -25,7 +25,7 @@ class Inbox:
         self.put(Reply(*reply))
 
     def outlast(self, writes: list[tuple[Any, int]], end_call: Callable[[Any], None]) -> bool:
-        """The call is cancelled. True: this inbox still awaits these replies, and calls `end_call` for them."""
+        """The call is cancelled. True: this inbox awaits these replies, and calls `end_call` for them."""
         return False
 
     def wake(self) -> None:
