@@ -8,7 +8,7 @@ import zmq
 import shmcache
 from shmcache._engine import SESSION_PREFIX
 from shmcache.client.cancellation import may_still_start
-from shmcache.errors import OutcomeUnknown
+from shmcache.errors import LimitExceeded, OutcomeUnknown
 from tests.client.faults.proxy import BREAKS, REQUEST_BYTES_MIN, REQUEST_STEPS, Fault, Proxy
 from tests.leases.callers import counted
 from tests.replication.pairs import primary, replica
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def proxied():
     with (
-        primary(workers=1) as one,
+        primary(workers=1, message_size="2MB") as one,
         contextlib.closing(Proxy(one.tcp)) as proxy,
         replica(one, replica_of=proxy.url, workers=1, forward_writes=True) as two,
     ):
@@ -46,6 +46,13 @@ def test_a_write_runs_once_through_a_broken_or_forgotten_connection(proxied):
         assert proxy.injected == faults
         proxy.release()
         assert remote.incr(key) == len(faults) + 1
+
+
+def test_a_write_over_the_limit_of_the_primary_is_refused(proxied):
+    with shmcache.connect(proxied[2].tcp, timeout=30) as client:
+        with pytest.raises(LimitExceeded, match="primary's limit"):
+            client.set("large", bytes(3 << 20))
+        assert client.set("large", bytes(1 << 20))
 
 
 def check_a_dead_worker_is_reported(one, two):

@@ -58,6 +58,8 @@ class Peer(Generic[L]):
     clock: ServerClock | None = None
     router: bytes | None = None
     """Identifies the router process. None: the server keeps no session."""
+    message_bytes: int = 0
+    """A larger request ends the link. 0: the server has not said."""
     may_stay_silent: bool = False
     """It is a router of an earlier release, which does not report a worker's death."""
 
@@ -133,6 +135,7 @@ class Dialer(Generic[L]):
         if (theirs_us := clock_in(result)) is not None:
             peer.clock = ServerClock(theirs_us, peer.began_at, self._clock())
             peer.router, peer.may_stay_silent = result.get("router"), "router" not in result
+            peer.message_bytes = result.get("message_bytes", 0)
         return True
 
     def _fail(self, error: OSError, now: float) -> None:

@@ -113,6 +113,13 @@ class Forwarder:
             # An earlier client's inquiry or copy. It gets the reply to the first request.
             self._finish(route, header.request_id, None)
             return True
+        if 0 < (most := self._current.message_bytes) < len(message[-1]):
+            # It would end the link that all clients share.
+            text = f"a request of {len(message[-1])} bytes is over the primary's limit of {most}"
+            error = codec.encode_error("LIMIT", f"{text} (--message-size); not executed")
+            refusal = [frames.pack_header(frames.ERROR, request_id=header.request_id), error]
+            self._finish(route, header.request_id, refusal)
+            return True
         if len(route) > 2 * FORWARD_REPLICAS_MAX or not self._current.send(route, header, message[-1]):
             return False
         self._unanswered.add(key)

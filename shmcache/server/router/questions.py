@@ -68,7 +68,8 @@ class Questions:
         if call == "topology":
             tell(self._topology(is_compact=arguments.get("compact") is True))
         elif call == "clock":
-            tell({"us": now_us(), "router": self.run} if has_session else {"us": now_us()})
+            session = {"router": self.run, "message_bytes": self.view.snapshot.shards[0].message_bytes}
+            tell({"us": now_us(), **(session if has_session else {})})
         elif call == "outcomes":
             tell(self._outcomes(arguments.get("token"), arguments.get("ids"), curve_key))
         elif call == "channels":

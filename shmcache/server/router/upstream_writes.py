@@ -84,6 +84,10 @@ class UpstreamWrites:
             return False
         return not self._failover_s or self._silence_s(self._clock()) <= 2 * self._probe_s
 
+    @property
+    def message_bytes(self) -> int:
+        return self._connection.peer.message_bytes if self._connection.peer else 0
+
     def _silence_s(self, now: float) -> float:
         if not self._connection.is_open:
             return now - self._open_at
