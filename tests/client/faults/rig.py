@@ -14,8 +14,9 @@ from shmcache.client.requests.options import RequestOptions
 from shmcache.errors import CacheTimeout, Unavailable
 from tests.client.faults.proxy import Proxy
 from tests.client.faults.writes import FORMS, Write, WriteLog
-from tests.support.instance import CheckFailed, running_instance
+from tests.support.instance import CheckFailed, WaitTimeout, running_instance
 from tests.support.tiers import scaled
+from tests.support.timeouts import has_only_timeouts
 
 TCP_KINDS = ("threads-plain", "asyncio-plain", "threads-curve", "asyncio-curve")
 KINDS = (*TCP_KINDS, "threads-shm", "asyncio-shm")
@@ -131,6 +132,5 @@ def check_all(check, cases):
         lines = [
             f"{case}: {traceback.format_exception_only(error)[0].splitlines()[0]}" for case, error in failed
         ]
-        raise CheckFailed("\n".join([f"{len(failed)} of {len(cases)} cases failed", *lines])) from failed[0][
-            1
-        ]
+        kind = WaitTimeout if all(has_only_timeouts(error) for _, error in failed) else CheckFailed
+        raise kind("\n".join([f"{len(failed)} of {len(cases)} cases failed", *lines])) from failed[0][1]
