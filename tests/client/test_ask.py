@@ -12,7 +12,6 @@ from shmcache.client.routing.routes import RouterRoute
 from shmcache.client.transport.channels import Channels
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
 from shmcache.protocol.wire import codec, control, frames
-from shmcache.protocol.wire.clocks import now_us
 from tests.support.instance import wait_until
 
 Answer = list[bytes]
@@ -43,8 +42,8 @@ class Peer:
                 identity, header, _ = self._socket.recv_multipart()
                 number = frames.request_id_of(header)
                 if header[1] & frames.CONTROL:
-                    clock = control.reply({"us": now_us(), "router": None}, number)
-                    self._socket.send_multipart([identity, *clock])
+                    # With a clock, the client would send no request whose timeout is below the hello's round trip.
+                    self._socket.send_multipart([identity, *control.reply({}, number)])
                     continue
                 self.numbers.append(number)
                 for message in self.script.pop(0)(number) if self.script else []:

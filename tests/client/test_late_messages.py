@@ -23,11 +23,11 @@ def valve_before(tcp: str) -> Iterator[Valve]:
 
 def test_a_write_that_was_held_back_does_not_undo_a_later_one() -> None:
     with running_instance() as instance, valve_before(instance.tcp) as valve, shmcache.connect(instance.url) as local:
-        with shmcache.connect(f"tcp://127.0.0.1:{valve.port}", timeout=0.5) as remote:
+        with shmcache.connect(f"tcp://127.0.0.1:{valve.port}", timeout=30) as remote:
             remote.set("key", b"before")
             valve.set(0)
             with pytest.raises(ShmcacheError):
-                remote.set("key", b"late")
+                remote.set("key", b"late", timeout=0.5)
             local.set("key", b"after")
             valve.set(None)
             wait_until(lambda: _set(remote, "mark"), 5)

@@ -181,6 +181,7 @@ def test_a_stopping_primary_waits_for_a_paused_node(etcd):
             primary.process.terminate()
             wait_until(connected, SETTLE_S, "the stop finds the paused node")
             # Otherwise the agent would have recorded its stop before the second answer.
-            assert connected() and not memory_of(primary).node.is_stopped
+            wait_until(connected, SETTLE_S, "the second answer")
+            assert not memory_of(primary).node.is_stopped
         assert primary.process.wait(SETTLE_S) == primary.stop() == 0
         assert execute(replica, "EXISTS", *keys) == len(keys)

@@ -72,8 +72,11 @@ def test_right_keys_work_on_the_command_line(secured: RunningInstance, keys: Key
         assert b"does not accept this client's key" in strange.stderr
 
 
-def test_unknown_client_is_refused_at_once_and_counted(secured: RunningInstance, keys: Keys) -> None:
+def test_unknown_client_is_refused_at_once_and_counted(secured: RunningInstance, keys: Keys, monkeypatch) -> None:
     """A typed error long before the timeout, for both clients; the server counts and logs it."""
+    for module in ("connection", "dialing"):
+        # A second attempt beside a slow one would be counted too.
+        monkeypatch.setattr(f"shmcache.client.transport.{module}.CLIENT_DIAL_AGAIN_S", 60)
     before = router_figures(secured)["denied"]
     with pytest.raises(NotAuthorized, match="does not accept this client's key"):
         shmcache.connect(secured.tcp, timeout=NEVER_S, **keys.of_client("stranger"))

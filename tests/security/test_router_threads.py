@@ -15,6 +15,7 @@ import zmq
 
 import shmcache
 from shmcache.client.requests import shards
+from shmcache.client.transport import liveness
 from shmcache.errors import LimitExceeded, NotAuthorized, ProtocolError, WrongType
 from shmcache.protocol.connections import curve
 from shmcache.protocol.wire import codec, frames
@@ -39,7 +40,9 @@ def site(request, keys):
 
 
 @pytest.fixture
-def client(site):
+def client(site, monkeypatch):
+    # A ping would count as a request, and calls are not native until it is answered.
+    monkeypatch.setattr(liveness, "CLIENT_PING_AFTER_S", 60)
     with shmcache.connect(site.instance.tcp, timeout=30, **site.keys) as found:
         found.mset(dict.fromkeys(KEYS, "v"))
         yield found
