@@ -6,6 +6,7 @@ import pytest
 
 from shmcache.client.transport.connection import Connection
 from shmcache.errors import NotAuthorized, ResponseError
+from shmcache.protocol.connections.handshake import Aborts
 from shmcache.protocol.wire import codec, control, frames
 
 A, B, C, D = range(1 << 40, (1 << 40) + 4)
@@ -263,6 +264,10 @@ def test_a_large_request_gets_more_time_soon_after_a_link_was_replaced():
     assert [seconds_until_replaced(number) for number in (A, B, C)] == [2, 5, 17]
     world.run(100)
     assert seconds_until_replaced(D) == 2
+
+
+def test_only_repeated_aborts_of_a_handshake_count_as_a_wrong_key():
+    assert [*map(Aborts().has_lasted, [0, 1.5, 1.6, 1.7, 60])] == [False, False, False, True, False]
 
 
 def test_a_revoked_key_leaves_a_sent_write_unknown():

@@ -29,6 +29,8 @@ _EVENTS: Final = (
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
     | zmq.EVENT_DISCONNECTED
 )
+_ABORTS_MIN: Final = 4
+"""Fewer may be the work of a bad network."""
 _numbers = count(1)
 
 
@@ -36,13 +38,14 @@ class Aborts:
     """Since when a server has aborted every handshake. Several sockets may share it."""
 
     _since = _latest = -math.inf
+    _count = 0
 
     def has_lasted(self, now: float) -> bool:
         """Count another one, and return whether they amount to a refusal."""
         if now - self._latest > 2 * HANDSHAKE_BROKEN_S:
-            self._since = now
-        self._latest = now
-        return now - self._since >= HANDSHAKE_BROKEN_S
+            self._since, self._count = now, 0
+        self._latest, self._count = now, self._count + 1
+        return now - self._since >= HANDSHAKE_BROKEN_S and self._count >= _ABORTS_MIN
 
     def end(self) -> None:
         self._latest = -math.inf
