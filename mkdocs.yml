@@ -71,6 +71,7 @@ nav:
       - Commands: reference/commands.md
       - reference/compatibility.md
       - Pub/sub: reference/pubsub.md
+      - Cache details: reference/cache.md
       - reference/releases.md
       - Options: reference/configuration.md
       - reference/kubernetes.md
