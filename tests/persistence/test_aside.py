@@ -187,6 +187,8 @@ def test_a_resync_from_the_same_primary_and_a_switchover_save_nothing(tmp_path, 
             wait_equal(a, b.start(cold=cold))
             wait_caught_up(b)
             assert status(b)["links"][0]["copies"]
+        # A keeper that sees the sync only after the promotion cannot tell its source, and saves the files.
+        wait_saved(b)
         run("switchover", b.tcp, "--name", a.name)
         fill(b, "second")
         wait_equal(a, b)
