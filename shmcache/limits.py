@@ -312,6 +312,8 @@ BORROW_BLOCKING_S_MAX: Final = 0.5
 """How long a worker waits for memory for the records of a peer or a slot move; BORROW_S_MAX if they exceed its limit."""
 IMPORT_BORROWS_MAX: Final = 4
 """How often other shards evict for one batch of a slot move before the move fails."""
+IMPORT_RETRY_S: Final = 2.0
+"""If the supervisor refuses that, the worker asks again for so long, unless its policy evicts nothing."""
 RECORDS_GROWTH_MAX: Final = 2
 """Entries are expected to take at most so many times the bytes of their records."""
 HOLD_HEADROOM_DIVISOR: Final = 8

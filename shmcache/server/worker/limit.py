@@ -5,7 +5,7 @@ import json
 import os
 import select
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from ... import _engine
@@ -15,6 +15,7 @@ from ...limits import (
     BORROW_GRACE_S,
     BORROW_S_MAX,
     IMPORT_BORROWS_MAX,
+    IMPORT_RETRY_S,
     RECORDS_GROWTH_MAX,
     TICK_MS_MAX,
 )
@@ -40,7 +41,7 @@ class Limit:
         self._share_bytes = 0
         self._answer_due = 0.0
         self._unread = b""
-        self._refused_until = 0.0
+        self._refused_until = self._hopeless_until = 0.0
 
     def listen(self, watch: Callable[[int, Callable[[], None]], None]) -> None:
         """`watch`: has the worker's loop call something when a descriptor becomes readable."""
@@ -112,11 +113,29 @@ class Limit:
         used, limit, _ = self._owner.memory
         least = max(used, limit) + records_bytes + records_bytes // _ROUNDING_DIVISOR
         self._await_answer(BORROW_S_MAX)
-        for needed in (least + least // _IMPORT_STEP_DIVISOR, least):
-            if self.can_borrow and not self.is_borrowing and self._owner.memory[1] < least:
-                self.borrow(needed, needed, BORROW_S_MAX, lambda _refusal: None)
-                self._await_answer(BORROW_S_MAX)
-        return self._owner.memory[1] > limit
+        refusals: list[str] = []
+        for _ in self._import_attempts():
+            for needed in (least + least // _IMPORT_STEP_DIVISOR, least):
+                if self.can_borrow and not self.is_borrowing and self._owner.memory[1] < least:
+                    self.borrow(needed, needed, BORROW_S_MAX, refusals.append)
+                    self._await_answer(BORROW_S_MAX)
+            if self._owner.memory[1] > limit:
+                return True
+        if refusals:
+            self._log.warning("cannot borrow memory for a slot move", reason=refusals[-1])
+        return False
+
+    def _import_attempts(self) -> Iterator[None]:
+        """A refusal ends the move, yet a delayed reader keeps another shard from lending only briefly."""
+        began = time.monotonic()
+        yield
+        may_succeed = self.can_borrow and self._settings.shards > 1 and began >= self._hopeless_until
+        if may_succeed and self._owner.stats()["policy"] != "noeviction":
+            while not self._stop.set and time.monotonic() < began + IMPORT_RETRY_S:
+                time.sleep(TICK_MS_MAX / 1000)
+                yield
+            # The move's further batches must not block the shard as well.
+            self._hopeless_until = time.monotonic() + BORROW_S_MAX
 
     def _await_answer(self, wait_s: float) -> None:
         until = time.monotonic() + wait_s
