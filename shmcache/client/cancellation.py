@@ -18,13 +18,12 @@ from ..protocol.waits import wait_ms
 from ..protocol.wire import codec, frames
 from ..protocol.wire.lines import PARKED
 from .requests.ordering import keys_used
-from .routing.endpoints import FORGOTTEN, LOST, OVERDUE
-from .routing.exchange import Reply
+from .routing.endpoints import FORGOTTEN, LOST
+from .routing.exchange import OVERDUE_NOTICE, Reply
 from .transport.loop_inbox import Inbox
 
 _WRITES: Final = TABLE.keys() - READ_ONLY - {"UNLEASE"}
 """UNLEASE has no key, and changes no data."""
-_OVERDUE: Final = codec.encode_error(OVERDUE, "")
 _ANY_KEY: Final = None
 _Key = bytes | None
 _Ends = dict[asyncio.Future[None], None]
@@ -63,7 +62,7 @@ class WriteInbox(Inbox):
 
     @property
     def is_in_doubt(self) -> bool:
-        answered = {frames.request_id_of(one.header) for one in self.replies if one.payload != _OVERDUE}
+        answered = {frames.request_id_of(one.header) for one in self.replies if one.payload != OVERDUE_NOTICE}
         errors = (codec.decode_error(one.payload) for one in self.replies if one.header[1] & frames.ERROR)
         return any(number not in answered for _, number in self.owed) or any(map(may_still_start, errors))
 

@@ -63,8 +63,8 @@ _OTHER_TIME_NAMESPACE = (
     "or upgrade the server and let both read /proc/self/timens_offsets"
 )
 _OVERDUE_S = CLIENT_OVERDUE_MS / 1000
-_OVERDUE = encode_error(OVERDUE, "")
-_INQUIRY = encode_commands([])
+OVERDUE_NOTICE = encode_error(OVERDUE, "")
+INQUIRY = encode_commands([])
 """The payload of an inquiry, and of its reply."""
 _clock = time.monotonic
 
@@ -371,7 +371,7 @@ def exchange(
                 if search is not None and (error := search.departure()):
                     _abandon(error, waiting, idle, deadline)
             elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
-                if reply.payload == _OVERDUE:
+                if reply.payload == OVERDUE_NOTICE:
                     yield from _inquire(route, request, deadline)
                 else:
                     _take(route, waiting.pop(request.number), reply, idle, deadline)
@@ -421,7 +421,7 @@ def _inquire(route: Route, request: Request, deadline: Deadline) -> Iterable[Ste
     """
     if request.sent_to is not None and request.repeatable:
         request.is_inquired = bool(request.commands)
-        inquiry = replace(request, flags=request.flags & frames.READ_ONLY, payload=_INQUIRY)
+        inquiry = replace(request, flags=request.flags & frames.READ_ONLY, payload=INQUIRY)
         yield (inquiry if request.commands else request).sending(route, deadline, request.sent_to)
 
 
@@ -504,7 +504,7 @@ def _postpone(request: Request, idle: list[Request]) -> None:
 def _take(route: Route, request: Request, reply: Reply, idle: list[Request], deadline: Deadline) -> None:
     target = request.sent_to
     assert target is not None
-    if request.is_inquired and reply.payload == _INQUIRY:
+    if request.is_inquired and reply.payload == INQUIRY:
         return _after_loss(route, request, idle, deadline)
     if not reply.header[1] & frames.ERROR and met_a_replica(route, request, reply):
         reply = refusal_of(request.number, "UNAVAILABLE", "the node is changing its role; not executed")

@@ -94,7 +94,7 @@ def refusals(line: Line, ends: dict[int, int]) -> list[Reply]:
 
 
 class LineChannel:
-    """A line to one worker, made when it is used first, and anew when the other side has gone."""
+    """A line to one worker, opened at its first use, and again after the worker has exited."""
 
     __slots__ = ("_is_whole", "_line", "_opening", "_ready", "endpoint", "owed")
 

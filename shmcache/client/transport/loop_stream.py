@@ -15,7 +15,7 @@ from .streams import HubSocket, connect
 class LoopStream:
     """One connection, and who waits for which reply.
 
-    It is made anew when it is used after it broke.
+    After a break, the next request reconnects.
     """
 
     def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop) -> None:

@@ -71,8 +71,6 @@ class HandshakeWatch:
         self._monitor.connect(address)
         self.fd: int = self._monitor.get(zmq.FD)
         """Readable (edge-triggered) when `refusal` may have something new."""
-        self.connected_once = False
-        """Whether a handshake ever succeeded: until then nothing can have been sent."""
         self.is_connected = False
         """As of the latest call of `refusal`."""
         self._probe: MechanismProbe | None = None
@@ -98,7 +96,6 @@ class HandshakeWatch:
         if kind == zmq.EVENT_DISCONNECTED:
             return
         if self.is_connected:
-            self.connected_once = True
             self._aborts.end()
             self._close_probe()
         elif kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH:

@@ -91,7 +91,7 @@ class NearSessions:
         if (session := self._sessions.get(number)) is None:
             return reply(None)
         if seq != session.seq + 1:
-            # A second reply would lack what the first one told, so a client that misses the first starts anew.
+            # A second reply would lack what the first one told, so its client needs a new session.
             self._answer(session, [])
             return reply(None)
         session.seq, session.waiting = seq, reply

@@ -6,10 +6,9 @@ Each gets exactly one reply, and none is sent twice. The client's `Connection` s
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from ..._engine import next_request_id
-from ...client.routing.endpoints import OVERDUE
+from ...client.routing.exchange import INQUIRY, OVERDUE_NOTICE
 from ...client.transport.connection import Connection
 from ...client.transport.dialing import Link, clock_in
 from ...errors import NotDurable, NotReplicated
@@ -25,10 +24,6 @@ from ...protocol.wire import codec, control, envelopes, frames
 Message = list[bytes]
 OpenLink = Callable[[bytes, int, Callable[[], None]], Link]
 """As for `Dialer`. The link calls the last argument when it has news."""
-
-_OVERDUE: Final = codec.encode_error(OVERDUE, "")
-_INQUIRY: Final = codec.encode_commands([])
-"""The payload of an inquiry, and of its reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +111,7 @@ class UpstreamWrites:
 
     def take(self, reply: Sequence[bytes], /) -> None:
         number, peer = frames.request_id_of(reply[-2]), self._connection.peer
-        if reply[-1] == _OVERDUE:
+        if reply[-1] == OVERDUE_NOTICE:
             self._overdue.append(number)
         elif number == self._probe:
             if peer and peer.clock and (theirs_us := clock_in(control.read_reply([*reply]))) is not None:
@@ -173,7 +168,7 @@ class UpstreamWrites:
                 # An earlier release drops this while its worker has the write. Only in a cluster does it
                 # report a worker's death.
                 header = frames.pack_header(0, sent.header.slot, 0, number)
-                sent.is_inquired |= peer.link.send([*sent.route, envelopes.MARK, header, _INQUIRY])
+                sent.is_inquired |= peer.link.send([*sent.route, envelopes.MARK, header, INQUIRY])
 
     def close(self, reason: str) -> None:
         """Deliver the replies that have arrived, and give up the others. A later `tick` connects again."""
@@ -201,4 +196,4 @@ def _may_answer_inquiry(reply: Sequence[bytes]) -> bool:
     """A refusal of the inquiry does not mean that the write was not executed."""
     if reply[-2][1] & frames.ERROR:
         return not isinstance(codec.decode_error(reply[-1]), NotReplicated | NotDurable)
-    return reply[-1] == _INQUIRY
+    return reply[-1] == INQUIRY
