@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from shmcache.client.requests.administration import administration_steps
 from shmcache.client.requests.batches import batch_results
 from shmcache.client.requests.retry import only_result
 from shmcache.client.requests.shards import command_steps
@@ -114,6 +115,17 @@ def test_a_lost_write_is_repeated_only_if_that_is_safe_and_its_router_is_gone():
     assert type(ask(results(2), commands=[("INCR", "k")]).outcome) is OutcomeUnknown
     assert type(ask(refusal("FORGOTTEN"), results("OK")).outcome) is OutcomeUnknown
     assert sole_result(ask(refusal("FORGOTTEN"), results(b"1"), commands=[("GET", "k")])) == b"1"
+
+
+def test_a_control_call_whose_reply_is_forgotten_is_repeated_only_if_it_reads():
+    def administer(*args):
+        route = Replaced()
+        steps = administration_steps(route, args, Deadline.after(60), retry_writes=True)
+        return drive(steps, route, [refusal("FORGOTTEN"), results("again")])
+
+    assert administer("CONFIG", "GET", "maxmemory") == "again"
+    with pytest.raises(OutcomeUnknown):
+        administer("CONFIG", "SET", "maxmemory", 1)
 
 
 def test_errors_that_say_what_happened_stay_what_they_are() -> None:

@@ -24,6 +24,6 @@ def administration_steps(
     request = Request(
         0, route.slots.slot_of[0], frames.CONTROL, encode_control("administer", {"words": words})
     )
-    request.retries_writes = retry_writes or not _READS.isdisjoint(words[:2])
+    request.retries_writes, request.changes_server = retry_writes, _READS.isdisjoint(words[:2])
     yield from exchange(route, [request], deadline)
     return sole(request)

@@ -204,14 +204,18 @@ class Request:
     is_inquired: bool = False
     """Its reply may be that to an inquiry."""
     retries_writes: bool = True
-    """The client's `retry_writes`. A control call has False only if it changes something."""
+    """The client's `retry_writes`."""
+    changes_server: bool = False
+    """It is a control call such as CONFIG SET."""
+
+    @property
+    def only_reads(self) -> bool:
+        return not self.changes_server and all(command[0] in READ_ONLY for command in self.commands)
 
     @property
     def repeatable(self) -> bool:
         """Whether sending it twice does no harm. Asked only when a reply does not come."""
-        if not (self.retries_writes or (self.commands and all(one[0] in READ_ONLY for one in self.commands))):
-            return False
-        return are_repeatable(self.commands)
+        return (self.retries_writes or self.only_reads) and are_repeatable(self.commands)
 
     @property
     def may_write(self) -> bool:
@@ -334,7 +338,7 @@ def lost(number: int) -> Reply:
 
 def met_a_replica(route: Route, request: Request, reply: Reply) -> bool:
     """Whether a cluster node refused all writes of the request because its role was changing."""
-    if request.flags & (frames.READ_ONLY | frames.CONTROL) or b"READONLY" not in reply.payload or route.set_epoch is None:
+    if not request.may_write or b"READONLY" not in reply.payload or route.set_epoch is None:
         return False
     results = zip(request.commands, decode_results(reply.payload), strict=False)
     writes = [result for command, result in results if command[0] not in READ_ONLY]
@@ -369,7 +373,7 @@ def exchange(
             if reply is None:
                 _review(route, search, waiting, idle, deadline)
                 if search is not None and (error := search.departure()):
-                    _abandon(error, waiting, idle, deadline)
+                    _abandon(route, error, waiting, idle, deadline)
             elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
                 if reply.payload == OVERDUE_NOTICE:
                     yield from _inquire(route, request, deadline)
@@ -404,11 +408,11 @@ def _watch_nodes(route: Route, search: Probes, idle: list[Request], waiting: dic
     return (yield from search.ask(is_urgent=bool(idle), also=former))
 
 
-def _abandon(error: ShmcacheError, waiting: dict[int, Request], idle: list[Request], deadline: Deadline) -> None:
+def _abandon(route: Route, error: ShmcacheError, waiting: dict[int, Request], idle: list[Request], deadline: Deadline) -> None:
     """End the requests that another replica set may execute instead."""
-    for request in [*idle, *(one for one in waiting.values() if one.repeatable)]:
-        if waiting.pop(request.number, None) and not request.flags & (frames.READ_ONLY | frames.CONTROL):
-            deadline.has_doubt = True
+    for number in [number for number, request in waiting.items() if request.repeatable]:
+        _after_loss(route, waiting.pop(number), idle, deadline)
+    for request in idle:
         request.outcome = error
     idle.clear()
 
@@ -429,7 +433,7 @@ def _see_own_writes(route: Route, requests: Sequence[Request], deadline: Deadlin
     """Wait until what was written elsewhere (a replica that forwards) can be read here, or the time is over."""
     probes = []
     for request in requests:
-        if request.flags & (frames.READ_ONLY | frames.CONTROL) or not request.stamp:
+        if not request.may_write or not request.stamp:
             continue
         if request.forwarded and not route.sees_workers:
             # Nothing to look at from another host: a batch without commands is refused until the write is there.
@@ -524,8 +528,7 @@ def _take_refusal(route: Route, request: Request, refusal: ShmcacheError, idle: 
     if request.is_inquired and request.may_write:
         request.may_have_happened = deadline.has_doubt = True
     code, text = (refusal.code, refusal.message) if isinstance(refusal, ResponseError) else ("", "")
-    only_reads = code == FORGOTTEN and all(command[0] in READ_ONLY for command in request.commands)
-    if code == LOST or only_reads:
+    if code == LOST or (code == FORGOTTEN and request.only_reads):
         deadline.is_renewed(request.sent_to)
         return _after_loss(route, request, idle, deadline)
     if code in (FORGOTTEN, REFUSED):
