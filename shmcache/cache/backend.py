@@ -81,14 +81,9 @@ class BackendCache(Cache):
     def store_new(self, key: Key, value: Any, ttl: Ttl, retries: Callable[[], bool] = bool) -> bool:
         """`add`. An outage raises if the caller `retries` after False."""
         try:
-            return run(self._threads.add(key, value, ttl, (), tolerant=False))
+            return run(self._threads.add(key, value, ttl, (), retries))
         except DataError as error:
             raise _pickle_error(error) from None
-        except UNREACHED as error:
-            if retries():
-                raise
-            self._state.tolerate(error)
-            return False
 
     def load_missing(self, key: Key, load: Callable[[], Any], ttl: Ttl) -> Any:
         """`get_or_compute` after `get` has missed, and has counted that."""

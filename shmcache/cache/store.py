@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from .._engine import CommandError, EngineError, is_interrupt
-from ..errors import CommandFailed, DataError, OutcomeUnknown, ShmcacheError
+from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ShmcacheError
 from ..limits import FUNCTION_TAG_S, INCREX_RETRY_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
@@ -389,9 +389,9 @@ class Store:
         self.state.counts["hits"] -= 1
         return True
 
-    async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags, *, tolerant: bool = True) -> bool:
-        """Not `tolerant`: an outage raises, whatever `when_down` says."""
-        state = self.state
+    async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags, retries: Callable[[], bool] = bool) -> bool:
+        """If the caller `retries` after False, an outage raises, whatever `when_down` says."""
+        state, is_writing, is_repeated = self.state, False, False
         name, life_ms, keys = state.name(key), ttl_ms(ttl, state.ttl_ms), tag_keys(tags, state.prefix)
         try:
             if life_ms == 0:
@@ -400,7 +400,7 @@ class Store:
             if self._is_taken(name):
                 await self.driver.give_way()
                 return False
-            entry = NO_ENTRY
+            entry, is_writing = NO_ENTRY, True
             # A value that `get` would not return is replaced.
             while True:
                 (is_stored,), is_repeated = await self.driver.persevere([("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms))])
@@ -412,21 +412,26 @@ class Store:
                 if entry.is_usable():
                     return False
         except UNREACHED as error:
-            if not tolerant:
+            if is_repeated and not isinstance(error, OutcomeUnknown):
+                raise OutcomeUnknown(f"add of {key!r:.80} may have stored its value: {error}") from error
+            if (is_writing and isinstance(error, OutcomeUnknown)) or retries():
                 raise
             state.tolerate(error)
             return False
 
     async def touch(self, key: Key, ttl: Ttl) -> bool:
         name, life_ms, call = self.state.name(key), ttl_ms(ttl, self.state.ttl_ms), self.driver.call
+        is_writing = False
         try:
             while (entry := (await self.read([name]))[0]).is_usable():
                 await self.driver.batch([self.outlast(tag, life_ms) for tag, _ in entry.envelope.tags])
+                is_writing = True
                 if life_ms != 0 and entry.envelope.fresh_until_ms:
                     writer = Store(self.driver, entry.envelope.fingerprint)
                     writer.writes_views = entry.is_view
                     data = await writer.encode(name, entry.value, 0, entry.envelope.tags)
                     if not await call("SET", name, data, "IFSTAMP", entry.stamp, *expiry(life_ms)):
+                        is_writing = False
                         continue
                 elif life_ms is None:
                     await call("PERSIST", name)
@@ -438,6 +443,8 @@ class Store:
             if life_ms is not None:
                 # The value would outlive its new TTL.
                 self._drop([name], error)
+            if is_writing and isinstance(error, OutcomeUnknown | CacheTimeout):
+                raise OutcomeUnknown(f"touch of {key!r:.80} may have changed the TTL: {error}") from error
         return False
 
     async def incr(self, key: Key, by: int, ttl: Ttl) -> int:
