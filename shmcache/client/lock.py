@@ -94,11 +94,20 @@ class LockCore:
         is_open = isinstance(error, OutcomeUnknown) or (isinstance(error, NotReplicated) and client._route.set_epoch is not None)
         return is_open and client._options.retry_writes and time.monotonic() < began + client.timeout
 
-    def _attempt(self, writer: Any, mine: bytes) -> Calls:
-        return self._try(writer, mine)
+    def _attempt(self, writer: Any, mine: bytes, is_unique: bool) -> Calls:
+        return self._try(writer, mine, is_unique)
 
-    def _try(self, writer: Any, mine: bytes) -> Calls:
-        """One attempt to take the lock."""
+    def _try(self, writer: Any, mine: bytes, is_unique: bool) -> Calls:
+        """One attempt to take the lock. A token that is not unique may also be that of another holder."""
+        try:
+            return (yield from self._take(writer, mine, is_unique))
+        except OutcomeUnknown:
+            if is_unique:
+                with contextlib.suppress(ShmcacheError):
+                    yield from self._change("DEL", token=mine)
+            raise
+
+    def _take(self, writer: Any, mine: bytes, is_unique: bool) -> Calls:
         expiry = None if self.timeout is None else max(1, int(self.timeout * _MS))
         began, is_repeated = time.monotonic(), False
         while True:
@@ -108,7 +117,7 @@ class LockCore:
                 holder = yield writer.set(self.name, mine, nx=True, px=expiry, get=True)
                 break
             except ShmcacheError as error:
-                if self.client._route.set_epoch is None or not self._may_repeat(error, began):
+                if (self.client._route.set_epoch is None and not is_unique) or not self._may_repeat(error, began):
                     raise _reported(error, is_repeated) from error.__cause__
                 is_repeated = True
         if holder not in (mine, mine.decode("utf-8", "replace")):
@@ -127,7 +136,7 @@ class LockCore:
         readiness = None
         writer = yield from self._writer()
         while True:
-            if (yield from self._attempt(writer, mine)):
+            if (yield from self._attempt(writer, mine, token is None)):
                 # A new object, by which `_forget` tells two holders with the same `token` apart.
                 self.local.token = bytes(memoryview(mine))
                 return True
@@ -265,13 +274,13 @@ class AsyncLock(LockCore):
     _abandoned: bytes | None = None
     """The token of the last release that was cancelled."""
 
-    def _attempt(self, writer: Any, mine: bytes) -> Calls:
-        return (yield self._shielded_try(writer, mine))
+    def _attempt(self, writer: Any, mine: bytes, is_unique: bool) -> Calls:
+        return (yield self._shielded_try(writer, mine, is_unique))
 
-    async def _shielded_try(self, writer: Any, mine: bytes) -> bool:
+    async def _shielded_try(self, writer: Any, mine: bytes, is_unique: bool) -> bool:
         import asyncio
 
-        attempt = _start(self._run(self._try(writer, mine)))
+        attempt = _start(self._run(self._try(writer, mine, is_unique)))
         try:
             return bool(await asyncio.shield(attempt))
         except asyncio.CancelledError:

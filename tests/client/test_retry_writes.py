@@ -103,5 +103,6 @@ def test_an_acquire_that_may_have_run_is_not_reported_as_not_executed():
     client = Mock(timeout=60)
     client._without_replicas.return_value = client
     client.set.side_effect = OutcomeUnknown("lost"), Unavailable("no primary")
+    client.get_stamped.side_effect = Unavailable("no primary")
     with pytest.raises(OutcomeUnknown):
         Lock(client, "lock").acquire()
