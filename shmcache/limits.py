@@ -31,8 +31,8 @@ CLIENT_READS_PER_TURN_MAX: Final = 256
 """The same for calls that need no server. Yielding costs as much as dozens of them."""
 CLIENT_PUT_BACK_WAIT_S: Final = 0.1
 """A cancelled blocking pop waits so long for its element to be put back, which then goes on in a task."""
-CLIENT_PUT_BACK_EXIT_S: Final = 5.0
-"""The end of `asyncio.run` waits so long for that task."""
+CLIENT_CLEANUP_EXIT_S: Final = 5.0
+"""The end of `asyncio.run` waits so long for that task, and for one that frees a lock."""
 CLIENT_CANCELLED_CLOSE_S: Final = 1.0
 """An asyncio client's `close` waits so long for the replies to cancelled writes."""
 CLIENT_LINES_MAX: Final = 8_192

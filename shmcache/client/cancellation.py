@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, Final
 
 from ..errors import OutcomeUnknown, Unavailable, is_of_exited_worker
-from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_PUT_BACK_EXIT_S, CLIENT_PUT_BACK_WAIT_S
+from ..limits import CLIENT_CANCELLED_CLOSE_S, CLIENT_CLEANUP_EXIT_S, CLIENT_PUT_BACK_WAIT_S
 from ..protocol.commands import LOOK_FURTHER, READ_ONLY, SCRIPTED, TABLE, Args
 from ..protocol.waits import wait_ms
 from ..protocol.wire import codec, frames
@@ -102,12 +102,36 @@ class PopInbox(WriteInbox):
         return OutcomeUnknown("its reply was lost") if is_lost else found
 
 
-class _LingeringTask(asyncio.Task[None]):
+class _LingeringTask(asyncio.Task[Any]):
     """It gets time to finish when a program cancels all tasks, even if it has not started."""
 
     def cancel(self, msg: Any = None) -> bool:
-        self.get_loop().call_later(CLIENT_PUT_BACK_EXIT_S, super().cancel, msg)
+        self.get_loop().call_later(CLIENT_CLEANUP_EXIT_S, super().cancel, msg)
         return not self.done()
+
+
+async def start_lingering(work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
+    """Return a task that the end of `asyncio.run` waits for. This call never suspends."""
+
+    async def delay_shutdown() -> AsyncIterator[None]:
+        # `asyncio.run` awaits no task that starts while it cancels the others, but it closes generators.
+        try:
+            yield
+        except GeneratorExit:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def run() -> Any:
+        try:
+            return await work
+        finally:
+            # RuntimeError: it is waiting for this task.
+            with contextlib.suppress(RuntimeError):
+                await anext(guard, None)
+
+    task, guard = _LingeringTask(run(), name=name), delay_shutdown()
+    await anext(guard)
+    return task
 
 
 class _OfLoop:
@@ -128,26 +152,8 @@ class CancelledWrites(dict[asyncio.AbstractEventLoop, _OfLoop]):
 
     async def put_back(self, pop: Args, work: Coroutine[Any, Any, None]) -> None:
         """Run `work` in a task. Wait briefly, because the caller may end the event loop next."""
-
-        async def delay_shutdown() -> AsyncIterator[None]:
-            # `asyncio.run` awaits no task that starts while it cancels the others, but it closes generators.
-            try:
-                yield
-            except GeneratorExit:
-                task.cancel()
-                await asyncio.wait([task])
-
-        async def run() -> None:
-            try:
-                await work
-            finally:
-                # RuntimeError: it is waiting for this task.
-                with contextlib.suppress(RuntimeError):
-                    await anext(guard, None)
-
-        task, guard = _LingeringTask(run(), name="shmcache put back"), delay_shutdown()
+        task = await start_lingering(work, "shmcache put back")
         self._hold(_keys_of([pop]), task, None)
-        await anext(guard)
         await asyncio.wait([task], timeout=CLIENT_PUT_BACK_WAIT_S)
 
     def _hold(self, keys: set[_Key], end: asyncio.Future[None], inbox: WriteInbox | None) -> None:

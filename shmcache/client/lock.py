@@ -39,11 +39,11 @@ _tasks: set[Awaitable[Any]] = set()
 """An event loop refers to its tasks only weakly. Each ends within the timeouts of its commands."""
 
 
-def _start(work: Coroutine[Any, Any, Any]) -> "Task[Any]":
+async def _start(work: Coroutine[Any, Any, Any]) -> "Task[Any]":
     """A task that outlasts the cancellation of its caller."""
-    import asyncio
+    from .cancellation import start_lingering
 
-    task = asyncio.create_task(work, name="shmcache lock")
+    task = await start_lingering(work, "shmcache lock")
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     return task
@@ -280,7 +280,7 @@ class AsyncLock(LockCore):
     async def _shielded_try(self, writer: Any, mine: bytes, is_unique: bool) -> bool:
         import asyncio
 
-        attempt = _start(self._run(self._try(writer, mine, is_unique)))
+        attempt = await _start(self._run(self._try(writer, mine, is_unique)))
         try:
             return bool(await asyncio.shield(attempt))
         except asyncio.CancelledError:
@@ -297,7 +297,7 @@ class AsyncLock(LockCore):
                     await self._run(self._change("DEL", token=token))
 
         # The caller may close the client or the event loop next.
-        await asyncio.wait([_start(free())], timeout=LOCK_CANCEL_WAIT_S)
+        await asyncio.wait([await _start(free())], timeout=LOCK_CANCEL_WAIT_S)
 
     async def _run(self, calls: Calls) -> Any:
         try:

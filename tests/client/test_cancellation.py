@@ -151,7 +151,7 @@ def test_a_cancelled_pop_is_put_back_before_later_writes_after_its_connection_br
 @pytest.mark.parametrize("turns", [None, 0, 1])
 def test_a_pop_is_put_back_although_the_program_ends(three_workers, monkeypatch, turns):
     monkeypatch.setattr(cancellation, "CLIENT_PUT_BACK_WAIT_S", 0)
-    monkeypatch.setattr(cancellation, "CLIENT_PUT_BACK_EXIT_S", 60)
+    monkeypatch.setattr(cancellation, "CLIENT_CLEANUP_EXIT_S", 60)
     client, key = shmcache.aio.connect(three_workers.tcp, timeout=60), uuid.uuid4().hex
 
     async def run(stall):
@@ -170,6 +170,29 @@ def test_a_pop_is_put_back_although_the_program_ends(three_workers, monkeypatch,
     asyncio.run(client.close())
     with shmcache.connect(three_workers.tcp, timeout=60) as reader:
         assert reader.lpop(key) == b"job"
+
+
+@pytest.mark.parametrize("call", ["acquire", "release"])
+def test_the_end_of_a_program_during_a_call_leaves_the_lock_free(three_workers, monkeypatch, call):
+    monkeypatch.setattr("shmcache.client.lock.LOCK_CANCEL_WAIT_S", 0)
+    monkeypatch.setattr(cancellation, "CLIENT_CLEANUP_EXIT_S", 60)
+    client, key = shmcache.aio.connect(three_workers.tcp, timeout=60), uuid.uuid4().hex
+
+    async def main(stall):
+        lock = client.lock(key)
+        await (lock.acquire() if call == "release" else lock.locked())
+        stall.enter_context(stopped(three_workers.router_pid()))
+        task = asyncio.create_task(getattr(lock, call)())
+        task.add_done_callback(lambda _: task.get_loop().call_later(0.01, stall.close))
+        for _ in range(3):
+            await asyncio.sleep(0)
+
+    with contextlib.ExitStack() as stall:
+        asyncio.run(main(stall))
+    with shmcache.connect(three_workers.tcp, timeout=60) as other:
+        is_held = other.delete(key)
+    asyncio.run(client.close())
+    assert not is_held
 
 
 def test_a_write_waits_for_one_cancelled_write_at_a_time():
