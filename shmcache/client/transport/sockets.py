@@ -14,7 +14,7 @@ from ..routing.endpoints import unmarked
 if TYPE_CHECKING:
     from ..routing.access import Access
 
-_NEVER_MS: Final = 1 << 29
+RECONNECT_NEVER_MS: Final = 1 << 29
 """Six days. libzmq adds as much again at random, in 31 bits."""
 _SOCKETS_MAX = 65535
 _context: "zmq.Context[zmq.Socket[bytes]] | None" = None
@@ -66,7 +66,7 @@ def new_dealer(identity: bytes) -> "zmq.Socket[bytes]":
     socket.set(zmq.RCVTIMEO, CLIENT_POLL_MS)
     _prepare(socket, "tcp://", CLIENT_OUTSTANDING_MAX)
     # With IMMEDIATE, or with reconnects turned off, the end of the connection would discard unread replies.
-    socket.set(zmq.RECONNECT_IVL, _NEVER_MS)
+    socket.set(zmq.RECONNECT_IVL, RECONNECT_NEVER_MS)
     socket.set(zmq.RECONNECT_IVL_MAX, 0)
     # As on plain connections, so that middleboxes remember an idle one.
     socket.set(zmq.TCP_KEEPALIVE_IDLE, 10)

@@ -143,7 +143,7 @@ class Forwarder:
         elif self.primary is not None and 0 < self.primary.failover_us < now - self._opened_us:
             self._open()
         self.release()
-        if any(held.until_us <= now for held in self._held):
+        if self._held and any(held.until_us <= now for held in self._held):
             waiting, self._held = self._held, deque()
             for held in waiting:
                 if held.until_us <= now:

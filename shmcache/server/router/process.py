@@ -144,7 +144,7 @@ class Router:
     def _turn(self, timeout_ms: int) -> bool:
         """Whether anything has woken it."""
         polls = self._upstream.awaits_replication
-        is_woken = self._selector.run(ARRIVAL_POLL_MS if polls else timeout_ms)
+        is_woken = self._selector.run(ARRIVAL_POLL_MS if polls else timeout_ms, rechecks=not polls)
         if polls:
             self._upstream.resume()
         self._observers.answer()
@@ -190,7 +190,9 @@ class Router:
         kinds = {kind for kind, _ in events}
         if "retired" in kinds:
             self._view.forget_reader()
-        self._view.refresh(is_awaited="stale" in kinds)
+        # A forwarded write depends on no part of the view but its primary.
+        if kinds != {"write"} or self._view.replication.has_changed:
+            self._view.refresh(is_awaited="stale" in kinds)
         for kind, subject in events:
             if kind == "asked":
                 self._questions.decide(*subject)

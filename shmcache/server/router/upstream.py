@@ -80,7 +80,8 @@ class Upstream:
     def tick(self) -> None:
         """Probe the primary, and refuse what has waited too long. To be called often."""
         self._forwarder.tick()
-        self.resume()
+        if self._backlog:
+            self.resume()
         while self._backlog and self._backlog[0][0] <= self._clock():
             message = self._backlog.popleft()[1]
             self._backlog_bytes -= len(message[-1])

@@ -10,6 +10,7 @@ import zmq
 from zmq.utils.monitor import parse_monitor_message
 
 from ..._engine import TcpWatch
+from ...client.transport.sockets import RECONNECT_NEVER_MS
 from ...limits import DNS_QUICK_S, HEADER_BYTES
 from ...protocol.connections.families import connect, resolved
 from ...protocol.wire import frames
@@ -21,8 +22,6 @@ from .upstream_writes import Message, OpenLink
 _ENDS: Final = zmq.EVENT_DISCONNECTED | zmq.EVENT_CONNECT_RETRIED
 _EVENTS: Final = _ENDS | zmq.EVENT_CONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED
 _READABLE: Final = int(zmq.POLLIN)
-_NEVER_MS: Final = 1 << 29
-"""With reconnects turned off instead, the end of the connection would discard unread replies."""
 _numbers = count()
 
 
@@ -34,7 +33,10 @@ def links_to(network: Network, address: str) -> OpenLink:
 
 
 class UpstreamSocket(Connection):
-    """A `dialing.Link` that carries hops, and uses the server's keys."""
+    """A `dialing.Link` that carries hops, and uses the server's keys.
+
+    Unlike a client's `CurveLink`, it keeps its monitor, so the router does not poll for the connection's end.
+    """
 
     poll_s = math.inf
     has_ended = _is_connected = False
@@ -46,7 +48,7 @@ class UpstreamSocket(Connection):
         self, network: Network, address: str, token: bytes, attempt: int, wake: Callable[[], None]
     ) -> None:
         """Raises OSError."""
-        super().__init__(network, address, self._note_reply, reconnect_ivl=_NEVER_MS)
+        super().__init__(network, address, self._note_reply, reconnect_ivl=RECONNECT_NEVER_MS)
         addresses = resolved(address, 0 if attempt else DNS_QUICK_S)
         self._address, self._token, self._wake = addresses[attempt % len(addresses)], token, wake
         self._replies: list[Message] = []
@@ -89,8 +91,10 @@ class UpstreamSocket(Connection):
 
     def receive(self) -> list[Message]:
         replies, self._replies = self._replies, []
-        while self.socket is not None and self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
-            replies.append(receive(self.socket))
+        # The selector that has delivered a reply also reads the next ones.
+        if self.socket is not None and (self.has_ended or not replies):
+            while self.socket.get(zmq.EVENTS) & _READABLE:  # type: ignore[operator]
+                replies.append(receive(self.socket))
         return [one for one in replies if len(one) > 1 and len(one[-2]) == HEADER_BYTES]
 
     def traffic(self) -> tuple[int, int, bool]:

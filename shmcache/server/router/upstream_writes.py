@@ -60,7 +60,7 @@ class UpstreamWrites:
         self.primary, self._answer, self._clock = primary, answer, clock
         self._failover_s = primary.failover_us / 1e6
         self._probe_s = self._failover_s / FORWARD_PROBES_PER_TIMEOUT or FORWARD_PROBE_S
-        self._connection = Connection(lambda token, attempt: open_link(token, attempt, self._advance), clock)
+        self._connection = Connection(lambda token, attempt: open_link(token, attempt, self._drain), clock)
         self.pending: dict[int, Sent] = {}
         """By an id of this process: those of a session must rise, and the clients' own ones collide."""
         self._pending_bytes = 0
@@ -155,6 +155,16 @@ class UpstreamWrites:
                 number for number, sent in self.pending.items() if 0 < sent.header.deadline_us < due_us
             )
             self._give_up(expired, "the primary did not answer in time")
+
+    def _drain(self) -> None:
+        """A link has news. Mere replies need no `advance`, which makes several system calls."""
+        connection = self._connection
+        if (peer := connection.peer) is None or connection.dialer.attempts:
+            return self._advance()
+        if replies := peer.link.receive():
+            connection.take(replies)
+        if peer.link.has_ended or self._clock() >= connection.due_at:
+            self._advance()
 
     def _advance(self) -> None:
         connection = self._connection

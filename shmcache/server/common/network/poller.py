@@ -121,10 +121,11 @@ class Selector:
         if socket in self._takes and socket.get(_EVENTS) & _READABLE:  # type: ignore[operator]
             self._unread[socket] = None
 
-    def run(self, timeout_ms: float) -> bool:
+    def run(self, timeout_ms: float, *, rechecks: bool = True) -> bool:
         """Take what is there; if that is nothing, sleep until there is something, or the timeout. Whether anything told of itself.
 
         When nothing came in all that time every socket is looked at: forgetting `used` somewhere costs time then, never a message.
+        A caller that polls at short intervals for a while may turn `rechecks` off.
         """
         is_woken = bool(self._unread)
         if not self._unread:
@@ -135,7 +136,7 @@ class Selector:
                 elif (socket := self._by_fd.get(fd)) is not None:
                     self._unread[socket] = None
             is_woken = bool(events)
-            if timeout_ms and not events:
+            if rechecks and timeout_ms and not events:
                 self.recheck()
         if not self._unread:
             return is_woken
