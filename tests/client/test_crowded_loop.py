@@ -2,13 +2,14 @@
 
 import asyncio
 import math
+import time
 from types import SimpleNamespace
 
 from shmcache._engine import LinePool
 from shmcache.client.routing.exchange import Send
 from shmcache.client.transport import loop_socket
 from shmcache.client.transport.connection import Connection
-from shmcache.client.transport.loop_inbox import Inbox
+from shmcache.client.transport.loop_inbox import Inbox, SharedTimer
 
 
 def test_a_handshake_goes_on_during_a_long_turn_but_not_once_for_each_task(monkeypatch):
@@ -33,3 +34,14 @@ def test_a_handshake_goes_on_during_a_long_turn_but_not_once_for_each_task(monke
 
     asyncio.run(main())
     assert 10 < len(steps) < 50
+
+
+def test_each_wait_on_a_shared_timer_ends_at_its_own_time():
+    async def main():
+        timer, now = SharedTimer(), time.monotonic()
+        late, first, second = (timer.wait(Inbox(), now + delay) for delay in (3600, 0, 0.02))
+        await asyncio.wait_for(asyncio.gather(first, second), 30)
+        assert time.monotonic() >= now + 0.02
+        assert not late.done()
+
+    asyncio.run(main())

@@ -126,17 +126,14 @@ class Connection(Generic[L]):
         """This request was sent on the present link."""
         self.waiting[number] = receiver
         if self.liveness.silent_since == math.inf:
-            self._begin_silence()
+            self.liveness.silent_since = now = self._clock()
+            if self.due_at == math.inf and self.peer is not None:
+                self.due_at = now + min(self.peer.link.poll_s, CLIENT_INQUIRY_S)
         elif self.liveness.is_suspect:
             # The caller may give up before the next timer.
             now = self._clock()
             self._wanted_until = now + CLIENT_DIAL_AGAIN_S
             self.due_at = min(self.due_at, max(now, self.dialer.next_at))
-
-    def _begin_silence(self) -> None:
-        self.liveness.silent_since = now = self._clock()
-        if self.due_at == math.inf and self.peer is not None:
-            self.due_at = now + min(self.peer.link.poll_s, CLIENT_INQUIRY_S)
 
     def take(self, replies: Sequence[Message]) -> None:
         """Replies from the present link: at least one."""

@@ -19,7 +19,7 @@ from ..routing.endpoints import DATA, UNIX, unmarked
 from ..routing.exchange import POLL_S, Reply, Send, Step
 from .budget import BUDGET
 from .lines import Rest, has_lines, refusals
-from .loop_inbox import Inbox, wait_for_reply
+from .loop_inbox import Inbox, SharedTimer, wait_for_reply
 from .loop_socket import LoopSocket
 from .loop_stream import LoopStream
 from .sockets import leave_alone
@@ -151,7 +151,7 @@ class LoopChannels:
         self.access, self._speaks_for_many = access, speaks_for_many
         self._channels: dict[str, Channel] = {}
         self._pools: dict[str, LinePool] = {}
-        self._calls = 0
+        self._calls, self._timer = 0, SharedTimer()
         self.loop: asyncio.AbstractEventLoop | None = None
         self._thread = threading.current_thread()
         """Of `loop`."""
@@ -198,15 +198,17 @@ class LoopChannels:
         for channel in used.values():
             # This also asks the worker to ring.
             channel.drain()
-        until = min(rest.deadline.at, time.monotonic() + POLL_S)
+        until, timer = min(rest.deadline.at, time.monotonic() + POLL_S), self._timer
         try:
             while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
-                await wait_for_reply(inbox, until)
+                await timer.wait(inbox, until)
         except BaseException as error:
             self._end_call(
                 self._cancel(inbox, sent, set()) if isinstance(error, asyncio.CancelledError) else sent
             )
             raise
+        finally:
+            timer.waits.pop(inbox, None)
         results = rest.results(inbox.replies, commands)
         if results is None:
             return await self._drive(steps, inbox, sent, used)
@@ -230,7 +232,7 @@ class LoopChannels:
                 self._guests.pop(ended)._close_all()
             own = self if self._is_abandoned else self._guests.setdefault(loop, LoopChannels(self.access))
             own._close_all()
-            own.loop, own._thread = loop, threading.current_thread()
+            own.loop, own._thread, own._timer = loop, threading.current_thread(), SharedTimer()
             return own
 
     @property
