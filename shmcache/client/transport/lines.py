@@ -63,6 +63,10 @@ class Rest:
 
     def results(self, replies: Sequence[Reply], commands: int) -> list[Any] | None:
         """The raw results of all commands, if these replies complete them without an error."""
+        if commands == len(replies) == 1 and not replies[0].header[1] & (frames.ERROR | frames.FORWARDED):
+            # The most frequent case has nothing to put in order.
+            found = decode_results(replies[0].payload)
+            return found if len(found) == 1 and type(found[0]) in _DATA else None
         if len(replies) < len(self.sent) or self.count < commands:
             return None
         results = self.done + [None] * (commands - len(self.done))
