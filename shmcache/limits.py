@@ -62,7 +62,7 @@ CLIENT_BUFFERED_BYTES_PER_S: Final = 128 << 10
 """The ping gets the time that a large request needs to leave a proxy's buffer at this rate, up to CLIENT_BUFFERED_S_MAX."""
 CLIENT_BUFFERED_S_MAX: Final = 20.0
 CLIENT_BUFFERED_BACKOFF_MAX: Final = 64
-"""Each replacement of a silent connection quadruples that time, up to this factor, for CLIENT_BUFFERED_BACKOFF_S."""
+"""Each silent connection in a row quadruples that time, up to this factor, for CLIENT_BUFFERED_BACKOFF_S."""
 CLIENT_BUFFERED_BACKOFF_S: Final = 60.0
 CLIENT_DIAL_AGAIN_S: Final = 1.0
 """Beside a handshake that has taken this long, a client tries the next address. The time doubles."""

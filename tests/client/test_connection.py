@@ -264,6 +264,10 @@ def test_a_large_request_gets_more_time_soon_after_a_link_was_replaced():
     assert [seconds_until_replaced(number) for number in (A, B, C)] == [2, 5, 17]
     world.run(100)
     assert seconds_until_replaced(D) == 2
+    # A firewall that forgets idle links is no evidence of an ever slower proxy.
+    for number in range(D + 1, D + 4):
+        world.run(20)
+        assert seconds_until_replaced(number) == 5
 
 
 def test_only_repeated_aborts_of_a_handshake_count_as_a_wrong_key():

@@ -243,7 +243,7 @@ class Connection(Generic[L]):
     def _adopt(self, peer: Peer[L], now: float) -> None:
         if self.peer is not None:
             self.lost_at = self.liveness.silent_since
-            self.liveness.back_off(now)
+            self.liveness.back_off(self.peer, now)
             self._drop(self.peer)
         self.peer, self._refusal = peer, ("", -math.inf)
         self._end((number for number, one in self._doubts.items() if one.router != peer.router), *_UNKNOWN)

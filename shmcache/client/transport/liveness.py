@@ -41,9 +41,12 @@ class Liveness:
     def _slowdown(self) -> int:
         return self._replaced[1] if self.silent_since < self._replaced[0] + CLIENT_BUFFERED_BACKOFF_S else 1
 
-    def back_off(self, now: float) -> None:
+    def back_off(self, peer: Peer[Any], now: float) -> None:
         """The replaced link may only have been slow, and then its request needs more time on the next one."""
-        self._replaced = now, min(4 * self._slowdown(), CLIENT_BUFFERED_BACKOFF_MAX)
+        # Only a link that was silent from its start shows that the last allowance was too short.
+        was_too_short = self.silent_since < self._replaced[0] + _at_least(CLIENT_PING_AFTER_S, peer)
+        slowdown = 4 * self._slowdown() if was_too_short else max(4, self._slowdown())
+        self._replaced = now, min(slowdown, CLIENT_BUFFERED_BACKOFF_MAX)
 
     def restart(self, silent_since: float) -> None:
         self.silent_since, self.is_suspect = silent_since, False
