@@ -16,6 +16,31 @@ import sys
 import threading
 
 REQUEST_BYTES_MAX = 1 << 17
+LATE_IMPORTS = (
+    *("cli.cluster.move_runs", "cli.cluster.survey", "cli.data.shortcut"),
+    *("observation.cluster_text", "persistence.recovery", "server.supervisor.regions"),
+)
+"""Many commands import them when they run. None may start a thread, as numpy does."""
+
+
+def prepare_server():
+    """Fill the caches of pure functions, which each supervisor and relay would otherwise fill for itself."""
+    from shmcache.config import load
+    from shmcache.protocol.shm.directory import even_slots
+    from shmcache.replication import messages
+    from shmcache.replication.succession.ancestry import Ancestry, Stored, adapter
+
+    for kind in Ancestry, Stored, *messages.Message.__subclasses__():
+        adapter(kind)
+    for shards in 1, 2, 3, 4:
+        even_slots(shards)
+    # It compiles regular expressions.
+    load({"listen": "tcp://127.0.0.1:1"}, None)
+
+
+def prepare_command_line():
+    for name in LATE_IMPORTS:
+        importlib.import_module(f"shmcache.{name}")
 
 
 def preload(module):
@@ -30,6 +55,9 @@ def preload(module):
         names += [f"shmcache.cli.{group}" for group in groups]
     for name in names:
         importlib.import_module(name)
+    # The environments of the packaging tests have no pytest, and too few starts to gain anything.
+    if importlib.util.find_spec("pytest"):
+        (prepare_server if module == "shmcache.server" else prepare_command_line)()
     # A garbage collection in a fork would copy every page.
     gc.freeze()
 
