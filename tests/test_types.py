@@ -1,5 +1,7 @@
 """The package's annotations are true as far as mypy can tell, and a user's program gets real types."""
 
+import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -18,11 +20,12 @@ PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))
 SKETCHES = {"docs/internals/testing.md"}
 """Its blocks outline calls of the test harness, and are not programs."""
 
+SENTINEL_CALL = re.compile(r"\b(?:Sentinel|sentinel\.master_for|sentinel\.slave_for)\(.*")
+"""redis-py has no annotations for them. `untyped_calls_exclude` would invalidate mypy's whole cache."""
+
 USERS_SETTINGS = """
 [mypy]
 strict = True
-# redis-py has no annotations for Sentinel.
-untyped_calls_exclude = redis.sentinel
 
 [mypy-pandas.*]
 # Its annotations are a separate package.
@@ -55,7 +58,7 @@ def program_of(page: Path) -> str:
     for block in code_blocks(page):
         if block.language == "python" and block.text not in files:
             program += "\n" * (block.line - program.count("\n")) + block.text
-    return program
+    return SENTINEL_CALL.sub(r"\g<0>  # type: ignore[no-untyped-call]", program)
 
 
 @pytest.mark.slow
@@ -72,4 +75,7 @@ def test_the_examples_pass_strict_mypy(tmp_path: Path):
     for path in PROGRAMS:
         (tmp_path / path.name).write_text(path.read_text())
     (tmp_path / "mypy.ini").write_text(USERS_SETTINGS)
+    # The test above has analysed most of the same modules. mypy compares their contents before it uses that.
+    if (cache := ROOT / ".mypy_cache").exists():
+        shutil.copytree(cache, tmp_path / cache.name)
     mypy(".", cwd=tmp_path)
