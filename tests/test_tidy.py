@@ -77,8 +77,8 @@ def test_ruff_finds_nothing():
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-@functools.cache
 def tree(path: Path) -> ast.Module:
+    """Not cached: each later garbage collection of this process would traverse all nodes."""
     return ast.parse(path.read_text())
 
 
@@ -95,6 +95,7 @@ def module_parts(path: Path) -> list[str]:
     return parts
 
 
+@functools.cache
 def imported(path: Path) -> set[tuple[str, ...]]:
     """Modules (or what is in them) of our own package that a module imports, also inside functions, without the leading `shmcache`."""
     package = module_parts(path)[:-1]
