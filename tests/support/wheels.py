@@ -18,8 +18,8 @@ BUILD_S_MAX = 900
 UNOPTIMISED = {
     f"CARGO_PROFILE_RELEASE_{name}": value
     for name, value in {"OPT_LEVEL": "0", "LTO": "off", "CODEGEN_UNITS": "16", "DEBUG": "0"}.items()
-}
-"""Variables for the builds that tests make, which would otherwise take minutes."""
+} | {"MALLOC_CONF": "thp:always,metadata_thp:always,dirty_decay_ms:-1"}
+"""Variables for the builds that tests make, which would otherwise take minutes. rustc gets huge pages."""
 
 
 def run(*words, cwd, timeout=BUILD_S_MAX, **variables):
