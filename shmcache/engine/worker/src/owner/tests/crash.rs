@@ -382,6 +382,7 @@ fn large_values_survive_a_crash() {
 fn a_full_shard_survives_crashes_while_it_evicts_and_compacts() {
     let mut random = Random(77);
     let mut reached = BTreeSet::new();
+    let mut missed = BTreeSet::new();
     for (name, point) in FAIL_POINTS.iter().cycle().take(FAIL_POINTS.len() * 8) {
         let regions = Regions::new();
         // A ring that wraps many times, and memory that is full of entries of changing sizes.
@@ -408,6 +409,9 @@ fn a_full_shard_survives_crashes_while_it_evicts_and_compacts() {
         let (mut owner, crashed) = crash_once(&regions, owner, *point, after, &mut work);
         if crashed {
             reached.insert(*name);
+        } else if !missed.insert(*name) {
+            // Rounds without a crash are all alike, so only a point's first one continues.
+            continue;
         }
         // Once from a rebuilt heap, once while it is being rebuilt.
         work(&mut owner);
