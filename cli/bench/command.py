@@ -14,6 +14,7 @@ def register(app: typer.Typer) -> None:
     from .cluster.moves import moves
     from .cluster.sets import sets
     from .commands.command import commands
+    from .commands.resp import resp
     from .commands.scaling import scaling
     from .host.host_command import host
     from .host.observing import observing
@@ -40,6 +41,7 @@ def register(app: typer.Typer) -> None:
     group.command("observing")(observing)
     group.command("replay")(replay)
     group.command("report")(report)
+    group.command("resp")(resp)
     group.command("scaling")(scaling)
     group.command("sets")(sets)
     group.command("slowest")(slowest)

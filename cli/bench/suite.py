@@ -14,8 +14,7 @@ from .common.results import chosen_rows, emit
 
 BENCHMARKS: dict[str, tuple[str, int, str]] = {
     "local": ("calls", 10_000_000, "Compare reads from shared memory with redis-py over a Unix socket, LMDB and a dict."),
-    "network": ("calls", 10_000, "Compare round trips and pipelines with redis-py, redis-benchmark and memcached."),
-    "resp": ("commands", 50_000, "Compare the Redis port with Redis on the same two cores, with and without pipelining."),
+    "network": ("calls", 10_000, "Compare round trips and pipelines with redis-py."),
     "pubsub": ("commands", 10_000, "Compare PUBLISH latency and fan-out with Redis, for the Python client and the Redis port."),
     "replication": ("cluster", 1_000_000, "Compare replication with Redis: throughput, lag, acknowledged writes and full sync."),
     "persistence": ("persistence", 2_000_000, "Compare snapshots, restarts and the append-only file (AOF) with Redis on the same disk."),

@@ -15,8 +15,9 @@ from tests.support.small_bench import bench_rows
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", ["growth", "collections", "contention", "attach", "local", "network", "persistence"])
-def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_program: str, request: pytest.FixtureRequest):
+def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_program: str, monkeypatch: pytest.MonkeyPatch):
     """Each benchmark measures something, with every peer present."""
+    monkeypatch.setattr("shmcache.cli.bench.calls.network.SECONDS", 0.05)
     rows = importlib.import_module(f"shmcache.cli.bench.{BENCHMARKS[name][0]}.{name}").run(500)
     assert set(BENCHMARKS) >= {name}
     assert rows
@@ -30,11 +31,11 @@ def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_pr
 @pytest.mark.slow
 def test_commands_are_compared_with_every_peer(redis_server_program: str):
     """Each row that is asked for has its peers, percentiles and ratios; a peer that is not here is named."""
-    found = json.loads(preloaded.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get,redis"]))["rows"]
+    found = json.loads(preloaded.check_output([sys.executable, "-m", "shmcache.cli", "bench", "commands", "--json", "--seconds", "0.005", "--rows", "set,idle,crowded,get"]))["rows"]
     measured = [row for row in found if "peer missing" not in row["note"]]
-    assert {row["peer"] for row in measured} >= {"redis-server", "redis-py, redis-server"}
+    assert {row["peer"] for row in measured} >= {"redis-py, redis-server"}
     assert all(row["ratio"] > 0 for row in measured)
-    assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms idle", "SET while all cores are busy", "GET", "ZADD, -c 50 -P 16"}
+    assert {row["work"] for row in measured} >= {"SET of 64 bytes", "SET after 1 ms idle", "SET while all cores are busy", "GET"}
 
 
 def test_every_benchmark_names_its_module():

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from shmcache.cli.bench.commands import groups
+from shmcache.cli.bench.commands import groups, resp
 from shmcache.cli.bench.common import load
 from shmcache.cli.bench.common.contest import RunFailed
 from tests.support.small_bench import bench_rows
@@ -32,6 +32,16 @@ def test_rows_have_a_ratio_and_cpu_times(redis_server_program: str, monkeypatch:
     for side in ("cpu_us", "peer_cpu_us"):
         times = [row[side] for row in measured if row["group"] != "contended"]
         assert min(times) >= 0 < max(times), measured
+
+
+@pytest.mark.slow
+def test_the_port_is_compared_with_its_peers_in_every_row(
+    redis_server_program: str, memcached_program: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHMCACHE_WORKERS", "1")
+    found = bench_rows("resp --keys 500 --seconds 0.001 --rounds 1 --peers redis-server,memcached")
+    peers = [row["peer"] for row in found if row["ratio"] is not None]
+    assert (peers.count("redis-server"), peers.count("memcached")) == (len(resp.ROWS) + 1, 7), found
 
 
 def test_a_pause_counts_for_every_request_that_it_delays() -> None:

@@ -16,11 +16,11 @@ def bench_rows(words: str) -> list[dict]:
 if __name__ == "__main__":
     from shmcache.cli import main
 
-    if sys.argv[2] == "commands":
-        from shmcache.cli.bench.commands import resp
+    if sys.argv[2] in ("commands", "resp"):
+        from shmcache.cli.bench.common import load
 
         # Each does a TLS or CURVE handshake for each run. The other modules copy it at their import.
-        resp.CLIENTS = scaled(4, resp.CLIENTS)
+        load.CLIENTS = scaled(4, load.CLIENTS)
     elif sys.argv[2] == "cache":
         from shmcache.cli.bench.cache import large_values
 

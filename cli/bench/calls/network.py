@@ -1,4 +1,4 @@
-"""A local client's round trips and pipelines, against redis-py and others."""
+"""A local client's round trips and pipelines, against redis-py."""
 
 import time
 from collections.abc import Callable
@@ -10,7 +10,7 @@ import shmcache
 
 from ..common import temporary
 from ..common.launcher import PeerMissing
-from ..common.peers import memcached_socket, redis_benchmark, redis_server
+from ..common.peers import redis_server
 from ..common.region import VALUE, key_of
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, clock_overhead_ns, percentiles, single_calls
@@ -61,15 +61,9 @@ def _pipelines(name: str, per_block: int) -> list[Row]:
             for command, rate in ours.items():
                 theirs = _per_second(lambda: redis.pipeline(transaction=False), command)
                 rows.append(Row(f"{command}, batches of {BATCH}", rate, "per s", ">= 2x", "redis-py", theirs, rate / theirs))
-            rows.append(_redis_benchmark(server.path, ours["SET"]))
     except PeerMissing as reason:
         rows += [Row(f"{command}, batches of {BATCH}", rate, "per s") for command, rate in ours.items()]
         rows.append(missing("batches", "Redis", str(reason)))
-    try:
-        theirs = _memcached_per_second()
-        rows.append(Row(f"SET, batches of {BATCH}", ours["SET"], "per s", "", "memcached", theirs, ours["SET"] / theirs, note="the peer gets pre-encoded requests"))
-    except PeerMissing as reason:
-        rows.append(missing("batches", "memcached", str(reason)))
     return rows
 
 
@@ -79,29 +73,3 @@ def _one_by_one(name: str, redis: Any, per_block: int) -> Row:
         own, peer = _interleaved([lambda: client.set(b"k" * 16, VALUE), lambda: redis.set(b"k" * 16, VALUE)], per_block)
     ratio = round(peer.p50_us / own.p50_us, 1)
     return Row("Client.set, p50", own.p50_us, "us", "", "redis-py", peer.p50_us, ratio, own.p50_us, own.p99_us, own.p999_us)
-
-
-def _redis_benchmark(socket: str, ours: float) -> Row:
-    try:
-        theirs = redis_benchmark("-s", socket, "-P", 100, "-c", 1, "-n", 1_000_000, "-d", 64, "-t", "set")
-    except PeerMissing:
-        return missing("batches", "redis-benchmark -P 100", "not installed")
-    return Row(f"SET, batches of {BATCH}", ours, "per s", "", "redis-benchmark -P 100", theirs, ours / theirs, note="the peer has a C client")
-
-
-def _memcached_per_second() -> float:
-    """Batches of sets of its text protocol, prepared beforehand: what the server does, without a Python client's work."""
-    batch = b"".join(b"set %s 0 0 %d\r\n%s\r\n" % (key_of(n).replace(b":", b"_"), len(VALUE), VALUE) for n in range(BATCH))
-    expected = BATCH * len(b"STORED\r\n")
-    done, started = 0, time.perf_counter()
-    with memcached_socket() as connection:
-        while (elapsed := time.perf_counter() - started) < SECONDS:
-            connection.sendall(batch)
-            received = 0
-            while received < expected:
-                data = connection.recv(65536)
-                if not data:
-                    raise PeerMissing("memcached closed the connection")
-                received += len(data)
-            done += BATCH
-    return done / elapsed

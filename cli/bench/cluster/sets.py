@@ -12,7 +12,6 @@ from shmcache._engine import key_slot
 
 from ...common.options import Json
 from ..calls.against import interval_row
-from ..commands.resp import CLIENTS
 from ..common import load, temporary
 from ..common.contest import Server
 from ..common.launcher import PeerMissing
@@ -65,7 +64,7 @@ def _cpu_us(nodes: list[Node], command: str, requests: int) -> float:
         packets = [
             load.encode([[command, key, *words] for key in keys[at : at + _PIPELINE]]) for at in range(32)
         ]
-        with load.connections(server.port, CLIENTS) as sockets:
+        with load.connections(server.port, load.CLIENTS) as sockets:
             meter = server.cpu_meter()
             load.drive(sockets, packets, lines, max(count, len(packets)))
             used += meter() / max(count, len(packets))

@@ -15,22 +15,18 @@ from ...common.options import Json
 from ..common import temporary
 from ..common.contest import PEERS
 from ..common.cores import on_cores
-from ..common.launcher import PeerMissing, Process, free_port, program
+from ..common.launcher import PeerMissing, Process
 from ..common.peers import lmdb_store, redis_server
 from ..common.plot import Plot
 from ..common.region import VALUE
 from ..common.results import Libraries, Row, chosen_rows, emit, missing
 from ..common.turns import IDLE_S, ROUNDS, Call, Calls, in_turns
 from . import groups
-from .resp import rate_rows
 
 CORES = 2
-COMMANDS = ("set", "get", "incr", "lpush", "hset", "zadd")
-PIPELINES = {1: 40_000, 16: 400_000}
-"""Requests a second, roughly: how many are sent goes by it."""
 KEY = b"k" * 16
 
-ROWS = ("set", "idle", "crowded", "get", "redis")
+ROWS = ("set", "idle", "crowded", "get")
 SECONDS = 0.3
 GROUP_SECONDS = 0.5
 GROUP_ROUNDS = 3
@@ -53,8 +49,8 @@ def commands(
     plot: Plot = None,
 ) -> None:
     """Compare commands, job queues and client calls with Redis, Valkey and other peers, in alternating rounds."""
-    chosen = chosen_rows(rows, (*ROWS, *groups.NAMES))
-    depths = [int(depth) for depth in chosen_rows(pipelines, tuple(map(str, PIPELINES)))]
+    chosen = chosen_rows(rows.replace("redis", "port"), (*ROWS, *groups.NAMES))  # an earlier name
+    depths = [int(depth) for depth in chosen_rows(pipelines, ("1", "16"))]
     settings = groups.Settings(seconds or GROUP_SECONDS, rounds, depths, libraries)
     found = []
     # Every process that is started has the same cores.
@@ -68,9 +64,7 @@ def commands(
 
 
 def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> list[Row]:
-    ports = {"shmcache": free_port()}
-    options: dict[str, Any] = {"memory": 256 << 20, "resp": f"127.0.0.1:{ports['shmcache']}"}
-    name = running.enter_context(temporary.instance(**options))
+    name = running.enter_context(temporary.instance(memory=256 << 20))
     client = running.enter_context(shmcache.connect(f"shm://{name}"))
     sets: Calls = {"shmcache": partial(client.set, KEY, VALUE)}
     gets: Calls = {"shmcache": partial(client.get, KEY)}
@@ -81,7 +75,6 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
         except PeerMissing as reason:
             rows.append(missing("all", server, str(reason)))
             continue
-        ports[server] = peer.port
         sets[f"redis-py, {server}"] = partial(peer.client.set, KEY, VALUE)
         gets[f"redis-py, {server}"] = partial(peer.client.get, KEY)
     try:
@@ -101,20 +94,6 @@ def _run(running: contextlib.ExitStack, chosen: list[str], seconds: float) -> li
             rows += in_turns("SET while all cores are busy", "< redis-py", sets, seconds)
     if "get" in chosen:
         rows += in_turns("GET", "<= 0.17", gets, seconds)
-    if "redis" in chosen:
-        rows += _redis_clients(ports, seconds)
-    return rows
-
-
-def _redis_clients(ports: dict[str, int], seconds: float) -> list[Row]:
-    try:
-        program("redis-benchmark")
-    except PeerMissing as reason:
-        return [missing("redis-benchmark", "Redis", str(reason))]
-    rows = []
-    for pipeline, per_second in PIPELINES.items():
-        for command in COMMANDS:
-            rows += rate_rows(ports, command, pipeline, int(per_second * seconds), ">= 1x" if pipeline == 1 else ">= 1.3x")
     return rows
 
 

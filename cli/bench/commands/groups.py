@@ -6,7 +6,9 @@ import importlib.util
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -52,8 +54,6 @@ def run(chosen: list[str], settings: Settings) -> list[Row]:
         return []
     if importlib.util.find_spec("redis") is None:
         return [missing(", ".join(GROUPS), "", "redis-py is not installed (pip install 'redis[hiredis]<8')")]
-    from redis import RedisError
-
     with contextlib.ExitStack() as running:
         tls = {}
         if any(
@@ -64,17 +64,22 @@ def run(chosen: list[str], settings: Settings) -> list[Row]:
         among, absent = running.enter_context(servers(**tls))
         rows = [dataclasses.replace(missing("all", *each), group=wanted[0][0]) for each in absent.items()]
         for group, name in wanted:
-            work = f"{group}:{name}"
-            if sys.stderr.isatty():
-                print(work, file=sys.stderr)
-            try:
-                found = _measure(among, group, name, settings, tls)
-            except PeerMissing as reason:
-                found = [Row(work, None, "", note=f"skipped: {reason}")]
-            except (RunFailed, OSError, RedisError, ShmcacheError, subprocess.TimeoutExpired) as error:
-                found = [Row(work, None, "", note=f"failed: {' '.join(str(error).split())[:300]}")]
-            rows += [dataclasses.replace(row, group=group) for row in found]
+            rows += attempt(f"{group}:{name}", group, partial(_measure, among, group, name, settings, tls))
         return rows
+
+
+def attempt(work: str, group: str, measure: Callable[[], list[Row]]) -> list[Row]:
+    from redis import RedisError
+
+    if sys.stderr.isatty():
+        print(work, file=sys.stderr)
+    try:
+        found = measure()
+    except PeerMissing as reason:
+        found = [Row(work, None, "", note=f"skipped: {reason}")]
+    except (RunFailed, OSError, RedisError, ShmcacheError, subprocess.TimeoutExpired) as error:
+        found = [Row(work, None, "", note=f"failed: {' '.join(str(error).split())[:300]}")]
+    return [dataclasses.replace(row, group=group) for row in found]
 
 
 def _measure(

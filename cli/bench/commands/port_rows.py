@@ -15,9 +15,9 @@ from typing import Any, Final
 from ..common import load
 from ..common.contest import OURS, RunFailed, Sample, Server, alternate, compare, median
 from ..common.launcher import HOST, PeerMissing, Process, free_port, program
+from ..common.load import CLIENTS
 from ..common.results import Row, missing
 from ..common.timing import percentiles
-from .resp import CLIENTS
 
 KEYS_MAX: Final = 100_000
 PREPARED_BYTES_MAX: Final = 2 << 20

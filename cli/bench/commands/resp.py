@@ -1,112 +1,248 @@
-"""The RESP port against Redis, both servers on the same cores in turns: with redis-benchmark, and with one redis-py client that asks and waits."""
+"""`shmcache bench resp`: the Redis port and its peers, with more data than the processor's cache holds."""
 
-import hashlib
-import itertools
+import contextlib
+import importlib.util
+import math
 import os
-import statistics
+import random
 import time
 from collections.abc import Callable
-from typing import Any
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Annotated, Any, Final
 
-from ..common import temporary
+import numpy as np
+import typer
+
+from ...common.options import Json
+from ..common import contest, dealers, load, temporary
+from ..common.contest import EARLIER, MEMCACHED, OURS, PEERS, RunFailed, Sample, Server, alternate, compare
 from ..common.cores import on_cores
-from ..common.launcher import PeerMissing, free_port, program
-from ..common.peers import redis_benchmark, redis_server
-from ..common.results import Row, missing
-from ..common.timing import percentiles
-from ..common.turns import ratio, void
+from ..common.launcher import HOST, PeerMissing
+from ..common.plot import Plot
+from ..common.results import Row, chosen_rows, emit, missing
+from .command import CORES
+from .groups import attempt
+from .port_rows import GENERATOR_BUSY_MAX
+from .router_rows import packet_of
 
-COMMANDS = ("get", "set", "incr", "lpush", "hset", "zadd", "mset", "mget", "evalsha")
-CLIENTS = 50
-PIPELINES = (1, 16)
-ROUNDS = 5
-CALLS = 2_000
-RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
-_CUSTOM = {
-    "mget": ["MGET", *["key:__rand_int__"] * 10],
-    "evalsha": ["EVALSHA", hashlib.sha1(RELEASE.encode()).hexdigest(), "1", "lock:__rand_int__", "me"],
+PACED_PER_S: Final = 4000
+TEMPLATES: Final = 100
+FILL_PACKETS_MAX: Final = 500
+"""In memory at once."""
+_ID, _FIRST_ID = "#" * 9, 10**8
+"""The placeholder for a key's number, and the first number with as many digits."""
+_KEY: Final = f"string:{_ID}"
+Command = Callable[[], list[str]]
+
+
+def _set() -> list[str]:
+    return ["SET", _KEY, "v" * random.randint(100, 300)]
+
+
+def _collection(head: str, element: str, count: int) -> Command:
+    return lambda: " ".join([head, *(element.format(n, n + random.random()) for n in range(count))]).split()
+
+
+_DATA: Final[dict[str, tuple[int, Command]]] = {
+    "string": (1, _set),
+    "hash": (15, _collection(f"HSET hash:{_ID}", "field{0} value:{0:014}", 10)),
+    "zset": (25, _collection(f"ZADD zset:{_ID}", "{1:.3f} member:{0:09}", 20)),
+    "board": (2500, _collection(f"ZADD board:{_ID}", "{1:.3f} member:{0:09}", 1000)),
+    "list": (2500, _collection(f"RPUSH list:{_ID}", "element:{0:056}", 1000)),
 }
-"""Commands that redis-benchmark has no test for."""
-_TITLES = {"mset": "MSET of 10 keys", "mget": "MGET of 10 keys", "evalsha": "EVALSHA (lock release)"}
-_SLOWER = {"mset": 8, "evalsha": 2}
-"""These get so many times fewer requests, to bound the time of a run."""
-CORES = 2
+"""For each prefix: `--keys` divided by the number of such keys, and the command that writes one."""
 
 
-def run(keys: int) -> list[Row]:
-    """`keys` requests of each command and round, eight times as many in pipelines."""
-    try:
-        program("redis-benchmark")
-        program("redis-server")
-    except PeerMissing as reason:
-        return [missing("redis-benchmark", "Redis", str(reason))]
-    # Both servers and the benchmark have the same two cores.
-    with on_cores(sorted(os.sched_getaffinity(0))[-CORES:]):
-        port = free_port()
-        options: dict[str, Any] = {"memory": 512 << 20, "resp": f"127.0.0.1:{port}"}
-        with temporary.instance(**options), redis_server("127.0.0.1") as peer:
-            ports = (port, peer.port)
-            for each in ports:
-                _load_script(each)
-            rows = []
-            for pipeline, command in itertools.product(PIPELINES, COMMANDS):
-                requests, target = (keys, ">= 0.7x") if pipeline == 1 else (8 * keys, ">= 1x")
-                rows += rate_rows({"shmcache": port, "Redis": peer.port}, command, pipeline, requests // _SLOWER.get(command, 1), target)
-            return [*rows, *_one_client(ports)]
+@dataclass(frozen=True, slots=True)
+class Work:
+    title: str
+    target: float | None
+    read: str = f"GET {_KEY}"
+    lines: int = 2
+    """In the RESP reply to `read`."""
+    pipeline: int = 16
+    set_share: float = 0
+    clients: int = load.CLIENTS
+    by_router: bool = False
+
+    @property
+    def prefix(self) -> str:
+        return self.read.split()[1].partition(":")[0]
 
 
-def _load_script(port: int) -> None:
-    import redis
+WORKS: Final = {
+    "get": Work("GET", 1.3),
+    "mget": Work("MGET of 100", 1.4, "MGET" + f" {_KEY}" * 100, 201, 1),
+    "router": Work("MGET of 100, ZeroMQ router", None, "MGET" + f" {_KEY}" * 100, 201, 1, by_router=True),
+    "mget-mix": Work("90 % MGETs of 10", 1.15, "MGET" + f" {_KEY}" * 10, 21, set_share=0.1),
+    "unpipelined": Work("90 % GETs", 1.05, pipeline=1, set_share=0.1),
+    "mix": Work("90 % GETs", 0.85, set_share=0.1),
+    "set": Work("SET", None, set_share=1),
+    "hgetall": Work("HGETALL of 10 fields", 1.8, f"HGETALL hash:{_ID}", 41),
+    "zrange": Work("ZRANGE of 20", 1.5, f"ZRANGE zset:{_ID} 0 19 WITHSCORES", 81),
+    "zrange-large": Work("ZRANGE of 20 in 1,000", 0.5, f"ZRANGE board:{_ID} 0 19 WITHSCORES", 81),
+    "lrange": Work("LRANGE of 10 in 1,000, one client", 0.5, f"LRANGE list:{_ID} 0 9", 21, 100, clients=1),
+}
+ROWS, _PEERS = (*WORKS, "large", "paced"), (*PEERS, MEMCACHED)
 
-    with redis.Redis(port=port) as client:
-        client.script_load(RELEASE)
+
+def _template(server: Server, commands: list[list[str]], by_router: bool = False) -> bytes:
+    """A packet in the server's protocol, with `%d` for the number of each key."""
+    encode = load.encode_for_memcached if server.name == MEMCACHED else load.encode
+    packet = packet_of(commands, is_secured=False) if by_router else encode(commands)
+    return packet.replace(b"%", b"%%").replace(_ID.encode(), b"%d")
 
 
-def rate_rows(ports: dict[str, int], command: str, pipeline: int, requests: int, target: str) -> list[Row]:
-    """redis-benchmark's rate at the first port, in a row for each of the others."""
-    words = "-c", CLIENTS, "-P", pipeline, "-n", max(CLIENTS * pipeline, requests), "-r", 100_000, *_CUSTOM.get(command, ["-t", command])
-    rates: dict[str, list[float]] = {name: [] for name in ports}
-    for turn in range(ROUNDS):
-        # The order changes, so that a drift of the machine affects all servers.
-        for name in list(ports)[:: 1 if turn % 2 else -1]:
-            rates[name].append(redis_benchmark("-p", ports[name], *words))
-    ours = rates.pop(next(iter(ports)))
-    work = f"{_TITLES.get(command, command.upper())}, -c {CLIENTS}" + (f" -P {pipeline}" if pipeline > 1 else "")
+def _fill(server: Server, write: Command, first: int, end: int) -> None:
+    """The last batch may go beyond `end`."""
+    batch = math.ceil(600 / len(write()))
+    template = _template(server, [write() for _ in range(batch)])
+    starts = range(_FIRST_ID + first, _FIRST_ID + end, batch)
+    with load.connections(server.port, 8, greeting=()) as sockets:
+        for at in range(0, len(starts), FILL_PACKETS_MAX):
+            packets = [template % tuple(range(n, n + batch)) for n in starts[at : at + FILL_PACKETS_MAX]]
+            load.drive(sockets, packets, batch, len(packets))
+
+
+def _rates(among: list[Server], work: Work, keys: int, seconds: float, rounds: int) -> list[Row]:
+    read, size, busy = work.read.split(), TEMPLATES * work.pipeline, {}
+    commands = [_set() if n < size * work.set_share else read for n in range(size)]
+    random.Random(0).shuffle(commands)
+    pipelines = [commands[at::TEMPLATES] for at in range(TEMPLATES)]
+    widths = [sum(_ID in word for words in one for word in words) for one in pipelines]
+
+    def run(server: Server, requests: float, per_s: float = 0) -> Sample:
+        count = max(work.clients, int(requests / work.pipeline))
+        by_router = work.by_router and server.name in (OURS, EARLIER)
+        templates = [_template(server, one, by_router) for one in pipelines[:count]]
+        read_lines = 1 if by_router else 2 * len(read) - 1 if server.name == MEMCACHED else work.lines
+        lines = [sum(read_lines if words is read else 1 for words in one) for one in pipelines]
+        # Each packet has new keys: a repeated one would find its data in the processor's cache.
+        ids = enumerate(np.random.default_rng().integers(keys, size=(count, max(widths))) + _FIRST_ID)
+        packets = [templates[n % TEMPLATES] % tuple(row[: widths[n % TEMPLATES]].tolist()) for n, row in ids]
+        greeting = () if server.name == MEMCACHED else ("PING",)
+        opened: Any = load.connections(server.port, work.clients, greeting=greeting)
+        if by_router:
+            endpoint = temporary.tcp_endpoint(server.url.removeprefix("shm://"))
+            opened = dealers.plain_connections(endpoint, work.clients)
+        with opened as sockets:
+            cpu_us, requests = server.cpu_meter(), count * work.pipeline
+            result = load.drive(sockets, packets, lines, count, per_s / work.pipeline)
+            busy[server.name] = result.busy
+            return Sample(requests / result.seconds, max(1, cpu_us()) / requests, result.p99_us)
+
+    # Two short runs warm each server up, and find the size of its rounds.
+    rates = {one.name: run(one, run(one, seconds * 1000).value * seconds / 2).value for one in among}
+    samples = alternate(among, rounds, lambda server: run(server, rates[server.name] * seconds))
+    limited = ["the generator limits the rate"] * (busy[OURS] > GENERATOR_BUSY_MAX)
+    per_s = min(contest.median(each) or 0 for each in samples.values()) / 2
+    paced = {server.name: run(server, per_s * seconds, per_s).p99_us for server in among}
+    title = work.title + f", -P {work.pipeline}" * (work.pipeline > 1)
     return [
-        Row(work, statistics.median(ours), "per s", target, peer, statistics.median(theirs), ratio(ours, theirs), note=void({peer: theirs}))
-        for peer, theirs in rates.items()
-    ] or [Row(work, statistics.median(ours), "per s")]
+        replace(
+            row, half_p99_us=paced[OURS], peer_half_p99_us=paced.get(row.peer),
+            target=f">= {work.target}x" if work.target and row.peer in PEERS else "",
+            note="; ".join(filter(None, [*limited, row.note])),
+        )
+        for row in compare(title, "per s", "", samples, by_cpu=True)
+    ]  # fmt: skip
 
 
-def _steps(port: int) -> dict[str, Callable[[], Any]]:
-    """What applications do, by what it is called."""
-    import redis
+def _large(among: list[Server], size: int, rounds: int) -> list[Row]:
+    packet = load.encode([["SET", "large", "v" * size]])
 
-    client: Any = redis.Redis(port=port)
-    release = client.register_script(RELEASE)
+    def measure(server: Server) -> Sample:
+        with server.client() as client, load.connections(server.port, 1) as one, ThreadPoolExecutor() as pool:
+            client.set("{large}:neighbour", "v")
+            one[0].setblocking(True)  # a single call sends the packet, without the GIL
+            writing, slowest_s = pool.submit(load.drive, one, [packet], 1, 1), 0.0
+            while not slowest_s or not writing.done():
+                time.sleep(1 / PACED_PER_S)
+                began = time.perf_counter()
+                client.get("{large}:neighbour")
+                slowest_s = max(slowest_s, time.perf_counter() - began)
+            writing.result()
+            client.delete("large")
+        return Sample(slowest_s * 1000, 0)
 
-    def transaction() -> None:
-        client.pipeline(transaction=True).set("a", 1).incr("b").get("a").execute()
-
-    def lock() -> None:
-        client.set("lock", "me", nx=True, px=10_000)
-        release(keys=["lock"], args=["me"])
-
-    return {"GET": lambda: client.get("a"), "SET": lambda: client.set("a", 1), "MULTI, 3 commands, EXEC": transaction, "SET NX, then EVALSHA": lock}
+    title = f"slowest GET during a SET of {size / 1e6:g} MB"
+    rows = compare(title, "ms", "<= 30", alternate(among, rounds, measure))
+    return [replace(row, cpu_us=None, peer_cpu_us=None) for row in rows]
 
 
-def _one_client(ports: tuple[int, int]) -> list[Row]:
-    rows = []
-    ours, theirs = (_steps(port) for port in ports)
-    for work in ours:
-        times: tuple[list[int], list[int]] = ([], [])
-        for turn in range(ROUNDS):
-            for which in (0, 1) if turn % 2 else (1, 0):
-                step = (ours, theirs)[which][work]
-                for _ in range(CALLS // ROUNDS):
-                    begun = time.perf_counter_ns()
-                    step()
-                    times[which].append(time.perf_counter_ns() - begun)
-        own, peer = map(percentiles, times)
-        rows.append(Row(f"{work}, one client", own.p50_us, "us", "", "Redis", peer.p50_us, round(peer.p50_us / own.p50_us, 3), own.p50_us, own.p99_us))
-    return rows
+def _paced(names: list[str], earlier: str, memory: int, seconds: float, rounds: int) -> list[Row]:
+    """One server runs at a time. A GET chooses among all keys so far, so it can miss in the full cache."""
+    write = ["SET", _KEY, "v" * 1000, "EX", "3600"]
+    states: dict[str, contest.Samples] = {"growing": {}, "full": {}}
+    for name in names:
+        with contest.server(name, earlier, memory=memory) as server:
+            get, sets, end = _template(server, [["GET", _KEY]]), _template(server, [write] * 4), 0
+            for samples, share in zip(states.values(), (0.4, 1.1), strict=True):
+                first, end = end, max(end, int(share * memory / 1000))
+                _fill(server, write.copy, first, end)
+                for _ in range(rounds):
+                    packets: list[bytes] = []
+                    while len(packets) < seconds * PACED_PER_S:
+                        ids = range(_FIRST_ID, _FIRST_ID + end + 4)
+                        packets += [*(get % n for n in random.choices(ids[:-4], k=3)), sets % tuple(ids[-4:])]
+                        end += 4
+                    with load.connections(server.port, 1) as one:
+                        cpu_us, count = server.cpu_meter(), len(packets)
+                        result = load.drive(one, packets, (2, 2, 2, 4), count, PACED_PER_S, may_miss=True)
+                        samples.setdefault(name, []).append(Sample(result.p99_us, cpu_us() / count))
+            with server.client() as client:
+                if not client.info("stats")["evicted_keys"]:
+                    raise RunFailed(f"{name} did not become full")
+    title, target = f"paced p99, cache of {memory / 1e9:.2g} GB", "<= 1000, or >= 0.67x"
+    return [
+        row for state, found in states.items() for row in compare(f"{title}, {state}", "us", target, found)
+    ]
+
+
+def resp(
+    keys: Annotated[
+        int,
+        typer.Option("--keys", "-n", help="Number of strings. It scales all data.", min=100, max=_FIRST_ID),
+    ] = 5_000_000,
+    rows: Annotated[str, typer.Option(help="Rows to measure, comma-separated.")] = ",".join(ROWS),
+    seconds: Annotated[
+        float,
+        typer.Option(help="Seconds per round and server; paced takes four times as long.", min=0.001, max=10),
+    ] = 0.5,
+    rounds: Annotated[int, typer.Option(help="Rounds per row.", min=1, max=100)] = 3,
+    peers: Annotated[str, typer.Option(help="Peers, comma-separated. May be empty.")] = ",".join(_PEERS),
+    against: Annotated[str, typer.Option(help="The Python of an earlier shmcache, as one more peer.")] = "",
+    as_json: Json = False,
+    plot: Plot = None,
+) -> None:
+    """Compare the Redis port with Redis, Valkey and Memcached on many keys: rate, CPU time and p99."""
+    chosen, found, among = chosen_rows(rows, ROWS), [], []
+    names = [OURS, *[EARLIER] * bool(against), *dict.fromkeys(chosen_rows(peers, _PEERS) if peers else ())]
+    if importlib.util.find_spec("redis") is None:
+        raise typer.BadParameter("redis-py is not installed (pip install 'redis[hiredis]<8')")
+    options = {"listen": f"tcp://{HOST}:0"} if "router" in chosen else {}
+    with on_cores(sorted(os.sched_getaffinity(0))[-CORES:]), contextlib.ExitStack() as running:
+        for name in names:
+            try:
+                starting = contest.server(name, against, memory=max(1 << 30, 800 * keys), **options)
+                among.append(running.enter_context(starting))
+            except PeerMissing as reason:
+                found.append(missing("all", name, str(reason)))
+        with_resp = [server for server in among if server.name != MEMCACHED]
+        for prefix, (divisor, write) in _DATA.items():
+            able, count = among if prefix == "string" else with_resp, math.ceil(keys / divisor)
+            works = [work for name, work in WORKS.items() if name in chosen and work.prefix == prefix]
+            for server in able if works else ():
+                random.seed(0)  # all get the same data
+                _fill(server, write, 0, count)
+            for work in works:
+                found += attempt(work.title, "keyspace", partial(_rates, able, work, count, seconds, rounds))
+        if "large" in chosen:
+            found += attempt("large", "stalls", partial(_large, with_resp, min(10**8, 20 * keys), rounds))
+        running.close()
+        if "paced" in chosen:
+            names, memory = [server.name for server in with_resp], max(8 << 20, 800 * keys)
+            found += attempt("paced", "stalls", partial(_paced, names, against, memory, 4 * seconds, rounds))
+    emit({"benchmark": "resp", "keys": keys}, f"resp, {keys:,} keys", found, as_json, plot)

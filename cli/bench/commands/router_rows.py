@@ -27,11 +27,11 @@ from shmcache.protocol.wire import codec, frames
 from ..common import dealers, load, temporary
 from ..common.contest import OURS, REPLY_S_MAX, RunFailed, Sample, Server, alternate, compare
 from ..common.launcher import HOST
+from ..common.load import CLIENTS
 from ..common.region import key_of
 from ..common.results import Row
 from ..common.timing import percentiles, thread_times_ns
 from .port_rows import tls_port
-from .resp import CLIENTS
 
 _KEYS: Final = [key_of(number).decode() for number in range(1000)]
 _CHANNEL: Final = "news"
@@ -154,8 +154,8 @@ for message in subscriber.listen():
             process.kill()
 
 
-def _packet(commands: list[list[str]], *, is_secured: bool) -> bytes:
-    flags = frames.READ_ONLY if commands[0][0] == "GET" else 0
+def packet_of(commands: list[list[str]], *, is_secured: bool) -> bytes:
+    flags = frames.READ_ONLY if commands[0][0] in ("GET", "MGET") else 0
     packet = frames.pack_header(flags, slot_of_key(commands[0][1])) + codec.encode_commands(commands)
     return packet if is_secured else dealers.as_zmtp(packet)
 
@@ -164,7 +164,7 @@ def _server_rows(contest: _Contest, work: Work, seconds: float, rounds: int) -> 
     value = ["v" * work.value_bytes] * (work.command != "GET")
     pick, keys = random.Random(0).choices, [_CHANNEL] if work.command == "PUBLISH" else _KEYS
     requests = [[[work.command, key, *value] for key in pick(keys, k=work.count)] for _ in range(200)]
-    own_packets = [_packet(request, is_secured=bool(contest.keys)) for request in requests]
+    own_packets = [packet_of(request, is_secured=bool(contest.keys)) for request in requests]
     packets = {True: own_packets, False: list(map(load.encode, requests))}
 
     def run(server: Server, count: float, per_s: float = 0) -> tuple[load.Result, Sample]:

@@ -1,7 +1,7 @@
-"""A RESP load generator for what redis-benchmark cannot send: a fixed rate, and transactions.
+"""A RESP load generator for what redis-benchmark cannot send: a fixed rate, mixes and transactions.
 
 Packets are encoded beforehand and replies are only counted, by their lines, so most of its time is
-system calls. Every reply to a packet must therefore have the same number of lines.
+system calls. The number of lines in each reply must therefore be known.
 """
 
 import contextlib
@@ -19,6 +19,8 @@ from .contest import REPLY_S_MAX, RunFailed
 from .launcher import HOST
 from .timing import percentiles, without_garbage_collection
 
+CLIENTS = 50
+_MINUS, _NEWLINE = b"-\n"
 RECEIVE_BYTES_MAX: Final = 1 << 16
 """More than a TLS record holds, so that no decrypted bytes stay hidden from epoll."""
 
@@ -40,7 +42,7 @@ class _Connection:
     due_ns: deque[int] = field(default_factory=deque)
     """Of each unanswered packet. Only the first has been sent."""
     lines: int = 0
-    """Received of the reply so far."""
+    """Still missing from the reply."""
     in_line: bool = False
 
 
@@ -50,11 +52,19 @@ def encode(commands: Iterable[Sequence[str]]) -> bytes:
     ).encode("ascii")
 
 
+def encode_for_memcached(commands: Iterable[Sequence[str]]) -> bytes:
+    """Only SET, GET and MGET."""
+    return "".join(
+        f"set {rest[0]} 0 0 {len(rest[1])}\r\n{rest[1]}\r\n" if name == "SET" else f"get {' '.join(rest)}\r\n"
+        for name, *rest in commands
+    ).encode("ascii")
+
+
 @contextlib.contextmanager
 def connections(
     port: int, count: int, tls: bool = False, greeting: Sequence[str] = ("PING",)
 ) -> Iterator[list[socket.socket]]:
-    """Connections on which `greeting`, a command with a status reply, has succeeded."""
+    """Connections on which `greeting`, a command with a status reply, has succeeded. It may be empty."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the benchmark's own certificate
     with contextlib.ExitStack() as opened:
@@ -64,8 +74,8 @@ def connections(
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls:
                 one = opened.enter_context(context.wrap_socket(one))
-            one.sendall(encode([greeting]))
-            if not (reply := one.recv(RECEIVE_BYTES_MAX)).startswith(b"+"):
+            one.sendall(encode([greeting] if greeting else []))
+            if greeting and not (reply := one.recv(RECEIVE_BYTES_MAX)).startswith(b"+"):
                 raise RunFailed(f"{greeting[0]} got {reply!r}")
             one.setblocking(False)  # a timeout would cost a poll before each call
             sockets.append(one)
@@ -86,16 +96,18 @@ def _send(to: socket.socket, packet: bytes) -> None:
 
 
 def drive(
-    sockets: list[socket.socket], packets: list[bytes], lines: int, count: int, per_s: float = 0
-) -> Result:
-    """Sends `count` packets, cycling through `packets`, and waits for the `lines` lines of each reply.
+    sockets: list[socket.socket], packets: list[bytes], lines: int | Sequence[int], count: int,
+    per_s: float = 0, may_miss: bool = False,
+) -> Result:  # fmt: skip
+    """Sends `count` packets, cycling through `packets` and through the `lines` of their replies.
 
     With `per_s` the loop is open: packets fall due at that rate, on each connection in turn, whatever the
     server does. One that finds its connection busy waits, and the wait counts as latency. Without `per_s`,
-    a connection's next packet is due when its reply arrives.
+    a connection's next packet is due when its reply arrives. With `may_miss`, a nil counts as two lines.
     """
     by_fd = {one.fileno(): _Connection(one) for one in sockets}
     next_connection, next_packet = itertools.cycle(by_fd.values()).__next__, itertools.cycle(packets).__next__
+    next_lines = itertools.cycle([lines] if isinstance(lines, int) else lines).__next__
     clock, step_ns = time.perf_counter_ns, 1e9 / per_s if per_s else 0
     scheduled = count if per_s else min(count, len(sockets))
     latencies: list[int] = []
@@ -113,6 +125,7 @@ def drive(
                     break
                 connection = next_connection()
                 if not connection.due_ns:
+                    connection.lines = next_lines()
                     _send(connection.socket, next_packet())
                 connection.due_ns.append(due)
                 lags.append(now - due)
@@ -130,20 +143,23 @@ def drive(
                     data = connection.socket.recv(RECEIVE_BYTES_MAX)
                 except (BlockingIOError, ssl.SSLWantReadError):
                     continue
-                if not data or b"\n-" in data or (data[:1] == b"-" and not connection.in_line):
-                    raise RunFailed(f"the server answered {data[:200]!r}")
-                connection.lines += data.count(b"\n")
-                connection.in_line = data[-1:] != b"\n"
-                if connection.lines < lines:
+                if not data or _MINUS in data:  # far faster than a search for two bytes
+                    if not data or b"\n-" in data or (data[0] == _MINUS and not connection.in_line):
+                        raise RunFailed(f"the server answered {data[:200]!r}")
+                    connection.lines -= may_miss and data.count(b"$-1")
+                connection.lines -= data.count(_NEWLINE)
+                connection.in_line = data[-1] != _NEWLINE
+                if connection.lines > 0:
                     continue
-                if connection.lines > lines:
-                    raise RunFailed(f"a reply has more than {lines} lines")
-                connection.lines, now = 0, clock()
+                if connection.lines:
+                    raise RunFailed("a reply has too many lines")
+                now = clock()
                 latencies.append(now - connection.due_ns.popleft())
                 if scheduled <= issued < count:
                     connection.due_ns.append(now)
                     issued += 1
                 if connection.due_ns:
+                    connection.lines = next_lines()
                     _send(connection.socket, next_packet())
         elapsed_ns, cpu_ns = clock() - began, time.thread_time_ns() - cpu_before
     p99_us, lag_p99_us = percentiles(latencies).p99_us, percentiles(lags).p99_us
