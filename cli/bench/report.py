@@ -74,9 +74,9 @@ SECTIONS: Final = {
     ),
     "resp": Section(
         "Redis port",
-        "One redis-py client uses both servers over loopback.",
-        "--keys 20000",
-        only="one client",
+        "Requests choose at random among five million strings of 100 to 300 bytes, or among collections. "
+        "Redis and Valkey have `allkeys-lru`.",
+        trial="--keys 500 --seconds 0.005 --rounds 1",
     ),
     "pubsub": Section(
         "Pub/sub",
@@ -148,6 +148,12 @@ GROUPS: Final = {
         "50 connections over loopback; `-P 16` means pipelines of 16. CPU is the time of all the server's "
         "processes per request. For `p99 at half`, all servers get a fixed rate: half of shmcache's peak.",
     ),
+    "keyspace": (
+        "Rate and CPU time",
+        "50 connections over loopback; `-P 16` means pipelines of 16. The ratio compares the CPU time per "
+        "request. For `p99 at half`, all servers get half of the slowest one's rate.",
+    ),
+    "stalls": ("Slow calls", "In the paced rows, one connection sends 4,000 requests a second."),
     "connections": ("New connections", "One client connects over loopback, reads a key and closes."),
     "sparse": ("Sparse writes", "One connection to the Redis port."),
     "contended": (
