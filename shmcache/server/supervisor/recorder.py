@@ -1,6 +1,7 @@
 """The supervisor's side of the history. A fault here is logged once and never reaches the instance."""
 
 import contextlib
+import os
 import time
 from collections import deque
 from typing import Any, Final, Self
@@ -75,7 +76,10 @@ class Recorder:
             writer.add_event(self._reports.popleft())
         if not self._has_begun:
             return
+        # Linux may queue a thread that serves a request behind this one. So the periodic work is done in parts.
+        os.sched_yield()
         now = read_vitals(self._plan.instance, self._plan.workers)
+        os.sched_yield()
         events, self._lasting = decide_events(self._last or self._at_start(now), now, self._lasting)
         self._last = now
         writer.pulse(now.time)

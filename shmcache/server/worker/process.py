@@ -26,7 +26,6 @@ from .time_slice import take_short_turns
 def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     """Own the shard and serve it until SIGTERM; returns the exit code."""
     log = log.bind(shard=settings.shard)
-    take_short_turns()
     directory = Directory.open(settings.instance)
     snapshot = directory.snapshot()
     slots, peers = snapshot.slots, PeerLines(directory)
@@ -35,6 +34,8 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         fds = open_regions(settings)
         owner = own(settings, fds, log)
         owner.enable_huge_pages()
+        # After that thread has started: with short turns, its milliseconds of work would preempt the threads that serve.
+        take_short_turns()
         if settings.create and settings.replica_of:
             # Before the relay says so: what is read from disk is a state of the primary, and must stay one.
             owner.configure(replica=True)
