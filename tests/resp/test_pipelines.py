@@ -349,7 +349,12 @@ def check_ready_connections(server, connect):
     assert all(reply == value for reply in deaf.replies(150))
 
 
-FILTERS = {"none": None, "allows": old_kernel.ALLOW, "refuses": old_kernel.FAIL | errno.EPERM}
+FILTERS = {
+    "none": None,
+    "allows": old_kernel.ALLOW,
+    "refuses": old_kernel.FAIL | errno.EPERM,
+    "kills": 1 << 31,
+}
 
 
 @pytest.mark.slow
@@ -364,7 +369,7 @@ def test_connections_that_are_ready_together_get_their_own_replies(connect, secc
         gateway = server.child_pid("gateway")
         before = count_rings(gateway)
         check_ready_connections(server, connect)
-        assert count_rings(gateway) - before == (seccomp != "refuses" and host_allows_io_uring())
+        assert count_rings(gateway) - before == (seccomp in ("none", "allows") and host_allows_io_uring())
 
 
 # Look-ahead

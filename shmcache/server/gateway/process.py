@@ -7,6 +7,7 @@ from typing import Any
 
 import uvloop
 
+from ..._engine import Port
 from ...errors import ShmcacheError
 from ...limits import RESP_BIND_S_MAX, RESP_DRAIN_S_MAX
 from ..common import exit_codes
@@ -100,8 +101,10 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
 @process_main("gateway", GatewaySettings)
 def main(settings: GatewaySettings, stop: StopFlag, log: Any) -> int:
     """Serve until SIGTERM, which the event loop takes over; returns the exit code."""
+    # libuv always tries io_uring.
+    new_loop = uvloop.new_event_loop if Port.may_try_io_uring() else asyncio.new_event_loop
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(_serve(settings, log, stop))
     except ShmcacheError as error:
         return start_failed(settings, f"resp: {error}")

@@ -35,6 +35,30 @@ pub trait Sink {
     }
 }
 
+/// A sink that writes bytes, so that a value can be copied straight into it. The reply's type must be `Plain`.
+pub trait Encoder: Sink {
+    fn buffer(&mut self) -> &mut Vec<u8>;
+    /// As `bytes`, of the `length` bytes that `append` adds to the buffer.
+    fn bytes_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>));
+}
+
+/// What an encoder needs beside a value's bytes, at most.
+pub(crate) const FRAMING_BYTES: usize = 32;
+
+impl Encoder for Vec<u8> {
+    #[inline]
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        self
+    }
+
+    #[inline]
+    fn bytes_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>)) {
+        self.reserve(length + FRAMING_BYTES);
+        mp::write_bin_len(self, length as u32).expect("a Vec takes everything");
+        append(self);
+    }
+}
+
 /// Type of the msgpack extension that carries an error: data is msgpack `[code, message]`.
 pub const ERROR_EXTENSION: i8 = 1;
 /// The start of its optional third element, the map `{"reason": name}`.

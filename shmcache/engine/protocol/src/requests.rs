@@ -25,6 +25,7 @@ pub struct Parser {
     /// Bytes of the request that are parsed; 0 before its first line.
     scanned: usize,
     missing: usize,
+    expected: usize,
 }
 
 impl Parser {
@@ -68,6 +69,7 @@ impl Parser {
             }
             // Like Redis, it does not check that the two bytes after an argument are a line end.
             if end + 2 > data.len() {
+                self.expected = end + 2;
                 return Ok(None);
             }
             self.spans.push((begin, end));
@@ -86,8 +88,23 @@ impl Parser {
     /// Its first argument; empty if it has none.
     #[inline]
     pub fn name<'a>(&'a self, data: &'a [u8]) -> &'a [u8] {
+        self.word(data, 0)
+    }
+
+    #[inline]
+    pub fn word<'a>(&'a self, data: &'a [u8], number: usize) -> &'a [u8] {
         let data = self.inline.as_deref().unwrap_or(data);
-        self.spans.first().map_or(b"", |&(begin, end)| &data[begin..end])
+        self.spans.get(number).map_or(b"", |&(begin, end)| &data[begin..end])
+    }
+
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// The least length of the incomplete request.
+    pub fn expected_bytes(&self) -> usize {
+        self.expected
     }
 
     /// Go on to the next request.
@@ -95,7 +112,7 @@ impl Parser {
     pub fn reset(&mut self) {
         self.spans.clear();
         self.spans.shrink_to(KEPT_SPANS);
-        (self.inline, self.scanned) = (None, 0);
+        (self.inline, self.scanned, self.expected) = (None, 0, 0);
     }
 
     #[cold]
@@ -157,22 +174,27 @@ fn line_end(data: &[u8], what: &str) -> Result<Option<usize>, String> {
 }
 
 /// The number after the mark at `at` (None if it is no number), and where the next line begins.
-#[inline]
+#[inline(always)]
 fn length(data: &[u8], at: usize, kind: &str) -> Result<Option<(Option<i64>, usize)>, String> {
     Ok(match &data[at + 1..] {
         [one @ b'0'..=b'9', b'\r', b'\n', ..] => Some((Some((one - b'0') as i64), at + 4)),
         [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
             Some((Some(((ten - b'0') * 10 + (one - b'0')) as i64), at + 5))
         }
-        line => line_end(line, "")
-            .map_err(|_| format!("too big {kind} count string"))?
-            .map(|end| {
-                (
-                    parse_int(line[..end].strip_suffix(b"\r").unwrap_or(&line[..end])),
-                    at + end + 2,
-                )
-            }),
+        _ => return long_length(data, at, kind),
     })
+}
+
+#[inline(never)]
+fn long_length(data: &[u8], at: usize, kind: &str) -> Result<Option<(Option<i64>, usize)>, String> {
+    let line = &data[at + 1..];
+    let end = line_end(line, "").map_err(|_| format!("too big {kind} count string"))?;
+    Ok(end.map(|end| {
+        (
+            parse_int(line[..end].strip_suffix(b"\r").unwrap_or(&line[..end])),
+            at + end + 2,
+        )
+    }))
 }
 
 fn shown(byte: u8) -> char {

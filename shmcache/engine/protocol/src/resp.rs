@@ -1,6 +1,7 @@
 //! Replies of the Redis protocol, as RESP2 or RESP3.
 
-use crate::reply::Sink;
+use crate::lines::buffers;
+use crate::reply::{Encoder, Sink, FRAMING_BYTES};
 use crate::reply_types::Reply;
 use smallvec::SmallVec;
 
@@ -30,6 +31,7 @@ impl RespSink {
     }
 
     /// Replies behind others.
+    #[inline]
     pub fn behind(out: Vec<u8>, resp3: bool) -> RespSink {
         RespSink {
             out,
@@ -78,9 +80,8 @@ impl RespSink {
     }
 
     pub fn float(&mut self, number: f64) {
-        let text = if number.is_nan() { "nan".into() } else { crate::scores::format_score(number) };
         let outer = std::mem::replace(&mut self.reply, &Reply::Score);
-        self.bytes(text.as_bytes());
+        crate::scores::with_score_text(number, |text| self.bytes(text));
         self.reply = outer;
     }
 
@@ -101,29 +102,41 @@ impl RespSink {
         }
     }
 
+    #[inline(always)]
     fn text(&mut self, data: &[u8]) {
-        self.line(b'$', data.len() as i64);
-        self.out.extend_from_slice(data);
-        self.out.extend_from_slice(b"\r\n");
+        self.bytes_with(data.len(), |out| out.extend_from_slice(data));
     }
 
+    #[inline(always)]
     fn line(&mut self, mark: u8, number: i64) {
-        let mut digits = [0u8; 20];
-        let mut at = digits.len();
-        let mut left = number.unsigned_abs();
-        loop {
-            at -= 1;
-            digits[at] = b'0' + (left % 10) as u8;
-            left /= 10;
-            if left == 0 {
-                break;
-            }
+        let digit = |unit: u32| b'0' + (number as u32 / unit % 10) as u8;
+        match number {
+            0..10 => self.out.extend_from_slice(&[mark, digit(1), b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[mark, digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => self.out.extend_from_slice(&[mark, digit(100), digit(10), digit(1), b'\r', b'\n']),
+            _ => self.long_line(mark, number),
         }
+    }
+
+    #[inline(never)]
+    fn long_line(&mut self, mark: u8, number: i64) {
         self.out.push(mark);
-        if number < 0 {
-            self.out.push(b'-');
-        }
-        self.out.extend_from_slice(&digits[at..]);
+        self.out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        self.out.extend_from_slice(b"\r\n");
+    }
+}
+
+impl Encoder for RespSink {
+    #[inline]
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.out
+    }
+
+    #[inline(always)]
+    fn bytes_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>)) {
+        buffers::reserve(&mut self.out, length + FRAMING_BYTES);
+        self.line(b'$', length as i64);
+        append(&mut self.out);
         self.out.extend_from_slice(b"\r\n");
     }
 }
@@ -207,7 +220,9 @@ impl Sink for RespSink {
         if !is_row {
             self.line(mark, count as i64);
         }
-        if self.open.is_empty() && matches!(reply, Reply::Plain) {
+        // Without a stack, the elements get the type of the whole reply. For these types, that writes them as plain values.
+        let is_flat = matches!(self.reply, Reply::Map | Reply::Set) || !self.resp3 && matches!(self.reply, Reply::Pairs(_));
+        if self.open.is_empty() && (is_flat || matches!(reply, Reply::Plain)) {
             return;
         }
         self.open.push(Open {
@@ -235,6 +250,7 @@ impl Sink for RespSink {
         self.done();
     }
 
+    #[inline]
     fn mark(&self) -> usize {
         self.out.len()
     }

@@ -98,6 +98,15 @@ impl<'a> Results<'a> {
         })
     }
 
+    /// The next value if it is a string of under 256 bytes, as most elements of arrays are.
+    #[inline(always)]
+    pub fn short_bytes(&mut self) -> Option<&'a [u8]> {
+        let [0xc4, length, rest @ ..] = self.0 else { return None };
+        let (bytes, rest) = rest.split_at_checked(*length as usize)?;
+        self.0 = rest;
+        Some(bytes)
+    }
+
     pub fn array(&mut self) -> Result<usize, Malformed> {
         match self.value()? {
             Value::Array(length) => Ok(length),
@@ -120,6 +129,9 @@ impl<'a> Results<'a> {
     pub fn skip(&mut self, mut values: usize) -> Result<(), Malformed> {
         while values > 0 {
             values -= 1;
+            if self.short_bytes().is_some() {
+                continue;
+            }
             match self.value()? {
                 Value::Array(length) => values += length,
                 Value::Map(length) => values += 2 * length,

@@ -1,6 +1,8 @@
 //! Scores as text, and the bounds of ranges: read as C's strtod reads them, and written in the shortest form, as by Redis 8.
 
+use crate::number::parse_int;
 use crate::Fail;
+use smallvec::SmallVec;
 
 /// All of the text as a number: decimal, hexadecimal (`0x1.8p3`) or infinite. Out of the range of doubles: infinite or zero.
 fn number_of(text: &[u8]) -> Option<f64> {
@@ -48,29 +50,62 @@ pub fn score_arg(text: &[u8]) -> Result<f64, Fail> {
         .ok_or_else(|| Fail::err("value is not a valid float"))
 }
 
-/// A score as Redis writes it.
-pub fn format_score(score: f64) -> String {
-    if score.is_infinite() {
-        return if score < 0.0 { "-inf" } else { "inf" }.to_string();
+/// Call `with` with a score's text, as Redis writes it.
+#[inline]
+pub fn with_score_text<T>(score: f64, with: impl FnOnce(&[u8]) -> T) -> T {
+    let (mut integer, mut shortest, rewritten) = (itoa::Buffer::new(), ryu::Buffer::new(), &mut Text::new());
+    with(match score {
+        _ if (score as i64 as f64).to_bits() == score.to_bits() && score.abs() <= (1u64 << 62) as f64 => integer.format(score as i64).as_bytes(),
+        _ if score.is_nan() => b"nan",
+        _ if score == 0.0 => b"-0",
+        _ if score.is_infinite() => shortest.format(score).as_bytes(),
+        _ => in_redis_notation(score, shortest.format_finite(score).as_bytes(), rewritten),
+    })
+}
+
+type Text = SmallVec<[u8; 32]>;
+
+/// `text`: the shortest digits of a score that is neither zero nor a small integer, as `ryu` writes them.
+fn in_redis_notation<'a>(score: f64, text: &'a [u8], out: &'a mut Text) -> &'a [u8] {
+    // Between two equally close texts `ryu` takes the even one, and we take the larger. They have at least 16 digits.
+    let may_be_tie = text.len() > 16;
+    if !may_be_tie && (1e-3..1e4).contains(&score.abs()) {
+        return text;
     }
-    if score == score.trunc() && score.abs() <= (1u64 << 62) as f64 && (score != 0.0 || score.is_sign_positive()) {
-        return (score as i64).to_string();
-    }
-    let text = format!("{score:e}");
-    let (mantissa, exponent) = text.split_once('e').expect("it was asked for");
-    let exponent: i32 = exponent.parse().expect("a number");
-    let (sign, mantissa) = match mantissa.strip_prefix('-') {
-        Some(rest) => ("-", rest),
-        None => ("", mantissa),
+    let (mantissa, power) = match text.iter().position(|&byte| byte == b'e') {
+        Some(at) => (&text[..at], parse_int(&text[at + 1..]).expect("an exponent") as i32),
+        None => (text, 0),
     };
-    let digits = mantissa.replace('.', "");
-    let places = digits.len() as i32 - 1 - exponent;
+    let places = mantissa.iter().rev().position(|&byte| byte == b'.').unwrap_or(0) as i32 - power;
+    // A number has as many decimal places as binary ones. With one more than the text, the last is a 5.
+    let exact_places = 1075 - (score.to_bits() >> 52 & 0x7ff) as i32 - (score.to_bits() | 1 << 52).trailing_zeros() as i32;
+    let is_rounded_down = places > 0 && exact_places == places + 1 && mantissa.ends_with(b"2");
+    if power == 0 && !is_rounded_down && (places < 7 || (1e-3..1e4).contains(&score.abs())) {
+        return text;
+    }
+    out.extend(mantissa.iter().copied().filter(u8::is_ascii_digit).skip_while(|&digit| digit == b'0'));
+    *out.last_mut().expect("it is not zero") += u8::from(is_rounded_down);
+    let exponent = out.len() as i32 - 1 - places;
     // The thresholds of Redis' fpconv_dtoa.
     match places {
-        -7..=0 => format!("{sign}{digits}{}", "0".repeat(-places as usize)),
-        1.. if places < 7 || exponent.abs() < 4 => score.to_string(),
-        _ => format!("{sign}{mantissa}e{exponent:+}"),
+        -7..=0 => out.resize(exponent as usize + 1, b'0'),
+        1.. if places >= 7 && exponent.abs() >= 4 => with_exponent(out, exponent),
+        1.. if exponent >= 0 => out.insert(exponent as usize + 1, b'.'),
+        1.. => out.insert_from_slice(0, &b"0.00000"[..(1 - exponent) as usize]),
+        _ => with_exponent(out, exponent),
     }
+    if score < 0.0 {
+        out.insert(0, b'-');
+    }
+    out
+}
+
+fn with_exponent(digits: &mut Text, exponent: i32) {
+    if digits.len() > 1 {
+        digits.insert(1, b'.');
+    }
+    digits.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
+    digits.extend_from_slice(itoa::Buffer::new().format(exponent.abs()).as_bytes());
 }
 
 /// One end of a range of scores.
@@ -152,6 +187,48 @@ impl<'a> LexBound<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn format_score(score: f64) -> String {
+        with_score_text(score, |text| String::from_utf8(text.to_vec()).unwrap())
+    }
+
+    fn by_standard_library(score: f64) -> String {
+        if score.is_infinite() {
+            return if score < 0.0 { "-inf" } else { "inf" }.to_string();
+        }
+        if score == score.trunc() && score.abs() <= (1u64 << 62) as f64 && (score != 0.0 || score.is_sign_positive()) {
+            return (score as i64).to_string();
+        }
+        let text = format!("{score:e}");
+        let (mantissa, exponent) = text.split_once('e').expect("it was asked for");
+        let exponent: i32 = exponent.parse().expect("a number");
+        let (sign, mantissa) = match mantissa.strip_prefix('-') {
+            Some(rest) => ("-", rest),
+            None => ("", mantissa),
+        };
+        let digits = mantissa.replace('.', "");
+        let places = digits.len() as i32 - 1 - exponent;
+        match places {
+            -7..=0 => format!("{sign}{digits}{}", "0".repeat(-places as usize)),
+            1.. if places < 7 || exponent.abs() < 4 => score.to_string(),
+            _ => format!("{sign}{mantissa}e{exponent:+}"),
+        }
+    }
+
+    #[test]
+    fn scores_have_the_digits_of_the_standard_library() {
+        let mut seed = 7u64;
+        for round in 0..100_000 {
+            seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            let whole = (seed as i64 >> (round % 64)) as f64;
+            let (decimal, binary) = (whole / 10f64.powi(round % 41 - 15), whole / 2f64.powi(round % 37));
+            for score in [f64::from_bits(seed), f64::from_bits(seed >> 52 << 52), decimal, binary] {
+                if !score.is_nan() {
+                    assert_eq!(format_score(score), by_standard_library(score));
+                }
+            }
+        }
+    }
 
     #[test]
     fn scores_are_written_as_redis_writes_them() {

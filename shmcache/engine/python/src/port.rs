@@ -196,6 +196,11 @@ impl PyPort {
         Ok(PyPort { shared, threads })
     }
 
+    #[staticmethod]
+    fn may_try_io_uring() -> bool {
+        *net::port::uring::IS_HARMLESS
+    }
+
     fn fileno(&self) -> i32 {
         self.shared.events.as_raw_fd()
     }

@@ -9,6 +9,7 @@ use protocol::table::{Command, Spec};
 use protocol::{resolve, table, Args, ASK_OWNER};
 use shm::clock::is_to_come;
 use shm::layout::header::LAST_STAMP;
+use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
 use shm::reader::Unread;
 
 impl Shards {
@@ -27,14 +28,14 @@ impl Shards {
         let stamp = self.shards[self.slots[slot as usize] as usize].header(LAST_STAMP);
         let mut scratch = Vec::new();
         let mut failed = None;
-        let reply = read_batch(payload, |spec, args, out| {
+        let reply = read_batch(self, payload, |spec, args, out| {
             // LCS takes long, and others wait here.
             if spec.flags & table::LOCAL == 0 || !spec.has_keys() || spec.command == Command::Lcs {
                 return false;
             }
             let mark = out.mark();
             let mut local = Local::new(self, std::mem::take(&mut scratch));
-            let result = local.read(spec, args, out);
+            let result = local.encode(spec, args, out);
             failed = local.failed;
             scratch = local.scratch;
             match result {
@@ -60,11 +61,18 @@ impl Shards {
 }
 
 /// Answer a batch of commands that only read: `read` writes a result, or says that it cannot. None: another one has to answer all of it.
-fn read_batch(payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
+fn read_batch(reader: &Shards, payload: &[u8], mut read: impl FnMut(&'static Spec, &Args, &mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
     let batch = Batch::parse(payload, false).ok()?;
     let mut out = Vec::with_capacity(64 + batch.count() * 16);
     out.array(batch.count());
     for number in 0..batch.count() {
+        if number.is_multiple_of(KEYS_AHEAD) && number + 1 < batch.count() {
+            let keys = (number..batch.count()).map(|number| {
+                let shard = reader.shard_of(batch.arg(number, 1)).shard;
+                (shard, shard.hash(batch.arg(number, 1)))
+            });
+            prefetch(keys);
+        }
         let args = batch.args(number);
         if out.len() > FULL_REPLY_BYTES || batch.requester(number).is_some() || !read(resolve(&args).ok()?, &args, &mut out) {
             return None;

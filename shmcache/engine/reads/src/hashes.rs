@@ -52,9 +52,9 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
             let (names, values) = (command != Command::Hvals, command != Command::Hkeys);
             let each = names as usize + values as usize;
             let small = if_small(view, args[1], Kind::Hash, |compact| {
-                let pairs: Vec<Pair> = compact.iter().flat_map(|hash| hash.pairs()).collect();
-                out.array(pairs.len() * each);
-                pairs.into_iter().for_each(|pair| write_pair(pair, names, values, out));
+                let hash = compact.unwrap_or_default();
+                out.array(hash.pairs().count() * each);
+                hash.pairs().for_each(|pair| write_pair(pair, names, values, out));
             })?;
             if small.is_none() {
                 let large = view.large(args[1], Kind::Hash)?;

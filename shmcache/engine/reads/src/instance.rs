@@ -57,7 +57,7 @@ impl Instance {
     #[inline]
     fn read(&self, spec: &Spec, args: &Args, scratch: &mut Vec<u8>, out: &mut RespSink) -> Option<Result<(), Fail>> {
         let mut local = Local::new(&self.reader, std::mem::take(scratch));
-        let result = local.read(spec, args, out);
+        let result = local.encode(spec, args, out);
         *scratch = local.scratch;
         if scratch.capacity() > 1 << 20 {
             *scratch = Vec::new();

@@ -6,6 +6,7 @@ pub mod batches;
 pub mod bitfield;
 pub mod bits;
 pub mod collections;
+mod direct;
 pub mod geo;
 pub mod geo_search;
 pub mod hashes;
@@ -28,6 +29,16 @@ use protocol::reply::Sink;
 use protocol::table::Spec;
 use protocol::{table, Args, Fail};
 use view::View;
+
+/// Whether a command flagged LOCAL needs the order of a large collection, and so its owner. A wrong answer only costs time.
+pub fn needs_order(spec: &Spec) -> bool {
+    use table::Command::*;
+    matches!(spec.family, table::HASH | table::LIST | table::SET | table::ZSET)
+        && !matches!(
+            spec.command,
+            Hget | Hmget | Hexists | Hstrlen | Sismember | Smismember | Zscore | Zmscore | Geopos | Geodist | Geohash
+        )
+}
 
 /// Run a command flagged LOCAL that has a key.
 #[inline]

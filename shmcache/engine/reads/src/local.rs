@@ -8,16 +8,12 @@ use protocol::reply::Sink;
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail, ASK_OWNER};
 use shm::clock::now_ms;
-use shm::layout::{header, IndexState, Kind, STATE_SHARDED};
+use shm::layout::{header, IndexState, STATE_SHARDED};
 use shm::memory::ReaderMap;
-use shm::reader::moment::{Moment, CHANGES, LOOKS};
+use shm::reader::moment::{Moment, LOOKS};
 use shm::reader::walk::{KeyBuffer, Sight, Visitor};
 use shm::reader::{Glimpse, ShardReader, Unread};
 use std::convert::Infallible;
-use std::ops::Range;
-
-/// How many keys before its turn a key of MGET has its bucket fetched into the processor's cache.
-const KEYS_AHEAD: usize = 5;
 
 /// The kinds of `look_at`: as `View::look`, `peek` and `look_again`. With AGAIN, the first look is part of the moment, and was sampled.
 const USE: u8 = 0;
@@ -26,7 +22,7 @@ const AGAIN: u8 = 2;
 
 /// Reading commands over all shards.
 pub struct Local<'a> {
-    reader: &'a Shards,
+    pub(crate) reader: &'a Shards,
     /// The last value looked at. Taken back by who reads on.
     pub scratch: Vec<u8>,
     /// Why the last look saw nothing.
@@ -55,11 +51,6 @@ impl View for Local<'_> {
         self.look_at::<T, AGAIN>(key, Part::All, visit)
     }
 
-    fn prefetch(&self, key: &[u8]) {
-        let shard = self.reader.shard_of(key);
-        shard.prefetch_bucket(shard.hash(key));
-    }
-
     fn draw(&mut self) -> u64 {
         self.reader.shards[0].random()
     }
@@ -78,6 +69,7 @@ impl View for Local<'_> {
 }
 
 impl<'a> Local<'a> {
+    #[inline]
     pub fn new(reader: &'a Shards, scratch: Vec<u8>) -> Local<'a> {
         Local {
             reader,
@@ -94,8 +86,8 @@ impl<'a> Local<'a> {
         let copy = |map: &ReaderMap, glimpse: Glimpse| {
             let total = glimpse.meta.value_bytes();
             let (start, length) = part.of(total);
-            scratch.resize(length as usize, 0);
-            map.read(glimpse.offset.at() + glimpse.meta.value_at() + start, scratch);
+            scratch.clear();
+            map.append(glimpse.offset.at() + glimpse.meta.value_at() + start, length as usize, scratch);
             let deadline = map.deadline(glimpse.offset, glimpse.meta);
             (map.stamp(glimpse.offset), deadline, glimpse.meta.kind_code(), total)
         };
@@ -125,23 +117,6 @@ impl<'a> Local<'a> {
         }
     }
 
-    /// Where a string is among the copies, behind which it is put; None for what is none. `again` as in `Moment::read`.
-    #[inline]
-    fn copy_string(&mut self, moment: &mut Moment<'a>, key: &[u8], again: Option<usize>) -> Result<Option<Range<usize>>, Busy> {
-        let shard = self.reader.shard_of(key);
-        let copies = &mut self.scratch;
-        let start = copies.len();
-        let kind = moment.read(shard, shard.hash(key), key, again, |map, glimpse| {
-            copies.truncate(start);
-            copies.resize(start + glimpse.meta.value_bytes() as usize, 0);
-            map.read(glimpse.offset.at() + glimpse.meta.value_at(), &mut copies[start..]);
-            glimpse.meta.kind_code()
-        });
-        let kind = kind.map_err(|unread| self.fail(unread))?;
-        shard.count(kind.is_some());
-        Ok((kind == Some(Kind::String as u8)).then_some(start..self.scratch.len()))
-    }
-
     /// Answer a command flagged LOCAL that has keys; several of them, or several elements, as they are at one moment.
     #[inline]
     pub fn read(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -152,9 +127,6 @@ impl<'a> Local<'a> {
         };
         if !has_several {
             return read_local(self, spec, args, out);
-        }
-        if spec.command == Command::Mget {
-            return self.mget(&args[1..], out);
         }
         let mark = out.mark();
         for _ in 0..LOOKS {
@@ -169,37 +141,7 @@ impl<'a> Local<'a> {
         Err(Busy.into())
     }
 
-    /// There may be many keys: only those that have changed meanwhile are looked at again.
-    fn mget(&mut self, keys: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-        let mut moment = Moment::with_capacity(keys.len());
-        let mut found = Vec::with_capacity(keys.len());
-        self.scratch.clear();
-        for (index, key) in keys.iter().enumerate() {
-            if let Some(ahead) = keys.get(index + KEYS_AHEAD) {
-                self.prefetch(ahead);
-            }
-            found.push(self.copy_string(&mut moment, key, None)?);
-        }
-        for _ in 0..CHANGES {
-            let changed = moment.changed().map_err(|unread| self.fail(unread))?;
-            if changed.is_empty() {
-                out.array(keys.len());
-                for place in found {
-                    match place {
-                        Some(place) => out.bytes(&self.scratch[place]),
-                        None => out.nil(),
-                    }
-                }
-                return Ok(());
-            }
-            for index in changed {
-                found[index] = self.copy_string(&mut moment, keys[index], Some(index))?;
-            }
-        }
-        Err(Busy.into())
-    }
-
-    fn fail(&mut self, unread: Unread) -> Busy {
+    pub(crate) fn fail(&mut self, unread: Unread) -> Busy {
         self.failed = Some(unread);
         Busy
     }

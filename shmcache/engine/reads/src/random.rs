@@ -121,6 +121,9 @@ pub fn pairs_in<'a>(kind: Kind, compact: Option<Compact<'a>>) -> Vec<Pair<'a>> {
 fn random<V: View, S: Sink>(view: &mut V, kind: Kind, key: &[u8], wanted: Wanted, values: bool, out: &mut S) -> Result<(), Fail> {
     let mut dice = Dice(view.draw());
     let small = if_small(view, key, kind, |compact| {
+        if let (Wanted::One, Kind::Set, Some(set)) = (wanted, kind, compact) {
+            return write_value(set.strings().nth(dice.below(set.count)), out);
+        }
         let pairs = pairs_in(kind, compact);
         let numbers = wanted.numbers(pairs.len(), &mut dice);
         write_chosen(numbers.into_iter().map(|number| pairs[number]), wanted, values, out);

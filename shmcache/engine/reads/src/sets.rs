@@ -36,9 +36,9 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
         },
         Command::Smembers => {
             let small = if_small(view, args[1], Kind::Set, |compact| {
-                let members: Vec<&[u8]> = compact.iter().flat_map(|set| set.strings()).collect();
-                out.array(members.len());
-                members.into_iter().for_each(|member| out.bytes(member));
+                let members = compact.unwrap_or_default().strings();
+                out.array(members.clone().count());
+                members.for_each(|member| out.bytes(member));
             })?;
             if small.is_none() {
                 let large = view.large(args[1], Kind::Set)?;

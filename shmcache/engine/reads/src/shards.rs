@@ -17,7 +17,11 @@ pub struct Shards {
 
 impl Shards {
     /// Readers for another thread, whose lookups then write to no shared counter. Without /proc, these same readers.
-    pub fn for_thread(&self) -> Shards {
+    /// The thread keeps its `former` readers if they are of the same attachment.
+    pub fn for_thread(&self, former: Option<&Shards>) -> Shards {
+        if let Some(former) = former.filter(|former| Arc::ptr_eq(&former.slots, &self.slots)) {
+            return former.clone();
+        }
         let shards = self.shards.iter().map(ShardReader::for_thread).collect::<Option<_>>();
         Shards {
             shards: shards.unwrap_or_else(|| self.shards.clone()),

@@ -77,7 +77,7 @@ pub trait View {
         self.look(key, Part::All, visit)
     }
     /// Say that these keys come next.
-    fn prefetch(&self, key: &[u8]);
+    fn prefetch(&self, _key: &[u8]) {}
 
     /// The large collection that `if_small` has just seen at this key. A reader answers `Busy`.
     fn large(&mut self, _key: &[u8], _kind: Kind) -> Result<Self::Large<'_>, Fail> {

@@ -3,7 +3,7 @@
 use crate::collections::if_small;
 use crate::view::{Elements, View};
 use protocol::reply::Sink;
-use protocol::scores::{format_score, LexBound, ScoreBound};
+use protocol::scores::{with_score_text, LexBound, ScoreBound};
 use protocol::Fail;
 use shm::layout::Kind;
 use std::ops::Range;
@@ -20,7 +20,10 @@ pub fn look<V: View, T>(view: &mut V, key: &[u8], visit: impl for<'a, 'v> FnOnce
     let mut visit = Some(visit);
     let mut visit = || visit.take().expect("one of two ways is gone");
     let small = if_small(view, key, Kind::Zset, |compact| {
-        visit()(&Ranked::Small(compact.map_or_else(Vec::new, |zset| zset.scored().collect())))
+        let zset = compact.unwrap_or_default();
+        let mut all = Vec::with_capacity(zset.count.min(zset.bytes()));
+        all.extend(zset.scored());
+        visit()(&Ranked::Small(all))
     })?;
     match small {
         Some(answer) => Ok(answer),
@@ -82,7 +85,7 @@ impl<'a, L: Elements> Ranked<'a, L> {
 }
 
 pub fn write_score(score: f64, out: &mut impl Sink) {
-    out.bytes(format_score(score).as_bytes());
+    with_score_text(score, |text| out.bytes(text));
 }
 
 pub fn write_one((score, member): Scored, scores: bool, out: &mut impl Sink) {

@@ -58,6 +58,7 @@ pub fn same(one: &[u8], other: &[u8]) -> bool {
 }
 
 impl<'a> Compact<'a> {
+    #[inline]
     pub fn parse(value: &'a [u8]) -> Option<Compact<'a>> {
         if value.len() < HEADER_BYTES || value[0] != FORM_COMPACT {
             return None;

@@ -19,7 +19,7 @@ pub struct Timer(Option<(&'static Row, Instant, u64, u64)>);
 
 impl Timer {
     #[inline]
-    fn start(&mut self, cx: &mut Context, row: &'static Row) {
+    pub fn start(&mut self, cx: &mut Context, row: &'static Row) {
         if !self.0.is_some_and(|(timed, ..)| std::ptr::eq(timed, row)) {
             self.stop(cx);
             self.0 = Some((row, Instant::now(), 0, 0));
@@ -27,7 +27,7 @@ impl Timer {
     }
 
     #[inline]
-    fn count(&mut self, has_failed: bool) {
+    pub fn count(&mut self, has_failed: bool) {
         if let Some((_, _, calls, failed)) = &mut self.0 {
             *calls += 1;
             *failed += u64::from(has_failed);
@@ -61,6 +61,7 @@ impl Connection {
     pub(super) fn begin(&mut self, cx: &mut Context, args: &Args, checks: bool, timer: &mut Timer) -> Flow {
         let row = rows::find(args[0]);
         let flow = match row {
+            _ if self.queue.reads.is_open && (self.tracks_reads() || !rows::is_read(args[0], args.len())) => Flow::Again,
             Some(row) if row.takes(args) => self.admit(cx, row, args, checks, timer),
             _ => self.reject(
                 cx,
@@ -244,30 +245,10 @@ impl Connection {
             return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
         }
         // A log record may be visible before its value, so a tracked read asks the worker, which sees both.
-        if !is_local(spec) || !self.queue.units.is_empty() || self.tracks_reads() {
+        if !is_local(spec) || self.tracks_reads() {
             timer.stop(cx);
             return self.add_command(cx, row, Some(spec), args, Kind::Command);
         }
-        timer.start(cx, row);
-        let database = self.database;
-        let answered = self.reply(|out| {
-            let result = cx
-                .topology
-                .as_ref()?
-                .memory
-                .answer(database, spec, args, &mut cx.scratch, out)?;
-            Some(result.map_err(|fail| cx.counts.errors.fail(&fail, &mut out.out)))
-        });
-        match answered {
-            Some(result) => {
-                timer.count(result.is_err());
-                Flow::Next
-            }
-            // Its keys are being written together with others. Later reads wait, so as not to see the time before.
-            None => match self.add_command(cx, row, Some(spec), args, Kind::Command) {
-                Flow::Again => Flow::Again,
-                _ => Flow::Last,
-            },
-        }
+        self.begin_read(cx, row, spec, args, timer)
     }
 }

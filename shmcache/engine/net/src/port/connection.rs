@@ -1,5 +1,6 @@
 //! One client: its state, and the loop that takes requests in and puts replies out in their order.
 
+use super::lookahead::look_ahead;
 use super::permits::Permitted;
 use super::redirects::Slots;
 use super::rows::Row;
@@ -7,7 +8,7 @@ use super::stream::{empty, Buffer, Stream};
 use super::tracking::{Notice, Tracking};
 use super::transactions::{Step, Transaction};
 use super::units::{Kind, Queue};
-use super::{tls, Context, Event, Question, Request};
+use super::{rows, tls, Context, Event, Question, Request};
 use hashlink::LinkedHashSet;
 use permits::layout::Traffic;
 use protocol::acl::Rights;
@@ -16,6 +17,7 @@ use protocol::resp::RespSink;
 use protocol::table::COMMANDS;
 use protocol::{sockets, Args, Fail};
 use reads::instance::is_local;
+use shm::system::HUGE_BUFFER_BYTES;
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -31,6 +33,8 @@ const INPUT_URGENT_BYTES: usize = 64 << 20;
 const INPUT_HIGH_BYTES: usize = 32 << 10;
 /// After a read of this size, the next one waits while a shard has a backlog. The data then crosses the thread within the processor's cache.
 const BULK_BYTES: usize = 8 << 10;
+/// More output is sent at once, while it is in the processor's cache.
+const BATCHED_BYTES_MAX: usize = 8 << 10;
 const INPUT_LOGIN_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long frees its buffers.
@@ -87,6 +91,10 @@ pub struct Connection {
     pub(super) verdict: Option<Verdict>,
     /// Its last blocking command had to wait, so the next one is parked without a try.
     pub(super) parks_at_once: bool,
+    /// What the waits of its multi-key reads have cost in this packet, less what local reads have saved (`reading.rs`).
+    pub(super) wait_debt: usize,
+    /// How many reads may run in parallel.
+    pub(super) read_window: usize,
     /// Messages have put it among the connections that can go on.
     pub(super) is_due: bool,
     /// Epoll reports when its socket has room.
@@ -189,6 +197,8 @@ impl Connection {
             wait: Wait::Nothing,
             verdict: None,
             parks_at_once: false,
+            wait_debt: 0,
+            read_window: super::reading::WINDOW_FIRST,
             closing: Closing::No,
             has_ended: false,
             is_bulk: false,
@@ -276,7 +286,7 @@ impl Connection {
 
     /// The keys that its parked command waits for.
     pub fn awaited(&self) -> Request {
-        match self.queue.units.last() {
+        match self.queue.units.len().checked_sub(1) {
             Some(unit) if self.is_parked() => self.queue.keys_of(unit),
             _ => Vec::new(),
         }
@@ -286,8 +296,8 @@ impl Connection {
         self.queue.units.len()
     }
 
-    /// Do all that can be done without waiting.
-    pub(super) fn advance(&mut self, cx: &mut Context) {
+    /// Do all that can be done without waiting. Returns whether it has left its output for the batch to send.
+    pub(super) fn advance(&mut self, cx: &mut Context, is_batch: bool) -> bool {
         self.read(cx);
         let mut has_more = false;
         for is_first in [true, false] {
@@ -300,12 +310,26 @@ impl Connection {
             }
         }
         // While a pipeline goes on, its replies are collected for one write.
-        if !matches!(self.wait, Wait::Units(_)) || self.output.rest().len() >= STEP_BYTES {
+        let sends = !matches!(self.wait, Wait::Units(_)) || self.output.rest().len() >= STEP_BYTES;
+        let is_left = sends && is_batch && self.is_ordinary() && (1..=BATCHED_BYTES_MAX).contains(&self.output.rest().len());
+        if is_left {
+            self.renew_permit(cx);
+        } else if sends {
             self.flush(cx, !has_more);
         }
         if self.wait == Wait::Nothing && has_more || self.stream.is_readable && self.may_read() {
             cx.due.push(self.id);
         }
+        is_left
+    }
+
+    /// Whether a batch may use its socket.
+    fn is_ordinary(&self) -> bool {
+        self.closing == Closing::No && !(self.has_ended || self.has_tls() || self.stream.has_hung_up || self.stream.is_full)
+    }
+
+    pub(super) fn may_read_in_batch(&self) -> bool {
+        self.stream.is_readable && !self.is_bulk && self.is_ordinary() && self.may_read()
     }
 
     fn may_read(&self) -> bool {
@@ -331,7 +355,12 @@ impl Connection {
             self.is_deferred = true;
             return cx.deferred.push_back(self.id);
         }
-        match self.stream.receive(&mut cx.room, &mut self.input.data, self.is_bulk) {
+        let bytes = self.stream.receive(&mut cx.room, &mut self.input.data, self.is_bulk);
+        self.note_received(cx, bytes);
+    }
+
+    pub(super) fn note_received(&mut self, cx: &mut Context, bytes: Option<usize>) {
+        match bytes {
             None => {}
             Some(0) => self.has_ended = true,
             Some(bytes) => {
@@ -380,7 +409,7 @@ impl Connection {
         // After the packet has arrived: a check before that would miss a pause of this process in between.
         let checks = cx.options.checks_all || !cx.is_current();
         let (mut at, mut has_more, full) = (0, true, self.output.data.len() + STEP_BYTES);
-        let mut timer = super::commands::Timer::default();
+        let (mut timer, mut prefetched) = (super::commands::Timer::default(), 0);
         self.is_behind = true;
         if self.is_bulk {
             self.queue.bodies.reserve(input.rest().len().min(5 * STEP_BYTES));
@@ -390,7 +419,7 @@ impl Connection {
             let bytes = match parser.parse(data, self.needs_login) {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => {
-                    (has_more, self.is_behind) = (!self.queue.units.is_empty(), false);
+                    (has_more, self.is_behind, self.wait_debt) = (!self.queue.units.is_empty(), false, 0);
                     break;
                 }
                 Err(complaint) => {
@@ -399,13 +428,25 @@ impl Connection {
                     break;
                 }
             };
-            if bytes >= shm::system::HUGE_BUFFER_BYTES && self.is_bulk {
-                // With huge pages, its copy holds up the thread's other clients for less time.
+            let is_huge = bytes >= HUGE_BUFFER_BYTES;
+            if is_huge && !self.queue.units.is_empty() {
+                break;
+            }
+            if is_huge && self.is_bulk {
+                // If it has to be copied, huge pages make that faster.
                 protocol::lines::buffers::reserve(&mut self.queue.bodies, bytes + STEP_BYTES);
             }
             let flow = match &parser.words(data)[..] {
                 [] => Flow::Next,
-                args => self.begin(cx, args, checks, &mut timer),
+                args => {
+                    // Keeping its buffer means copying the later input instead.
+                    if is_huge && data.len() < 2 * bytes {
+                        self.queue.offer_huge(args);
+                    } else if at >= prefetched && bytes < data.len() {
+                        prefetched = at + self.look_ahead(cx, args, data);
+                    }
+                    self.begin(cx, args, checks, &mut timer)
+                }
             };
             if flow != Flow::Again {
                 at += bytes;
@@ -413,7 +454,7 @@ impl Connection {
             }
             let goes_on =
                 flow == Flow::Next || flow == Flow::Last && self.may_repeat_try() && data[bytes..].starts_with(&data[..bytes]);
-            if !goes_on || self.output.data.len() >= full || self.queue.is_full() {
+            if !goes_on || is_huge || self.output.data.len() >= full || self.queue.is_full() {
                 break;
             }
         }
@@ -422,9 +463,27 @@ impl Connection {
             // Shared memory has answered everything, so no reply will free what was reserved.
             empty(&mut self.queue.bodies);
         }
-        input.consume(at);
+        self.queue.keep_huge(&mut input, at);
+        if parser.expected_bytes() >= HUGE_BUFFER_BYTES && input.rest().len() >= HUGE_BUFFER_BYTES / 4 {
+            input.expect(parser.expected_bytes());
+        }
         (self.input, self.parser) = (input, parser);
         has_more
+    }
+
+    /// If this request begins a run of local reads in `input`, prefetch their keys. Returns the bytes of those requests.
+    #[inline]
+    fn look_ahead(&self, cx: &mut Context, args: &Args, input: &[u8]) -> usize {
+        let is_local =
+            (self.queue.units.is_empty() || self.queue.reads.is_open) && self.transaction.is_none() && !self.needs_login;
+        let Some(topology) = cx
+            .topology
+            .as_ref()
+            .filter(|_| is_local && rows::is_read(args[0], args.len()))
+        else {
+            return 0;
+        };
+        look_ahead(&topology.memory.reader, &mut cx.lookahead_parser, input, self.database)
     }
 
     /// Write a reply that is known now, in its place among those that are not.
@@ -578,12 +637,7 @@ impl Connection {
         }
         let was_stalled = self.is_stalled();
         match self.stream.send(&mut self.output) {
-            Ok(0) => {}
-            Ok(bytes) => {
-                cx.counts.bytes_out += bytes as u64;
-                self.traffic.replies += bytes as u64;
-                self.written = cx.now;
-            }
+            Ok(bytes) => self.note_sent(cx, bytes),
             Err(_) => self.closing = Closing::Now,
         }
         if ends && self.stream.tls.as_ref().is_some_and(|tls| !tls.is_established()) {
@@ -601,6 +655,14 @@ impl Connection {
             cx.due.push(self.id);
         }
         self.check_output(cx);
+    }
+
+    pub(super) fn note_sent(&mut self, cx: &mut Context, bytes: usize) {
+        if bytes > 0 {
+            cx.counts.bytes_out += bytes as u64;
+            self.traffic.replies += bytes as u64;
+            self.written = cx.now;
+        }
     }
 
     fn check_output(&mut self, cx: &Context) {

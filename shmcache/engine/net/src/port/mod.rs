@@ -4,11 +4,15 @@
 //! The threads never take the GIL. What needs Python becomes an `Event`, and only that connection waits for the answer.
 
 mod accepting;
+mod batches;
 mod commands;
 mod connection;
+mod huge;
+mod lookahead;
 mod lost_slots;
 mod permits;
 mod pubsub;
+mod reading;
 mod redirects;
 mod replicas;
 mod results;
@@ -20,6 +24,7 @@ pub mod tls;
 mod tracking;
 mod transactions;
 mod units;
+pub mod uring;
 mod waves;
 
 pub use self::permits::Permits;
@@ -230,6 +235,7 @@ pub struct Context {
     now: Instant,
     room: Box<[u8]>,
     scratch: Vec<u8>,
+    lookahead_parser: protocol::requests::Parser,
 }
 
 impl Context {

@@ -53,7 +53,13 @@ fn write_at(
     let is_key = keys.is_key(depth, index);
     let mut elements = |from: &mut Results, count: usize, out: &mut RespSink| match depth {
         DEPTH_MAX => Err(Malformed),
-        _ => (0..count).try_for_each(|index| write_at(from, (depth + 1, index), keys, out, errors)),
+        _ => (0..count).try_for_each(|index| {
+            let Some(data) = from.short_bytes() else {
+                return write_at(from, (depth + 1, index), keys, out, errors);
+            };
+            out.bytes(if keys.is_key(depth + 1, index) { bare(data) } else { data });
+            Ok(())
+        }),
     };
     match from.value()? {
         Value::Nil => out.nil(),

@@ -133,6 +133,12 @@ pub fn find(name: &[u8]) -> Option<&'static Row> {
     probes.into_iter().find(|row| row.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
+/// Whether the command with this name and number of words `reads_one_key`.
+#[inline]
+pub fn is_read(name: &[u8], words: usize) -> bool {
+    find(name).is_some_and(|row| row.reads_one_key(words))
+}
+
 /// An argument in an error message.
 pub fn shown(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned()
@@ -146,6 +152,13 @@ impl Row {
     #[inline]
     pub fn takes(&self, args: &Args) -> bool {
         table::arity_fits(self.arity, args.len())
+    }
+
+    /// Whether shared memory may answer it, and the second of its `words` is its only key.
+    #[inline]
+    pub fn reads_one_key(&self, words: usize) -> bool {
+        let Action::Data(spec) = self.action else { return false };
+        reads::instance::is_local(spec) && spec.keys.0 == 1 && (words == 2 || words > 2 && spec.keys.1 == 1)
     }
 
     pub fn has(&self, flag: &str) -> bool {

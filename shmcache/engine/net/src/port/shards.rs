@@ -1,6 +1,6 @@
 //! One I/O thread's channel to one shard. The units of many connections share a frame.
 
-use protocol::lines::{buffers, header as fields, Header, Line};
+use protocol::lines::{buffers, header as fields, Gone, Header, Line};
 use shm::layout::line::LARGE_RING_BYTES;
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
@@ -238,6 +238,14 @@ impl Shard {
 
     /// `bodies`: of the last items, which were added without them.
     pub fn send_with(&mut self, lane: Lane, bodies: &[&[u8]]) -> u64 {
+        self.send_by(lane, |line, header, payload| {
+            let parts: SmallVec<[&[u8]; 16]> = std::iter::once(payload).chain(bodies.iter().copied()).collect();
+            line.send_parts(header, &parts)
+        })
+    }
+
+    /// `send` gets the frame's header, and the payload that was gathered.
+    pub fn send_by(&mut self, lane: Lane, send: impl FnOnce(&mut Line, &Header, &[u8]) -> Result<(), Gone>) -> u64 {
         let (frame, payload) = &mut self.next[lane as usize];
         if frame.commands == 0 {
             return 0;
@@ -248,9 +256,7 @@ impl Shard {
         payload[1..HEAD_BYTES].copy_from_slice(&(frame.commands as u32).to_be_bytes());
         self.header[1] = if frame.writes { 0 } else { fields::READ_ONLY } | frame.scripts;
         self.header[8..16].copy_from_slice(&self.number.to_le_bytes());
-        let parts: SmallVec<[&[u8]; 16]> = std::iter::once(&payload[..]).chain(bodies.iter().copied()).collect();
-        self.has_ended |= self.line.send_parts(&self.header, &parts).is_err();
-        drop(parts);
+        self.has_ended |= send(&mut self.line, &self.header, payload).is_err();
         payload.truncate(HEAD_BYTES);
         payload.shrink_to(self.kept_bytes);
         (frame.number, frame.since, frame.end) = (self.number, Instant::now(), self.line.sent());

@@ -1,6 +1,7 @@
 //! A connection's socket, with or without TLS, and its buffers.
 
 use super::tls::Session;
+use protocol::lines::buffers;
 use protocol::sockets;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -34,10 +35,31 @@ impl Buffer {
     }
 
     #[inline]
+    pub fn append(&mut self, bytes: &[u8]) {
+        buffers::reserve(&mut self.data, bytes.len());
+        self.data.extend_from_slice(bytes);
+    }
+
+    /// Consume bytes, and return the memory that has them. Only the later bytes are copied.
+    pub fn take_front(&mut self, bytes: usize) -> Vec<u8> {
+        let data = self.rest()[bytes..].to_vec();
+        std::mem::replace(self, Buffer { data, at: 0 }).data
+    }
+
+    /// Make room for a request of so many bytes, in huge pages: these are faster to fill and to free.
+    #[cold]
+    pub fn expect(&mut self, bytes: usize) {
+        let missing = bytes.saturating_sub(self.rest().len()) + BULK_READ_BYTES;
+        if missing > self.data.spare_capacity_mut().len() && self.data.try_reserve(missing).is_ok() {
+            shm::system::prefer_huge_pages(&mut self.data.spare_capacity_mut()[..missing]);
+        }
+    }
+
+    #[inline]
     pub fn consume(&mut self, bytes: usize) {
         self.at += bytes;
         if self.at == self.data.len() {
-            empty(&mut self.data);
+            buffers::empty(&mut self.data);
             self.at = 0;
         } else if self.at >= KEPT_BYTES && self.at >= self.data.len() / 2 {
             // The next connection gets this memory while it is in the processor's cache.

@@ -3,6 +3,7 @@
 //! Its state is behind one lock, which the thread holds except while it sleeps. Python changes it between two turns.
 
 use super::accepting::{Arrival, Listeners, PortKind};
+use super::batches::Batches;
 use super::connection::{Closing, Connection};
 use super::pubsub::hear_hub;
 use super::shards::{Frame, Lane, Shard, Shards, BACKLOG_TIME, GATHER_TIME};
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 const SLOW_EVENTS_BATCH: usize = 256;
 
 /// Read from a socket at a time.
-const READ_BYTES: usize = 64 << 10;
+pub(super) const READ_BYTES: usize = 64 << 10;
 /// A frame waits up to this many turns while each brings more commands for it.
 const GATHER_TURNS: u32 = 4;
 /// While something is awaited, the thread reviews it this often.
@@ -49,6 +50,7 @@ pub struct Io {
     pub(super) listeners: Listeners,
     pub(super) arrivals: Map<Arrival>,
     pub(super) epoll: Arc<Epoll>,
+    pub(super) batches: Batches,
     /// Workers ring it when their logs grow, and the relay when replicas acknowledge.
     doorbell: OwnedFd,
     /// Turns that the frames have waited, and their commands then.
@@ -91,6 +93,7 @@ impl Thread {
             now,
             room: vec![0; READ_BYTES].into(),
             scratch: Vec::new(),
+            lookahead_parser: Default::default(),
         };
         cx.changes.name = name;
         let io = Io {
@@ -100,6 +103,7 @@ impl Thread {
             listeners: Listeners::default(),
             arrivals: Map::default(),
             epoll: epoll.clone(),
+            batches: Batches::default(),
             doorbell,
             gathered: (0, 0),
             lines_opened: 0,
@@ -169,15 +173,8 @@ impl Io {
         let shards = topology.slots.shards();
         (shards..self.cx.shards.count()).for_each(|shard| self.drop_shard(shard));
         self.cx.shards.resize(shards);
-        // The first thread shares Python's readers, which are seldom used.
-        if self.number > 0 {
-            let reader = &mut topology.memory.reader;
-            let former = self.cx.topology.as_ref().map(|former| &former.memory.reader);
-            *reader = match former.filter(|former| Arc::ptr_eq(&former.slots, &reader.slots)) {
-                Some(former) => former.clone(),
-                None => reader.for_thread(),
-            };
-        }
+        let former = self.cx.topology.as_ref().map(|former| &former.memory.reader);
+        topology.memory.reader = topology.memory.reader.for_thread(former);
         self.cx.topology = Some(Arc::new(topology));
     }
 
@@ -273,11 +270,11 @@ impl Io {
                 .get_mut(&id)
                 .into_iter()
                 .for_each(|connection| connection.is_deferred = false);
-            self.advance(id);
+            self.advance(id, false);
         }
         self.cx.review_waits(&mut self.connections);
         let due = std::mem::take(&mut self.cx.due);
-        due.iter().for_each(|&id| self.advance(id));
+        self.advance_all(&due);
         if self.cx.due.is_empty() {
             self.cx.due = due;
             self.cx.due.clear();
@@ -335,19 +332,25 @@ impl Io {
         }
     }
 
-    fn advance(&mut self, id: u64) {
+    /// As `Connection::advance`.
+    pub(super) fn advance(&mut self, id: u64, is_batch: bool) -> bool {
         let Some(connection) = self.connections.get_mut(&id) else {
-            return;
+            return false;
         };
         connection.is_due = false;
-        if connection.closing != Closing::Now && catch_unwind(AssertUnwindSafe(|| connection.advance(&mut self.cx))).is_err() {
-            (connection.closing, connection.complaint) = (Closing::Now, "internal error");
+        if connection.closing != Closing::Now {
+            match catch_unwind(AssertUnwindSafe(|| connection.advance(&mut self.cx, is_batch))) {
+                Ok(true) => return true,
+                Ok(false) => {}
+                Err(_) => connection.give_up("internal error"),
+            }
         }
         self.look_after(id);
+        false
     }
 
     /// Close the connection if it is over, or have epoll tell when its socket has room.
-    fn look_after(&mut self, id: u64) {
+    pub(super) fn look_after(&mut self, id: u64) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };

@@ -346,7 +346,7 @@ impl Connection {
     /// Only those of the command's own keys follow the reply.
     #[cold]
     pub(super) fn tell_served(&mut self, cx: &mut Context, at: usize) {
-        let keys = self.queue.keys_of(&self.queue.units[at]);
+        let keys = self.queue.keys_of(at);
         cx.changes.drain();
         let own = cx.changes.notices.extract_if(.., |(id, _)| *id == self.id);
         self.late_notices.extend(own.map(|(_, notice)| notice));

@@ -1,6 +1,8 @@
 //! A connection's queue of units: commands as the shards take them, and what becomes of their results.
 
 use super::connection::{Connection, Flow};
+use super::huge::Huge;
+use super::reading::ParallelReads;
 use super::redirects::Slots;
 use super::rows::Row;
 use super::stream::empty;
@@ -95,6 +97,8 @@ pub struct Queue {
     pub bodies: Vec<u8>,
     pub forms: Vec<Form>,
     pub replies: Vec<u8>,
+    pub reads: ParallelReads,
+    pub huge: Huge,
 }
 
 impl Queue {
@@ -130,7 +134,7 @@ impl Queue {
             Some(Unit {
                 state: State::Done(reply),
                 ..
-            }) if reply.end == start => reply.end = self.replies.len(),
+            }) if reply.end == start && !self.reads.is_open => reply.end = self.replies.len(),
             _ => self.add(Unit {
                 state: State::Done(start..self.replies.len()),
                 ..self.unit(Kind::Command, false, Slots::None)
@@ -152,8 +156,8 @@ impl Queue {
         empty(&mut self.units);
         empty(&mut self.forms);
         empty(&mut self.bodies);
-        empty(&mut self.replies);
-        self.written = 0;
+        protocol::lines::buffers::empty(&mut self.replies);
+        (self.written, self.reads, self.huge) = Default::default();
     }
 
     /// Append a command that is the port's own.
@@ -176,15 +180,8 @@ impl Queue {
     }
 
     /// The keys of a unit that is one command.
-    pub fn keys_of(&self, unit: &Unit) -> Request {
-        let mut body = Results(&self.bodies[unit.body.clone()]);
-        let count = body.array().unwrap_or(0);
-        let word = |_| match body.value() {
-            Ok(Value::Bytes(word)) => word,
-            Ok(Value::Status(name)) => name.as_bytes(),
-            _ => &[],
-        };
-        let words: Vec<&[u8]> = (0..count).map(word).collect();
+    pub fn keys_of(&self, unit: usize) -> Request {
+        let words = read_command(self.body(unit));
         let spec = words.first().and_then(|name| table::find(name));
         spec.map_or(Vec::new(), |spec| {
             spec.key_positions(&words).map(|at| words[at].to_vec()).collect()
@@ -201,6 +198,18 @@ pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
     out.array(1 + args.len() + more);
     out.status(name);
     args.iter().for_each(|arg| out.bytes(arg));
+}
+
+/// The reverse of `write_command`.
+pub fn read_command(body: &[u8]) -> Vec<&[u8]> {
+    let mut body = Results(body);
+    let count = body.array().unwrap_or(0);
+    let word = |_| match body.value() {
+        Ok(Value::Bytes(word)) => word,
+        Ok(Value::Status(name)) => name.as_bytes(),
+        _ => &[],
+    };
+    (0..count).map(word).collect()
 }
 
 /// XREAD and XREADGROUP block only with BLOCK.
@@ -281,7 +290,7 @@ impl Connection {
         };
         unit.commands += 1;
         unit.writes |= row.writes;
-        let (slots, out) = (cx.topology.as_ref().map(|topology| &topology.slots), &mut self.queue.bodies);
+        let slots = cx.topology.as_ref().map(|topology| &topology.slots);
         if let Some(spec) = spec {
             unit.reach = unit.reach.and(slots.map_or(Reach::Any, |slots| match self.slots {
                 Slots::One(slot) if spec.flags & table::ALL_SHARDS == 0 => slots.of_slot(slot),
@@ -289,7 +298,7 @@ impl Connection {
             }));
             let first = args.get(1).copied().unwrap_or_default();
             unit.effect = unit.effect.and(Effect::of_command(spec, args.len(), first, database));
-            in_database(database, spec, args, |args| write_command(spec.name, &args[1..], 0, out));
+            in_database(database, spec, args, |args| self.queue.write_body(spec.name, &args[1..]));
             let keys = if database == 0 { KeysAt::default() } else { KeysAt::of(spec) };
             return self.queue.forms.push(Form::Reply(spec.reply_to(args), keys));
         }
@@ -320,7 +329,7 @@ impl Connection {
             database,
             is_told,
             false,
-            out,
+            &mut self.queue.bodies,
         );
         self.queue.forms.push(if is_told {
             Form::Told(fresh)

@@ -3,7 +3,9 @@
 //! A unit that was not executed is sent again here. Python takes over when that needs a pause or a decision,
 //! and when there is no channel to a worker that takes units.
 
+use super::commands::Timer;
 use super::connection::{Closing, Connection, Verdict, Wait};
+use super::huge::Huge;
 use super::results::write;
 use super::shards::{Item, Lane, Shard};
 use super::transactions::Step;
@@ -101,7 +103,7 @@ impl Context {
 }
 
 impl Unit {
-    fn is_done(&self) -> bool {
+    pub(super) fn is_done(&self) -> bool {
         matches!(self.state, State::Done(_))
     }
 
@@ -113,16 +115,20 @@ impl Unit {
 impl Connection {
     /// No unit is in flight: write out the replies that are in order, and send the next wave.
     pub(super) fn dispatch(&mut self, cx: &mut Context) {
-        let queue = &mut self.queue;
-        while let Some(Unit {
-            state: State::Done(reply),
-            ..
-        }) = queue.units.get(queue.written)
-        {
-            self.output.data.extend_from_slice(&queue.replies[reply.clone()]);
-            queue.written += 1;
+        let mut timer = Timer::default();
+        loop {
+            if self.queue.reads.is_open {
+                self.review_reads(cx, &mut timer);
+            }
+            let Some(State::Done(reply)) = self.queue.units.get(self.queue.written).map(|unit| &unit.state) else {
+                break;
+            };
+            self.output.append(&self.queue.replies[reply.clone()]);
+            self.queue.written += 1;
             self.verdict = None;
         }
+        timer.stop(cx);
+        let queue = &mut self.queue;
         let Some(first) = queue.units.get(queue.written) else {
             if queue.written > 0 {
                 queue.clear();
@@ -214,12 +220,18 @@ impl Connection {
             (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
         }
         for number in begun.into_iter().filter(|_| is_large) {
+            let shard = cx.usable(number).expect("it was checked");
+            if let Huge::Kept(batch) = &self.queue.huge {
+                // `make_room` has sent the units of other connections.
+                shard.send_by(lane, |line, header, _| line.send_owned(header, Box::new(batch.clone())));
+                continue;
+            }
             let units = wave
                 .iter()
                 .map(|&at| &self.queue.units[at])
                 .filter(|unit| shard_of(unit) == number);
             let bodies: SmallVec<[&[u8]; 16]> = units.map(|unit| &self.queue.bodies[unit.body.clone()]).collect();
-            cx.usable(number).expect("it was checked").send_with(lane, &bodies);
+            shard.send_with(lane, &bodies);
         }
         self.wait = Wait::Units(count);
     }
@@ -236,9 +248,9 @@ impl Connection {
             self.closing = Closing::Now;
             return;
         }
+        let body = [b"\x91\xa4PARK", self.queue.body(at)].concat();
         let unit = &mut self.queue.units[at];
         let shard = cx.usable(unit.reach.shard()).expect("it was checked");
-        let body = [b"\x91\xa4PARK", &self.queue.bodies[unit.body.clone()]].concat();
         shard.add(
             Lane::Parked,
             Item {
@@ -297,10 +309,11 @@ impl Connection {
     fn hand_over(&mut self, cx: &mut Context, wave: &[usize]) {
         let blocking = wave.iter().position(|&at| self.queue.units[at].kind == Kind::Blocking);
         let handed = wave[..blocking.map_or(wave.len(), |at| at + 1)].iter().map(|&at| {
-            let unit = &mut self.queue.units[at];
+            let state = std::mem::replace(&mut self.queue.units[at].state, State::Sent);
+            let unit = &self.queue.units[at];
             let is_transaction = matches!(unit.kind, Kind::Transaction { .. });
             let mut commands = Vec::new();
-            let body = &self.queue.bodies[unit.body.clone()];
+            let body = self.queue.body(at);
             if let Kind::Publish { channel_bytes, .. } = unit.kind {
                 // Only shard channels are ever refused.
                 commands.array(1);
@@ -314,7 +327,7 @@ impl Connection {
                 commands.array(unit.commands as usize - usize::from(is_transaction));
                 commands.extend_from_slice(&body[if is_transaction { MULTI.len() } else { 0 }..]);
             }
-            let failure = match std::mem::replace(&mut unit.state, State::Sent) {
+            let failure = match state {
                 State::Failed(failure) => failure,
                 _ => Failure::NotExecuted,
             };

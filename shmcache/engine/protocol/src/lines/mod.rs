@@ -25,6 +25,7 @@ use shm::layout::line::{FRAME_HEADER_BYTES, REPLIES, REQUESTS, RINGS_AT};
 use shm::layout::{line, padded, LAYOUT_VERSION, MAGIC_LINE, WORD};
 use shm::memory::{object_bytes, SharedMap};
 use shm::system::HUGE_BUFFER_BYTES;
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -54,9 +55,18 @@ const _: () = assert!(PREFIX_BYTES.is_multiple_of(WORD as usize));
 const UNHEARD_MAX: u32 = 64;
 /// A large payload is published in pieces, so that the other side copies one while this side copies the next.
 const PIECE_BYTES: usize = line::RING_BYTES as usize / 2;
+/// A push ends after so many bytes, even if the other side keeps making room. `may_sleep` is then false.
+const PUSH_BYTES_MAX: u64 = 1 << 20;
 
 pub type Header = [u8; FRAME_HEADER_BYTES];
 pub type Payload = Box<dyn AsRef<[u8]> + Send + Sync>;
+
+/// A large payload that belongs `at` this position of the outbox. Its last word is in the outbox, so that is not empty.
+struct Owned {
+    at: usize,
+    payload: Payload,
+    unsent: Range<usize>,
+}
 
 /// One side of a line.
 pub struct Line {
@@ -70,8 +80,7 @@ pub struct Line {
     /// What had no room in the ring, from `sent` on.
     outbox: Vec<u8>,
     sent: usize,
-    /// A large payload and its unsent range, which precedes the outbox. Its last word is in the outbox, so that is not empty.
-    owned: Option<(Payload, Range<usize>)>,
+    owned: VecDeque<Owned>,
     frame_bytes_max: usize,
     patience: Patience,
     /// Rings that the owner was told of and has not taken from the bell.
@@ -132,7 +141,7 @@ impl Line {
             parsed: 0,
             outbox: Vec::new(),
             sent: 0,
-            owned: None,
+            owned: VecDeque::new(),
             frame_bytes_max,
             patience: Patience::default(),
             unheard: 0,
@@ -183,37 +192,16 @@ impl Line {
     /// As `send`, without a copy of what has to wait for room.
     pub fn send_owned(&mut self, header: &Header, payload: Payload) -> Result<(), Gone> {
         let bytes = (*payload).as_ref();
-        if bytes.is_empty() || !self.outbox.is_empty() || self.writer.room(&self.map, PREFIX_BYTES)? < PREFIX_BYTES {
+        if bytes.len() <= WORD as usize {
             return self.send(header, bytes);
         }
-        // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
-        unsafe {
-            self.writer.put(&self.map, &(bytes.len() as u64).to_le_bytes());
-            self.writer.put(&self.map, header);
-        }
-        self.publish();
-        let last_word = (padded(bytes.len() as u64) - WORD) as usize;
+        self.outbox.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
+        self.outbox.extend_from_slice(header);
+        let (at, last_word) = (self.outbox.len(), (padded(bytes.len() as u64) - WORD) as usize);
         self.outbox.extend_from_slice(&bytes[last_word..]);
-        self.outbox.resize(WORD as usize, 0);
-        self.owned = Some((payload, 0..last_word));
+        self.outbox.resize(at + WORD as usize, 0);
+        self.owned.push_back(Owned { at, payload, unsent: 0..last_word });
         self.push()
-    }
-
-    /// Returns whether there was room.
-    #[cold]
-    fn push_owned(&mut self) -> Result<bool, Gone> {
-        let Some((payload, unsent)) = &mut self.owned else { return Ok(true) };
-        let room = self.writer.room(&self.map, PIECE_BYTES)?.min(PIECE_BYTES).min(unsent.len());
-        // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
-        unsafe { self.writer.put(&self.map, &(**payload).as_ref()[unsent.start..][..room]) };
-        unsent.start += room;
-        if unsent.start == unsent.end {
-            self.owned = None;
-        } else if room == 0 {
-            return Ok(false);
-        }
-        self.publish();
-        Ok(true)
     }
 
     /// Send what had no room, as far as there is some now.
@@ -224,19 +212,25 @@ impl Line {
 
     #[inline(never)]
     fn push_waiting(&mut self) -> Result<(), Gone> {
-        while !self.outbox.is_empty() {
-            if self.owned.is_some() {
-                if self.push_owned()? { continue } else { break }
-            }
-            let room = self.writer.room(&self.map, self.outbox.len() - self.sent)?;
+        let end = self.writer.head() + PUSH_BYTES_MAX;
+        while !self.outbox.is_empty() && self.writer.head() < end {
+            let (waiting, sent) = match self.owned.front_mut() {
+                Some(Owned { at, payload, unsent }) if *at == self.sent => {
+                    (&(**payload).as_ref()[unsent.start..unsent.end.min(unsent.start + PIECE_BYTES)], &mut unsent.start)
+                }
+                next => (&self.outbox[self.sent..next.map_or(self.outbox.len(), |owned| owned.at)], &mut self.sent),
+            };
+            let room = self.writer.room(&self.map, waiting.len())?.min(waiting.len());
             if room == 0 {
                 break;
             }
-            let end = self.outbox.len().min(self.sent + room);
             // SAFETY: only this line accesses its rings' data through `map`, and it is borrowed mutably.
-            unsafe { self.writer.put(&self.map, &self.outbox[self.sent..end]) };
-            self.sent = end;
+            unsafe { self.writer.put(&self.map, &waiting[..room]) };
+            *sent += room;
             self.publish();
+            if self.owned.front().is_some_and(|owned| owned.unsent.is_empty()) {
+                self.owned.pop_front();
+            }
             if self.sent == self.outbox.len() {
                 empty(&mut self.outbox);
                 self.sent = 0;
@@ -254,7 +248,7 @@ impl Line {
 
     /// Position behind all that was sent.
     pub fn sent(&self) -> u64 {
-        let owned = self.owned.as_ref().map_or(0, |(_, unsent)| unsent.len());
+        let owned: usize = self.owned.iter().map(|owned| owned.unsent.len()).sum();
         self.writer.head() + (owned + self.outbox.len() - self.sent) as u64
     }
 

@@ -15,12 +15,11 @@ use shm::layout::{header, Kind};
 use shm::memory::ReaderMap;
 use shm::reader::digest::SlotEntry;
 use shm::reader::moment::{Moment, CHANGES};
+use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
 use shm::reader::route::Route;
 use shm::reader::{Glimpse, ShardReader, Unread};
 use std::ops::Deref;
 
-/// How many keys before its turn an entry of MGET is fetched into the processor's cache.
-const ENTRIES_AHEAD: usize = 4;
 #[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref, mapping)]
 pub struct PyReader {
     pub(crate) all: Shards,
@@ -235,16 +234,14 @@ impl PyReader {
         for key in &keys {
             hashed.push(bytes_of(key, |key| {
                 let shard = self.shard_of(key);
-                let hash = shard.hash(key);
-                shard.prefetch_bucket(hash);
-                (shard, hash)
+                (shard, shard.hash(key))
             })?);
         }
         let mut moment = Moment::with_capacity(keys.len());
         let mut values = Vec::with_capacity(keys.len());
         for index in 0..keys.len() {
-            if let Some((shard, hash)) = hashed.get(index + ENTRIES_AHEAD) {
-                shard.prefetch_entry(*hash);
+            if index.is_multiple_of(KEYS_AHEAD) {
+                prefetch(hashed[index..].iter().map(|(route, hash)| (route.shard, *hash)));
             }
             values.push(self.read_among(py, &mut moment, &keys[index], hashed[index], None)?);
         }

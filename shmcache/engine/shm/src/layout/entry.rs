@@ -76,6 +76,14 @@ impl Offset {
             .then_some(((self.0 & (SHORT - 1)) >> SIZE_SHIFT) * WORD + WORD)
     }
 
+    /// The cache lines to prefetch for this entry: all of a short one, and the first of a long one, whose size is unknown.
+    #[inline(always)]
+    pub fn first_lines(self) -> impl Iterator<Item = u64> {
+        const LINE_BYTES: u64 = 64;
+        let end = self.at() + self.short_bytes().unwrap_or(3 * LINE_BYTES);
+        (self.at() / LINE_BYTES..end.div_ceil(LINE_BYTES)).map(|line| line * LINE_BYTES)
+    }
+
     /// The offset of a short entry of `bytes` at this position.
     #[inline]
     pub fn short(self, bytes: u64, has_deadline: bool) -> Offset {

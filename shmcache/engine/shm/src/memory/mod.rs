@@ -272,7 +272,13 @@ impl Mapping {
             // SAFETY: a prefetch has no effect on memory and the address is inside the mapping.
             unsafe { std::arch::x86_64::_mm_prefetch(self.base.add(at as usize).cast(), std::arch::x86_64::_MM_HINT_T0) }
         }
-        #[cfg(not(target_arch = "x86_64"))]
+        #[cfg(target_arch = "aarch64")]
+        if at < self.bytes {
+            // SAFETY: as above.
+            unsafe {
+                std::arch::asm!("prfm pldl1keep, [{}]", in(reg) self.base.add(at as usize), options(readonly, nostack, preserves_flags))
+            }
+        }
         let _ = at;
     }
 }

@@ -105,6 +105,16 @@ impl<T> PrivateVec<T> {
     }
 }
 
+impl<const COUNT: usize> PrivateVec<[u16; COUNT]> {
+    /// It takes constant time: a new mapping has only zeros, and gets its pages when they are written.
+    pub fn zeros(length: usize) -> Self {
+        let mut zeros = Self::default();
+        zeros.reserve(length);
+        zeros.length = length;
+        zeros
+    }
+}
+
 impl<T> Deref for PrivateVec<T> {
     type Target = [T];
 

@@ -76,6 +76,17 @@ impl ReaderMap {
         self.mapping.fill(at, out);
     }
 
+    /// As `read`, to the end of `out`.
+    #[inline(always)]
+    pub fn append(&self, at: u64, bytes: usize, out: &mut Vec<u8>) {
+        // Copying up to the end of a word is faster.
+        let copied = (crate::layout::padded(at + bytes as u64) - at) as usize;
+        out.reserve(copied);
+        self.mapping.fill(at, &mut out.spare_capacity_mut()[..copied]);
+        // SAFETY: `fill` has initialised at least these bytes.
+        unsafe { out.set_len(out.len() + bytes) };
+    }
+
     #[inline(always)]
     pub fn prefetch(&self, at: u64) {
         self.mapping.prefetch(at);

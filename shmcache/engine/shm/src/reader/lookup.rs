@@ -178,18 +178,22 @@ impl Reading<'_> {
         Err(())
     }
 
-    /// Prefetch what one bucket of the chain points to: the start of each entry, and the next bucket. The first has `depth` 0.
+    /// A bucket of the chain that may be read. The first has `depth` 0.
+    #[inline(always)]
+    pub fn span(self, depth: usize) -> Option<Span> {
+        (0..depth).try_fold(Span::of_bucket(self.at), |span, _| {
+            let link = self.region.map.link_of(span)?;
+            self.follow(span.last_at, link, link.bucket_bytes()).ok()?;
+            Some(Span::of_overflow(link))
+        })
+    }
+
+    /// Prefetch what one bucket of the chain points to: the start of each entry, and the next bucket.
     #[inline(always)]
     pub fn prefetch(self, depth: usize) {
         const ENTRY_LINES: u64 = 3;
         let map = &self.region.map;
-        let mut span = Span::of_bucket(self.at);
-        for _ in 0..depth {
-            match map.link_of(span) {
-                Some(link) if self.follow(span.last_at, link, link.bucket_bytes()).is_ok() => span = Span::of_overflow(link),
-                _ => return,
-            }
-        }
+        let Some(span) = self.span(depth) else { return };
         for word_at in (span.first_at..=span.last_at).step_by(WORD as usize) {
             let at = IndexWord(map.load(word_at)).offset().at();
             (0..ENTRY_LINES).for_each(|line| map.prefetch(at + line * BUCKET_BYTES));

@@ -8,6 +8,7 @@ pub mod digest;
 mod large_keys;
 mod lookup;
 pub mod moment;
+pub mod prefetch;
 pub mod route;
 pub mod survey;
 mod sampling;
@@ -41,7 +42,7 @@ pub enum Unread {
 }
 
 /// Where a lookup found its answer, and when: `ShardReader::holds`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Ticket {
     bucket: u64,
     version: u64,
@@ -122,10 +123,12 @@ impl ShardReader {
     }
 
     /// A reader for another thread: it has its own place and counters in the hints, and shares the data's mapping.
+    /// Its commands must never overlap (`set_serial`).
     pub fn for_thread(&self) -> Option<ShardReader> {
         let hints = self.registration.open_again()?;
         let mut reader = ShardReader::with_map(self.map.share(), self.inodes[0], hints.as_fd(), true).ok()?;
         self.served.iter().for_each(|served| reader.set_served(served.clone()));
+        reader.set_serial(true);
         Some(reader)
     }
 
@@ -204,25 +207,6 @@ impl ShardReader {
     #[inline]
     pub fn hash(&self, key: &[u8]) -> u64 {
         xxh3_64_with_seed(key, self.seed)
-    }
-
-    /// Warm the cache for a lookup: first the bucket, later, when that has come, the entry.
-    #[inline]
-    pub fn prefetch_bucket(&self, hash: u64) {
-        self.map.prefetch(self.map.bucket_at(self.state().bucket_of(hash)));
-    }
-
-    #[inline]
-    pub fn prefetch_entry(&self, hash: u64) {
-        let lookup = self.enter_command();
-        let at = self.map.bucket_at(self.state().bucket_of(hash));
-        for place in 1..=PLACES as u64 {
-            let word = IndexWord(lookup.load(at + place * WORD));
-            if word.tag() == tag_of(hash) && !word.is_link() {
-                self.map.prefetch(word.offset().at());
-                self.map.prefetch(word.offset().at() + BUCKET_BYTES);
-            }
-        }
     }
 
     /// As `Route::read`.
@@ -341,6 +325,23 @@ impl ShardReader {
             && bucket::validate(lookup.word(self.map.bucket_at(ticket.bucket)), ticket.version)
             && self.served_serial() == ticket.served_serial
             && is_current(self.state())
+    }
+
+    /// If two tickets of a key are equal, no write of it has ended between them. None while it may be being written.
+    pub fn ticket(&self, hash: u64) -> Option<Ticket> {
+        let (lookup, state) = (self.enter_command(), self.state());
+        let intents = self.map.word(header::INTENTS + intents::word_of(hash) as u64 * WORD);
+        // The intent comes before the version (`intents.rs`).
+        if self.is_retired_for_commands() || self.has_intents() && intents::is_set(intents, hash) {
+            return None;
+        }
+        let bucket = state.bucket_of(hash);
+        Some(Ticket {
+            bucket,
+            version: lookup.begin_reading(state, bucket)?.version,
+            flush_epoch: state.flush_epoch(),
+            served_serial: self.served_serial(),
+        })
     }
 
     /// As `read`, but the entry as it is: also past its deadline, also a tombstone; and it counts as no access.

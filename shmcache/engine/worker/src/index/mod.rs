@@ -159,9 +159,7 @@ impl Index {
     #[inline(always)]
     fn expect_in(map: &OwnerMap, span: Span, hash: u64) -> Option<Span> {
         for (_, word) in map.entries_in(span, |word| word.tag() == tag_of(hash)) {
-            // Entries are not aligned to cache lines.
-            map.prefetch(word.offset().at());
-            map.prefetch(word.offset().at() + 7 * WORD);
+            word.offset().first_lines().for_each(|at| map.prefetch(at));
         }
         map.link_of(span).map(Span::of_overflow).inspect(|next| map.prefetch(next.first_at))
     }

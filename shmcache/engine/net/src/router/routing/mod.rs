@@ -108,15 +108,7 @@ impl<O: Outlet> Routing<O> {
     }
 
     pub fn set_view(&mut self, mut view: View) {
-        // The first thread shares Python's readers.
-        if let Some(reader) = view.reader.as_mut().filter(|_| self.thread > 0) {
-            let former = self
-                .view
-                .reader
-                .take()
-                .filter(|former| Arc::ptr_eq(&former.slots, &reader.slots));
-            *reader = former.unwrap_or_else(|| reader.for_thread());
-        }
+        view.reader = view.reader.map(|reader| reader.for_thread(self.view.reader.as_ref()));
         (self.view, self.has_view, self.awaits_view) = (view, true, false);
     }
 

@@ -66,8 +66,7 @@ impl Ghosts {
         }
         self.charged_bytes = (self.charged_bytes + bytes).min(wanted * SET_BYTES);
         if self.charged_bytes == wanted * SET_BYTES {
-            self.sets = PrivateVec::default();
-            self.sets.resize(wanted as usize, [0; WAYS]);
+            self.sets = PrivateVec::zeros(wanted as usize);
         }
     }
 

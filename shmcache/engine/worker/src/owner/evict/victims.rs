@@ -225,6 +225,7 @@ impl Owner {
                 });
             }
         };
+        self.prefetch_sizes(pool.hand + 1..buckets.min(pool.hand + 1 + group * self.evictor.samples / PLACES as u64));
         for probes in 0..buckets {
             if seen(&pool) >= group * self.evictor.samples || probes >= PROBES_MAX && (search == Search::Short || seen(&pool) > 0)
             {
@@ -251,6 +252,22 @@ impl Owner {
             self.heap.prefetch_place(candidate.word.offset());
         }
         self.evictor.pool = pool;
+    }
+
+    /// Density needs the slab of each long entry for its size. A loop that does nothing else overlaps those cache misses.
+    fn prefetch_sizes(&self, buckets: std::ops::Range<u64>) {
+        let mut long = smallvec::SmallVec::<[Offset; 128]>::new();
+        for bucket in buckets.filter(|_| self.evictor.policy == Policy::AllKeysDensity) {
+            let words = self.map.entries_in(self.index.span_of(bucket), |word| {
+                !word.offset().is_short() && !word.is_part()
+            });
+            long.extend(words.map(|(_, word)| word.offset()));
+        }
+        std::hint::black_box(
+            long.into_iter()
+                .filter_map(|offset| self.heap.place_bytes(offset))
+                .sum::<u64>(),
+        );
     }
 
     #[inline]

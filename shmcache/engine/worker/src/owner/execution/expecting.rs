@@ -4,7 +4,7 @@
 use crate::index::EXPECTED;
 use crate::owner::collections::large::Large;
 use crate::owner::Owner;
-use shm::layout::Kind;
+use shm::layout::{tag_of, Kind, WORD};
 use shm::parts::{part_key, MAX_NAME_BYTES};
 use smallvec::SmallVec;
 
@@ -60,14 +60,29 @@ impl Owner {
     /// These commands come next, EXPECTED at most.
     #[inline]
     pub fn expect_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
+        let mut sets = SmallVec::<[(u64, usize); EXPECTED]>::new();
         let hashes = commands.filter_map(|head| match &self.execution.lately.large {
             Some(large) if head[1] == &self.execution.lately.key[..] => self.part_hash(large, &head),
             // EVAL and FCALL have their first key behind the script and a number.
             _ if matches!(head[0], [b'E', b'V', ..] | [b'F', b'C', ..]) => Some(self.index.hash(head[3])),
+            _ if head[0] == b"SET" => Some(self.index.hash(head[1])).inspect(|&hash| sets.push((hash, head[1].len() + head[2].len()))),
             // Nearly always a command's first argument is its key.
             _ => Some(self.index.hash(head[1])),
         });
         self.expect(hashes.collect());
+        self.expect_resizes(&sets);
+    }
+
+    /// A SET of another size frees its key's place, which takes three cache misses in a row. `sets`: hash, and bytes of key and value.
+    #[inline]
+    fn expect_resizes(&self, sets: &[(u64, usize)]) {
+        let resized = sets.iter().filter_map(|&(hash, bytes)| {
+            let span = self.index.span_of(self.index.state.bucket_of(hash));
+            let offset = self.map.entries_in(span, |word| word.tag() == tag_of(hash)).next()?.1.offset();
+            // Header, deadline and padding take up to three words.
+            (offset.short_bytes()?.wrapping_sub(bytes as u64) >= 3 * WORD).then_some(offset)
+        });
+        resized.collect::<SmallVec<[_; EXPECTED]>>().into_iter().for_each(|offset| self.heap.prefetch_place(offset));
     }
 
     #[inline]

@@ -1,0 +1,221 @@
+//! Reads that shared memory may answer, and their order among a connection's other commands (docs/internals/gateway.md, "Reads").
+
+use super::commands::Timer;
+use super::connection::{Connection, Flow};
+use super::rows::{self, Action, Row};
+use super::units::{read_command, Kind, State};
+use super::Context;
+use protocol::plan::Reach;
+use protocol::prefixes::in_database;
+use protocol::resp::RespSink;
+use protocol::table::{self, Spec};
+use protocol::Args;
+use reads::needs_order;
+use shm::layout::roots::{root_id, ROOT_BYTES};
+use shm::memory::ReaderMap;
+use shm::reader::{Glimpse, ShardReader, Ticket};
+use std::collections::VecDeque;
+
+/// A round trip to a worker costs as much as reading so many arguments locally saves.
+const WAIT_COST: usize = 32;
+/// A packet may have four waits that do not pay.
+const WAIT_DEBT_MAX: usize = 4 * WAIT_COST;
+
+/// So many reads run in parallel at first, and at most. The replies of the last ones decide: together they should have
+/// about `WINDOW_BYTES`, so that large replies neither pile up nor keep a worker from its other clients.
+pub const WINDOW_FIRST: usize = 8;
+const WINDOW_MAX: usize = 128;
+const WINDOW_BYTES: usize = 256 << 10;
+/// The read of a longer value stays in the input, where a full output buffer can hold it back.
+const DEFERRED_BYTES_MAX: u64 = 8 << 10;
+
+/// Single-key reads that run in parallel, because the first of them needs its worker. The queue has no other commands.
+#[derive(Default)]
+pub struct ParallelReads {
+    pub is_open: bool,
+    /// By unit, for the reads that their worker does not keep in order. When all earlier replies are known, such a read runs
+    /// locally or again, unless a worker has answered it early and its key is still as `Seen`.
+    later: VecDeque<(usize, Option<Seen>)>,
+}
+
+/// A large collection before its worker has read it.
+struct Seen {
+    /// Of the shard's region.
+    inode: u64,
+    hash: u64,
+    ticket: Ticket,
+    /// Unix ms; 0 = none.
+    deadline: u64,
+}
+
+impl Seen {
+    fn is_unchanged(&self, reader: &ShardReader) -> bool {
+        reader.inodes[0] == self.inode
+            && reader.ticket(self.hash) == Some(self.ticket)
+            && (self.deadline == 0 || self.deadline > reader.time_ms())
+    }
+}
+
+impl Context {
+    /// Write the reply from shared memory. False: a worker must answer.
+    #[inline]
+    fn read(&mut self, database: u8, spec: &Spec, args: &Args, timer: &mut Timer, out: &mut RespSink) -> bool {
+        let memory = self.topology.as_ref().map(|topology| &topology.memory);
+        let Some(result) = memory.and_then(|memory| memory.answer(database, spec, args, &mut self.scratch, out)) else {
+            return false;
+        };
+        timer.count(result.is_err());
+        result.unwrap_or_else(|fail| self.counts.errors.fail(&fail, &mut out.out));
+        true
+    }
+
+    fn reader(&self, shard: u16) -> Option<&ShardReader> {
+        self.topology.as_ref()?.memory.reader.shards.get(shard as usize)
+    }
+
+    fn is_direct(&self) -> bool {
+        self.topology.as_ref().is_some_and(|topology| topology.is_direct)
+    }
+}
+
+impl Connection {
+    #[inline]
+    pub(super) fn begin_read(
+        &mut self,
+        cx: &mut Context,
+        row: &'static Row,
+        spec: &Spec,
+        args: &Args,
+        timer: &mut Timer,
+    ) -> Flow {
+        if self.queue.reads.is_open {
+            timer.stop(cx);
+            return self.add_parallel_read(cx, row, spec, args);
+        }
+        if !self.queue.units.is_empty() {
+            timer.stop(cx);
+            if !row.reads_one_key(args.len()) && self.is_worth_waiting(cx, spec, args) {
+                self.wait_debt += WAIT_COST;
+                return Flow::Again;
+            }
+            return self.add_command(cx, row, Some(spec), args, Kind::Command);
+        }
+        timer.start(cx, row);
+        let database = self.database;
+        if self.reply(|out| cx.read(database, spec, args, timer, out)) {
+            self.wait_debt = self.wait_debt.saturating_sub(args.len());
+            return Flow::Next;
+        }
+        // Its collection is large, or its keys are being written. No later command may take effect before it.
+        self.add_command(cx, row, Some(spec), args, Kind::Command);
+        self.queue.reads.is_open = row.reads_one_key(args.len()) && cx.is_direct();
+        if self.queue.reads.is_open {
+            Flow::Next
+        } else {
+            Flow::Last
+        }
+    }
+
+    /// Whether a read waits for the earlier commands and then uses shared memory, instead of locking several shards.
+    fn is_worth_waiting(&self, cx: &Context, spec: &Spec, args: &Args) -> bool {
+        let reach = || cx.topology.as_ref().map(|topology| topology.slots.of_command(spec, args));
+        // Where the log is paced, each wave of writes may have to wait for the disk or for replicas.
+        self.wait_debt < WAIT_DEBT_MAX && !cx.has_paced_log && cx.is_direct() && matches!(reach(), Some(Reach::Several(_)))
+    }
+
+    fn add_parallel_read(&mut self, cx: &mut Context, row: &Row, spec: &Spec, args: &Args) -> Flow {
+        let unit = self.queue.units.len();
+        let Some(topology) = cx.topology.as_ref().filter(|_| unit < self.read_window) else {
+            return Flow::Again;
+        };
+        let reader = topology.memory.reader.shard_of(args[1]).shard;
+        let (hash, ticket, found) = in_database(self.database, spec, args, |args| {
+            let hash = reader.hash(args[1]);
+            (hash, reader.ticket(hash), reader.read_raw(args[1], describe))
+        });
+        let (is_large, bytes, deadline) = found.ok().flatten().unwrap_or_default();
+        if bytes > DEFERRED_BYTES_MAX || is_large && !needs_order(spec) && spec.family == table::HASH {
+            // A field may be long, and it expires without a change of its key.
+            return Flow::Again;
+        }
+        let seen = ticket.map(|ticket| Seen {
+            inode: reader.inodes[0],
+            hash,
+            ticket,
+            deadline,
+        });
+        self.add_command(cx, row, Some(spec), args, Kind::Command);
+        let (units, later) = (&mut self.queue.units, &mut self.queue.reads.later);
+        if !is_large || !needs_order(spec) {
+            // It is not sent, and gets its reply in `review_reads`.
+            units[unit].state = State::Done(0..0);
+            later.push_back((unit, None));
+        } else if !later.is_empty() || units[unit].reach != units[0].reach {
+            later.push_back((unit, seen));
+        }
+        Flow::Next
+    }
+
+    /// All units before `queue.written` are answered. Make sure that the next reply does not show an earlier state than theirs.
+    pub(super) fn review_reads(&mut self, cx: &mut Context, timer: &mut Timer) {
+        let (at, queue) = (self.queue.written, &mut self.queue);
+        let Some(unit) = queue.units.get(at) else {
+            self.read_window = (WINDOW_BYTES * at / queue.replies.len().max(1)).min(WINDOW_MAX);
+            return;
+        };
+        let next = queue.reads.later.front().map_or(queue.units.len(), |(next, _)| *next);
+        if next > at {
+            if matches!(unit.state, State::Failed(_)) {
+                // It will be repeated, and so must the reads that have followed it at its worker.
+                let followers = queue.units[at..next]
+                    .iter_mut()
+                    .filter(|unit| unit.is_done() && unit.commands > 0);
+                followers.for_each(|unit| unit.state = State::Unsent);
+            }
+            return;
+        }
+        let seen = queue.reads.later.pop_front().and_then(|(_, seen)| seen);
+        if !unit.is_done()
+            || seen
+                .zip(cx.reader(unit.reach.shard()))
+                .is_some_and(|(seen, reader)| seen.is_unchanged(reader))
+        {
+            return;
+        }
+        if unit.tries > 0 || !cx.is_current() || !self.read_deferred(cx, at, timer) {
+            (self.queue.units[at].state, self.queue.units[at].tries) = (State::Unsent, 0);
+        }
+    }
+
+    /// Answer a unit from shared memory. False: a worker must.
+    fn read_deferred(&mut self, cx: &mut Context, at: usize, timer: &mut Timer) -> bool {
+        let (bodies, resp3, mut is_answered) = (std::mem::take(&mut self.queue.bodies), self.resp3, false);
+        let args = read_command(&bodies[self.queue.units[at].body.clone()]);
+        if let Some(
+            row @ Row {
+                action: Action::Data(spec),
+                ..
+            },
+        ) = rows::find(args[0])
+        {
+            timer.start(cx, row);
+            self.complete(at, |replies| {
+                let mut sink = RespSink::behind(std::mem::take(replies), resp3);
+                // The key already has its database's prefix.
+                is_answered = cx.read(0, spec, &args, timer, &mut sink);
+                *replies = sink.out;
+            });
+        }
+        self.queue.bodies = bodies;
+        is_answered
+    }
+}
+
+/// Whether an entry is the root of a large collection, the size of its value, and its deadline.
+fn describe(map: &ReaderMap, Glimpse { offset, meta }: Glimpse) -> (bool, u64, u64) {
+    let mut value = [0; ROOT_BYTES];
+    if meta.value_bytes() == ROOT_BYTES as u64 && meta.kind_code() != shm::layout::Kind::String as u8 {
+        map.read(offset.at() + meta.value_at(), &mut value);
+    }
+    (root_id(&value).is_some(), meta.value_bytes(), map.deadline(offset, meta))
+}
