@@ -286,7 +286,8 @@ import ctypes
 FEATURES, NATIVE_WORKERS = 5, 1 << 9
 call, parameters = ctypes.CDLL(None).syscall, (ctypes.c_uint32 * 30)()
 ring = call({IO_URING_SETUP}, 32, parameters)
-assert ring >= 0 and parameters[FEATURES] & NATIVE_WORKERS and call({IO_URING_ENTER}, ring, 0, 0, 0, None, None) == 0
+assert ring >= 0 and parameters[FEATURES] & NATIVE_WORKERS
+assert call({IO_URING_ENTER}, ring, 0, 0, 0, None, None) == 0
 """
 
 

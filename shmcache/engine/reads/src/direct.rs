@@ -1,8 +1,9 @@
-//! GET and MGET for servers: values are copied from shared memory straight into the encoded reply.
+//! GET and MGET, whose values are copied from shared memory straight into the encoded reply.
 
 use crate::local::Local;
 use crate::view::{expect_string, Busy};
-use protocol::reply::Encoder;
+use protocol::reply::{Encoder, Sink};
+use protocol::results::{Results, Value};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
 use shm::layout::Kind;
@@ -33,6 +34,21 @@ impl Local<'_> {
             Command::Mget => Ok(self.mget(&args[1..], out)?),
             _ => self.read(spec, args, out),
         }
+    }
+
+    /// MGET for a sink that is no `Encoder`.
+    pub(crate) fn mget_into(&mut self, names: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+        let mut packed = Vec::new();
+        self.mget(names, &mut packed)?;
+        let mut values = Results(&packed);
+        out.array(values.array()?);
+        for _ in names {
+            match values.value()? {
+                Value::Bytes(value) => out.bytes(value),
+                _ => out.nil(),
+            }
+        }
+        Ok(())
     }
 
     /// Count a lookup, and make its reply nil unless it has found a string.

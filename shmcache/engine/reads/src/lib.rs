@@ -30,10 +30,15 @@ use protocol::table::Spec;
 use protocol::{table, Args, Fail};
 use view::View;
 
+/// Whether a command flagged LOCAL looks into a collection.
+pub fn reads_elements(spec: &Spec) -> bool {
+    matches!(spec.family, table::HASH | table::LIST | table::SET | table::ZSET)
+}
+
 /// Whether a command flagged LOCAL needs the order of a large collection, and so its owner. A wrong answer only costs time.
 pub fn needs_order(spec: &Spec) -> bool {
     use table::Command::*;
-    matches!(spec.family, table::HASH | table::LIST | table::SET | table::ZSET)
+    reads_elements(spec)
         && !matches!(
             spec.command,
             Hget | Hmget | Hexists | Hstrlen | Sismember | Smismember | Zscore | Zmscore | Geopos | Geodist | Geohash

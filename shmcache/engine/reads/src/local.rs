@@ -128,6 +128,9 @@ impl<'a> Local<'a> {
         if !has_several {
             return read_local(self, spec, args, out);
         }
+        if spec.command == Command::Mget {
+            return self.mget_into(&args[1..], out);
+        }
         let mark = out.mark();
         for _ in 0..LOOKS {
             self.moment = Some(Moment::default());

@@ -10,7 +10,7 @@ use protocol::prefixes::in_database;
 use protocol::resp::RespSink;
 use protocol::table::{self, Spec};
 use protocol::Args;
-use reads::needs_order;
+use reads::{needs_order, reads_elements};
 use shm::layout::roots::{root_id, ROOT_BYTES};
 use shm::memory::ReaderMap;
 use shm::reader::{Glimpse, ShardReader, Ticket};
@@ -23,7 +23,7 @@ const WAIT_DEBT_MAX: usize = 4 * WAIT_COST;
 
 /// So many reads run in parallel at first, and at most. The replies of the last ones decide: together they should have
 /// about `WINDOW_BYTES`, so that large replies neither pile up nor keep a worker from its other clients.
-pub const WINDOW_FIRST: usize = 8;
+const WINDOW_FIRST: usize = 8;
 const WINDOW_MAX: usize = 128;
 const WINDOW_BYTES: usize = 256 << 10;
 /// The read of a longer value stays in the input, where a full output buffer can hold it back.
@@ -109,6 +109,9 @@ impl Connection {
         // Its collection is large, or its keys are being written. No later command may take effect before it.
         self.add_command(cx, row, Some(spec), args, Kind::Command);
         self.queue.reads.is_open = row.reads_one_key(args.len()) && cx.is_direct();
+        if self.read_window.1 != row.name {
+            self.read_window = (WINDOW_FIRST, row.name);
+        }
         if self.queue.reads.is_open {
             Flow::Next
         } else {
@@ -125,7 +128,7 @@ impl Connection {
 
     fn add_parallel_read(&mut self, cx: &mut Context, row: &Row, spec: &Spec, args: &Args) -> Flow {
         let unit = self.queue.units.len();
-        let Some(topology) = cx.topology.as_ref().filter(|_| unit < self.read_window) else {
+        let Some(topology) = cx.topology.as_ref().filter(|_| unit < self.read_window.0) else {
             return Flow::Again;
         };
         let reader = topology.memory.reader.shard_of(args[1]).shard;
@@ -134,8 +137,13 @@ impl Connection {
             (hash, reader.ticket(hash), reader.read_raw(args[1], describe))
         });
         let (is_large, bytes, deadline) = found.ok().flatten().unwrap_or_default();
-        if bytes > DEFERRED_BYTES_MAX || is_large && !needs_order(spec) && spec.family == table::HASH {
-            // A field may be long, and it expires without a change of its key.
+        if bytes > DEFERRED_BYTES_MAX || is_large && reads_elements(spec) && !needs_order(spec) {
+            // An element changes before its root does, so its lookup could be ahead of a later, early read.
+            return Flow::Again;
+        }
+        let follows = self.queue.reads.later.is_empty() && self.queue.units[0].reach == Reach::One(topology.slots.shard_of(args[1]));
+        if is_large && !follows && spec.family == table::HASH {
+            // Its fields expire without a change of the key.
             return Flow::Again;
         }
         let seen = ticket.map(|ticket| Seen {
@@ -150,7 +158,7 @@ impl Connection {
             // It is not sent, and gets its reply in `review_reads`.
             units[unit].state = State::Done(0..0);
             later.push_back((unit, None));
-        } else if !later.is_empty() || units[unit].reach != units[0].reach {
+        } else if !follows {
             later.push_back((unit, seen));
         }
         Flow::Next
@@ -160,7 +168,8 @@ impl Connection {
     pub(super) fn review_reads(&mut self, cx: &mut Context, timer: &mut Timer) {
         let (at, queue) = (self.queue.written, &mut self.queue);
         let Some(unit) = queue.units.get(at) else {
-            self.read_window = (WINDOW_BYTES * at / queue.replies.len().max(1)).min(WINDOW_MAX);
+            let fitting = WINDOW_BYTES * at / queue.replies.len().max(1);
+            self.read_window.0 = fitting.min(2 * WINDOW_FIRST * at).min(WINDOW_MAX);
             return;
         };
         let next = queue.reads.later.front().map_or(queue.units.len(), |(next, _)| *next);

@@ -45,13 +45,16 @@ fn grow(buffer: &mut Vec<u8>, bytes: usize) {
 }
 
 fn take_spare(buffer: &mut Vec<u8>) {
-    let mut spare = SPARE.take();
-    if spare.capacity() > buffer.capacity() {
-        spare.append(buffer);
-        *buffer = spare;
-    } else {
-        SPARE.set(spare);
-    }
+    // A C program may call libshmcache while it exits, after the thread's variables are gone.
+    let _ = SPARE.try_with(|kept| {
+        let mut spare = kept.take();
+        if spare.capacity() > buffer.capacity() {
+            spare.append(buffer);
+            *buffer = spare;
+        } else {
+            kept.set(spare);
+        }
+    });
 }
 
 /// The thread keeps the larger of this empty buffer and its spare.
