@@ -222,6 +222,48 @@ def test_a_later_read_does_not_show_a_key_that_had_expired(server, connect, keys
     assert reader.replies(2) == [ELEMENTS[:1], None]
 
 
+def test_a_later_read_does_not_show_a_field_that_had_expired(server, connect, keys):
+    reader, other = connect(), connect()
+    other.pipeline(on(keys[0], LARGE["list"]), on(keys[1], LARGE["hash"]))
+    deadline_ms = int(time.time() * 1000) + 150
+    other("HPEXPIREAT", keys[1], deadline_ms, "FIELDS", 1, ELEMENTS[0])
+    other("SET", keys[2], 1, "PXAT", deadline_ms + 10)
+    with contextlib.ExitStack() as later:
+        with stopped(server.worker_pid(0)):
+            reader.send(("LRANGE", keys[0], 0, 0), ("GET", keys[2]), ("HKEYS", keys[1]))
+            for _ in range(2):
+                other("DEL", keys[1] + "missing")
+            # A running worker would soon delete the field, which is a write.
+            later.enter_context(stopped(server.worker_pid(1)))
+            wait_until(lambda: other("GET", keys[2]) is None)
+        other("DEL", keys[0] + "missing")
+    _, marker, fields = reader.replies(3)
+    assert (marker, len(fields)) == (None, len(ELEMENTS) - 1)
+
+
+def test_a_later_read_counts_a_member_that_an_earlier_one_has_seen(connect, keys, behind_slow_read):
+    reader, writer, other = connect(), connect(), connect()
+    writer(*on(keys[1], LARGE["set"]))
+    with behind_slow_read(reader, ("SISMEMBER", keys[1], 0), ("SCARD", keys[1])):
+        # Its first members are visible long before the set's root changes.
+        writer.send(("SADD", keys[1], *range(100_000)))
+        wait_until(lambda: other("SISMEMBER", keys[1], 0), pause_s_max=0)
+    assert reader.replies(2) == [1, len(ELEMENTS) + writer.reply()]
+
+
+def test_large_replies_after_a_small_one_stay_within_the_output_limit(connect, keys):
+    reader, other, elements = connect(), connect(), [bytes(4000)] * 130
+    reader("RPUSH", keys[0], *elements)
+    reader("LLEN", keys[0])
+    setting = other("CONFIG", "GET", "client-output-buffer-limit")
+    assert other("CONFIG", "SET", setting[0], "normal 16mb 0 0") == OK
+    try:
+        reader.send(*[("LRANGE", keys[0], 0, -1)] * 100)
+        assert all(reader.reply() == elements for _ in range(100))
+    finally:
+        assert other("CONFIG", "SET", *setting) == OK
+
+
 def test_a_write_does_not_overtake_parallel_reads(connect, keys, behind_slow_read):
     client, other = connect(), connect()
     with behind_slow_read(client, ("GET", keys[1]), ("INCR", keys[1]), ("GET", keys[1])):
