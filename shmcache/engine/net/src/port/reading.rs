@@ -141,7 +141,8 @@ impl Connection {
             // An element changes before its root does, so its lookup could be ahead of a later, early read.
             return Flow::Again;
         }
-        let follows = self.queue.reads.later.is_empty() && self.queue.units[0].reach == Reach::One(topology.slots.shard_of(args[1]));
+        let follows =
+            self.queue.reads.later.is_empty() && self.queue.units[0].reach == Reach::One(topology.slots.shard_of(args[1]));
         if is_large && !follows && spec.family == table::HASH {
             // Its fields expire without a change of the key.
             return Flow::Again;
