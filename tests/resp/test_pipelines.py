@@ -251,10 +251,10 @@ def test_a_later_read_counts_a_member_that_an_earlier_one_has_seen(connect, keys
     assert reader.replies(2) == [1, len(ELEMENTS) + writer.reply()]
 
 
-def test_large_replies_after_a_small_one_stay_within_the_output_limit(connect, keys):
+def test_large_replies_after_small_ones_stay_within_the_output_limit(connect, keys):
     reader, other, elements = connect(), connect(), [bytes(4000)] * 130
     reader("RPUSH", keys[0], *elements)
-    reader("LLEN", keys[0])
+    reader.pipeline(*[("LRANGE", keys[0], 0, 0)] * 100)
     setting = other("CONFIG", "GET", "client-output-buffer-limit")
     assert other("CONFIG", "SET", setting[0], "normal 16mb 0 0") == OK
     try:

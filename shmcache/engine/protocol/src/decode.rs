@@ -350,6 +350,8 @@ impl<'a> Batch<'a> {
 
 /// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
 pub const FULL_REPLY_BYTES: usize = 256 << 20;
+/// The same for a BRIEF frame.
+pub const BRIEF_REPLY_BYTES: usize = 1 << 20;
 /// One batch must not hold the shard for long: who has more to do sends several.
 pub const MAX_BATCH_COMMANDS: usize = 16_384;
 /// A transaction cannot be divided.

@@ -93,8 +93,6 @@ pub struct Connection {
     pub(super) parks_at_once: bool,
     /// What the waits of its multi-key reads have cost in this packet, less what local reads have saved (`reading.rs`).
     pub(super) wait_debt: usize,
-    /// How many reads may run in parallel after this command.
-    pub(super) read_window: (usize, &'static str),
     /// Messages have put it among the connections that can go on.
     pub(super) is_due: bool,
     /// Epoll reports when its socket has room.
@@ -198,7 +196,6 @@ impl Connection {
             verdict: None,
             parks_at_once: false,
             wait_debt: 0,
-            read_window: (0, ""),
             closing: Closing::No,
             has_ended: false,
             is_bulk: false,
@@ -393,7 +390,7 @@ impl Connection {
         self.has_ended
     }
 
-    fn is_stalled(&self) -> bool {
+    pub(super) fn is_stalled(&self) -> bool {
         self.output.rest().len() > OUTPUT_HIGH_BYTES && self.input.rest().len() < INPUT_URGENT_BYTES
     }
 

@@ -17,17 +17,13 @@ use shm::reader::{Glimpse, ShardReader, Ticket};
 use std::collections::VecDeque;
 
 /// A round trip to a worker costs as much as reading so many arguments locally saves.
-const WAIT_COST: usize = 32;
+const WAIT_COST: usize = 64;
 /// A packet may have four waits that do not pay.
 const WAIT_DEBT_MAX: usize = 4 * WAIT_COST;
 
-/// So many reads run in parallel at first, and at most. The replies of the last ones decide: together they should have
-/// about `WINDOW_BYTES`, so that large replies neither pile up nor keep a worker from its other clients.
-const WINDOW_FIRST: usize = 8;
-const WINDOW_MAX: usize = 128;
-const WINDOW_BYTES: usize = 256 << 10;
-/// The read of a longer value stays in the input, where a full output buffer can hold it back.
-const DEFERRED_BYTES_MAX: u64 = 8 << 10;
+const PARALLEL_READS_MAX: usize = 128;
+/// A local read is faster outside the queue, so the parallel reads end after so many local ones in a row.
+const DEFERRED_RUN_MAX: usize = 4;
 
 /// Single-key reads that run in parallel, because the first of them needs its worker. The queue has no other commands.
 #[derive(Default)]
@@ -109,9 +105,6 @@ impl Connection {
         // Its collection is large, or its keys are being written. No later command may take effect before it.
         self.add_command(cx, row, Some(spec), args, Kind::Command);
         self.queue.reads.is_open = row.reads_one_key(args.len()) && cx.is_direct();
-        if self.read_window.1 != row.name {
-            self.read_window = (WINDOW_FIRST, row.name);
-        }
         if self.queue.reads.is_open {
             Flow::Next
         } else {
@@ -128,7 +121,9 @@ impl Connection {
 
     fn add_parallel_read(&mut self, cx: &mut Context, row: &Row, spec: &Spec, args: &Args) -> Flow {
         let unit = self.queue.units.len();
-        let Some(topology) = cx.topology.as_ref().filter(|_| unit < self.read_window.0) else {
+        let deferred = self.queue.units.iter().rev().take_while(|unit| unit.is_done()).count();
+        let has_room = unit < PARALLEL_READS_MAX && deferred < DEFERRED_RUN_MAX;
+        let Some(topology) = cx.topology.as_ref().filter(|_| has_room) else {
             return Flow::Again;
         };
         let reader = topology.memory.reader.shard_of(args[1]).shard;
@@ -136,8 +131,8 @@ impl Connection {
             let hash = reader.hash(args[1]);
             (hash, reader.ticket(hash), reader.read_raw(args[1], describe))
         });
-        let (is_large, bytes, deadline) = found.ok().flatten().unwrap_or_default();
-        if bytes > DEFERRED_BYTES_MAX || is_large && reads_elements(spec) && !needs_order(spec) {
+        let (is_large, deadline) = found.ok().flatten().unwrap_or_default();
+        if is_large && reads_elements(spec) && !needs_order(spec) {
             // An element changes before its root does, so its lookup could be ahead of a later, early read.
             return Flow::Again;
         }
@@ -168,11 +163,7 @@ impl Connection {
     /// All units before `queue.written` are answered. Make sure that the next reply does not show an earlier state than theirs.
     pub(super) fn review_reads(&mut self, cx: &mut Context, timer: &mut Timer) {
         let (at, queue) = (self.queue.written, &mut self.queue);
-        let Some(unit) = queue.units.get(at) else {
-            let fitting = WINDOW_BYTES * at / queue.replies.len().max(1);
-            self.read_window.0 = fitting.min(2 * WINDOW_FIRST * at).min(WINDOW_MAX);
-            return;
-        };
+        let Some(unit) = queue.units.get(at) else { return };
         let next = queue.reads.later.front().map_or(queue.units.len(), |(next, _)| *next);
         if next > at {
             if matches!(unit.state, State::Failed(_)) {
@@ -221,11 +212,11 @@ impl Connection {
     }
 }
 
-/// Whether an entry is the root of a large collection, the size of its value, and its deadline.
-fn describe(map: &ReaderMap, Glimpse { offset, meta }: Glimpse) -> (bool, u64, u64) {
+/// Whether an entry is the root of a large collection, and its deadline.
+fn describe(map: &ReaderMap, Glimpse { offset, meta }: Glimpse) -> (bool, u64) {
     let mut value = [0; ROOT_BYTES];
     if meta.value_bytes() == ROOT_BYTES as u64 && meta.kind_code() != shm::layout::Kind::String as u8 {
         map.read(offset.at() + meta.value_at(), &mut value);
     }
-    (root_id(&value).is_some(), meta.value_bytes(), map.deadline(offset, meta))
+    (root_id(&value).is_some(), map.deadline(offset, meta))
 }

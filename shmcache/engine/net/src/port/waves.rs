@@ -118,12 +118,20 @@ impl Connection {
         let mut timer = Timer::default();
         loop {
             if self.queue.reads.is_open {
+                if self.is_stalled() && self.queue.written < self.queue.units.len() {
+                    return timer.stop(cx);
+                }
                 self.review_reads(cx, &mut timer);
             }
             let Some(State::Done(reply)) = self.queue.units.get(self.queue.written).map(|unit| &unit.state) else {
                 break;
             };
-            self.output.append(&self.queue.replies[reply.clone()]);
+            if !reply.is_empty() {
+                self.output.append(&self.queue.replies[reply.clone()]);
+                if self.queue.reads.is_open && reply.end == self.queue.replies.len() {
+                    self.queue.replies.truncate(reply.start);
+                }
+            }
             self.queue.written += 1;
             self.verdict = None;
         }
@@ -142,6 +150,11 @@ impl Connection {
             unit.is_publish() == first.is_publish() && matches!(unit.state, State::Failed(_)) == has_failed
         };
         let mut wave: SmallVec<[usize; 32]> = open.take_while(is_alike).collect();
+        // Parallel reads that a worker has cut short go on one by one, as do those that need Python.
+        let is_parallel = queue.reads.is_open;
+        if is_parallel && has_failed {
+            wave.truncate(1);
+        }
         match (first.is_publish(), has_failed) {
             (true, false) => return self.send_messages(cx, &wave),
             (true, true) => return self.hand_over(cx, &wave),
@@ -178,13 +191,14 @@ impl Connection {
             may_repeat && fits && !unit.is_for_python && cx.usable(shard_of(unit)).is_some()
         };
         if !is_direct || !wave[..count].iter().all(is_sendable) {
-            return self.hand_over(cx, &wave);
+            return self.hand_over(cx, if is_parallel { &wave[..1] } else { &wave });
         }
         wave.truncate(count);
         if first.kind == Kind::Blocking && self.parks_at_once {
             return self.park(cx, wave[0]);
         }
         let lane = match (plan.joined, cx.has_paced_log && wave.iter().all(|&at| !units[at].writes)) {
+            _ if is_parallel && count > 1 => Lane::ParallelReads,
             (None, false) => Lane::Single,
             (Some(_), false) => Lane::Joined,
             (None, true) => Lane::SingleReads,

@@ -10,7 +10,7 @@ use crate::owner::budget::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
-use protocol::decode::{Batch, Unfit, FULL_REPLY_BYTES};
+use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES};
 use protocol::reply::Sink;
 use protocol::results::error_code;
 use protocol::table::Spec;
@@ -22,6 +22,8 @@ pub const FLAG_TRANSACTION: u32 = 1;
 pub const FLAG_READ_ONLY: u32 = 2;
 /// The batch may have the commands of `scripting`.
 pub const FLAG_SCRIPTS: u32 = 4;
+/// As `header::BRIEF`.
+pub const FLAG_BRIEF: u32 = 1 << 16;
 /// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
 pub(crate) const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
 pub(crate) const REPLY_TOO_LARGE: &str = "the reply is larger than 512 MB: request less at a time";
@@ -275,7 +277,7 @@ impl Owner {
         (self.leases.caller, watch.latencies.slow.request) = (job.caller, job.request);
         while !job.is_done() && !job.claims_all {
             let before = job.out.len();
-            if before > FULL_REPLY_BYTES {
+            if before > BRIEF_REPLY_BYTES && (job.flags & FLAG_BRIEF != 0 || before > FULL_REPLY_BYTES) {
                 self.time_up_to(job, watch);
                 job.fail_up_to(count, &Fail::new("MOVED", NOT_EXECUTED));
                 break;

@@ -20,7 +20,7 @@ mod waking;
 pub use admission::Refusal;
 
 use crate::ack::Ack;
-use crate::commands::batch::{Job, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
+use crate::commands::batch::{Job, FLAG_BRIEF, FLAG_READ_ONLY, FLAG_SCRIPTS, FLAG_TRANSACTION};
 use crate::commands::latencies::Latencies;
 use crate::commands::suspended::Suspended;
 use crate::owner::lease_table::{Caller, OWN_LINE, TICKET_LATER};
@@ -481,6 +481,9 @@ pub fn request_id(header: &Header) -> u64 {
 #[inline(always)]
 fn job_flags(header: &Header) -> u32 {
     let flag = |bit: u8, flag: u32| if header[1] & bit != 0 { flag } else { 0 };
+    if header[1] == header::READ_ONLY | header::BRIEF && request_id(header) & header::UNORDERED != 0 {
+        return FLAG_READ_ONLY | FLAG_BRIEF;
+    }
     flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS)
 }
 
