@@ -209,7 +209,7 @@ def resp(
     rows: Annotated[str, typer.Option(help="Rows to measure, comma-separated.")] = ",".join(ROWS),
     seconds: Annotated[
         float,
-        typer.Option(help="Seconds per round and server; paced takes four times as long.", min=0.001, max=10),
+        typer.Option(help="Seconds per round and server; paced takes four times as long.", min=0.001, max=60),
     ] = 0.5,
     rounds: Annotated[int, typer.Option(help="Rounds per row.", min=1, max=100)] = 3,
     peers: Annotated[str, typer.Option(help="Peers, comma-separated. May be empty.")] = ",".join(_PEERS),
