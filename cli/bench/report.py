@@ -205,7 +205,7 @@ def report(
     ] = False,
     libraries: Libraries = None,
 ) -> None:
-    """Run the headline benchmarks (20 to 30 minutes) and write their tables, plots and hardware."""
+    """Run the headline benchmarks (30 to 40 minutes) and write their tables, plots and hardware."""
     require_matplotlib()
     headlines = [name for name, section in SECTIONS.items() if not section.command]
     names = headlines if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []
