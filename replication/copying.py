@@ -107,8 +107,6 @@ class Copy:
         self._requests: dict[int, tuple[GetSlice, Caller]] = {}
         self.is_closed = self.done = False
         self.error: Exception | None = None
-        self.ships_whole_values = False
-        """Instead of patches, for a receiver of an earlier release that is not a replica."""
         self.permille = 0
         self.used_at = pool.context.now
 
@@ -229,7 +227,7 @@ class Copy:
                 self._tailer = self._logs.tailer(self.shard, "copy", self._start)
                 self._stream = ShardStream(self._logs.reader, self.shard, self._tailer, **self._options)
             read = self._stream.read_log if is_log_only else self._stream.read
-            frame = read(size, self.ships_whole_values or self._logs.whole)
+            frame = read(size, self._logs.whole)
         except Busy:
             raise ResponseError("BUSY", f"shard {self.shard} is in the middle of a write or repair") from None
         except Overtaken:

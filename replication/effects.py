@@ -7,7 +7,6 @@ from typing import Any, Generic, Literal, NamedTuple, final
 from shmcache.protocol.shm.replication import Completeness, Identity, ReplicationRegion, Word
 
 from .messages import Message, T, decode
-from .succession import legacy
 from .succession.ancestry import Ancestry, pack
 
 Lane = Literal["router", "relay"] | int
@@ -79,7 +78,8 @@ class Store(NamedTuple):
         region.store_identity(self.identity, self.completeness, pack(self.ancestry))
         region.store(Word.CONTAINED_HISTORY, self.contained_history)
         region.store(Word.UPSTREAM_HISTORY, self.upstream_history)
-        legacy.store_offer(region, self.ancestry.grant)
+        # The ancestry holds an unanswered switchover from here on.
+        region.store(Word.OFFERED_EPOCH, 0)
 
 
 class Persist(NamedTuple):

@@ -4,6 +4,7 @@ from collections import Counter
 from typing import Any
 
 from shmcache._engine import RECORDS_VERSION, unpack_acks
+from shmcache.compat import previous
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.replication import Word
 from shmcache.protocol.shm.slots import slot_ranges
@@ -34,13 +35,15 @@ class Followers:
         self._acks.review(self._node.heads(), self._context.now)
 
     def welcome(self, route: list[bytes], hello: Hello) -> Welcome:
-        """Raises ResponseError."""
+        """Raises ResponseError, ReleaseMismatch."""
         node, own, now = self._node, self._node.state.identity(), self._context.now
+        release = hello.release or previous.release_if(hello.host is not None)
+        node.conflicts.check_release(hello.router or hello.name, release, f"the replica {hello.name!r}")
         if not hello.merge:
             self._guard(hello)
         names = hello.replica, hello.name, hello.router
         if not self._acks.hello(
-            *names, route, now, hello.log, is_read_replica=hello.read_replica, host=hello.host
+            *names, route, now, hello.log, is_read_replica=hello.read_replica, host=hello.host or ""
         ):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         node.splits.remove(hello.router or hello.name)
@@ -63,11 +66,12 @@ class Followers:
             router=node.settings.announce,
             node=node.settings.node,
             backlog=node.backlog is not None,
-            coordinates=all(record.reaches and record.sweeps for record in node.logs.snapshot.shards),
+            coordinates=True,
             entries=tuple(node.logs.entries()),
             terms=node.state.terms or None,
             members=node.state.ancestry.members,
             current_ms=node.region.word(Word.CURRENT_AS_OF_MS),
+            release=node.logs.snapshot.release,
         )
 
     def _guard(self, hello: Hello) -> None:

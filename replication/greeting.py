@@ -15,6 +15,10 @@ class Refusal(LinkError):
     """This upstream must not be followed now."""
 
 
+class TooOld(Refusal):
+    """The upstream's release is before the previous one."""
+
+
 class Cycle(Refusal):
     """The upstream follows this instance."""
 

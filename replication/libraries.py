@@ -73,7 +73,6 @@ class Libraries:
 
     def _take(self, result: LibraryData | Exception) -> None:
         if isinstance(result, Exception):
-            # An older release does not know the call.
             return self._failed(result)
         try:
             if result.data is not None:

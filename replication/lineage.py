@@ -18,7 +18,7 @@ def question(*path: str, timeout_ms: int = LINEAGE_MS_MAX) -> GetLineage:
 
 
 def objection(own_id: str, address: str, reply: object) -> str:
-    """Why the sender of this reply must not be followed. An error, as of an earlier release, is no reason."""
+    """Why the sender of this reply must not be followed. An error is no reason."""
     if not isinstance(reply, Ancestors) or own_id not in reply.ids:
         return ""
     if reply.ids[0] == own_id:

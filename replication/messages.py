@@ -1,7 +1,7 @@
 """The calls that a relay takes and sends, and their replies (docs/internals/replication.md).
 
-On the wire each is a map of its fields. Unknown fields are ignored, and those that an earlier release lacks
-have defaults, so releases can be mixed.
+On the wire each is a map of its fields. Unknown fields are ignored, and those that another release may lack
+have defaults. The handshake refuses a release that is too old.
 """
 
 from dataclasses import KW_ONLY, dataclass, fields, is_dataclass
@@ -86,12 +86,14 @@ class Hello(Message, call="hello"):
     node: U32 = 0
     log: U32 = 1
     """The newest version of log records that the sender knows."""
-    host: Text = ""
+    host: Text | None = None
     """A digest of where the sender runs. Unlike its id, it is the same after a cold start."""
     read_replica: bool = False
     followed: Followed | None = None
     data: Copy | None = None
     """If both sides have an ancestry, it decides instead of `epoch`."""
+    release: U32 = 0
+    """Of the sender's oldest process."""
 
 
 class Welcome(Message):
@@ -117,8 +119,10 @@ class Welcome(Message):
     entries: tuple[U64, ...] = ()
     terms: Terms | None = None
     members: Members = ()
-    current_ms: U64 = 0
+    current_ms: U64 | None = None
     """See `Word.CURRENT_AS_OF_MS`."""
+    release: U32 = 0
+    """Of the sender's oldest process."""
 
     def __post_init__(self) -> None:
         tables = self.heads, self.oldest, (self.fork or self).heads
@@ -286,7 +290,7 @@ class Promote(Message, call="promote"):
 
 
 class Detach(Message, call="detach"):
-    """To the upstream of such a replica. Any reply shows that it runs, also an earlier release's refusal."""
+    """To the upstream of such a replica. Any reply shows that it runs, also a refusal."""
 
     replica: Text
     instance: Text
@@ -338,17 +342,9 @@ class Announced(Message):
 
 
 class Fence(Message, call="fence"):
-    """An announcement from or to an earlier release."""
+    """The announcement of a release before the previous one. It is refused, and reported as a conflict."""
 
-    epoch: U32
     router: Text
-    replica: Text = ""
-    history: U64 | None = None
-    """Of the receiver, when the successor's data came from it."""
-
-
-class Fenced(Message):
-    understood: bool
 
 
 class NeedReplicas(Message, call="need_replicas"):
@@ -383,6 +379,7 @@ class Served(Message):
 class BeginMove(Message, call="move_begin"):
     attempt: Text
     log: U32 = 0
+    release: U32 = 0
 
 
 class MoveBegun(Message):

@@ -17,11 +17,11 @@ from .receiving.arrivals import Arrivals
 from .settings import RelayOptions
 from .shipping import OwnLogs, Publisher
 from .state import Promotion, State
-from .succession import legacy
 from .succession.ancestry import Ancestry, Kind, Stored, Term, unpack, usable
 from .succession.findings import Conflicts, Splits
 from .succession.role_file import RoleFile
 from .succession.rules import Copy
+from .succession.unknown import ancestry_of
 
 
 class Node:
@@ -72,7 +72,7 @@ class Node:
             return Ancestry()
         if is_first and at_start and at_start.ancestry.terms:
             return at_start.ancestry
-        found = legacy.ancestry_of(identity, self.region.word(Word.OFFERED_EPOCH), self.name, self.created_ms)
+        found = ancestry_of(identity, self.region.word(Word.OFFERED_EPOCH), self.name, self.created_ms)
         return found.with_last(kind="start") if is_first and state.epoch == 1 else found
 
     @property

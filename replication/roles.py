@@ -18,7 +18,7 @@ from shmcache.protocol.wire.membership import Orders
 
 from . import lineage
 from .effects import Answer, Caller, Future, Ready
-from .greeting import Cycle, Vacancy
+from .greeting import Cycle, TooOld, Vacancy
 from .messages import Ancestors, Confirm, Confirmed, Detach, LibraryData, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
@@ -26,9 +26,10 @@ from .receiving.link import Link
 from .receiving.stream import Stream
 from .receiving.walks import Walk
 from .state import Primary, Promotion, Replica
-from .succession import legacy, rules
+from .succession import rules
 from .succession.ancestry import Ancestry, Term, usable
-from .succession.announcing import Announcer
+from .succession.announcing import REFUSES, Announcer
+from .succession.unknown import unknown_term
 from .switchover import HAS_PEERS, Switchovers
 
 
@@ -233,7 +234,7 @@ class Roles:
         node, state = self._node, self._state
         if node.is_blank:
             history = next((one.history for one in state.followed.values()), state.history)
-            term = legacy.unknown_term(history, state.epoch, "", upstream, node.created_ms)
+            term = unknown_term(history, state.epoch, "", upstream, node.created_ms)
             state.ancestry = replace(state.ancestry, terms=(term,))
 
     def _watch_link(self, role: Replica, link: Link) -> None:
@@ -357,11 +358,8 @@ class Roles:
     def _continue_handover(
         self, epoch: int, libraries: Future[LibraryData], reply: Future[Confirmed]
     ) -> None:
-        result = Confirmed(is_valid=True) if legacy.is_unknown_call(reply.result) else reply.result
-        if isinstance(result, Confirmed) and result.is_valid and libraries.is_done:
-            # An earlier release grants no term, but can overrule the switchover too.
-            term = result.term or replace(self._node.new_term("promotion", epoch), is_exact=True)
-            self.promote(self._state.upstream, Promote(epoch=epoch), term)
+        if isinstance(result := reply.result, Confirmed) and result.is_valid and libraries.is_done:
+            self.promote(self._state.upstream, Promote(epoch=epoch), result.term)
             name = self._state.terms[-1].name
             self._node.acks.expect(result.replica, name, self._state.upstream, self._context.now)
 
@@ -383,6 +381,7 @@ class Roles:
             if node.has_never_synced:
                 self._log.warning(NEVER_SYNCED)
             promotion.epoch = self._begin_term(promotion.term)
+        too_old = [address for address, link in self.links.items() if link.failure is TooOld]
         self._drop_links()
         if state.is_primary:
             state.forget_positions()
@@ -390,6 +389,9 @@ class Roles:
             self._log.info("promoted", epoch=promotion.epoch)
         state.take_over(promotion.epoch, node.heads())
         node.conflicts.clear()
+        for address in too_old:
+            # Here, so that the reply to the operator has it. The announcements confirm it.
+            node.conflicts.add(address, REFUSES)
         node.tell_workers()
         for caller in promotion.callers:
             self.reply_when_told(caller)

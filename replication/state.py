@@ -16,7 +16,6 @@ from .effects import Caller, Future
 from .greeting import followed_directly
 from .receiving.positions import Positions
 from .receiving.walks import Walk
-from .succession import legacy
 from .succession.ancestry import Ancestry, Term, Terms, unpack
 
 
@@ -77,7 +76,7 @@ class State:
             self.followed,
             self.is_syncing,
             self.fork,
-            "\n".join(legacy.unfenced(self.terms)) if isinstance(role, Primary) else "",
+            "",
             self.configured,
             *self.endpoints,
         )

@@ -7,6 +7,7 @@ ShmcacheError
 ├── LoadFailed
 ├── InstanceExists
 ├── LayoutMismatch
+│   └── ReleaseMismatch
 ├── NoSpace
 ├── DamagedFile
 ├── WrongKey
@@ -100,6 +101,10 @@ class InstanceExists(ShmcacheError):
 
 class LayoutMismatch(ShmcacheError):
     """A shared memory region has another layout version, or does not belong to shmcache."""
+
+
+class ReleaseMismatch(LayoutMismatch):
+    """A server is older than the previous release. The message names the remedy, usually a full restart."""
 
 
 class NoSpace(ShmcacheError):
@@ -345,6 +350,7 @@ _REFUSALS: dict[str, type[ShmcacheError]] = {
     "NOTREPLICATED": NotReplicated,
     "NOREPLICAS": NotEnoughReplicas,
     "STALE": TooStale,
+    "RELEASE": ReleaseMismatch,
 }
 _REASONS_OF_OLDER_SERVERS: Final = {
     "ERR": ("Function not found", NO_FUNCTION),

@@ -1,6 +1,8 @@
 """The calls that a link makes before it follows, and the choice between resuming and a sync."""
 
 from shmcache._engine import RECORDS_VERSION, EngineError
+from shmcache.compat import previous
+from shmcache.errors import ReleaseMismatch
 from shmcache.limits import BACKLOG_ATTEMPTS_MAX, FETCH_RETRY_MS, LINK_SILENCE_MS_MAX
 from shmcache.protocol.shm.replication import INDIRECT, Identity
 from shmcache.protocol.wire.membership import name_of, replica_id_of
@@ -12,6 +14,7 @@ from ..greeting import (
     Cycle,
     LinkError,
     Refusal,
+    TooOld,
     Vacancy,
     check,
     followed_directly,
@@ -131,7 +134,7 @@ class Handshake:
     def _greet(self) -> None:
         node, state = self._node, self._node.state
         state.note_positions()
-        # An earlier release refuses a later epoch, even against an operator's will.
+        # An upstream without an ancestry refuses a later epoch, even against an operator's will.
         epoch = 0 if state.ancestry.is_forced else state.epoch
         hello = Hello(
             *(node.name, node.settings.announce, state.replica_id, state.history, epoch, state.merges),
@@ -143,6 +146,7 @@ class Handshake:
             read_replica=node.memory.node.is_read_replica,
             followed=None if state.merges else followed_directly(state.identity()),
             data=node.copy() if state.terms else None,
+            release=node.logs.snapshot.release,
         )
         self._ask(hello, hello)
 
@@ -154,6 +158,15 @@ class Handshake:
             # Its epoch may be older because it has just begun to follow this instance.
             self._ask(Refusal(str(welcome)), lineage.question(own.replica_id))
             return None
+        release = welcome.release or previous.release_if(
+            welcome.coordinates and welcome.current_ms is not None
+        )
+        try:
+            node.conflicts.check_release(
+                self._remote.address, release, f"the upstream {self._remote.address}"
+            )
+        except ReleaseMismatch as error:
+            raise TooOld(str(error)) from None
         check(welcome, own)
         differs = len(positions_to_follow(welcome, own, node.heads())) < welcome.shards
         catch_up = CatchUp.plan(welcome, own) if differs and self._catch_ups_left > 0 else None

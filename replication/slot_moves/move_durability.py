@@ -1,8 +1,7 @@
 """When a slot move's target keeps the moving keys as safely as its own (docs/internals/slot-moves.md)."""
 
-from typing import Final, Protocol
+from typing import Protocol
 
-from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_SAVE_POLL_MS
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.shm.replication import Word
@@ -15,9 +14,6 @@ from ..effects import Future
 from ..messages import SaveMove
 from ..node import Node
 from .move_throttle import Ends, standbys_of
-
-_UNKNOWN_CALL: Final = "is allowed only from the instance's own host"
-"""How the relay of an earlier release refuses `move_save`. Such a node saves nothing for a move."""
 
 
 class Disk(Protocol):
@@ -109,8 +105,6 @@ class Durability:
 
 
 def _report_of(result: object) -> SaveReport:
-    if isinstance(result, ResponseError) and _UNKNOWN_CALL in result.message:
-        return SaveReport(is_saved=True)
     return result if isinstance(result, SaveReport) else SaveReport(trouble=f"its relay fails: {result}")
 
 

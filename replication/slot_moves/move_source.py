@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from shmcache._engine import RECORDS_VERSION, StreamFrame
+from shmcache._engine import StreamFrame
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_QUEUE_BYTES_MAX, MOVE_READ_AHEAD_MS, MOVE_SILENCE_S, SLICE_BYTES
 from shmcache.protocol.shm.directory import SLOTS
@@ -117,8 +117,8 @@ class Export(Job):
             copy.close()
         self._copies = {}
 
-    def begin(self, records_version: int) -> MoveBegun:
-        """Answers `move_begin`, in which the target names the records that it knows. Raises ResponseError."""
+    def begin(self) -> MoveBegun:
+        """Answers `move_begin`. Raises ResponseError."""
         logs = self._node.logs
         if self.is_running and not self._copies:
             mask, ranges = mask_of(self.orders.slots), slot_ranges(logs.snapshot.slots)
@@ -127,8 +127,6 @@ class Export(Job):
                 for shard in range(logs.shards)
                 if mask & int.from_bytes(slot_bitmap(ranges, shard), "little")
             }
-        for copy in self._copies.values():
-            copy.ships_whole_values = records_version < RECORDS_VERSION
         self._note_call()
         # An estimate: slots may differ in size.
         served = max(1, SLOTS - logs.unserved().bit_count())

@@ -132,7 +132,8 @@ class Import(Job):
     def _repeat_call(self, now: float) -> None:
         self._call_at = now + MOVE_REPORT_MS / 1000
         self._told = self.report.phase, self.report.target_state
-        call: Message = Locate() if self._call is Locate else BeginMove(self.orders.attempt, RECORDS_VERSION)
+        begin = BeginMove(self.orders.attempt, RECORDS_VERSION, self._node.logs.snapshot.release)
+        call: Message = Locate() if self._call is Locate else begin
         if self._call is ReportMove:
             call = ReportMove(self.orders.attempt, self.report, self._node.libraries.digest())
         elif not self.is_running:

@@ -2,8 +2,11 @@
 
 from dataclasses import replace
 
+from shmcache._engine import RECORDS_VERSION
+from shmcache.compat import previous
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_REPORT_MS
+from shmcache.protocol.releases import check_release
 from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.slot_owners import mask_of
 
@@ -116,7 +119,10 @@ class Mover:
                 raise ResponseError("DONE", "the slots have moved")
             raise ResponseError("GONE", "the source has ended this attempt")
         if isinstance(call, BeginMove):
-            return job.begin(call.log)
+            check_release(
+                call.release or previous.release_if(call.log >= RECORDS_VERSION), "the move's target"
+            )
+            return job.begin()
         if isinstance(call, GetMoveSlice):
             job.slice(call, caller)
             return None

@@ -9,17 +9,15 @@ from ..greeting import is_behind, lost_writes, positions_to_follow
 from ..messages import Welcome
 from ..node import Node
 from ..state import Replica
-from . import legacy
 from .ancestry import Ancestry, Terms, usable
 from .rules import Verdict, after_handshake, fork_stamp, judge
+from .unknown import unknown_term
 
 
 def adopt(node: Node, address: str, welcome: Welcome) -> bool:
     """Returns whether the files must be saved even without a sync."""
     state, former = node.state, node.state.ancestry
-    unknown = legacy.unknown_term(
-        welcome.history, welcome.epoch, welcome.instance, address, node.context.unix_ms
-    )
+    unknown = unknown_term(welcome.history, welcome.epoch, welcome.instance, address, node.context.unix_ms)
     terms = welcome.terms or (unknown,)
     own = replace(node.copy(), is_forced=True)
     verdict = judge(own, terms, is_behind=is_behind(welcome, state.identity()))
@@ -62,7 +60,7 @@ def _save_tail(node: Node, address: str, welcome: Welcome, terms: Terms) -> None
         stamp = fork_stamp(node.state.terms, terms)
         if stamp is None and welcome.role == "replica":
             # That replica may be behind this instance, and may never catch up.
-            stamp = stamp_before(welcome.current_ms)
+            stamp = stamp_before(welcome.current_ms or 0)
         # All records of unrelated data are lost. Counting them is not worth a delay.
         if stamp or (stamp == 0 and node.settings.lost_writes_folder):
             node.context.emit(SaveLost(address, {}, stamp))

@@ -6,15 +6,13 @@ from typing import Any, Final
 
 from shmcache.errors import ConfigError
 from shmcache.limits import ANNOUNCE_PAUSE_S_MAX, ANNOUNCEMENTS_MAX, FENCE_RETRY_S, FORMER_PRIMARIES_MAX
-from shmcache.protocol.shm.names import check_address
 from shmcache.protocol.shm.replication import Word
 
-from .. import lineage
 from ..effects import Future
-from ..messages import Ancestors, Announce, Announced, Fence, Fenced, GetLineage, Message
+from ..messages import Announce, Announced
 from ..node import Node
 from ..state import Promotion
-from . import legacy, rules
+from . import rules
 
 _DEMOTE: Final = "run `shmcache demote ADDRESS` at the one whose data should go, with the other's address"
 _REASONS: Final = {
@@ -24,6 +22,10 @@ _REASONS: Final = {
     "there to make it a replica, or `shmcache promote` here to leave it independent",
 }
 _STRAYS: Final = f"it follows another primary, which does not yield to this one: {_DEMOTE}"
+REFUSES: Final = (
+    "it refuses this primary's announcement, and may still take writes. If its release is older than the "
+    "previous one, stop it, upgrade it and start it again; otherwise check its --operator-keys"
+)
 _NO_REPLY: Final = Announced("", 0, ())
 
 
@@ -31,9 +33,7 @@ _NO_REPLY: Final = Announced("", 0, ())
 class _Contact:
     due_at: float = 0.0
     pause_s: float = FENCE_RETRY_S
-    call: type[Message] = Announce
     reply: Future[Any] | None = None
-    meeting: rules.Meeting | None = None
     last: Announced = _NO_REPLY
     strays: int = 0
     """Consecutive replies before which it had heard from another primary."""
@@ -72,7 +72,7 @@ class Announcer:
         # A replica may announce no address, or spell it differently.
         following = {address for address, one in self._contacts.items() if one.last.replica in connected}
         following.update(connected.values())
-        following.difference_update(legacy.unfenced(state.terms))
+        following.difference_update(rules.unnotified(state.terms))
         free = ANNOUNCEMENTS_MAX - sum(one.reply is not None for one in self._contacts.values())
         # Containers leave many dead addresses. Together they get about one announcement a second.
         pause_s_max = max(ANNOUNCE_PAUSE_S_MAX, len(self._contacts.keys() - following) * FENCE_RETRY_S)
@@ -81,7 +81,7 @@ class Announcer:
                 contact.pause_s = FENCE_RETRY_S
             elif contact.reply is None and now >= contact.due_at and (free := free - 1) >= 0:
                 call = Announce(state.replica_id, own, address, state.terms)
-                contact.call, contact.reply = Announce, self._context.ask(address, call, Announced)
+                contact.reply = self._context.ask(address, call, Announced)
                 contact.due_at = now + contact.pause_s
                 # A former primary takes writes until it hears of this one.
                 is_urgent = (
@@ -91,8 +91,10 @@ class Announcer:
 
     def _on_reply(self, address: str, contact: _Contact, reply: object) -> None:
         state = self._state
+        if getattr(reply, "code", "") == "DENIED":
+            self._report(address, contact, REFUSES)
         if not isinstance(reply, Announced):
-            return self._on_legacy_reply(address, contact, reply)
+            return
         if (former := rules.predecessor(state.terms, address)) and not former.has_ended:
             state.ancestry = state.ancestry.at(address, has_ended=True, name=former.name or reply.name)
         # An address that was forgotten here must not return with each reply.
@@ -100,43 +102,25 @@ class Announcer:
         state.ancestry = state.ancestry.with_members(*news)
         contact.strays = contact.strays + 1 if reply.other_ms > contact.last.other_ms else 0
         contact.last = reply
-        self._note_meeting(address, contact, reply.meeting)
+        # The first two replies may be from before that primary stepped down.
+        if reason := _STRAYS if contact.strays > 2 else _REASONS.get(reply.meeting or ""):
+            self._report(address, contact, reason)
+        else:
+            self._node.conflicts.remove(address)
         if reply.meeting == "leads":
             self._step_down(address, reply.epoch)
         elif reply.meeting == "independent":
             state.ancestry = state.ancestry.without(address)
 
-    def _note_meeting(self, address: str, contact: _Contact, meeting: rules.Meeting | None) -> None:
-        contact.meeting = meeting
-        # The first two replies may be from before that primary stepped down.
-        if reason := _STRAYS if contact.strays > 2 else _REASONS.get(meeting or ""):
-            contact.due_at, contact.pause_s = self._context.now + FENCE_RETRY_S, FENCE_RETRY_S
-            return self._node.conflicts.add(address, reason)
-        self._node.conflicts.remove(address)
-
-    def _on_legacy_reply(self, address: str, contact: _Contact, reply: object) -> None:
-        """An earlier release gets its one fence. It forgets that at a reboot, so its role is watched."""
-        state = self._state
-        if isinstance(reply, Ancestors):
-            self._note_meeting(address, contact, None if reply.epoch is None else "unrelated")
-        elif reply == Fenced(understood=True):
-            state.ancestry = state.ancestry.at(address, has_ended=True)
-        elif isinstance(reply, Fenced) or legacy.is_unknown_call(reply):
-            if contact.call is Announce and address in legacy.unfenced(state.terms):
-                contact.call, contact.reply = Fence, self._fence(address)
-            elif contact.call is not GetLineage:
-                question = lineage.question(state.replica_id)
-                contact.call, contact.reply = GetLineage, self._context.ask(address, question, Ancestors)
-
-    def _fence(self, address: str) -> Future[Fenced]:
-        state, own = self._state, self._node.settings.announce
-        call = Fence(state.epoch, own, state.replica_id, state.fork.history if state.fork else None)
-        return self._context.ask(address, call, Fenced)
+    def _report(self, address: str, contact: _Contact, reason: str) -> None:
+        """A conflict expires unless the next reply confirms it."""
+        contact.due_at, contact.pause_s = self._context.now + FENCE_RETRY_S, FENCE_RETRY_S
+        self._node.conflicts.add(address, reason)
 
     def release_unrelated(self) -> None:
         """An operator has confirmed this primary."""
         for address, contact in self._contacts.items():
-            if contact.meeting == "unrelated":
+            if contact.last.meeting == "unrelated":
                 self._state.ancestry, contact.reply = self._state.ancestry.without(address), None
                 self._node.conflicts.remove(address)
 
@@ -166,22 +150,3 @@ class Announcer:
         if tails and not meeting and "promotion" in rules.kinds(tails[1]):
             node.outdated_term, other_ms = state.terms[-1].id, node.region.word(Word.CURRENT_AS_OF_MS)
         return Announced(node.name, state.epoch, members, meeting, state.replica_id, other_ms)
-
-    def on_fence(self, call: Fence) -> Fenced:
-        """From an earlier release, so the epoch decides. Raises ConfigError."""
-        state, router = self._state, call.router and check_address(call.router)
-        if isinstance(state.role, Promotion):
-            return Fenced(understood=False)
-        if state.is_primary and not state.merges:
-            if call.epoch > state.epoch:
-                self._step_down(router, call.epoch)
-            elif rules.predecessor(state.terms, router):
-                # It has taken the term of a switchover that was overruled.
-                self._fence(router)
-            return Fenced(not state.is_primary)
-        if state.upstream not in ("", router) and call.history == state.history and call.epoch > state.epoch:
-            self._node.conflicts.add(
-                router, f"it was promoted, and cannot notify this replica's primary: {_DEMOTE}"
-            )
-            return Fenced(understood=False)
-        return Fenced(understood=True)

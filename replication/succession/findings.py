@@ -2,7 +2,9 @@
 
 from dataclasses import replace
 
+from shmcache.errors import ReleaseMismatch
 from shmcache.limits import ADDRESS_CHARS_MAX, CONFLICT_LIFE_S, MEMBERS_MAX, REPLICAS_MAX
+from shmcache.protocol.releases import check_release
 
 from ..context import Context
 from ..state import State
@@ -22,6 +24,14 @@ class Conflicts:
         if instance not in self._found:
             self._context.log.error("conflict with another instance", other=instance, reason=reason)
         self._found[instance] = reason, now + CONFLICT_LIFE_S
+
+    def check_release(self, instance: str, release: int, server: str) -> None:
+        """Too old a server is a conflict, because it may take writes. Raises ReleaseMismatch."""
+        try:
+            check_release(release, server)
+        except ReleaseMismatch as error:
+            self.add(instance, str(error))
+            raise
 
     def remove(self, instance: str) -> None:
         self._found.pop(instance, None)

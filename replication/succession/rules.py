@@ -109,6 +109,12 @@ def predecessor(terms: Terms, address: str) -> Term | None:
     return terms[at] if address and _succeeds(terms[at + 1 :]) else None
 
 
+def unnotified(terms: Terms) -> list[str]:
+    """The addresses of the former primaries that have not answered an announcement yet."""
+    addresses = dict.fromkeys(term.address for term in terms[:-1] if not term.has_ended)
+    return [one for one in addresses if (former := predecessor(terms, one)) and not former.has_ended]
+
+
 def meet(own: Terms, other: Terms, address: str, *, is_empty: bool) -> Meeting:
     """What a primary makes of an announcement that was sent to `address`."""
     if deposes(other, own):

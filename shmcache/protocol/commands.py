@@ -70,13 +70,13 @@ class SlotMap:
     """16384 shard numbers."""
     slot_of: tuple[int, ...]
     """Shard -> one of its slots, for messages that concern no key."""
-    reaches: bool = False
+    reaches: bool = True
     """Whether the lowest shard of a command's keys carries it out for all of them."""
-    sweeps: bool = False
+    sweeps: bool = True
     """Whether the first shard empties or swaps databases for all shards (`SWEEP`)."""
     forwarded: bool = False
     """Whether these are the shards of a primary that writes are forwarded to."""
-    joins: bool = False
+    joins: bool = True
     """Whether a shard takes batches with commands of higher shards, and executes them in order."""
 
     @property
@@ -93,7 +93,7 @@ class SlotMap:
         return len(self.slot_of)
 
     @staticmethod
-    def of(shard_of: Sequence[int], shards: int, *, reaches: bool = False, sweeps: bool = False, joins: bool = False) -> "SlotMap":
+    def of(shard_of: Sequence[int], shards: int, *, reaches: bool = True, sweeps: bool = True, joins: bool = True) -> "SlotMap":
         """A shard without slots is addressed by slot 0: no key leads there."""
         first: dict[int, int] = {}
         for slot, shard in enumerate(shard_of):

@@ -3,14 +3,20 @@
 `python -m shmcache.server.layouts` prints the numbers. A supervisor that ran before an upgrade of the package asks this way what its new children would be.
 """
 
+import contextlib
 import json
+import os
+import re
 import subprocess
 import sys
+from pathlib import Path
 from typing import Final
 
 from .. import _engine
-from ..errors import ConfigError
-from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION
+from ..compat import previous
+from ..errors import ConfigError, ShmcacheError
+from ..protocol.releases import OLDEST_PEER, RELEASE
+from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION, Directory
 from ..protocol.shm.persistence import PERSISTENCE_LAYOUT_VERSION
 from ..protocol.shm.replication import REPLICATION_LAYOUT_VERSION
 
@@ -18,16 +24,11 @@ PROCESS_INTERFACE: Final = 2
 """Another number where supervisor and processes of this release and the one before do not fit, whichever is older: another module path in
 `server/supervisor/processes.py`, another command line of `server/child.py`, a setting without which a process cannot start, another report or order.
 """
-_NOT_SAID: Final = {"entries": 1, "processes": 1, "log": 2}
-"""Of earlier releases, which cannot read short headers, and of 0.1.0, whose processes do not hear a later supervisor's order to end.
-
-A rolling restart from these releases works, because their supervisors do not compare these numbers.
-"""
 _ASK_S_MAX: Final = 10.0
 
 
 def layouts() -> dict[str, int]:
-    """Of this process. Releases that do not know `entries`, `log` or `processes` compare the others."""
+    """Of this process."""
     return {
         "data": _engine.LAYOUT_VERSION,
         "entries": _engine.SHORT_LAYOUT_VERSION,
@@ -36,27 +37,44 @@ def layouts() -> dict[str, int]:
         "persistence": PERSISTENCE_LAYOUT_VERSION,
         "replication": REPLICATION_LAYOUT_VERSION,
         "processes": PROCESS_INTERFACE,
+        "release": RELEASE,
     }
 
 
-def check_installed(log_version: int = 1) -> None:
-    """That a process which is started now can be one of this instance, whose log regions have that version. Raises ConfigError."""
-    command = [sys.executable, "-P", "-m", "shmcache.server.layouts"]
+def _ask_installed(*words: str) -> bytes:
+    command = [sys.executable, "-P", *words]
+    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_ASK_S_MAX, check=True).stdout
+
+
+def check_installed() -> None:
+    """That a process which is started now can be one of this instance. Raises ConfigError."""
     try:
-        answer = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_ASK_S_MAX, check=True).stdout
-        installed = _NOT_SAID | dict(json.loads(answer))
+        installed = dict(json.loads(_ask_installed("-m", "shmcache.server.layouts")))
+        release = installed.get("release") or previous.release_if(_ask_installed("-c", previous.PACKAGE_PROBE))
     except (OSError, subprocess.SubprocessError, ValueError) as error:
         raise ConfigError(f"the currently installed package does not start: {error}") from None
     own = layouts()
-    if log_version <= installed["log"]:
-        del own["log"]
-    changed = [f"{name} {own[name]} -> {installed.get(name)}" for name in own if installed.get(name) != own[name]]
+    if release >= OLDEST_PEER:
+        del own["release"]
+    changed = [f"{name} {own[name]} -> {installed.get(name, 'older')}" for name in own if installed.get(name) != own[name]]
     if changed:
         raise ConfigError(
-            f"the currently installed package has a different memory layout ({', '.join(changed)}), which "
+            f"the currently installed package has a different memory layout or release ({', '.join(changed)}), which "
             "a rolling restart cannot change: stop the instance and start it again"
         )
 
 
+def _release_of_caller() -> int:
+    """Of the instance whose supervisor has started this process. Only a supervisor keeps a directory open."""
+    for path in Path(f"/proc/{os.getppid()}/fd").glob("*"):
+        with contextlib.suppress(OSError, ShmcacheError):
+            if re.fullmatch(r"/dev/shm/shmcache\..+\.directory( \(deleted\))?", os.readlink(path)):
+                with open(path, "rb") as file:
+                    return Directory("", file.fileno()).snapshot().release
+    return RELEASE
+
+
 if __name__ == "__main__":
-    print(json.dumps(layouts()))
+    # Every supervisor compares this field, and then refuses the rolling restart with the remedy.
+    refusal = {"directory": "a release that needs a full restart"} if _release_of_caller() < OLDEST_PEER else {}
+    print(json.dumps(layouts() | refusal))

@@ -18,7 +18,7 @@ import zlib
 from pathlib import Path
 from typing import Final
 
-from ...errors import LayoutMismatch, StartFailed
+from ...errors import LayoutMismatch, ReleaseMismatch, StartFailed
 from ...limits import START_ATTEMPTS_MAX, START_FAILURE_S, START_REPLACE_S, START_REPORT_BYTES_MAX
 from ...protocol.connections.descriptors import keep_from_children
 from ...protocol.shm.directory import ask_to_end
@@ -165,6 +165,8 @@ class Launcher:
         now = time.monotonic()
         self._replace_until = self._replace_until or now + START_REPLACE_S
         if now > self._replace_until or count_clients(instance, 1) or (not ask_to_end(instance) and is_running(instance)):
+            if isinstance(mismatch, ReleaseMismatch):
+                raise mismatch
             raise LayoutMismatch(f"{mismatch}; `shmcache stop {instance}` stops the running server") from None
 
     def close(self) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from ...errors import ConfigError, NotAuthorized, ProtocolError, ShmcacheError
+from ...errors import ConfigError, NotAuthorized, ProtocolError, ReleaseMismatch, ShmcacheError
 from ...limits import (
     CLIENT_ANSWER_AGE_MS_MAX,
     CLIENT_DETOUR_TIMEOUTS,
@@ -19,10 +19,12 @@ from ...limits import (
     CLIENT_PRIMARY_WAIT_MS,
 )
 from ...protocol.connections.curve import is_loopback
+from ...protocol.wire.topology import check_topology
 from .url import router_address
 
 _PREFERENCE: Final = ("primary", "standby", "replica")
 """The roles whose data a client may read."""
+_LASTING: Final = NotAuthorized, ConfigError, ReleaseMismatch
 _KEY_CHARACTERS: Final = 40
 _AGE_S_MAX: Final = CLIENT_ANSWER_AGE_MS_MAX / 1000
 
@@ -149,6 +151,7 @@ class Nodes:
                 raise reply
             if not isinstance(reply, dict) or not isinstance(reply.get("clock_us"), int):
                 raise ProtocolError("malformed topology reply")
+            check_topology(reply, node.address)
             answer = self._checked(node, reply, now)
         except ShmcacheError as error:
             node.answer, node.error = None, error
@@ -266,7 +269,7 @@ class Nodes:
 
     def refusal(self, *, of_all: bool) -> ShmcacheError | None:
         """An error that waiting will not end: of all the given addresses, or of any."""
-        errors = [seed.error for seed in self.seeds if isinstance(seed.error, NotAuthorized | ConfigError)]
+        errors = [seed.error for seed in self.seeds if isinstance(seed.error, _LASTING)]
         if not errors or (of_all and len(errors) < len(self.known)):
             return None
         return errors[0]

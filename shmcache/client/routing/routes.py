@@ -14,6 +14,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from ..._engine import Embedded, Pages, Reader
+from ...compat import previous
 from ...errors import (
     InstanceNotFound,
     LayoutMismatch,
@@ -33,6 +34,7 @@ from ...limits import (
 from ...protocol.attach import open_reader
 from ...protocol.commands import SlotMap
 from ...protocol.connections.host_addresses import hosts_of, prefetch
+from ...protocol.releases import check_release
 from ...protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
 from ...protocol.shm.names import cluster_name, directory_name
 from ...protocol.shm.presence import is_running
@@ -50,7 +52,13 @@ from ...protocol.shm.search import (
 from ...protocol.wire import frames
 from ...protocol.wire.codec import decode_results
 from ...protocol.wire.lines import endpoint_of
-from ...protocol.wire.topology import QUESTION, forwarded_slots, read_topology, read_write_slots
+from ...protocol.wire.topology import (
+    QUESTION,
+    check_topology,
+    forwarded_slots,
+    read_topology,
+    read_write_slots,
+)
 from .endpoints import DATA, marked
 from .exchange import POLL_S, Deadline, Probes, Receive, Step, Target, calling, exchange
 from .explanation import explanation
@@ -94,9 +102,7 @@ def most_of(message_bytes: int) -> int:
 
 
 def _slot_map(snapshot: DirectorySnapshot) -> SlotMap:
-    reaches, sweeps = all(r.reaches for r in snapshot.shards), all(r.sweeps for r in snapshot.shards)
-    joins = all(r.joins for r in snapshot.shards)
-    return SlotMap.of(array.array("H", snapshot.slots), len(snapshot.shards), reaches=reaches, sweeps=sweeps, joins=joins)
+    return SlotMap.of(array.array("H", snapshot.slots), len(snapshot.shards))
 
 
 def _target(record: ShardRecord) -> Target | None:
@@ -108,7 +114,7 @@ def _target(record: ShardRecord) -> Target | None:
 
 
 def _same_regions(old: DirectorySnapshot, new: DirectorySnapshot) -> bool:
-    names = [[(r.data_name, r.hints_name, r.reaches, r.sweeps, r.joins) for r in snapshot.shards] for snapshot in (old, new)]
+    names = [[(r.data_name, r.hints_name, r.release) for r in snapshot.shards] for snapshot in (old, new)]
     return names[0] == names[1] and old.slots == new.slots
 
 
@@ -134,7 +140,6 @@ class LocalRoute:
 
     sees_workers = True
     by_shard = False
-    """As in `protocol.commands.plan`."""
     memory: "MemoryInstance | None" = None
     message_bytes = MESSAGE_BYTES_MAX
 
@@ -176,9 +181,10 @@ class LocalRoute:
             return self.slots
         table = region.upstream_table()
         slots = self._forward_slots
-        coordinates = bool(region.word(Word.UPSTREAM_COORDINATES))
-        if table.shards and (slots is None or (slots.table, slots.reaches) != (table, coordinates)):
-            slots = self._forward_slots = forwarded_slots(table, coordinates=coordinates)
+        if table.shards:
+            previous.check_primary(region.word(Word.UPSTREAM_COORDINATES))
+            if slots is None or slots.table != table:
+                slots = self._forward_slots = forwarded_slots(table)
         return slots if table.shards and slots is not None else self.slots
 
     def detach(self) -> None:
@@ -211,6 +217,7 @@ class LocalRoute:
         snapshot = directory.snapshot()
         if snapshot.state in ("starting", "retired"):
             raise Unavailable(f"instance {instance!r} is {snapshot.state}")
+        check_release(snapshot.release, f"instance {instance!r}")
         self._replication = (None, -1)
         # The mark comes first: it is cleared before other regions take these names.
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
@@ -573,6 +580,7 @@ class RouterRoute:
             raise Unavailable(f"no router answers at {self.where}: {why}") from request.outcome
         results = decode_results(request.outcome)
         answer: Any = results[0] if results else None
+        check_topology(answer, self.endpoint)
         if isinstance(answer, dict) and "cluster" in answer:
             nodes = self.nodes or self._new_nodes()
             self.nodes = nodes

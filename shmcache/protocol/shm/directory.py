@@ -41,10 +41,9 @@ any release can retire what another one left behind.
     24     8     largest request that the owner takes, in bytes; 0 = not said
     32     192   names of the data, hints and log regions, 64 each
     224    256   2 endpoints of 128
-    480    4     1: its worker carries out commands over several shards
-    484    4     1: its worker takes part in sweeps
-    488    4     1: its worker takes batches with commands of higher shards
-    492    20    zero
+    480    12    three words of 1, from which earlier clients learn that workers coordinate the shards
+    492    4     release of its worker or of the supervisor, whichever is older; 0 = not said
+    496    16    zero
 
     offset size  hub record, 544 bytes: the process of the pub/sub channels (docs/internals/protocol.md)
     0      4     its pid, 0 = none
@@ -76,8 +75,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, Self, get_args
 
 from ..._engine import Pages
+from ...compat import previous
 from ...errors import InstanceExists, InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
 from ...limits import PREDECESSOR_WAIT_S
+from ..releases import RELEASE
 from ..wire.clocks import Offsets, own_offsets
 from .names import directory_name, instance_of, region_name
 from .regions import (
@@ -120,7 +121,7 @@ _PROGRESS_AT: Final = 56
 _OFFSET_BIAS: Final = 1 << 63
 _LOCK_PAUSE_S: Final = 0.005
 _BODY: Final = struct.Struct(f"<IIIIQII64s{ENDPOINT_BYTES_MAX * ROUTER_ENDPOINTS_MAX}s{2 * SLOTS}s")
-_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sIII20x")
+_SHARD: Final = struct.Struct(f"<IIQIIQ64s64s64s{ENDPOINT_BYTES_MAX * SHARD_ENDPOINTS_MAX}sIIII16x")
 _HUB: Final = struct.Struct(f"<IIQ16x{ENDPOINT_BYTES_MAX * HUB_ENDPOINTS_MAX}s")
 _U32: Final = struct.Struct("<I")
 _INVERTED: Final = 0xFFFFFFFF
@@ -157,12 +158,8 @@ class ShardRecord:
     state: ShardState = "starting"
     message_bytes: int = 0
     """The largest request that its owner takes; 0: not said."""
-    reaches: bool = False
-    """Whether its worker carries out commands whose keys lie in several shards."""
-    sweeps: bool = False
-    """Whether it takes part in sweeps: FLUSHALL, FLUSHDB and SWAPDB in all shards at once."""
-    joins: bool = False
-    """Whether it takes batches with commands of higher shards, and executes them in order."""
+    release: int = RELEASE
+    """Of its worker or of the supervisor, whichever is older."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +185,11 @@ class DirectorySnapshot:
     @property
     def table(self) -> SlotTable:
         return SlotTable.of(self.slots, len(self.shards))
+
+    @property
+    def release(self) -> int:
+        """Of the instance's oldest process. A rolling restart keeps the supervisor, and begins with the workers."""
+        return min(record.release for record in self.shards)
 
 
 def even_slots(shards: int) -> bytes:
@@ -264,9 +266,8 @@ def pack_body(snapshot: DirectorySnapshot) -> bytes:
                 record.hints_name.encode(),
                 record.log_name.encode(),
                 _pack_endpoints(record.endpoints, SHARD_ENDPOINTS_MAX),
-                record.reaches,
-                record.sweeps,
-                record.joins,
+                *(1, 1, 1),
+                record.release,
             )
         )
     endpoints = _pack_endpoints(snapshot.hub_endpoints, HUB_ENDPOINTS_MAX)
@@ -307,7 +308,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
     hub_at = _BODY.size + shards * _SHARD.size
     hub_pid, hub_count, hub_generation, hub_endpoints = _HUB.unpack_from(data, hub_at)
     for at in range(_BODY.size, hub_at, _SHARD.size):
-        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, reaches, sweeps, joins = _SHARD.unpack_from(
+        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, _, _, joins, release = _SHARD.unpack_from(
             data, at
         )
         records.append(
@@ -321,9 +322,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
                 endpoints=_unpack_endpoints(listens, count),
                 state=_SHARD_STATES[shard_state],
                 message_bytes=message_bytes,
-                reaches=bool(reaches),
-                sweeps=bool(sweeps),
-                joins=bool(joins),
+                release=release or previous.release_of_shard(joins, generation),
             )
         )
     return DirectorySnapshot(

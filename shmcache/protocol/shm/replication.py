@@ -96,9 +96,7 @@ class Word(IntEnum):
     OFFLINE_ROWS = ACKS_LAYOUT["OFFLINE_ROWS"]
     """A bit for each row of acks that WAIT does not count: it is free, or its replica is silent, syncing or a read replica."""
     OFFERED_EPOCH = 24
-    """For earlier releases: the epoch of an unanswered switchover."""
-    SUCCESSOR = 25
-    """For earlier releases: 1 + the CRC-32 of the id of its target."""
+    """The epoch of an unanswered switchover that an earlier release has left. It also used word 25."""
     UPSTREAM_HISTORY = 26
     """The history that a replica follows or syncs from. Stored after FULL_SYNCS, and before the data change."""
     CONTAINED_HISTORY = 27
@@ -177,7 +175,7 @@ class Identity:
     """A full copy was begun and is not complete: the data are no state of anyone."""
     fork: Fork | None = None
     fence: str = ""
-    """For earlier releases: the addresses of former primaries that have not answered yet, a line each."""
+    """Left by earlier releases: the addresses of former primaries that have not answered yet, a line each."""
     configured: str = ""
     """The option `replica_of` at the last start: a changed one is obeyed, the same one does not undo what was done live."""
     relay_endpoint: str = ""

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from ...compat import previous
 from ...errors import ProtocolError, Unavailable
 from ..commands import SlotMap
+from ..releases import check_release
 from ..shm.directory import SHARDS_MAX, DirectorySnapshot
 from ..shm.replication import ReplicationRegion
 from ..shm.slot_table import SlotTable
@@ -37,10 +39,17 @@ def topology(
         "slots": written(snapshot.table),
         "clock_us": now_us(),
         "message_bytes": snapshot.shards[0].message_bytes,
-        "reaches": all(record.reaches for record in snapshot.shards),
-        "sweeps": all(record.sweeps for record in snapshot.shards),
-        "joins": all(record.joins for record in snapshot.shards),
+        "release": snapshot.release,
+        # Earlier clients coordinate the shards themselves unless these are true.
+        **dict.fromkeys(("reaches", "sweeps", "joins"), True),
     }
+
+
+def check_topology(answer: Any, where: str) -> None:
+    """Raises ReleaseMismatch if a `topology` reply is from too old a server."""
+    # `read_topology` reports a malformed reply.
+    with contextlib.suppress(AttributeError, KeyError, TypeError):
+        check_release(answer.get("release") or previous.release_of_topology(answer), f"the server at {where}")
 
 
 def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
@@ -50,8 +59,6 @@ def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
     with contextlib.suppress(KeyError, TypeError, ValueError):
         slots = read_slots(answer["slots"])
         if slots.shards <= len(answer["shards"]):
-            reaches, sweeps, joins = (bool(answer.get(name)) for name in ("reaches", "sweeps", "joins"))
-            slots = replace(slots, reaches=reaches, sweeps=sweeps, joins=joins)
             return slots, int(answer["epoch"]), int(answer["clock_us"])
     raise ProtocolError("malformed topology reply")
 
@@ -75,17 +82,17 @@ def _map_of(table: SlotTable) -> SlotMap:
     return SlotMap.of(array.array("H", table.packed), table.shards)
 
 
-def forwarded_slots(table: SlotTable, *, coordinates: bool) -> SlotMap:
-    """The map of a primary that writes are forwarded to. `coordinates`: see `Word.UPSTREAM_COORDINATES`."""
-    return replace(_map_of(table), reaches=coordinates, sweeps=coordinates, joins=coordinates, forwarded=True)
+def forwarded_slots(table: SlotTable) -> SlotMap:
+    """The map of a primary that writes are forwarded to."""
+    return replace(_map_of(table), forwarded=True)
 
 
 def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
     """The same from a `topology` reply; None if no writes are forwarded. Raises `ProtocolError`."""
     if "write_slots" not in answer:
         return None
-    coordinates = answer.get("write_coordinates") is True
-    return replace(read_slots(answer["write_slots"]), forwarded=True, reaches=coordinates, sweeps=coordinates, joins=coordinates)
+    previous.check_primary(answer.get("write_coordinates"))
+    return replace(read_slots(answer["write_slots"]), forwarded=True)
 
 
 def relay_addresses(instance: str) -> dict[str, str]:

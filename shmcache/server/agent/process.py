@@ -311,6 +311,7 @@ class Agent:
         elif name != "state":
             raise ResponseError("PROTOCOL", f"unknown control call {name!r}")
         return self._addressed(view.report()) | {
+            "release": self._directory.snapshot().release,
             "memory": view.memory.to_json(),
             "lease_left_ms": max(0, self._region.lease_left_us() // 1000),
             "relay": view.relay and view.relay.to_json(),

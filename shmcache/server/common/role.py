@@ -16,8 +16,11 @@ from typing import Any, Final, TypeVar
 
 import setproctitle
 
+from ...errors import InstanceNotFound, ReleaseMismatch
 from ...limits import MALLOC_KEPT_BYTES
 from ...protocol.connections.host_addresses import set_fallback
+from ...protocol.releases import check_release
+from ...protocol.shm.directory import Directory
 from ...protocol.shm.held import HELD
 from . import exit_codes
 from .logs import configure_logs, logger
@@ -94,6 +97,13 @@ def fill_role(module: str, title: str, found: dict[str, Any]) -> int:
     raise_descriptor_limit()
     setproctitle.setproctitle(title)
     HELD.follow(settings.instance, settings.supervisor_pid)
+    try:
+        check_release(Directory.open(settings.instance).snapshot().release, f"instance {settings.instance!r}")
+    except ReleaseMismatch as error:
+        return start_failed(settings, str(error))
+    except InstanceNotFound:
+        # An auto-started instance whose names were removed is about to stop.
+        pass
     set_fallback(partial(stored_addresses, settings.instance))
     code: int = importlib.import_module(module).main(found, stop)
     return code

@@ -12,6 +12,7 @@ from typing import Any
 from ... import _engine
 from ...cluster.copies import resume
 from ...cluster.settings import EtcdSettings
+from ...compat import previous
 from ...config import Config
 from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
@@ -23,6 +24,7 @@ from ...persistence.snapshots import snapshot_numbers
 from ...protocol.connections import curve
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings
+from ...protocol.releases import check_release
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us, read_memory
 from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import unlink_region
@@ -232,6 +234,7 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
         _check_read_replica(memory.node, memory.state)
         return _joined(config, memory, SetState())
     registry.check(memory)
+    _check_releases(settings, [node for node in registry.nodes.values() if node.name != memory.node.name])
     _check_read_replica(memory.node, registry.state_of(memory.set))
     if (found := registry.nodes.get(memory.node.name)) is not None and found.place != memory.node.place:
         _check_unused(found, memory, settings)
@@ -291,6 +294,21 @@ def _is_running(settings: AgentSettings, node: NodeRecord, timeout_s: float) -> 
     except CacheTimeout:
         return False
     return bool(answer["report"]["id"] == node.id)
+
+
+def _check_releases(settings: AgentSettings, nodes: list[NodeRecord]) -> None:
+    """Only running nodes count, because a record outlasts its node's stop. Raises ReleaseMismatch."""
+    others = [node for node in nodes if node.release != OWN_VERSION and not node.is_stopped]
+    secure = Security(**settings.security, nodes=lambda: others).client
+    with contextlib.closing(control.Caller(secure, is_sealed=True)) as caller:
+        calls = {node.name: control.Call(node.agent, "state", {}) for node in others}
+        states = caller.call_all(calls, CLUSTER_PROBE_S)
+    remedy = "Stop all nodes of the cluster, upgrade them and start them again, which keeps their data"
+    for name, state in sorted(states.items()):
+        if isinstance(state, dict):
+            check_release(
+                state.get("release") or previous.release_of_agent(state), f"cluster: node {name}", remedy
+            )
 
 
 def lead_after_restore(config: Config, settings: AgentSettings, rewound_ms: int, log: Any) -> None:

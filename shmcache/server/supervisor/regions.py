@@ -159,11 +159,6 @@ def _look_at(fd: int, kind: RegionKind) -> dict[str, Any] | None:
     return None
 
 
-def log_version(instance: str, shard: int) -> int:
-    with opened(region_name(instance, shard, "log")) as fd:
-        return int(_BEGINNING.unpack(os.pread(fd, _BEGINNING.size, 0))[1])
-
-
 def adoptable(found: list[Leftover]) -> frozenset[int]:
     """Shards that have data. Raises ConfigError when one is not whole."""
     formatted = [item for item in found if item.info is not None]

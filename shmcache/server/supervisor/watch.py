@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+from ...compat import previous
 from ...config import Config
 from ...errors import ConfigError, ShmcacheError
 from ...limits import (
@@ -20,6 +21,7 @@ from ...limits import (
     WORKERS_HEAD_START_S,
 )
 from ...protocol.attach import has_served_slots
+from ...protocol.releases import RELEASE
 from ...protocol.shm.directory import DirectoryWriter, Trait, traits_of
 from ...protocol.shm.held import HELD, NAMES_REMOVED
 from ...protocol.shm.progress import read_progress
@@ -38,7 +40,6 @@ from .control_socket import RequestServer
 from .processes import AGENT, HUB, KEEPER, KINDS, METRICS, RELAY, ROUTER, WORKER
 from .progress import Steps
 from .recorder import Recorder
-from .regions import log_version
 from .removed_names import hold_regions, remedy
 from .restarting.prefork import Prefork
 from .restarting.restarts import has_failed, recent, restart_delay_s
@@ -280,8 +281,7 @@ class Supervisor:
         absent = [child.role for child in self._children if not child.ready]
         if not self._serving or self._signals or absent:
             raise ConfigError(f"the instance is not ready: {', '.join(absent) or 'it is stopping'}; try again when all its processes are running")
-        instance = self._directory.current.instance
-        check_installed(max(log_version(instance, shard) for shard in range(len(self._workers))))
+        check_installed()
         turns = [(child, kind.stop_s_max) for kind in KINDS for child in self._children if child.kind is kind]
         self._log.info("rolling restart", processes=len(turns))
         self._recorder.report("restart_begin")
@@ -445,9 +445,7 @@ class Supervisor:
                 shard,
                 generation=report["generation"],
                 state="serving",
-                reaches=report.get("reaches", False),
-                sweeps=report.get("sweeps", False),
-                joins=report.get("joins", False),
+                release=min(RELEASE, report.get("release") or previous.release_if(report.get("joins"))),
                 endpoints=(endpoint, line_endpoint(endpoint)),
             )
             if all(worker.ready for worker in self._workers):

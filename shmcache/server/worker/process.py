@@ -4,8 +4,10 @@ import os
 from typing import Any
 
 from ... import _engine
+from ...compat import previous
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
+from ...protocol.releases import RELEASE
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import opened
@@ -70,7 +72,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         if bell is not None:
             service.hear_claims(bell)
         memory = {"moves_memory": settings.moves_memory, "pools_memory": settings.pools_memory}
-        report(settings, ready=True, generation=owner.generation, recovery=recovery, reaches=True, sweeps=True, joins=True, **memory)
+        report(settings, ready=True, generation=owner.generation, recovery=recovery, release=RELEASE, **previous.WORKER_REPORT, **memory)
         log.debug("worker ready", **recovery)
         service.run(stop)
     service.close()

@@ -1,0 +1,1 @@
+"""Code that only other releases need (docs/internals/releases.md)."""
