@@ -730,7 +730,6 @@ class Dispatcher:
         epoch: int,
         plan: int,
         ahead_us: int,
-        reaches: bool,
         frame_bytes: int,
         frame_commands: int,
         decode: bool,
@@ -745,7 +744,6 @@ class Dispatcher:
         * `guards`: words (region, offset, value) that stay the same as long as all of this is true.
         * `epoch`, `plan`: for the header of a command with one key, and of all other frames.
         * `ahead_us`: by how much the server's clock is ahead of this host's, at least. For shared memory only: see `Line.set_session`.
-        * `reaches`: whether workers coordinate other shards. If not, only commands with one key are taken.
         * `frame_bytes`, `frame_commands`: the limits of a frame.
         * `in_loop`: it never sleeps, and lines stay in their pools after a `Detour`.
         * `bundles`: the router takes all frames of a wave as one message.

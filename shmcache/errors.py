@@ -255,10 +255,7 @@ class OutOfMemory(ResponseError):
 
 
 class CrossSlot(ResponseError):
-    """CROSSSLOT: the keys belong to different replica sets, or to shards that the server cannot combine.
-
-    Such a server is an older release, or a replica that forwards writes to one.
-    """
+    """CROSSSLOT: the keys belong to different replica sets."""
 
     default_code = "CROSSSLOT"
 

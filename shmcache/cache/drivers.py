@@ -206,8 +206,7 @@ class Driver(ABC):
             try:
                 for target in set_clients(self.client):
                     slots = slots_of(target.client)
-                    # A primary of the first release neither coordinates its shards nor knows the probe.
-                    if slots is not None and slots.forwarded and (slots.reaches or in_cluster(target.client)):
+                    if slots is not None and slots.forwarded:
                         await self._catch_up(target, slots)
                 return
             except WrongSet as error:

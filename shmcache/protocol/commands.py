@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from .. import _engine
 from .._engine import CommandSpec, key_positions, key_slot, key_slots, merge_info
-from ..errors import CommandFailed, CrossSlot, ResponseError
+from ..errors import CommandFailed, ResponseError
 from .numbers import cursor as read_cursor
 from .scripts import RUN_SCRIPTS, SCRIPT_COMMANDS, merge_scripts
 from .shm.slot_table import SlotTable
@@ -70,14 +70,8 @@ class SlotMap:
     """16384 shard numbers."""
     slot_of: tuple[int, ...]
     """Shard -> one of its slots, for messages that concern no key."""
-    reaches: bool = True
-    """Whether the lowest shard of a command's keys carries it out for all of them."""
-    sweeps: bool = True
-    """Whether the first shard empties or swaps databases for all shards (`SWEEP`)."""
     forwarded: bool = False
     """Whether these are the shards of a primary that writes are forwarded to."""
-    joins: bool = True
-    """Whether a shard takes batches with commands of higher shards, and executes them in order."""
 
     @property
     def tag(self) -> int:
@@ -93,12 +87,12 @@ class SlotMap:
         return len(self.slot_of)
 
     @staticmethod
-    def of(shard_of: Sequence[int], shards: int, *, reaches: bool = True, sweeps: bool = True, joins: bool = True) -> "SlotMap":
+    def of(shard_of: Sequence[int], shards: int) -> "SlotMap":
         """A shard without slots is addressed by slot 0: no key leads there."""
         first: dict[int, int] = {}
         for slot, shard in enumerate(shard_of):
             first.setdefault(shard, slot)
-        return SlotMap(shard_of, tuple(first.get(shard, 0) for shard in range(shards)), reaches, sweeps, joins=joins)
+        return SlotMap(shard_of, tuple(first.get(shard, 0) for shard in range(shards)))
 
 
 def lookup(name: str) -> CommandSpec:
@@ -135,13 +129,6 @@ def has_arity(spec: CommandSpec, args: Args) -> bool:
     return len(args) == spec.arity if spec.arity >= 0 else len(args) >= -spec.arity
 
 
-def cross_slot(what: str) -> CrossSlot:
-    return CrossSlot(
-        "CROSSSLOT",
-        f"the keys of {what} hash to different slots: give them a common {{hash tag}}, as in {{user1}}:name",
-    )
-
-
 def _first(results: list[Any]) -> Any:
     return results[0]
 
@@ -175,18 +162,16 @@ _MERGES: Final[dict[str, Callable[[list[Any]], Any]]] = {
     "sum": _total,
     "concat": _concatenation,
     "ok": _agreement,
-    "pairs": _agreement,
     "any": _random_answer,
     "text": _merged_info,
     "scripts": merge_scripts,
 }
 
 
-def plan(args: Args, slots: SlotMap, *, by_shard: bool = False) -> Plan:
-    """How one command is asked. `by_shard`: keys that must meet may have different slots, if one shard owns them; else they must share a slot, so that
-    a command means the same with any number of shards.
+def plan(args: Args, slots: SlotMap) -> Plan:
+    """The parts of one command. A command with keys has one, for the lowest shard of its keys.
 
-    Raises `CrossSlot`, and `CommandFailed` for an unknown command or a wrong cursor. A wrong number of
+    Raises `CommandFailed` for an unknown command or a wrong cursor. A wrong number of
     arguments is left to the server to refuse.
     """
     spec = lookup(args[0])
@@ -199,23 +184,6 @@ def plan(args: Args, slots: SlotMap, *, by_shard: bool = False) -> Plan:
         slot = slot_of_key(args[positions[0]])
         return Plan((Part(slots.shard_of[slot], slot, args),), _first, may_reach_further(args, slots))
     of_keys = slots_of_keys([args[at] for at in positions])
-    if slots.reaches:
-        return at_lowest(args, of_keys, slots)
-    if spec.split == "shard" or ((by_shard or slots.shards == 1) and spec.split == "none"):
-        if len({slots.shard_of[slot] for slot in of_keys}) > 1:
-            raise cross_slot(args[0])
-        return Plan((Part(slots.shard_of[of_keys[0]], of_keys[0], args),), _first)
-    if spec.split == "none":
-        if len(set(of_keys)) > 1:
-            raise cross_slot(args[0])
-        return Plan((Part(slots.shard_of[of_keys[0]], of_keys[0], args),), _first)
-    if slots.shards == 1:
-        return Plan((Part(0, of_keys[0], args),), _first)
-    return _plan_split(spec, args, positions, of_keys, slots)
-
-
-def at_lowest(args: Args, of_keys: Sequence[int], slots: SlotMap) -> Plan:
-    """The lowest shard of these slots carries the command out."""
     shards = {slots.shard_of[slot] for slot in of_keys}
     slot = min(of_keys, key=slots.shard_of.__getitem__)
     return Plan((Part(slots.shard_of[slot], slot, args),), _first, len(shards) > 1 or may_reach_further(args, slots))
@@ -223,7 +191,7 @@ def at_lowest(args: Args, of_keys: Sequence[int], slots: SlotMap) -> Plan:
 
 def may_reach_further(args: Args, slots: SlotMap) -> bool:
     """Whether the command may need other shards than those of its keys."""
-    return slots.reaches and slots.shards > 1 and (args[0] in RUN_SCRIPTS or (args[0] in LOOK_FURTHER and len(args) > 2))
+    return slots.shards > 1 and (args[0] in RUN_SCRIPTS or (args[0] in LOOK_FURTHER and len(args) > 2))
 
 
 def at_first(args: Args, slots: SlotMap) -> Plan:
@@ -240,7 +208,7 @@ def _as_sweep(args: Args) -> Args:
 
 
 def _plan_without_keys(spec: CommandSpec, args: Args, slots: SlotMap) -> Plan:
-    if slots.sweeps and spec.name in FLUSHES and (slots.shards > 1 or spec.name == "FLUSHDB"):
+    if spec.name in FLUSHES and (slots.shards > 1 or spec.name == "FLUSHDB"):
         return at_first(_as_sweep(args), slots)
     # PING, ECHO, TIME: every shard would say the same, so one is asked; RANDOMKEY must not miss the only key.
     one = spec.split in ("none", "values", "pairs", "shard") or (spec.split == "any" and spec.family == "server")
@@ -248,34 +216,6 @@ def _plan_without_keys(spec: CommandSpec, args: Args, slots: SlotMap) -> Plan:
         return Plan((Part(0, slots.slot_of[0], args),), _first, may_reach_further(args, slots))
     parts = tuple(Part(shard, slot, args) for shard, slot in enumerate(slots.slot_of))
     return Plan(parts, _MERGES[spec.split])
-
-
-def _plan_split(spec: CommandSpec, args: Args, positions: Sequence[int], of_keys: list[int], slots: SlotMap) -> Plan:
-    """Group the keys, each with the arguments up to the next key, by shard."""
-    groups: dict[int, list[int]] = {}
-    for number, slot in enumerate(of_keys):
-        groups.setdefault(slots.shard_of[slot], []).append(number)
-    step = spec.key_step
-    parts = tuple(
-        Part(
-            shard,
-            of_keys[numbers[0]],
-            (args[0], *(part for n in numbers for part in args[positions[n] : positions[n] + step])),
-        )
-        for shard, numbers in groups.items()
-    )
-    if spec.split != "values":
-        return Plan(parts, _MERGES[spec.split])
-    order = list(groups.values())
-
-    def in_order(results: list[Any]) -> Any:
-        values: list[Any] = [None] * len(of_keys)
-        for numbers, result in zip(order, results, strict=True):
-            for number, value in zip(numbers, result, strict=True):
-                values[number] = value
-        return values
-
-    return Plan(parts, lambda results: _failure(results) or in_order(results))
 
 
 # --- SCAN over several shards ---------------------------------------------------------------------

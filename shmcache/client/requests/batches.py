@@ -54,12 +54,10 @@ def have_one_key(commands: Sequence[Args]) -> bool:
     return SINGLE_KEY.issuperset({args[0] for args in commands}) and min(map(len, commands)) > 1
 
 
-def group(
-    commands: Sequence[Args], slots: SlotMap, by_shard: bool
-) -> tuple[list[Batch], Sequence[Args], list[Merge] | None]:
+def group(commands: Sequence[Args], slots: SlotMap) -> tuple[list[Batch], Sequence[Args], list[Merge] | None]:
     """The batches, their parts by place, and the merges; None if the parts are the commands.
 
-    `by_shard`: as in `plan`. A command that cannot be planned fails in its place, as on a server.
+    A command that cannot be planned fails in its place, as on a server.
     """
     if have_one_key(commands):
         of_keys = slots_of_keys([args[1] for args in commands])
@@ -76,7 +74,7 @@ def group(
             own = [(slots.shard_of[slot], slot, args)]
         else:
             try:
-                planned = plan(args, slots, by_shard=by_shard)
+                planned = plan(args, slots)
                 merge, own = planned.merge, [(part.shard, part.slot, part.args) for part in planned.parts]
             except ResponseError as error:
                 merge, own = error, []

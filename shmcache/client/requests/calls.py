@@ -91,7 +91,6 @@ def _of_instance(route: LocalRoute, pools: Pools) -> tuple[bytes, dict[str, Any]
         "epoch": attachment.snapshot.epoch,
         "plan": slots.tag,
         "ahead_us": route.ahead_us,
-        "reaches": slots.reaches,
     }
 
 
@@ -109,7 +108,6 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         "plan": slots.tag if target.epoch is None else with_epoch(slots.tag, target.epoch),
         "ahead_us": 0,
         "bundles": route.takes_bundles,
-        "reaches": slots.reaches,
     }
 
 

@@ -6,13 +6,12 @@ from typing import Any, Final
 
 from ..._engine import DATABASE_PREFIXES, EXACT_KEYSPACE, Reader, with_prefix
 from ...protocol.commands import SINGLE_KEY, SWEEP, TABLE, has_arity
-from ...protocol.databases import COUNT, OF_ALL_KEYS, bare
+from ...protocol.databases import OF_ALL_KEYS, bare
 from ...protocol.info import parse_info
 from ...protocol.scripts import RUN_SCRIPTS, Requester, for_caller
 from ..routing.exchange import Deadline, Step
 from ..routing.routes import LocalRoute, RouterRoute
 from .cursors import scan_steps
-from .legacy import flush_steps
 from .options import RequestOptions
 from .shards import command_steps
 
@@ -73,27 +72,20 @@ def all_keys_steps(
 ) -> Generator[Step, Any, Any]:
     """The raw result of DBSIZE, RANDOMKEY or FLUSHDB in one database, put together from commands on its keys."""
     yield from route.prepare(deadline)
-    if name == "FLUSHDB" and route.write_slots.sweeps:
-        return (yield from command_steps(route, (name, SWEEP, database), deadline, options))
     if name == "FLUSHDB":
-        yield from flush_steps(route, database, lambda: deadline, options)
-        return "OK"
+        return (yield from command_steps(route, (name, SWEEP, database), deadline, options))
     if name == "DBSIZE":
         counts = parse_info((yield from command_steps(route, ("INFO", EXACT_KEYSPACE), deadline, options)))
-        sizes = [counts.get(f"db{number}", {"keys": 0})["keys"] for number in range(COUNT)]
-        # Older servers do not count by database.
-        if sum(sizes) == counts["keys"]:
-            return sizes[database]
+        return counts.get(f"db{database}", {"keys": 0})["keys"]
     # RANDOMKEY starts anywhere and wraps around once, so that every key can be chosen.
-    wraps = name == "RANDOMKEY"
-    cursor, found = random.getrandbits(_RANDOM_CURSOR_BITS) if wraps else 0, set()
+    cursor, wraps, found = random.getrandbits(_RANDOM_CURSOR_BITS), True, set()
     while True:
         scan = ("SCAN", cursor, "MATCH", DATABASE_PREFIXES[database] + b"*", "COUNT", _STEP_KEYS)
         cursor, keys = yield from scan_steps(route, scan, deadline, lambda args: command_steps(route, args, deadline, options))
         found.update(keys)
         if int(cursor) == 0 and wraps:
             wraps = False
-        elif name == "RANDOMKEY" and found:
+        elif found:
             return bare(random.choice([*found]))
         elif int(cursor) == 0:
-            return len(found) if name == "DBSIZE" else None
+            return None

@@ -5,7 +5,6 @@ from functools import partial
 from itertools import groupby
 from typing import Any
 
-from ...errors import ResponseError
 from ...protocol.commands import LOCAL, READ_ONLY, Args
 from ...protocol.databases import OF_ALL_KEYS
 from ..routing.exchange import Deadline, Steps
@@ -39,13 +38,7 @@ def _command_steps(session: Session, deadline: Deadline, args: Args) -> Steps:
         from .replica_reads import spread_steps
 
         return (yield from spread_steps(route, args, deadline, options))
-    try:
-        return (yield from command_steps(route, args, deadline, options))
-    except ResponseError as error:
-        if error.code != "DATABASES":
-            raise
-    # Other databases have keys, which FLUSHDB must leave alone.
-    return (yield from all_keys_steps(route, args[0], session.database, deadline, options))
+    return (yield from command_steps(route, args, deadline, options))
 
 
 def counts_keys(session: Session, names: Iterable[str]) -> bool:
@@ -58,8 +51,8 @@ def own_batch_steps(
 ) -> Results:
     """The raw results of a pipeline or transaction."""
     route, names = session.route, {command[0] for command in commands}
-    if counts_keys(session, names):
-        return _counting_steps(session, commands, deadline, is_transaction)
+    if counts_keys(session, names) and not is_transaction:
+        return _counting_steps(session, commands, deadline)
     if names <= LOCAL and not is_transaction and isinstance(route, LocalRoute):
         session.check_fresh()
         return reads_steps(route, commands, deadline, session.options)
@@ -70,13 +63,8 @@ def planner_of(session: Session, deadline: Deadline, is_transaction: bool) -> Sh
     return (TransactionPlanner if is_transaction else ShardPlanner)(session.route, deadline, session.options)
 
 
-def _counting_steps(
-    session: Session, commands: Sequence[Args], deadline: Deadline, is_transaction: bool
-) -> Results:
-    """A worker executes such commands only in a transaction, and only if it coordinates the shards."""
-    yield from session.route.prepare(deadline)
-    if is_transaction and session.route.write_slots.reaches:
-        return (yield from planner_of(session, deadline, True).steps(commands))
+def _counting_steps(session: Session, commands: Sequence[Args], deadline: Deadline) -> Results:
+    """A pipeline with such commands. A worker executes them only in a transaction."""
     results: list[Any] = []
     for is_counting, run in groupby(commands, lambda command: command[0] in OF_ALL_KEYS):
         if not is_counting:

@@ -72,8 +72,7 @@ def read_steps(
 ) -> Generator[Step, Any, Any]:
     """A read that did not succeed at once: map anew what was retired, ask the owner if the reader is kept busy.
 
-    Keys of several shards are read again first: to hold all these for it costs their owners more, and owners of an older release would answer for
-    different moments.
+    Keys of several shards are read again first: to hold all these for it costs their owners more.
     """
     attempt = looks = 0
     regions_gone = False
@@ -89,7 +88,7 @@ def read_steps(
         except EngineError:
             looks += 1
             slots = route.attachment.slots
-            if (slots.reaches and looks > _LOOKS) or not _is_spread(args, slots):
+            if looks > _LOOKS or not _is_spread(args, slots):
                 return (yield from command_steps(route, args, deadline, options))
             until = time.monotonic() + READ_AGAIN_MS / 1000
             if until >= deadline.at:

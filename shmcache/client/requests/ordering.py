@@ -105,7 +105,7 @@ def set_runs(commands: Sequence[Args]) -> list[int]:
 
 
 def shard_push_runs(
-    commands: Sequence[Args], batches: Sequence[Batch], merges: Sequence[Merge] | None, slots: SlotMap
+    commands: Sequence[Args], batches: Sequence[Batch], merges: Sequence[Merge] | None
 ) -> list[int] | None:
     """The lengths of the runs in which no push overtakes an earlier write (`pushes.rs` has the rule).
 
@@ -121,8 +121,6 @@ def shard_push_runs(
     count, alternates = push_order(commands, places)
     if not alternates:
         return _cut_at(count, commands)
-    if not slots.joins:
-        return None
     joinable = (at is not None and args[0] in _JOINABLE for args, at in zip(commands, places, strict=True))
     return [len(list(run)) for _, run in groupby(joinable)]
 

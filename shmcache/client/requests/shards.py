@@ -12,7 +12,6 @@ from typing import Any, Final
 from ...errors import (
     NO_FUNCTION,
     CommandFailed,
-    CrossSlot,
     NotReached,
     NotReplicated,
     ResponseError,
@@ -23,7 +22,7 @@ from ...errors import (
     WrongSet,
 )
 from ...limits import CLIENT_POLL_MS, FSYNC_POLL_MS, REPLICAS_MAX, WAIT_MARGIN_MS
-from ...protocol.commands import LOCAL, READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
+from ...protocol.commands import READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
 from ...protocol.wire import frames
 from ...protocol.wire.codec import encode_commands, encode_control, encode_options
 from ..routing.exchange import Deadline, Receive, Request, Step, Steps, batch_bytes, exchange, sole
@@ -68,9 +67,6 @@ class ShardPlanner:
     def go_with_writes(self, commands: Sequence[Args]) -> bool:
         return not {command[0] for command in commands} <= _LOCAL_IN_BATCHES
 
-    def by_shard(self, commands: Sequence[Args]) -> bool:
-        return self.route.by_shard
-
     def request(self, batch: Batch) -> Request:
         # Reads that were divided by the primary's slots go there, too.
         return batch_request(batch, self.options, self.slots.tag, with_reads=not self.slots.forwarded)
@@ -78,15 +74,12 @@ class ShardPlanner:
     def plan(self, units: list[Any], at_first: bool) -> Planning:
         yield from self.route.prepare(self.deadline)
         slots = self.choose_slots(units)
-        if slots.reaches and len(units) > 1 and len(runs := shard_runs(units, slots)) > 1:
+        if len(units) > 1 and len(runs := shard_runs(units, slots)) > 1:
             return runs
         if at_first:
             return Wave(units, self.send_whole(slots.slot_of[0], units))
-        batches, parts, merges = group(units, slots, self.by_shard(units))
-        is_cross_slot = slots.forwarded and any(type(merge) is CrossSlot for merge, _ in merges or ())
-        if is_cross_slot and (yield from self.is_outdated()):
-            return [len(units)]
-        if ordered := shard_push_runs(units, batches, merges, slots):
+        batches, parts, merges = group(units, slots)
+        if ordered := shard_push_runs(units, batches, merges):
             return ordered if len(ordered) > 1 else self._joined(units, batches)
         return Wave(parts, self._send(batches, len(parts)), merges)
 
@@ -173,10 +166,6 @@ class CommandPlanner(ShardPlanner):
 
     def go_with_writes(self, commands: Sequence[Args]) -> bool:
         return self.writes
-
-    def by_shard(self, commands: Sequence[Args]) -> bool:
-        """A read that shared memory could not answer takes the same keys at the worker."""
-        return self.route.by_shard or (self.route.sees_workers and commands[0][0] in LOCAL)
 
     def request(self, batch: Batch) -> Request:
         """The frame of a command with one key names the key's slot, so it fits every slot map."""

@@ -4,12 +4,11 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from ..._engine import MAX_TRANSACTION_COMMANDS
-from ...errors import CrossSlot, LimitExceeded, NotReached, StalePlan, Wider
-from ...protocol.commands import Args, SlotMap, cross_slot, has_arity, keys_in, lookup, slots_of_keys
+from ...errors import LimitExceeded, NotReached, StalePlan, Wider
+from ...protocol.commands import Args, SlotMap, has_arity, keys_in, lookup, slots_of_keys
 from ..routing.exchange import Request
 from ..transport.lines import Rest
 from .batches import Batch, Results, batch_request
-from .legacy import divide_by_shards, over_shards
 from .retry import Planning, Wave, only_result, run_steps
 from .shards import ShardPlanner
 
@@ -21,7 +20,7 @@ class TransactionPlanner(ShardPlanner):
     """Its only unit is a list of commands, whose result is a list or a refusal."""
 
     def steps(self, commands: Sequence[Args], rest: Rest | None = None) -> Results:
-        """Raises `CrossSlot`, `LimitExceeded`, `Unavailable`, and what `over_shards` does."""
+        """Raises `LimitExceeded`, `Unavailable`."""
         sent = Wave([commands], as_unit(self.resume(rest, commands), _OF_ALL)) if rest and rest.sent else None
         results = yield from run_steps(self, [commands], sent)
         return results * len(commands) if type(results[0]) is Wider else list(only_result(results))
@@ -36,20 +35,7 @@ class TransactionPlanner(ShardPlanner):
         if len(commands) > most:
             raise LimitExceeded(f"a transaction of {len(commands)} commands is over the limit of {most}")
         slots = self.choose_slots(commands)
-        if not slots.reaches:
-            try:
-                divided = divide_by_shards(commands, slots, by_shard=self.route.by_shard)
-                if slots.forwarded and len(divided.batches) > 1:
-                    raise cross_slot("a transaction")
-            except CrossSlot:
-                if slots.forwarded and (yield from self.is_outdated()):
-                    return [1]
-                raise
-            if len(divided.batches) > 1:
-                steps = over_shards(self.route, divided, slots, self.deadline, self.options)
-                return Wave(units, as_unit(steps, ()))
-        slot = _lowest_slot(commands, slots) if slots.reaches else divided.batches[0].slot
-        steps = self.send_whole(slots.slot_of[0] if at_first else slot, commands)
+        steps = self.send_whole(slots.slot_of[0] if at_first else _lowest_slot(commands, slots), commands)
         return Wave(units, as_unit(steps, _OF_ALL))
 
 

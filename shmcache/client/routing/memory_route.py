@@ -14,7 +14,7 @@ from .routes import Attachment, LocalRoute
 
 _TARGET: Final = Target(f"{SCHEME}memory", (1, 1))
 """It counts as a line: commands can be parked there, and leases need no renewal."""
-_SLOTS: Final = SlotMap(memoryview(SLOT_TABLE).cast("H"), (0,), reaches=True, sweeps=True)
+_SLOTS: Final = SlotMap(memoryview(SLOT_TABLE).cast("H"), (0,))
 _SNAPSHOT: Final = DirectorySnapshot("memory", 0, "serving", 0, 0, SLOT_TABLE, (), ())
 
 

@@ -139,7 +139,6 @@ class LocalRoute:
     """An instance on this host, found by name."""
 
     sees_workers = True
-    by_shard = False
     memory: "MemoryInstance | None" = None
     message_bytes = MESSAGE_BYTES_MAX
 
@@ -432,7 +431,7 @@ class RouterRoute:
     In a cluster, `nodes` chooses the router.
     """
 
-    sees_workers = by_shard = has_own_clock = takes_bundles = False
+    sees_workers = has_own_clock = takes_bundles = False
     memory = None
     message_bytes = MESSAGE_BYTES_MAX
 

@@ -22,8 +22,6 @@ Guard = tuple[Pages, int, int]
 
 
 class GatewayRoute(LocalRoute):
-    by_shard = True
-
     @property
     def has_relay(self) -> bool:
         return self._replication_region() is not None

@@ -5,14 +5,13 @@ The client's retry loop repeats what the workers refuse. The port turns the resu
 
 from functools import partial
 from itertools import groupby
-from typing import Any, Final
+from typing import Any
 
 from ..._engine import are_repeatable
 from ...client.pubsub.hub import asking
-from ...client.requests.legacy import divide_by_shards
 from ...client.requests.shards import ShardPlanner
 from ...client.requests.transactions import TransactionPlanner
-from ...client.routing.exchange import Deadline, Patience
+from ...client.routing.exchange import Patience
 from ...client.routing.policy import refusal_error, silence_error
 from ...errors import (
     IN_MEMORY,
@@ -27,10 +26,8 @@ from ...errors import (
 )
 from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
-from ...protocol.databases import OF_ALL_KEYS
-from ...protocol.scripts import split_caller
 from ...protocol.wire import codec
-from . import blocking, databases
+from . import blocking
 from .connection import Connection
 from .replies import NotPrimary, error_line
 from .rows import ROWS
@@ -38,7 +35,6 @@ from .rows import ROWS
 Handed = tuple[bytes, bool, bool, bool, bytes | None, int | None]
 """Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal;
 their slot, with `--resp-cluster`."""
-_OF_ALL_SHARDS: Final = frozenset({"SCRIPT", "FUNCTION", "SWAPDB", "FLUSHALL", *OF_ALL_KEYS})
 
 
 class Unit:
@@ -172,32 +168,5 @@ def is_conflict(result: Any) -> bool:
 
 async def transaction(client: Connection, commands: list[list[Any]]) -> list[Any]:
     """The results of a transaction. Raises ShmcacheError."""
-    gateway = client.gateway
-    if gateway.attachment() is None or gateway.slots.reaches:
-        steps = TransactionPlanner(gateway.route, Patience.after(RESP_TIMEOUT_S)).steps(commands)
-        return list(await gateway.run(steps))
-    # Earlier releases do not coordinate. A command for all shards runs between transactions of the rest.
-    results: list[Any] = []
-    turns = [(alone, [*some]) for alone, some in groupby(commands, key=lambda one: one[0] in _OF_ALL_SHARDS)]
-    parts = [None if alone else divide_by_shards(some, gateway.slots, by_shard=True) for alone, some in turns]
-    for (_, some), divided in zip(turns, parts, strict=True):
-        if divided is None:
-            results += [await _alone(client, command) for command in some]
-        else:
-            # Two phases lock shards, so they must not wait without limit for a busy one.
-            deadline = (Deadline if len(divided.batches) > 1 else Patience).after(RESP_TIMEOUT_S)
-            results += await gateway.run(TransactionPlanner(gateway.route, deadline).steps(some))
-        if is_conflict(results[0]):
-            return results[:1] * len(commands)
-    return results
-
-
-async def _alone(client: Connection, command: list[Any]) -> Any:
-    args, requester = split_caller(command)
-    handler = ROWS[args[0]].handler
-    try:
-        return await (
-            handler(client, args) if handler else databases.of_whole(client.gateway, requester.database, args)
-        )
-    except ShmcacheError as error:
-        return error
+    planner = TransactionPlanner(client.gateway.route, Patience.after(RESP_TIMEOUT_S))
+    return list(await client.gateway.run(planner.steps(commands)))

@@ -56,7 +56,6 @@ struct Instance {
     epoch: u32,
     plan: u32,
     ahead_us: i64,
-    reaches: bool,
     /// The router takes bundles, and its workers take mixed batches.
     #[pyo3(default)]
     bundles: bool,
@@ -189,9 +188,6 @@ impl PyDispatcher {
             let (shard, slot) = self.slots.place(&out[key.clone()]);
             rest.skip(1).try_for_each(|arg| put(out, &arg).map(drop))?;
             return Ok((Reach::One(shard), Some(slot), key));
-        }
-        if !self.instance.reaches {
-            return detour();
         }
         let mut words: SmallVec<[Range<usize>; 32]> = SmallVec::new();
         words.push(0..0);
@@ -533,7 +529,7 @@ impl PyDispatcher {
     #[pyo3(signature = (commands, timeout, is_transaction, /))]
     fn run<'py>(&self, commands: &Bound<'py, PyList>, timeout: f64, is_transaction: bool) -> PyResult<Vec<Bound<'py, PyAny>>> {
         let (py, instance, (_, until_us)) = (commands.py(), &*self.instance, deadline(timeout)?);
-        if is_transaction && (!instance.reaches || commands.len() > MAX_TRANSACTION_COMMANDS) {
+        if is_transaction && commands.len() > MAX_TRANSACTION_COMMANDS {
             return detour();
         }
         let (mut data, mut units) = (Vec::new(), Vec::with_capacity(commands.len()));

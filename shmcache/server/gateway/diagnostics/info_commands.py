@@ -363,7 +363,6 @@ async def _keyspace(client: Connection, shards: list[Any]) -> dict[str, Any]:
     ttl_ms = sum(shard["expires"] * shard["mean_ttl_ms"] for shard in shards) // max(1, expires)
     rows = {"db0": (keys, expires)}
     if client.gateway.has_databases():
-        # Older workers report only their totals, which count as database 0.
         found = parse_info(await client.gateway.ask("INFO", DATABASES_SECTION))
         names = [name for number in range(1, databases.COUNT) if (name := f"db{number}") in found]
         others = {name: (found[name]["keys"], found[name]["expires"]) for name in names}
