@@ -1704,14 +1704,12 @@ class HubCore:
         """An error's code and text if the shard channel belongs to another replica set."""
     def refusal(self, kind: bytes, channel: bytes, size: int) -> tuple[str, str] | None:
         """The error that `publish` would return for a message of this size."""
-    def set_linked_message_bytes(self, size: int) -> None:
-        """Refuse larger messages, because a linked hub would not accept them."""
     def listen(self, listener_fd: int, outer_fd: int) -> None:
         """Accept at a copy of the listener from the next `tick` on. `serve` returns when `outer_fd` is readable."""
-    def add_sides(self, sides: list[tuple[int, int]], unchecked_frame_bytes: int, unchecked_bytes: int) -> None:
+    def add_sides(self, sides: list[tuple[int, int]], unchecked_bytes: int) -> None:
         """Serve these ROUTER and XPUB sockets, by pyzmq's `underlying`, until `close`. It needs `load_libzmq`.
 
-        `flush` returns a frame for `send_frame` if it is larger than the first limit, or `take_sent` is due by the second.
+        `flush` returns a frame for `send_frame` if `take_sent` is due, after `unchecked_bytes`.
         """
     def take_requests(self) -> list[tuple[int, list[bytes]]]:
         """The side and the frames of each message that `serve` has left to Python."""

@@ -657,8 +657,6 @@ CHANNEL_NAME_BYTES_MAX: Final = 4_096
 """Of a channel's name or a pattern."""
 CHANNEL_MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """What `channel_message_size` may be set to."""
-CHANNEL_EARLIER_MESSAGE_BYTES: Final = 1024 * 1024
-"""The default of `channel_message_size` in earlier releases."""
 CHANNEL_SUBSCRIPTIONS_MAX: Final = 1_000_000
 """Channels and patterns of one subscriber object."""
 CHANNEL_PATTERNS_MAX: Final = 102_400

@@ -37,8 +37,6 @@ END: Final = b"\0"
 VERSION: Final = 1
 LINK: Final = bytes([VERSION])
 """A hub subscribes to a topic with this at its end, so that it does not count as a client. The same frames match."""
-ANY_SIZE: Final = b"?any-size\0"
-"""A hub subscribes to this to declare that it takes frames of any size. It is a probe without a topic, so it gets no answer."""
 REFUSED: Final = 1
 FOREIGN: Final = 2
 NONCE_BYTES: Final = 8

@@ -199,7 +199,6 @@ class HubSettings(Settings):
     listen: tuple[str, ...]
     """Pairs: for requests, and for messages."""
     message_bytes: int
-    is_message_bytes_default: bool = False
     queue_messages: int
     replay_messages: int
     replay_seconds: int

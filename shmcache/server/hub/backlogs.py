@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ...limits import CHANNEL_QUEUE_BYTES_MAX
-from ...protocol.wire.channels import ANY_SIZE, END, LINK, PROBE
+from ...protocol.wire.channels import LINK, PROBE
 
 STEP_BYTES: Final = 4 << 20
 """The backlogs are updated each time that the hub has sent this much."""
@@ -67,17 +67,15 @@ class _Subscriber:
 
 
 class Backlogs:
-    def __init__(self, queue_frames: int, earlier_message_bytes: int, log: Any) -> None:
+    def __init__(self, queue_frames: int, log: Any) -> None:
         self._queue_frames, self._log = queue_frames, log
-        self.earlier_frame_bytes = 2 * earlier_message_bytes + (1 << 20)
-        """After a larger frame, the SUB socket of an earlier release's hub never reconnects."""
         self._by_fd: dict[int, _Subscriber] = {}
         self._by_prefix: dict[bytes, set[_Subscriber]] = {}
         self._lengths: Counter[int] = Counter()
         """Of the keys of `_by_prefix`."""
 
     def note_subscription(self, fd: int, prefix: bytes, is_added: bool) -> None:
-        if prefix[:1] == PROBE and prefix != ANY_SIZE:
+        if prefix[:1] == PROBE:
             return
         try:
             inode = os.fstat(fd).st_ino
@@ -94,13 +92,6 @@ class Backlogs:
         elif prefix in subscriber.prefixes:
             subscriber.prefixes.remove(prefix)
             self._remove(subscriber, prefix)
-
-    def check_size(self, frame: bytes) -> None:
-        """Call it before a frame over `earlier_frame_bytes` is sent."""
-        if len(frame) > self.earlier_frame_bytes:
-            topic = frame[: frame.find(END) + 1]
-            for hub in [one for one in self._by_prefix.get(topic + LINK, ()) if ANY_SIZE not in one.prefixes]:
-                self._disconnect(hub, "a message is too large for its release", self.earlier_frame_bytes)
 
     def tick(self, connected: Set[int], now: float) -> None:
         for fd in self._by_fd.keys() - connected:
@@ -130,12 +121,14 @@ class Backlogs:
             most = (self._queue_frames + 1) * subscriber.largest_bytes
             subscriber.backlog_bytes = min(subscriber.backlog_bytes, most)
             if subscriber.backlog_bytes > CHANNEL_QUEUE_BYTES_MAX:
-                self._disconnect(subscriber, "its queue is over the limit", CHANNEL_QUEUE_BYTES_MAX)
+                self._disconnect(subscriber)
 
-    def _disconnect(self, subscriber: _Subscriber, reason: str, limit_bytes: int) -> None:
+    def _disconnect(self, subscriber: _Subscriber) -> None:
         with contextlib.suppress(OSError), subscriber.connection() as connection:
             connection.shutdown(socket.SHUT_RDWR)
-            self._log.warning(f"disconnecting a subscriber: {reason}", limit_bytes=limit_bytes)
+            self._log.warning(
+                "disconnecting a subscriber: its queue is over the limit", limit_bytes=CHANNEL_QUEUE_BYTES_MAX
+            )
         self._forget(subscriber.fd)
 
     def _forget(self, fd: int) -> None:

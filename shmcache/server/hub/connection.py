@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import zmq
 
+from ...errors import ReleaseMismatch
 from ...limits import (
     CHANNEL_LINK_BYTES_PER_S_MIN,
     CHANNEL_LINK_LOST_S,
@@ -20,9 +21,8 @@ from ...protocol.wire.control import read_reply
 from ...protocol.wire.frames import request_id_of
 from ..common.network.connection import OPEN_ERRORS, Connection, Network
 from ..common.network.poller import Take
-from .earlier_hubs import EarlierHubs
 from .listener import FRAME_BYTES_MAX
-from .requests import Forwarded
+from .requests import PING, Forwarded, check_ping
 
 _ENTRY_OVERHEAD_BYTES: Final = 256
 
@@ -37,15 +37,14 @@ class HubConnection:
     """For log messages."""
     _CONNECTED = "connected to an upstream hub"
 
-    def __init__(self, network: Network, earlier: EarlierHubs, log: Any) -> None:
-        self._network, self._earlier, self._log = network, earlier, log
+    def __init__(self, network: Network, log: Any) -> None:
+        self._network, self._log = network, log
         self.endpoints: list[str] = []
         self._turn = 0
         self._router: Connection | None = None
         self._control: Connection | None = None
         self._asked_at = self._heard_at = 0.0
         self.up = False
-        self._is_earlier = False
         self._unanswered: deque[tuple[int, int]] = deque()
         """Request id and size of each call with messages."""
         self._unanswered_bytes = 0
@@ -72,7 +71,7 @@ class HubConnection:
         self._asked_at = now
         if self._control is not None:
             if not self._is_lost(now):
-                self._call("ping", any_size=True)
+                self._call("ping", **PING)
                 return
             self._log.warning(f"lost the connection to {self._PEER}", endpoint=self.endpoints[self._turn])
             self._drop()
@@ -95,9 +94,6 @@ class HubConnection:
     def _timeout_s(self) -> float:
         size = self._unanswered[0][1] if self._unanswered else 0
         return CHANNEL_LINK_LOST_S + size / CHANNEL_LINK_BYTES_PER_S_MIN
-
-    def _accepts(self, entry: Forwarded) -> bool:
-        return not self._is_earlier or len(entry[2]) <= self._earlier.message_bytes
 
     def _on_control(self, message: list[bytes]) -> None:
         if (answer := _result(message)) is not None:
@@ -126,7 +122,7 @@ class HubConnection:
             self._drop()
             return
         self._heard_at = time.monotonic()
-        self._control.call("ping", {"any_size": True})
+        self._control.call("ping", PING)
 
     def _opened(self, messages: str) -> None:
         """The hub was found, and sends its messages at this endpoint."""
@@ -135,9 +131,11 @@ class HubConnection:
         """The result of a control call. Only that of `ping` is a dict."""
         if not isinstance(answer, dict):
             return
-        self._is_earlier = not answer.get("any_size")
-        if self._is_earlier or answer.get("has_earlier_hub"):
-            self._earlier.note(is_direct=self._is_earlier)
+        try:
+            check_ping(answer, f"{self._PEER} at {self.endpoints[self._turn]}")
+        except ReleaseMismatch as error:
+            self._log.warning(f"refusing {self._PEER}", reason=str(error))
+            return self._drop()
         if not self.up:
             self.up = True
             self._log.info(self._CONNECTED, endpoint=self.endpoints[self._turn])

@@ -16,7 +16,6 @@ from ..common.network.unfinished import Poll, Unfinished, polling
 from ..common.paths import remove_socket
 from ..common.settings import HubSettings
 from .backlogs import Backlogs
-from .earlier_hubs import earlier_message_bytes
 
 FRAME_BYTES_MAX: Final = CHANNEL_MESSAGE_BYTES_MAX + (1 << 20)
 """Independent of `channel_message_size`: ZeroMQ answers a larger frame by disconnecting, without an error."""
@@ -49,7 +48,7 @@ class Side:
         self.counters = (self.connections, ConnectionCounter(self.control))
         self.requests = Unfinished(poll, self.counters[1], FRAME_BYTES_MAX, log)
         self.topics = Unfinished(polling(self.out), self.connections, TOPIC_BYTES_MAX, log)
-        self.backlogs = Backlogs(settings.queue_messages, earlier_message_bytes(settings), log)
+        self.backlogs = Backlogs(settings.queue_messages, log)
         self.source: set[int] = set()
         """The descriptor of the current message at `out`. Those about an ended connection have none."""
 

@@ -34,7 +34,6 @@ from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import HubSettings
 from ..common.stats import process_stats
 from .backlogs import STEP_BYTES
-from .earlier_hubs import EarlierHubs, earlier_message_bytes
 from .keyevents import TAILER_NAME, LogEvents
 from .listener import Side
 from .losses import Losses
@@ -84,22 +83,21 @@ class Hub:
             Side(self._context, settings, listen[at : at + 2], self._security, partial(self.core.take_heard, at // 2), log)
             for at in range(0, len(listen), 2)
         ]
-        self._earlier = EarlierHubs(self.core, earlier_message_bytes(settings))
         self._losses = Losses(self.core, log)
         self._stream_path = stream_path(listen[1])
         self._bell = Doorbell(bell_path(Path(self._stream_path).parent, settings.instance, TAILER_NAME), settings.gid)
         self._is_accepting = True
         network = Network(self._context, self._selector, self._security)
-        self._link = UpstreamLink(network, self.core, self._earlier, log)
+        self._link = UpstreamLink(network, self.core, log)
         cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self._sets: OtherSets | None = None
         if cluster is not None:
-            connect = partial(SetLink, network, self._earlier, log)
+            connect = partial(SetLink, network, log)
             self._sets = OtherSets(cluster, self.core, connect)
         forward = self._link.forward if self._sets is None else self._forward
         self._near = NearSessions(self._directory, log, cluster)
         self._requests = Requests(
-            self.core, self._earlier, forward, self.set_upstreams, self._figures, self.notify,
+            self.core, forward, self.set_upstreams, self._figures, self.notify,
             self._flush, self._near, self._losses, self._sets,
         )  # fmt: skip
         self._handlers: dict[str, Callable[[Any], None]] = {
@@ -166,7 +164,7 @@ class Hub:
             for counter in side.counters:
                 self._selector.add_bell(counter.fileno(), counter.update)
         sockets = [(side.control.underlying, side.out.underlying) for side in self._sides]
-        self.core.add_sides(sockets, self._sides[0].backlogs.earlier_frame_bytes, STEP_BYTES)
+        self.core.add_sides(sockets, STEP_BYTES)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
         remove_socket(self._stream_path)
         with socket.socket(socket.AF_UNIX) as listener:
@@ -213,7 +211,6 @@ class Hub:
         # ZeroMQ does not report an unfinished message or handshake of a TCP peer.
         has_tcp = any(counter.tcp_since for side in self._sides for counter in side.counters)
         is_waiting = self._losses.unreported or not self._is_accepting or (events is not None and not events.is_complete)
-        is_waiting = is_waiting or self._earlier.is_limiting
         if has_tcp or is_waiting or self._sets is not None or (self._requests.forwards and not has_ticked):
             return _TICK_S
         if self._requests.forwards:
@@ -248,8 +245,6 @@ class Hub:
 
     def _send_frame(self, frame: bytes) -> None:
         self._update_backlogs()
-        for side in self._sides:
-            side.backlogs.check_size(frame)
         self.core.send_frame(frame)
 
     def _update_backlogs(self) -> None:
@@ -268,7 +263,6 @@ class Hub:
         self._is_accepting = False
 
     def _tick(self, now: float) -> None:
-        self._earlier.tick(now)
         self._link.tick(now)
         if self._sets is not None:
             self._sets.tick(now)

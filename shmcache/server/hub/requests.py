@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from ..._engine import HubCore
-from ...errors import BadChannel, ConfigError, LimitExceeded, ProtocolError, ResponseError
+from ...compat import previous
+from ...errors import BadChannel, ConfigError, LimitExceeded, ProtocolError, ReleaseMismatch, ResponseError
 from ...limits import (
     CHANNEL_MESSAGE_BYTES_MAX,
     CHANNEL_REPLAY_REPLY_BYTES_MAX,
@@ -19,6 +20,7 @@ from ...limits import (
     CLIENT_BATCH_COMMANDS_MAX,
 )
 from ...option_values import NOTIFY_LETTERS
+from ...protocol.releases import RELEASE, check_release
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.channels import (
     CHANNEL,
@@ -32,7 +34,6 @@ from ...protocol.wire.channels import (
     topic_of,
 )
 from ...protocol.wire.clocks import now_us
-from .earlier_hubs import EarlierHubs
 from .losses import Losses
 from .near import NearSessions
 
@@ -47,6 +48,14 @@ _ROUTE_BYTES_MAX: Final = 1024
 """The frames that are kept for the reply to a waiting call."""
 Forwarded = tuple[bytes, bytes, bytes, int, int, int, int]
 """Kind, channel, payload, origin, number, hops, unix ms."""
+PING: Final = {"release": RELEASE, **previous.PING}
+"""What hubs tell each other in `ping`, and in its reply."""
+
+
+def check_ping(fields: dict[str, Any], hub: str) -> None:
+    """Raises ReleaseMismatch."""
+    release = fields.get("release")
+    check_release(release if isinstance(release, int) else previous.release_if(fields.get("any_size")), hub)
 
 
 class Requests:
@@ -55,7 +64,6 @@ class Requests:
     def __init__(
         self,
         core: HubCore,
-        earlier: EarlierHubs,
         forward: Callable[[Forwarded], None],
         set_upstreams: Callable[[list[str]], None],
         figures: Callable[[], dict[str, Any]],
@@ -66,7 +74,7 @@ class Requests:
         sets: "OtherSets | None",
     ) -> None:
         """`flush` sends what was published: subscribers wait for it, the publisher only for its reply."""
-        self._core, self._earlier, self._flush = core, earlier, flush
+        self._core, self._flush = core, flush
         self._forward, self._set_upstreams, self._figures, self._notify = forward, set_upstreams, figures, notify
         self._near, self._losses, self._sets = near, losses, sets
         self._counts: Counter[str] = Counter()
@@ -117,6 +125,8 @@ class Requests:
             return self._refuse(message, header.request_id, "PROTOCOL", str(error))
         except LimitExceeded as error:
             return self._refuse(message, header.request_id, "LIMIT", str(error))
+        except ReleaseMismatch as error:
+            return self._refuse(message, header.request_id, "RELEASE", str(error))
         except ConfigError as error:
             return self._refuse(message, header.request_id, "ERR", str(error))
         message[-2] = frames.pack_header(request_id=header.request_id)
@@ -173,10 +183,9 @@ class Requests:
     def _control(self, call: str, arguments: dict[str, Any], local: bool) -> Any:
         core = self._core
         if call == "ping":
-            if not local and not arguments.get("any_size"):
-                self._earlier.note(is_direct=True)
-            sizes = {"any_size": True, "has_earlier_hub": self._earlier.has_neighbour}
-            return {"generation": core.generation, "knows_links": True, **sizes}
+            if not local:
+                check_ping(arguments, "the calling hub")
+            return {"generation": core.generation, **PING}
         if call == "clock":
             return {"us": now_us(), "router": None}
         if call == "stats":

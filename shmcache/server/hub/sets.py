@@ -85,13 +85,8 @@ class SetLink(HubConnection):
             and not self._missed
             and (not size or size + backlog[0].size <= CHANNEL_BROADCAST_BYTES_MAX)
         ):
-            chunk = self._pop()
-            # A large message has a chunk of its own.
-            if len(chunk.messages) == 1 and not self._accepts(chunk.messages[0]):
-                self._lose(chunk)
-            else:
-                chunks.append(chunk)
-                size += chunk.size
+            chunks.append(self._pop())
+            size += chunks[-1].size
         if chunks or missed:
             self._sent = now, chunks, missed
             messages = [message for chunk in chunks for message in chunk.messages]

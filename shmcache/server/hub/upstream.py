@@ -16,6 +16,7 @@ from typing import Any
 import zmq
 
 from ..._engine import HubCore
+from ...compat import previous
 from ...errors import ProtocolError
 from ...limits import (
     CHANNEL_BROADCAST_BYTES_MAX,
@@ -27,7 +28,6 @@ from ...limits import (
     CHANNEL_QUEUE_BYTES_MAX,
 )
 from ...protocol.wire.channels import (
-    ANY_SIZE,
     CHANNEL,
     FOREIGN,
     LINK,
@@ -45,15 +45,14 @@ from ...protocol.wire.channels import (
 )
 from ..common.network.connection import Connection, Network
 from .connection import HubConnection, size_of
-from .earlier_hubs import EarlierHubs
 from .requests import Forwarded
 
 
 class UpstreamLink(HubConnection):
     """The way to the upstream hub, or the search for it."""
 
-    def __init__(self, network: Network, core: HubCore, earlier: EarlierHubs, log: Any) -> None:
-        super().__init__(network, earlier, log)
+    def __init__(self, network: Network, core: HubCore, log: Any) -> None:
+        super().__init__(network, log)
         self._core = core
         self._messages: Connection | None = None
         self._outbox: list[Forwarded] = []
@@ -61,8 +60,6 @@ class UpstreamLink(HubConnection):
         self._missed: Counter[tuple[bytes, bytes]] = Counter()
         """Dropped messages by kind and channel, until the upstream is notified."""
         self._generation = 0
-        self._suffix = LINK
-        """Of the subscriptions. It is empty for a hub of an earlier release, which would match no patterns with it."""
         self._last: dict[bytes, int] = {}
         """Topic -> sequence number that came last from upstream."""
         self._confirming: OrderedDict[bytes, float] = OrderedDict()
@@ -92,19 +89,7 @@ class UpstreamLink(HubConnection):
             self._sub.unsubscribe(self._subscription(topic))
 
     def _subscription(self, topic: bytes) -> bytes:
-        return topic + self._suffix if is_whole(topic) else topic
-
-    def _answered(self, answer: Any) -> None:
-        if isinstance(answer, dict):
-            self._use_suffix(LINK if answer.get("knows_links") else b"")
-        super()._answered(answer)
-
-    def _use_suffix(self, suffix: bytes) -> None:
-        former, self._suffix = self._suffix, suffix
-        if suffix != former and self._sub is not None:
-            for topic in filter(self._carries, filter(is_whole, self._core.topics())):
-                self._sub.subscribe(topic + suffix)
-                self._sub.unsubscribe(topic + former)
+        return topic + LINK if is_whole(topic) else topic
 
     @staticmethod
     def _carries(topic: bytes) -> bool:
@@ -130,7 +115,7 @@ class UpstreamLink(HubConnection):
         size = size_of(entry)
         if len(self._outbox) >= CHANNEL_FORWARDS_MAX or self._outbox_bytes + size > CHANNEL_BROADCAST_BYTES_MAX:
             self.flush()
-        if self.up and (self._is_full or not self._accepts(entry)):
+        if self.up and self._is_full:
             self._lose(entry)
         else:
             self._outbox.append(entry)
@@ -143,8 +128,7 @@ class UpstreamLink(HubConnection):
     def _lose(self, entry: Forwarded) -> None:
         self.unforwarded += 1
         if not self._missed:
-            reason = "its queue is full" if self._is_full else "they are too large for its release"
-            self._log.warning(f"dropping messages for the upstream hub: {reason}")
+            self._log.warning("dropping messages for the upstream hub: its queue is full")
         if entry[:2] in self._missed or len(self._missed) < CHANNEL_MISSED_MAX:
             self._missed[entry[:2]] += 1
 
@@ -217,7 +201,7 @@ class UpstreamLink(HubConnection):
     def _opened(self, messages: str) -> None:
         self._messages = self._open(messages, self._take, zmq.SUB)
         assert self._sub is not None
-        self._sub.subscribe(ANY_SIZE)
+        self._sub.subscribe(previous.ANY_SIZE)
         for topic in self._core.topics():
             self.subscribe(topic)
 

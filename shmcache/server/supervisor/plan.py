@@ -299,7 +299,6 @@ def hub_settings(config: Config, plan: Plan) -> HubSettings:
         **common_settings(config, plan),
         listen=tuple(listen),
         message_bytes=channels.channel_message_size,
-        is_message_bytes_default="channel_message_size" not in channels.model_fields_set,
         queue_messages=channels.channel_queue,
         replay_messages=channels.channel_replay_messages,
         replay_seconds=channels.channel_replay_seconds,

@@ -73,10 +73,6 @@ impl PyHubCore {
         Some((fail.code, fail.message.into_owned()))
     }
 
-    fn set_linked_message_bytes(&mut self, size: usize) {
-        self.0.channels.linked_message_bytes = size;
-    }
-
     fn listen(&mut self, listener_fd: RawFd, outer_fd: RawFd) -> PyResult<()> {
         Ok(self
             .0
@@ -84,8 +80,8 @@ impl PyHubCore {
     }
 
     #[allow(unsafe_code)]
-    fn add_sides(&mut self, sides: Vec<(usize, usize)>, unchecked_frame_bytes: usize, unchecked_bytes: usize) -> PyResult<()> {
-        (self.0.remote.unchecked_frame_bytes, self.0.remote.unchecked_bytes) = (unchecked_frame_bytes, unchecked_bytes);
+    fn add_sides(&mut self, sides: Vec<(usize, usize)>, unchecked_bytes: usize) -> PyResult<()> {
+        self.0.remote.unchecked_bytes = unchecked_bytes;
         for (control, out) in sides {
             // SAFETY: Python lends both sockets, as `_engine.pyi` requires.
             let (control, out) = unsafe { (zmq_socket(control)?, zmq_socket(out)?) };

@@ -60,8 +60,6 @@ pub struct Channels {
     pub work: Vec<Work>,
     /// The frames in `work`. One message makes a frame for each matching pattern.
     pub work_bytes: usize,
-    /// The largest message that all linked hubs accept.
-    pub linked_message_bytes: usize,
     /// The stream connections that hold each probe.
     probes: Names<Vec<RawFd>>,
     /// The highest sequence number of a forgotten channel. New channels continue from it.
@@ -106,7 +104,6 @@ impl Channels {
             peers: Peers::new(limits)?,
             work: Vec::new(),
             work_bytes: 0,
-            linked_message_bytes: usize::MAX,
             probes: Names::default(),
             floor: 0,
             number: 0,
@@ -139,14 +136,9 @@ impl Channels {
         if channel.starts_with(RESERVED_PREFIX.as_bytes()) {
             return Err(Fail::err(format!("channels that begin with {RESERVED_PREFIX} are reserved")));
         }
-        let most = self.limits.message_bytes.min(self.linked_message_bytes);
+        let most = self.limits.message_bytes;
         if bytes > most {
-            let whose = if most < self.limits.message_bytes {
-                " of a linked node that runs an earlier release"
-            } else {
-                ""
-            };
-            let text = format!("a message of {bytes} bytes is over the limit of {most} (channel_message_size{whose})");
+            let text = format!("a message of {bytes} bytes is over the limit of {most} (channel_message_size)");
             return Err(Fail::new("LIMIT", text));
         }
         Ok(())

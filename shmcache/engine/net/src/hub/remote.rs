@@ -19,8 +19,7 @@ pub struct Remote {
     pub outs: Vec<Socket>,
     /// The side and the frames of the requests that Python has to answer, in order.
     pub requests: Vec<(u8, Vec<Frame>)>,
-    /// Python checks the subscribers' backlogs before a larger frame, and after so many bytes (`backlogs.py`).
-    pub unchecked_frame_bytes: usize,
+    /// Python checks the subscribers' backlogs after so many bytes (`backlogs.py`).
     pub unchecked_bytes: usize,
     /// By topic, since the last check: the bytes of all frames, and of the largest.
     sent: Names<(usize, usize)>,
@@ -30,8 +29,8 @@ pub struct Remote {
 }
 
 impl Remote {
-    pub fn may_send(&self, frame: &[u8]) -> bool {
-        frame.len() <= self.unchecked_frame_bytes && self.sent_bytes < self.unchecked_bytes
+    pub fn may_send(&self) -> bool {
+        self.sent_bytes < self.unchecked_bytes
     }
 
     /// An XPUB drops the frame for each subscriber whose queue is full.

@@ -177,7 +177,7 @@ impl Hub {
     fn send_frames(&mut self) {
         let mut sent = 0;
         while let Some(Work::Frame(frame)) = self.channels.work.get_mut(sent) {
-            if !self.remote.may_send(frame) {
+            if !self.remote.may_send() {
                 break;
             }
             self.remote.send(take(frame));
