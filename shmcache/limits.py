@@ -68,8 +68,8 @@ CLIENT_DIAL_AGAIN_S: Final = 1.0
 """Beside a handshake that has taken this long, a client tries the next address. The time doubles."""
 CLIENT_CURVE_POLL_S: Final = 0.05
 """The first pause after which a waiting client checks whether its CURVE connection has ended."""
-CLIENT_INQUIRY_S: Final = 0.5
-"""The interval of inquiries about a late reply, at a router of an earlier release."""
+CLIENT_FIRST_CHECK_S: Final = 0.5
+"""A connection is first checked so long after a request, at the latest."""
 CLIENT_CLOCK_AGE_S_MAX: Final = 30.0
 """A connection in use asks for the server's clock so often."""
 CLIENT_CLOCK_DRIFT_MAX: Final = 1e-4

@@ -19,7 +19,7 @@ from ..protocol.wire import codec, frames
 from ..protocol.wire.lines import PARKED
 from .requests.ordering import keys_used
 from .routing.endpoints import FORGOTTEN, LOST
-from .routing.exchange import OVERDUE_NOTICE, Reply
+from .routing.exchange import Reply
 from .transport.loop_inbox import Inbox
 
 _WRITES: Final = TABLE.keys() - READ_ONLY - {"UNLEASE"}
@@ -62,7 +62,7 @@ class WriteInbox(Inbox):
 
     @property
     def is_in_doubt(self) -> bool:
-        answered = {frames.request_id_of(one.header) for one in self.replies if one.payload != OVERDUE_NOTICE}
+        answered = {frames.request_id_of(one.header) for one in self.replies}
         errors = (codec.decode_error(one.payload) for one in self.replies if one.header[1] & frames.ERROR)
         return any(number not in answered for _, number in self.owed) or any(map(may_still_start, errors))
 

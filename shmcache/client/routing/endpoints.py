@@ -22,8 +22,6 @@ LOST: Final = "LOST"
 """Likewise: a process on this host has exited with the request."""
 FORGOTTEN: Final = "FORGOTTEN"
 """Likewise: the router no longer has the reply. The write has probably run, so it is not repeated."""
-OVERDUE: Final = "OVERDUE"
-"""Likewise: a router of an earlier release is silent. The real reply may still follow."""
 
 
 def marked(address: str, use: str, server_key: bytes | None, epoch: int | None = None) -> str:

@@ -8,7 +8,7 @@ one native call, and hand over to an exchange when anything but plain results co
 import math
 import time
 from collections.abc import Generator, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, final, runtime_checkable
 
 from ..._engine import are_repeatable
@@ -48,7 +48,7 @@ from ...protocol.wire.codec import (
     encode_options,
 )
 from ...protocol.wire.plans import with_epoch
-from .endpoints import FORGOTTEN, LOST, OVERDUE, REFUSED
+from .endpoints import FORGOTTEN, LOST, REFUSED
 from .explanation import explanation
 from .policy import refusal_error, retry_delay, silence_error, tries_again
 
@@ -63,9 +63,6 @@ _OTHER_TIME_NAMESPACE = (
     "or upgrade the server and let both read /proc/self/timens_offsets"
 )
 _OVERDUE_S = CLIENT_OVERDUE_MS / 1000
-OVERDUE_NOTICE = encode_error(OVERDUE, "")
-INQUIRY = encode_commands([])
-"""The payload of an inquiry, and of its reply."""
 _clock = time.monotonic
 
 
@@ -201,8 +198,6 @@ class Request:
     """The reply's payload, or why there is none."""
     plan: int = 0
     """The tag of the slot map that it depends on (protocol/wire/plans.py); 0: it is right with any map."""
-    is_inquired: bool = False
-    """Its reply may be that to an inquiry."""
     retries_writes: bool = True
     """The client's `retry_writes`."""
     changes_server: bool = False
@@ -375,10 +370,7 @@ def exchange(
                 if search is not None and (error := search.departure()):
                     _abandon(route, error, waiting, idle, deadline)
             elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
-                if reply.payload == OVERDUE_NOTICE:
-                    yield from _inquire(route, request, deadline)
-                else:
-                    _take(route, waiting.pop(request.number), reply, idle, deadline)
+                _take(route, waiting.pop(request.number), reply, idle, deadline)
             if until_first and any(request.outcome is not None for request in requests):
                 break
             if search is not None and idle and search.has_moved():
@@ -415,18 +407,6 @@ def _abandon(route: Route, error: ShmcacheError, waiting: dict[int, Request], id
     for request in idle:
         request.outcome = error
     idle.clear()
-
-
-def _inquire(route: Route, request: Request, deadline: Deadline) -> Iterable[Step]:
-    """A router of an earlier release does not report that a worker has died with a request.
-
-    An inquiry is an empty batch with the request's id. The router drops it, or answers it after the request. Only
-    if its reply comes first is the request lost.
-    """
-    if request.sent_to is not None and request.repeatable:
-        request.is_inquired = bool(request.commands)
-        inquiry = replace(request, flags=request.flags & frames.READ_ONLY, payload=INQUIRY)
-        yield (inquiry if request.commands else request).sending(route, deadline, request.sent_to)
 
 
 def _see_own_writes(route: Route, requests: Sequence[Request], deadline: Deadline) -> Generator[Step, Any, None]:
@@ -468,7 +448,7 @@ def _send_all(
         if target is not None:
             if request.sent_to is not None:
                 request.shorten_wait(now)
-            request.number, request.is_inquired = next_request_id(), False
+            request.number = next_request_id()
             if (yield request.sending(route, deadline, target)):
                 request.is_sent(target, now)
                 waiting[request.number] = request
@@ -508,8 +488,6 @@ def _postpone(request: Request, idle: list[Request]) -> None:
 def _take(route: Route, request: Request, reply: Reply, idle: list[Request], deadline: Deadline) -> None:
     target = request.sent_to
     assert target is not None
-    if request.is_inquired and reply.payload == INQUIRY:
-        return _after_loss(route, request, idle, deadline)
     if not reply.header[1] & frames.ERROR and met_a_replica(route, request, reply):
         reply = refusal_of(request.number, "UNAVAILABLE", "the node is changing its role; not executed")
     if reply.header[1] & frames.ERROR:
@@ -525,8 +503,6 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
 
 def _take_refusal(route: Route, request: Request, refusal: ShmcacheError, idle: list[Request], deadline: Deadline) -> None:
     assert request.sent_to is not None
-    if request.is_inquired and request.may_write:
-        request.may_have_happened = deadline.has_doubt = True
     code, text = (refusal.code, refusal.message) if isinstance(refusal, ResponseError) else ("", "")
     if code == LOST or (code == FORGOTTEN and request.only_reads):
         deadline.is_renewed(request.sent_to)

@@ -16,12 +16,12 @@ from ..._engine import next_request_id
 from ...errors import CacheTimeout, NotAuthorized, ShmcacheError
 from ...limits import (
     CLIENT_DIAL_AGAIN_S,
-    CLIENT_INQUIRY_S,
+    CLIENT_FIRST_CHECK_S,
     CLIENT_RETRY_DELAY_MAX_MS,
     OUTCOMES_IDS_MAX,
 )
 from ...protocol.wire import codec, control, frames
-from ..routing.endpoints import FORGOTTEN, OVERDUE, REFUSED
+from ..routing.endpoints import FORGOTTEN, REFUSED
 from ..routing.exchange import refusal_of
 from ..routing.policy import retry_delay, tries_again
 from .dialing import Dialer, L, Link, Message, Peer, clock_in
@@ -78,8 +78,6 @@ class Connection(Generic[L]):
         self._query: tuple[int, list[int]] = 0, []
         """The same of the `outcomes` call, and the requests that it asks about."""
         self._query_at, self._queries = 0.0, 0
-        self._inquiry: tuple[float, frozenset[int]] = 0.0, frozenset()
-        """When these requests to an earlier release are overdue."""
         self._is_closing = False
         """The router has ended the session, and is refusing what was sent since."""
         self._wanted_until = -math.inf
@@ -128,7 +126,7 @@ class Connection(Generic[L]):
         if self.liveness.silent_since == math.inf:
             self.liveness.silent_since = now = self._clock()
             if self.due_at == math.inf and self.peer is not None:
-                self.due_at = now + min(self.peer.link.poll_s, CLIENT_INQUIRY_S)
+                self.due_at = now + min(self.peer.link.poll_s, CLIENT_FIRST_CHECK_S)
         elif self.liveness.is_suspect:
             # The caller may give up before the next timer.
             now = self._clock()
@@ -203,7 +201,7 @@ class Connection(Generic[L]):
         else:
             self.dialer.close()
         if (peer := self.peer) is not None:
-            due += self._ask_outcomes(peer, now), self._report_overdue(peer, now)
+            due.append(self._ask_outcomes(peer, now))
             if (silent_since := self.liveness.silent_since) < math.inf:
                 due += [now + max(peer.link.poll_s, (now - silent_since) / 2)]
                 due += [self.liveness.due_at(peer, now)] if is_watched else []
@@ -296,16 +294,6 @@ class Connection(Generic[L]):
                 self._answer(number, outcome)
             else:
                 self._end([number], *(_NEVER_RAN if outcome == "never" else _FORGOTTEN))
-
-    def _report_overdue(self, peer: Peer[L], now: float) -> float:
-        """Such a request keeps waiting, and its caller may send an inquiry. Returns when to call it again."""
-        if not (peer.may_stay_silent and self.waiting):
-            return math.inf
-        if now >= self._inquiry[0]:
-            for number in self._inquiry[1].intersection(self.waiting):
-                self.waiting[number].take(refusal_of(number, OVERDUE, ""))
-            self._inquiry = now + CLIENT_INQUIRY_S, frozenset(self.waiting)
-        return self._inquiry[0]
 
     # --- the end -------------------------------------------------------------------------------------
     def rest(self) -> None:

@@ -60,8 +60,8 @@ class Peer(Generic[L]):
     """Identifies the router process. None: the server keeps no session."""
     message_bytes: int = 0
     """A larger request ends the link. 0: the server has not said."""
-    may_stay_silent: bool = False
-    """It is a router of an earlier release, which does not report a worker's death."""
+    release: int = 0
+    """Of a router. 0: it has not said."""
 
 
 def clock_in(result: Any) -> int | None:
@@ -134,7 +134,7 @@ class Dialer(Generic[L]):
             raise ConnectionAbortedError(str(result))
         if (theirs_us := clock_in(result)) is not None:
             peer.clock = ServerClock(theirs_us, peer.began_at, self._clock())
-            peer.router, peer.may_stay_silent = result.get("router"), "router" not in result
+            peer.router, peer.release = result.get("router"), result.get("release", 0)
             peer.message_bytes = result.get("message_bytes", 0)
         return True
 

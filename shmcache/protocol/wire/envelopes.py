@@ -1,10 +1,8 @@
 """The envelope of a forwarded write: one more frame before its header (docs/internals/protocol.md). No I/O.
 
-    request   | MARK |                                      outside of a cluster
-              | MARK | arrival deadline, uint64 | term |    in a cluster
-    reply     | MARK | stamp of each shard's log, uint64 ... |
-
-The routers of earlier releases take the frame for a part of the route, and return it unchanged.
+request   | MARK |                                      outside of a cluster
+          | MARK | arrival deadline, uint64 | term |    in a cluster
+reply     | MARK | stamp of each shard's log, uint64 ... |
 """
 
 import struct

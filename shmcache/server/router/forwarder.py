@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 
 from ..._engine import SESSION_PREFIX
 from ...client.routing.endpoints import FORGOTTEN
-from ...errors import OutcomeUnknown
+from ...errors import OutcomeUnknown, ReleaseMismatch
 from ...limits import (
     FORWARD_DRAIN_MS_MAX,
     FORWARD_HOLD_MARGIN_MS,
@@ -18,6 +18,7 @@ from ...limits import (
     FORWARD_REPLICAS_MAX,
     ROUTER_BACKLOG_BYTES_MAX,
 )
+from ...protocol.releases import check_release
 from ...protocol.shm.slot_table import SlotTable
 from ...protocol.wire import codec, envelopes, frames
 from .upstream_writes import Message as Message
@@ -113,12 +114,12 @@ class Forwarder:
             # An earlier client's inquiry or copy. It gets the reply to the first request.
             self._finish(route, header.request_id, None)
             return True
-        if 0 < (most := self._current.message_bytes) < len(message[-1]):
-            # It would end the link that all clients share.
-            text = f"a request of {len(message[-1])} bytes is over the primary's limit of {most}"
-            error = codec.encode_error("LIMIT", f"{text} (--message-size); not executed")
-            refusal = [frames.pack_header(frames.ERROR, request_id=header.request_id), error]
-            self._finish(route, header.request_id, refusal)
+        if refusal := _refusal(self._current, len(message[-1])):
+            reply = [
+                frames.pack_header(frames.ERROR, request_id=header.request_id),
+                codec.encode_error(*refusal),
+            ]
+            self._finish(route, header.request_id, reply)
             return True
         if len(route) > 2 * FORWARD_REPLICAS_MAX or not self._current.send(route, header, message[-1]):
             return False
@@ -179,7 +180,7 @@ class Forwarder:
                 # The earliest clients do not know this error. After silence they repeat what they may.
                 return self._answer(route, request.request_id, None)
         if not hops or not (stamps := envelopes.read_reply(hops[-1])):
-            # An error, or an earlier release: then the client waits for the stamp in the header.
+            # An error has no stamps.
             return self._answer(route, request.request_id, [header, payload])
         held = _Held(route, header, payload, stamps, request.slot, _hold_until(request, self._clock()))
         self._held_bytes += len(payload)
@@ -212,6 +213,19 @@ class Forwarder:
             # The replica behind this one waits for the same writes.
             route = [*route[:-1], envelopes.for_reply(held.stamps)]
         self._finish(route, request_id, [held.header[:16] + stamp.to_bytes(8, "little"), held.payload])
+
+
+def _refusal(writes: UpstreamWrites, size: int) -> tuple[str, str] | None:
+    """The code and text for a request that this primary must not get."""
+    try:
+        check_release(writes.release, f"the primary {writes.primary.address}")
+    except ReleaseMismatch as error:
+        return "RELEASE", str(error)
+    if 0 < (most := writes.message_bytes) < size:
+        # It would end the link that all clients share.
+        text = f"a request of {size} bytes is over the primary's limit of {most}"
+        return "LIMIT", f"{text} (--message-size); not executed"
+    return None
 
 
 def _hold_until(request: frames.Header, now: int) -> int:

@@ -69,7 +69,7 @@ class Questions:
             tell(self._topology(is_compact=arguments.get("compact") is True))
         elif call == "clock":
             session = {"router": self.run, "message_bytes": self.view.snapshot.shards[0].message_bytes}
-            tell({"us": now_us(), **(session if has_session else {})})
+            tell({"us": now_us(), "release": self.view.snapshot.release, **(session if has_session else {})})
         elif call == "outcomes":
             tell(self._outcomes(arguments.get("token"), arguments.get("ids"), curve_key))
         elif call == "channels":

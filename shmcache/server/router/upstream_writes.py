@@ -8,10 +8,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from ..._engine import next_request_id
-from ...client.routing.exchange import INQUIRY, OVERDUE_NOTICE
 from ...client.transport.connection import Connection
 from ...client.transport.dialing import Link, clock_in
-from ...errors import NotDurable, NotReplicated
+from ...compat import previous
 from ...limits import (
     CLIENT_RESEND_BYTES_PER_S,
     FORWARD_DOUBT_S_MAX,
@@ -44,7 +43,6 @@ class Sent:
     header: frames.Header
     """As the client has sent it."""
     size_bytes: int
-    is_inquired: bool = False
 
 
 class UpstreamWrites:
@@ -64,7 +62,6 @@ class UpstreamWrites:
         self.pending: dict[int, Sent] = {}
         """By an id of this process: those of a session must rise, and the clients' own ones collide."""
         self._pending_bytes = 0
-        self._overdue: list[int] = []
         self._arrive_by = 0.0
         """In a cluster: after this time the primary refuses every request that was sent so far."""
         self._open_at = self._review_at = clock()
@@ -82,6 +79,13 @@ class UpstreamWrites:
     @property
     def message_bytes(self) -> int:
         return self._connection.peer.message_bytes if self._connection.peer else 0
+
+    @property
+    def release(self) -> int:
+        """Of the primary. Only while `is_responsive`."""
+        peer = self._connection.peer
+        assert peer is not None
+        return peer.release or previous.release_if(peer.router)
 
     def _silence_s(self, now: float) -> float:
         if not self._connection.is_open:
@@ -111,14 +115,10 @@ class UpstreamWrites:
 
     def take(self, reply: Sequence[bytes], /) -> None:
         number, peer = frames.request_id_of(reply[-2]), self._connection.peer
-        if reply[-1] == OVERDUE_NOTICE:
-            self._overdue.append(number)
-        elif number == self._probe:
+        if number == self._probe:
             if peer and peer.clock and (theirs_us := clock_in(control.read_reply([*reply]))) is not None:
                 peer.clock.learn(theirs_us, self._probed_at, self._clock())
             self._probed_at = math.inf
-        elif self.pending[number].is_inquired and _may_answer_inquiry(reply):
-            self._give_up([number], "a worker of the primary has exited")
         else:
             self._end(number, reply)
 
@@ -133,7 +133,7 @@ class UpstreamWrites:
             if connection.send(self._probe, control.request("clock", {}, self._probe), self, math.inf):
                 self._probed_at = min(self._probed_at, now)
         if self._clock() >= connection.due_at:
-            self._advance()
+            connection.advance()
         if now >= self._review_at:
             self._review_at = now + self._probe_s
             self._give_up_expired(now)
@@ -160,29 +160,15 @@ class UpstreamWrites:
         """A link has news. Mere replies need no `advance`, which makes several system calls."""
         connection = self._connection
         if (peer := connection.peer) is None or connection.dialer.attempts:
-            return self._advance()
+            return connection.advance()
         if replies := peer.link.receive():
             connection.take(replies)
         if peer.link.has_ended or self._clock() >= connection.due_at:
-            self._advance()
-
-    def _advance(self) -> None:
-        connection = self._connection
-        connection.advance()
-        while self._overdue:
-            number, peer = self._overdue.pop(), connection.peer
-            if (sent := self.pending.get(number)) is None:
-                # A probe. The next one replaces it.
-                connection.waiting.pop(number, None)
-            elif peer and not self.primary.term and not connection.liveness.is_suspect:
-                # An earlier release drops this while its worker has the write. Only in a cluster does it
-                # report a worker's death.
-                header = frames.pack_header(0, sent.header.slot, 0, number)
-                sent.is_inquired |= peer.link.send([*sent.route, envelopes.MARK, header, INQUIRY])
+            connection.advance()
 
     def close(self, reason: str) -> None:
         """Deliver the replies that have arrived, and give up the others. A later `tick` connects again."""
-        self._advance()
+        self._connection.advance()
         self._connection.close()
         self._open_at, self._probed_at = self._clock(), math.inf
         self._give_up(self.pending, reason)
@@ -200,10 +186,3 @@ class UpstreamWrites:
 
 def outcome_unknown(reason: str) -> bytes:
     return codec.encode_error("OUTCOMEUNKNOWN", f"{reason}; the write may or may not have been executed")
-
-
-def _may_answer_inquiry(reply: Sequence[bytes]) -> bool:
-    """A refusal of the inquiry does not mean that the write was not executed."""
-    if reply[-2][1] & frames.ERROR:
-        return not isinstance(codec.decode_error(reply[-1]), NotReplicated | NotDurable)
-    return reply[-1] == INQUIRY
