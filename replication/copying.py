@@ -158,9 +158,7 @@ class Copy:
         self._pool.jobs[self] = self._pool.context.run(partial(_attempt, job)), caller
 
     # --- in the thread that has the job -------------------------------------------------------------
-    def slice(
-        self, number: int, start: int | None = None, first: int = 0, most: int | None = None
-    ) -> dict[str, Any]:
+    def slice(self, number: int, start: int = 0, first: int = 0, most: int = SLICE_BYTES) -> dict[str, Any]:
         """Answers a `GetSlice`.
 
         Raises ResponseError: GONE after a log overrun, BUSY to be asked again, and DONE for a slice that
@@ -171,39 +169,32 @@ class Copy:
             if number >= self._next + SLICES_IN_FLIGHT:
                 raise ResponseError("GONE", f"slice {number} of shard {self.shard} was requested too early")
             while self._next <= number:
-                self._add_slice(most, is_acknowledged=start is not None)
+                self._add_slice(most)
         finally:
             self._note_memory()
         if number not in self._kept:
             # The request comes late, over an earlier connection.
             raise ResponseError("DONE", f"slice {number} of shard {self.shard} is no longer available")
         found = self._kept[number]
-        if most is None:
-            return found | dict(encode(piece(found["records"], start)))
         # A slice may exceed its size by a bucket or a transaction.
         piece_bytes = 2 * max(SLICE_BYTES, min(most, SLICE_BYTES_MAX))
-        part = dict(encode(piece(memoryview(found["records"]), start or 0, piece_bytes)))
+        part = dict(encode(piece(memoryview(found["records"]), start, piece_bytes)))
         return found | part | {"bytes": len(part["records"]), "checksum": slice_checksum(part["records"])}
 
-    def _add_slice(self, most: int | None, *, is_acknowledged: bool) -> None:
-        """`is_acknowledged`: the receiver says which slices it has, so waiting for it frees memory."""
+    def _add_slice(self, most: int) -> None:
         if self.done:
             raise ResponseError("DONE", "this full sync is already complete")
-        size = min(max(most or SLICE_BYTES, SLICE_BYTES_MIN), self._pool.slice_bytes)
+        size = min(max(most, SLICE_BYTES_MIN), self._pool.slice_bytes)
         needed = self._kept_bytes + size + max(size, self._next_value_bytes)
-        if is_acknowledged and self._kept and needed > COPY_BYTES_MAX:
+        if self._kept and needed > COPY_BYTES_MAX:
             raise ResponseError("BUSY", "earlier slices are not acknowledged yet")
-        if not self._pool.reserve(self, needed) and is_acknowledged:
+        if not self._pool.reserve(self, needed):
             raise ResponseError("BUSY", "other copies hold all memory for slices")
         found: dict[str, Any] = self._read(size) | {"run": self._run, "permille": self.permille}
         self.done = found["done"]
         if self.done:
             self._close_stream()
-        if (
-            most
-            and self._pool.compress
-            and 0 < len(records := found["records"]) <= SLICE_COMPRESSED_BYTES_MAX
-        ):
+        if self._pool.compress and 0 < len(records := found["records"]) <= SLICE_COMPRESSED_BYTES_MAX:
             packed = zstandard.ZstdCompressor(level=1).compress(records)
             if len(packed) < len(records):
                 found |= {"records": packed, "uncompressed": len(records)}

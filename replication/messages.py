@@ -10,7 +10,7 @@ from typing import Annotated, Any, ClassVar, TypeVar, dataclass_transform
 from pydantic import ConfigDict, Field, InstanceOf, StrictBytes, ValidationError
 
 from shmcache.errors import ProtocolError
-from shmcache.limits import RELAY_TEXT_CHARS_MAX
+from shmcache.limits import RELAY_TEXT_CHARS_MAX, SLICE_BYTES
 from shmcache.protocol.shm.directory import SHARDS_MAX, SLOTS
 from shmcache.protocol.shm.replication import Followed, Fork
 from shmcache.protocol.wire.moves import MoveReport
@@ -166,19 +166,19 @@ class Ancestors(Message):
 
 # --- gaps and slices --------------------------------------------------------------------------------
 class Piece(Message):
-    """A reply with the bytes `from_` an offset of `size` (pieces.py). Without a size it has all."""
+    """A reply with the bytes `from_` an offset of `size` (pieces.py)."""
 
     _: KW_ONLY
     records: StrictBytes | InstanceOf[memoryview] | None = None
-    from_: U64 | None = None
-    size: U64 | None = None
+    from_: U64 = 0
+    size: U64 = 0
 
 
 class Fetch(Message, call="fetch"):
     shard: Shard
     position: U64
     most: U64
-    from_: U64 | None = None
+    from_: U64 = 0
 
 
 class Fetched(Piece):
@@ -191,11 +191,11 @@ class GetSlice(Message):
     _: KW_ONLY
     shard: Shard
     number: U64
-    from_: U64 | None = None
+    from_: U64 = 0
     next: U64 = 0
     """All slices before this one have arrived."""
-    most: U64 | None = None
-    """The wanted size. Earlier releases name none, and get the records uncompressed inside the reply."""
+    most: U64 = SLICE_BYTES
+    """The wanted size."""
 
 
 class GetSyncSlice(GetSlice, call="slice"):

@@ -1,7 +1,6 @@
 """Large answers between relays: a value of hundreds of megabytes goes in pieces, each asked for when the one before is there.
 
-So an answer never takes long on the wire, what got lost on it is little, and how far it is tells that the other side lives. An older release
-gives and takes whole answers: it does not ask for a piece, and does not say of one that it is one.
+So an answer never takes long on the wire, what got lost on it is little, and how far it is tells that the other side lives.
 """
 
 from typing import Any
@@ -11,10 +10,8 @@ from shmcache.limits import PIECE_BYTES_MAX
 from .messages import Piece
 
 
-def piece(records: bytes | memoryview, start: int | None, piece_bytes: int = PIECE_BYTES_MAX) -> Piece:
-    """What an answer says of its records, from there on; all of them for who does not ask for pieces."""
-    if start is None:
-        return Piece(records=records)
+def piece(records: bytes | memoryview, start: int, piece_bytes: int = PIECE_BYTES_MAX) -> Piece:
+    """What an answer says of its records, from there on."""
     return Piece(records=records[start : start + piece_bytes], from_=start, size=len(records))
 
 
@@ -37,8 +34,6 @@ class Pieces:
     def collect(self, answer: Piece, of: Any = None) -> list[bytes | memoryview] | None:
         """As `take`, without joining the pieces."""
         records = answer.records or b""
-        if answer.size is None:
-            return [records]
         if answer.from_ == 0 or of != self._of:
             self._come, self._of, self.size = [], of, 0
         if answer.from_ == self.size:

@@ -97,16 +97,14 @@ class Fetches:
         self._kept: dict[tuple[int, int], tuple[LogFrame, float]] = {}
         """By shard and position: what was read, and when it was asked for last."""
 
-    def fetch(self, shard: int, position: int, most: int, start: int | None, history: int, epoch: int) -> Fetched:
-        """What `_read` does, from the byte `start` of its records on; all of it if that is None."""
+    def fetch(self, shard: int, position: int, most: int, start: int, history: int, epoch: int) -> Fetched:
+        """What `_read` does, from the byte `start` of its records on."""
         now, key = self._context.now, (shard, position)
         self.review(now)
         frame = self._kept[key][0] if key in self._kept else _read(self._logs, shard, position, most)
         if frame is None:
             return Fetched(None)
         fields = _fields(frame, shard, epoch, history, self._context.unix_ms)
-        if start is None:
-            return Fetched(fields)
         if len(frame.records) > PIECE_BYTES_MAX:
             self.keep(shard, frame, now)
         found = piece(frame.records, start)

@@ -427,7 +427,7 @@ FETCH_BYTES_MAX: Final = 1 << 20
 FETCH_BYTES_MIN: Final = 16 << 10
 """A replica that gets no answer asks for half as much, down to this: the less is on the wire, the sooner it comes undamaged."""
 SLICE_BYTES: Final = 192 << 10
-"""A slice of a full sync or slot move on a slow link, and for a receiver of an earlier release."""
+"""A slice of a full sync or slot move on a slow link."""
 SLICE_BYTES_MAX: Final = 704 << 10
 """The same on a fast link: three steps. Copying a larger one delays requests on the same core. A slice may exceed its size by a bucket or a transaction; a larger value goes alone."""
 SLICE_BYTES_MIN: Final = 32 << 10
