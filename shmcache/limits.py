@@ -1148,10 +1148,6 @@ LEASE_REMOTE_MS: Final = 900
 LEASE_RENEW_MS: Final = 250
 LEASE_MS_MAX: Final = 600_000
 """The longest hold and the longest wait that a server accepts."""
-INCREX_RETRY_S: Final = 60.0
-"""How long a cache counts by transactions after a server has not known INCREX."""
-LEASE_OPTIONS_RETRY_S: Final = 60.0
-"""A cache tries KEEP and DETAIL again so long after a server of an earlier release refused them."""
 REFRESH_THREADS_MAX: Final = 4
 REFRESHES_MAX: Final = 1_000
 """Keys that wait for a refresh in one cache object; further stale values stay as they are."""

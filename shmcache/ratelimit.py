@@ -16,7 +16,7 @@ from .client import aio
 from .client.blocking import Client
 from .client.routing import isolation
 from .client.routing.url import MEMORY
-from .errors import CommandFailed, ConfigError, DataError, ShmcacheError
+from .errors import ConfigError, DataError, ShmcacheError
 from .limits import CACHE_BATCH_KEYS, CLIENT_TIMEOUT_S
 from .protocol.shm.search import limits_instance
 
@@ -102,12 +102,7 @@ class Storage(limits.storage.RedisStorage):
         return self._prefix + key
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        key += _FIXED
-        try:
-            return int(self.storage._run(_increment(self._prefix + key, expiry, amount))[0])
-        except CommandFailed:
-            # A server of an earlier release lacks INCREX.
-            return super().incr(key, expiry, amount)
+        return int(self.storage._run(_increment(self._prefix + key + _FIXED, expiry, amount))[0])
 
     def get(self, key: str) -> int:
         return super().get(key + _FIXED)
@@ -152,11 +147,7 @@ class _Bridge(RedispyBridge):
         return self._prefix + key
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        key += _FIXED
-        try:
-            return int((await self.storage._run(_increment(self._prefix + key, expiry, amount)))[0])
-        except CommandFailed:
-            return await super().incr(key, expiry, amount)
+        return int((await self.storage._run(_increment(self._prefix + key + _FIXED, expiry, amount)))[0])
 
     async def get(self, key: str) -> int:
         return await super().get(key + _FIXED)

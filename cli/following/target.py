@@ -163,8 +163,7 @@ class Target:
         try:
             found = [sole(request) for _, request in requests]
         except ProtocolError as error:
-            why = "it runs an earlier release" if "unknown control call" in str(error) else error
-            raise ImportFailed(f"the target cannot be locked: {why}") from None
+            raise ImportFailed(f"the target cannot be locked: {error}") from None
         tokens, unwritten = [one["token"] for one in found], [one["is_unwritten"] for one in found]
         return Lock(
             tokens, unwritten, State.parse(found[0]["state"]), json.loads(found[0]["request"] or b"{}")

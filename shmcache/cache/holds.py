@@ -9,7 +9,6 @@ from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
 
 from ..errors import (
-    CommandFailed,
     DataError,
     LockError,
     LockLost,
@@ -116,9 +115,7 @@ class _Guard(ABC):
             # The new holder reads what the former one has written.
             await driver.catch_up()
             catch_up()
-        except BaseException as error:
-            if isinstance(error, CommandFailed) and any(text in error.message for text in ("syntax error", "unknown command")):
-                raise CommandFailed(error.code, "the server runs an older release without locks and semaphores: upgrade it") from error
+        except BaseException:
             self._abandon(holder, hold)
             raise
         return True
@@ -267,7 +264,7 @@ class Semaphore(_Guard):
             word, *rest = await driver.call(*lease, "RENEW", rest[0], needed=True)
         # Behind a router the client may not know yet that a replica has joined.
         if word == LOAD and (not is_direct or is_replicated(driver.client)):
-            return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms, rest[0])
+            return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms)
         return (rest[0], Renewal([(*lease, "RENEW", rest[0])], every_ms / 1000)) if word == LOAD else None
 
     def _withdrawal(self, holder: bytes) -> list[Command]:

@@ -151,10 +151,6 @@ class State:
         self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
         self.closings = 0
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
-        self.plain_leases_until = 0.0
-        """Until then (monotonic) the server is taken for one without the lease options KEEP and DETAIL."""
-        self.lacks_increx_until = 0.0
-        """Until then (monotonic) the server is taken for one without INCREX."""
         self.near: NearCache | None = None
         if checked_size(near) and address.endpoint:
             self.near = NearCache(near, self.prefix, UNSURE, partial(Client, url, **self.client_options), self.warn)

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from .._engine import CommandError, EngineError, is_interrupt
 from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ShmcacheError
-from ..limits import FUNCTION_TAG_S, INCREX_RETRY_S
+from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
 from .drivers import Driver, failed_at, run
@@ -452,19 +452,12 @@ class Store:
         if type(by) is not int:
             raise DataError(f"the increment must be an int, not {type(by).__name__}")
         ends = expiry(None if life_ms is None else max(life_ms, 1))
-        try:
+        with contextlib.suppress(CommandFailed):
             if not ends:
                 return int(await self.driver.call("INCRBY", name, str(by), needed=True))
-            if time.monotonic() < self.state.lacks_increx_until:
-                commands: list[Command] = [("SET", name, 0, "NX", *ends), ("INCRBY", name, str(by))]
-                return int((await self.driver.batch(commands, transaction=True, needed=True))[-1])
             value, applied = await self.driver.call("INCREX", name, "BYINT", str(by), *ends, "ENEW", needed=True)
             if applied == by:
                 return int(value)
-        except CommandFailed as error:
-            if "unknown command 'INCREX'" in error.message:
-                self.state.lacks_increx_until = time.monotonic() + INCREX_RETRY_S
-                return await self.incr(key, by, ttl)
         # The server cannot add to a number in an envelope, or beyond 64 bits.
         while True:
             (entry,) = await self.read([name])
@@ -513,9 +506,8 @@ class Store:
         return await self.delete([self.state.name(key) for key in listed(keys, "keys")])
 
     async def _void_loads(self, scan: Scan) -> None:
-        with contextlib.suppress(CommandFailed):
-            # Keys that are being loaded are not found by SCAN. An older server has neither leases nor this command.
-            await self.driver.call("UNLEASE", scan.common_start, needed=True)
+        # Keys that are being loaded are not found by SCAN.
+        await self.driver.call("UNLEASE", scan.common_start, needed=True)
         await self.driver.catch_up()
 
     async def delete_next(self, scan: Scan) -> int:

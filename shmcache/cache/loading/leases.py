@@ -1,13 +1,11 @@
 """One caller's load leases: asked for, kept alive, and ended whatever happens (docs/internals/leases.md)."""
 
-import math
 import os
-import time
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Self
 
-from ...errors import CommandFailed, NotDurable, NotEnoughReplicas, ReadOnly, ShmcacheError
-from ...limits import LEASE_MS_MAX, LEASE_OPTIONS_RETRY_S, LEASE_REMOTE_MS, LEASE_RENEW_MS
+from ...errors import NotDurable, NotEnoughReplicas, ReadOnly, ShmcacheError
+from ...limits import LEASE_MS_MAX, LEASE_REMOTE_MS, LEASE_RENEW_MS
 from ...protocol.clock import real_seconds
 from ..background import Command, Renewal
 from ..drivers import Driver
@@ -18,8 +16,6 @@ HIT, LOAD, BUSY, FAILED = "HIT", "LOAD", "BUSY", "FAILED"
 """The server's answers."""
 DOWN: Final = "DOWN"
 """No lease is to be had, and nothing can be stored."""
-UNKNOWN: Final = "UNKNOWN"
-"""The server is of a release without leases."""
 _KEYS_PER_RENEWAL: Final = 1_000
 """So many leases can be renewed in time. More are held longer, and renewed less often."""
 
@@ -39,7 +35,6 @@ class Leases:
         """Keys at which the server may know this holder."""
         self.tokens: dict[bytes, int] = {}
         self._renewals: list[Renewal] = []
-        self._is_plain = time.monotonic() < self._state.plain_leases_until
 
     async def ask(self, seen: Mapping[bytes, int], wait_ms: int = 0) -> list[list[Any]]:
         """The answer for each key, of which the caller has seen this stamp. Only one key may be waited for."""
@@ -48,7 +43,7 @@ class Leases:
         scale = 1 + len(seen) // _KEYS_PER_RENEWAL
         hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
         # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
-        options = ("NOVALUE",) * is_direct + (() if self._is_plain else ("KEEP", "DETAIL"))
+        options = ("NOVALUE",) * is_direct + ("KEEP", "DETAIL")
         commands, outage = [], self._state.outage
         for name, stamp in seen.items():
             commands.append(("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options))
@@ -65,9 +60,6 @@ class Leases:
         answers, self.tokens = [], {}
         for at, name in enumerate(seen):
             if isinstance(answer := results[at], ShmcacheError):
-                if not self._is_plain and isinstance(answer, CommandFailed) and "syntax error" in answer.message:
-                    self._is_plain, self._state.plain_leases_until = True, time.monotonic() + LEASE_OPTIONS_RETRY_S
-                    return await self.ask(seen, wait_ms)
                 answer = [self._refusal(answer)]
             if answer[0] == LOAD:
                 self.tokens[name] = answer[1]
@@ -95,14 +87,11 @@ class Leases:
         if isinstance(error, ReadOnly | NotEnoughReplicas | NotDurable):
             self._state.warn("the server refuses writes; loaded values are not stored", error)
             return DOWN
-        if isinstance(error, CommandFailed) and "unknown command" in error.message:
-            self._state.warn("the server has no leases, so there is no stampede protection between processes: upgrade it", error, math.inf)
-            return UNKNOWN
         raise error
 
     def leave(self, name: bytes, text: str, lasts_ms: int = 0, detail: bytes = b"") -> Command:
         """The command that ends a lease, and gives this text to all who wait."""
-        options = ("DETAIL", detail) if detail and not self._is_plain else ()
+        options = ("DETAIL", detail) if detail else ()
         return ("LEAVE", name, self.tokens[name], "ERROR", text, lasts_ms, *options)
 
     async def end(self, commands: Sequence[Command]) -> list[Any]:

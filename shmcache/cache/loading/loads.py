@@ -28,7 +28,7 @@ from ..state import MISSING
 from ..store import NO_ENTRY, Entry, Store
 from .flights import Outcome
 from .handover import hand_over
-from .leases import BUSY, DOWN, FAILED, HIT, LOAD, UNKNOWN, Leases
+from .leases import BUSY, DOWN, FAILED, HIT, LOAD, Leases
 from .scopes import own_scope, refreshes_inline
 from .spellings import spelled, values_in
 from .variants import variant_key, variant_rules
@@ -242,7 +242,7 @@ class _Call:
         size = len(missing)
         while missing:
             if self._state.is_disabled or self._has_stopped_waiting:
-                outcomes = await self._load_alone(list(missing), stores=False)
+                outcomes = await self._load_alone(list(missing))
                 values |= {name: outcome.value for name, outcome in outcomes.items()}
                 return
             if len(missing) > 1 and len(missing) <= size:
@@ -264,14 +264,13 @@ class _Call:
         answers = await leases.ask({name: entry.stamp for name, entry in entries.items()})
         rest_ms = LOAD_FAILED_REST_MS if is_refresh else 0
         outcomes = await self._load_leased(leases, rest_ms, replaces=is_refresh) if leases.tokens else {}
-        for word in [UNKNOWN] if is_refresh else [UNKNOWN, DOWN]:
-            if names := [name for name, answer in zip(entries, answers, strict=True) if answer[0] == word]:
-                outcomes |= await self._load_alone(names, stores=word == UNKNOWN)
+        if not is_refresh and (names := [name for name, answer in zip(entries, answers, strict=True) if answer[0] == DOWN]):
+            outcomes |= await self._load_alone(names)
         return {name: outcome.value for name, outcome in outcomes.items()}
 
     async def one(self, name: bytes, entry: Entry) -> Any:
         if self._state.is_disabled or (_loading.get() and self._is_nested(name)):
-            return (await self._load_alone([name], stores=False))[name].value
+            return (await self._load_alone([name]))[name].value
         flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"") + self._store.flight_suffix
         while not entry.is_usable():
             flight, leads = flights.enter(flight_name)
@@ -284,7 +283,7 @@ class _Call:
                     flights.remove(flight_name, flight)
                     flight.end(outcome._replace(failure=self._failure) if self._failure else outcome)
             if not (left_ms := self._left_ms(name)):
-                return (await self._load_alone([name], stores=False))[name].value
+                return (await self._load_alone([name]))[name].value
             self._state.counts["waits"] += 1
             if ended := flight.join():
                 await self._driver.join(ended, min(left_ms, self._rules.load_timeout_ms) / 1000)
@@ -299,7 +298,7 @@ class _Call:
 
     async def anew(self, name: bytes) -> Any:
         if self._is_nested(name):
-            return (await self._load_alone([name], stores=False))[name].value
+            return (await self._load_alone([name]))[name].value
         return (await self._lead(name, NO_ENTRY, takes_others=False)).value
 
     async def _lead(self, name: bytes, entry: Entry, *, takes_others: bool = True) -> Outcome:
@@ -329,17 +328,17 @@ class _Call:
                         return Outcome(None, asked_at)
                 else:
                     # Also BUSY long before the end of the wait: the server's queue is full.
-                    return await self._lead_alone(name, stores=word == UNKNOWN, replaces=not takes_others)
+                    return await self._lead_alone(name, replaces=not takes_others)
                 if not (takes_others and entry.is_usable()):
                     if not (left_ms := self._left_ms(name)):
-                        return await self._lead_alone(name, stores=False, replaces=not takes_others)
+                        return await self._lead_alone(name, replaces=not takes_others)
                     # In pieces, so that the end of a remote server is noticed.
                     wait_ms = min(left_ms, self._rules.load_timeout_ms, int(self._state.timeout * 1000))
                     wait_ms = self._driver.begin_wait(wait_ms)
         return Outcome(entry.value)
 
-    async def _lead_alone(self, name: bytes, *, stores: bool, replaces: bool) -> Outcome:
-        outcome = (await self._load_alone([name], stores=stores))[name]
+    async def _lead_alone(self, name: bytes, *, replaces: bool) -> Outcome:
+        outcome = (await self._load_alone([name]))[name]
         if replaces and name in self._unstored:
             await self._store.discard(name, None)
         return outcome
@@ -477,13 +476,11 @@ class _Call:
             await leases.end(failed)
         return outcomes
 
-    async def _load_alone(self, names: Sequence[bytes], *, stores: bool) -> dict[bytes, Outcome]:
-        """Without a lease."""
-        began, tags = time.monotonic(), await self._generations(names[0]) if stores else None
+    async def _load_alone(self, names: Sequence[bytes]) -> dict[bytes, Outcome]:
+        """Without a lease, so nothing is stored."""
+        began = time.monotonic()
         values = dict(zip(names, await self._load(names), strict=True))
-        stored = {name: await self._stored_as(name, value, tags) for name, value in values.items()}
-        try:
-            await self._driver.batch([("SET", name, *arguments) for name, arguments in stored.items() if arguments])
-        except ShmcacheError as error:
-            self._note_unstored([name for name, arguments in stored.items() if arguments], error)
+        for name, value in values.items():
+            # It notes why the value is not stored.
+            await self._stored_as(name, value, None)
         return {name: Outcome(self._store.result(name, value), began) for name, value in values.items()}

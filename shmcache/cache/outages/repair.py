@@ -4,11 +4,10 @@ A process writes such a key again only after the key has left the list. So a sta
 was listed is older than that write, and a deletion that is conditional on the stamp never removes it.
 """
 
-import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from ...errors import CommandFailed, ResponseError
+from ...errors import ResponseError
 from ...limits import CACHE_SCAN_KEYS
 from ..background import Command
 from .dropped import DroppedWrites
@@ -55,9 +54,8 @@ async def repair_key(send: Send, dropped: DroppedWrites, name: bytes, node: Node
 async def repair_overflow(send: Send, dropped: DroppedWrites, node: Node) -> None:
     """Scan for the keys that are in the Bloom filter."""
     version, cursor = dropped.overflow_version, 0
-    with contextlib.suppress(CommandFailed):
-        # SCAN does not find keys that are being loaded. An older server has no leases.
-        await send(("UNLEASE", b""))
+    # SCAN does not find keys that are being loaded.
+    await send(("UNLEASE", b""))
     scanned = node()
     while dropped.overflow_version:
         step = await send(("SCAN", cursor, "COUNT", CACHE_SCAN_KEYS, "TYPE", "string"))

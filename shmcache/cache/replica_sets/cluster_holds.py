@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from ...errors import CacheTimeout, CommandFailed, ShmcacheError
+from ...errors import CacheTimeout, ShmcacheError
 from ...limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_CONFIRMATIONS_MAX, LOCK_WAIT_MS, PERMIT_CLUSTER_MS
 from ..background import Command, Renewal
 from ..drivers import Driver
@@ -43,38 +43,23 @@ async def confirm_lock(driver: Driver, renew: Command, ttl_ms: int) -> int | Non
 class PermitRenewal(Renewal):
     """It also reclaims the permit from a new primary, which knows no permits."""
 
-    def __init__(
-        self, state: State, name: bytes, holder: bytes, most: int, ttl_ms: int | None, token: int = 0
-    ) -> None:
+    def __init__(self, state: State, name: bytes, holder: bytes, most: int, ttl_ms: int | None) -> None:
         super().__init__([], min(LEASE_RENEW_MS, ttl_ms / 3 if ttl_ms else LEASE_RENEW_MS) / 1000)
         self._state, self._name, self._holder, self._most, self._ttl_ms = state, name, holder, most, ttl_ms
         self._leave = ("LEAVE", name, 0, "HOLDER", holder)
-        self._token = token
-        self._is_lost = self._is_released = self._lacks_reclaim = False
+        self._is_lost = self._is_released = False
 
     def _reclaim(self, *, is_direct: bool) -> Command:
         """A failover can make this host the primary, whose workers notice the end of this process."""
         remote_ms = PERMIT_CLUSTER_MS if is_replicated(self._state.client) else LEASE_REMOTE_MS
         lease = "LEASE", self._name, self._holder, self._ttl_ms or (LOCK_WAIT_MS if is_direct else remote_ms)
-        return (
-            (*lease, "RENEW", self._token)
-            if self._lacks_reclaim
-            else (*lease, "PERMITS", self._most, "RECLAIM")
-        )
-
-    def _falls_back(self, error: ShmcacheError) -> bool:
-        """Whether the error shows, for the first time, a server of a release without RECLAIM."""
-        if self._lacks_reclaim or not (isinstance(error, CommandFailed) and "syntax error" in error.message):
-            return False
-        self._lacks_reclaim = True
-        return True
+        return (*lease, "PERMITS", self._most, "RECLAIM")
 
     def due_commands(self) -> Sequence[Command]:
         return [self._reclaim(is_direct=writes_by_line(self._state.client, [self._name]))]
 
     def note(self, results: Sequence[Any]) -> bool:
         if isinstance(results[0], ShmcacheError):
-            self._falls_back(results[0])
             return True
         if not self._is_released and results[0][0] != LOAD:
             self._is_lost = True
@@ -90,10 +75,6 @@ class PermitRenewal(Renewal):
             if self._is_lost:
                 return False
             # LEAVE cannot tell: it finds nothing at a new primary, or when it is sent again.
-            word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
-        except CommandFailed as error:
-            if not self._falls_back(error):
-                raise
             word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
         finally:
             # Not earlier: `note` would withdraw the permit, and that LEAVE could overtake the check.

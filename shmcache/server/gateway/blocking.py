@@ -1,4 +1,4 @@
-"""Blocking commands that cannot be parked in a worker: it has ended, is of an earlier release, or writes are forwarded.
+"""Blocking commands that cannot be parked in a worker: it has ended, or writes are forwarded.
 
 They wait as those of a remote client do. `block` serves the commands that wait for replicas or the disk.
 """

@@ -29,7 +29,7 @@ _UNREPLICATED: Final = RequestOptions(ack=0)
 class Readiness:
     """The waits of one call.
 
-    Where workers cannot wait (a read-only replica, an earlier release, a full table of waiters), and in
+    Where workers cannot wait (a read-only replica, a full table of waiters), and in
     greenlets, a wait is a short sleep: `poll_s`, or a pause that grows to CLIENT_POLL_LAST_S.
     """
 

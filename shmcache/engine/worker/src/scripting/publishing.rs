@@ -130,11 +130,7 @@ impl Publisher {
             b"SHARDRECEIVERS"
         };
         let size = args[2].len().to_string();
-        let receivers = match self.inspect(&[b"PUBSUB", question, args[1], size.as_bytes()]) {
-            // The hub of an earlier release takes no size.
-            Err(fail) if fail.code == "ERR" && self.socket.is_some() => self.inspect(&[b"PUBSUB", question, args[1]]),
-            answer => answer,
-        }?;
+        let receivers = self.inspect(&[b"PUBSUB", question, args[1], size.as_bytes()])?;
         self.pending.push(encode(args));
         self.pending_bytes = bytes;
         Ok(receivers)
