@@ -856,8 +856,7 @@ class Lines:
     def hold(self, owner: Owner, message: list[Any], body: bytes | str, ack: tuple[int, int | None], needs_disk: bool) -> None:
         """Answer a control call when the replicas and the disk have the whole log.
 
-        `body`: the payload, which an error replaces as for a write; "count" for the number of acknowledgements; or
-        "verdict" for the arguments of `settle`.
+        `body`: the payload, which an error replaces as for a write, or "count" for the number of acknowledgements.
         """
 
     def set_disk_path(self, path: str) -> None:

@@ -16,6 +16,7 @@ from shmcache.errors import ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.cluster_text import with_node_names
 from shmcache.observation.vitals import read_vitals
+from shmcache.protocol.releases import FULL_RESTART, OLDEST_PEER, TOO_OLD
 from shmcache.protocol.shm.names import region_name
 from shmcache.protocol.shm.regions import opened
 from shmcache.server.supervisor import cgroups
@@ -119,7 +120,7 @@ class Running:
         self.demand = Demand(self._vitals.total("memory_bytes"), logs, workers, max(1, len(self._processes) - workers), uses_reserve)
         self.allocated_bytes = sum(item.allocated_bytes for item in objects)
         self.client_processes: int = status.get("client_processes", 0)
-        self._import = status.get("import")
+        self._import, self._release = status.get("import"), status["release"]
         self._unanswered: list[Check] = []
         kinds = {item.name.rpartition(".")[2] for item in objects}
         self._keeper = self._ask("keeper", "status") if "persistence" in kinds else None
@@ -140,6 +141,8 @@ class Running:
         yield checks.check_free_memory(self.name, self._blockers)
         yield checks.check_cross_shard(self.name, len(vitals.shards), vitals.total("cross_commands"), vitals.total("commands"))
         yield from self._unanswered
+        if self._release < OLDEST_PEER:
+            yield Check(f"release of {self.name}", "fail", f"it {TOO_OLD}", FULL_RESTART, command_for(self.name, "stop"))
         if self._import:
             advice = "end the import with --cutover or --abort"
             yield Check(f"import into {self.name}", "warn", import_text(self._import), advice, "shmcache import --help")
@@ -184,7 +187,8 @@ class Running:
         yield checks.check_quota(self.name, self.demand.workers, allowed.cores, throttled, unit, os.cpu_count() or 1)
         yield checks.check_descriptors(self.name, self._processes)
         yield checks.check_swap(self.name, self._swapped_bytes(), unit, allowed.memory_bytes)
-        yield checks.check_releases(self.name, self._processes)
+        if self._release >= OLDEST_PEER:
+            yield checks.check_releases(self.name, self._processes)
 
     def _channel_sizes(self) -> list[int]:
         """Workers map no other memfd. Two workers may map the same one."""

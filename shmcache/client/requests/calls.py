@@ -107,7 +107,7 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         "epoch": route.epoch if target.epoch is None else with_epoch(0, target.epoch),
         "plan": slots.tag if target.epoch is None else with_epoch(slots.tag, target.epoch),
         "ahead_us": 0,
-        "bundles": route.takes_bundles,
+        "bundles": True,
     }
 
 

@@ -39,7 +39,7 @@ def warn_of_ignored_options(snapshot: DirectorySnapshot) -> None:
             directory=os.getcwd(),
         )
     except (ShmcacheError, OSError):
-        # The server is gone, stopped, or of an earlier release.
+        # The server is gone or stopped.
         return
     if reply["ignored"]:
         logging.getLogger("shmcache").warning(

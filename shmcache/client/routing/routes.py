@@ -97,7 +97,7 @@ class Attachment:
 
 
 def most_of(message_bytes: int) -> int:
-    """The largest request that a server takes which says this; 0: an older one, which does not say it."""
+    """The largest request that a server takes which says this; 0: it has not said."""
     return min(message_bytes or MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
 
 
@@ -431,7 +431,7 @@ class RouterRoute:
     In a cluster, `nodes` chooses the router.
     """
 
-    sees_workers = has_own_clock = takes_bundles = False
+    sees_workers = has_own_clock = False
     memory = None
     message_bytes = MESSAGE_BYTES_MAX
 
@@ -515,7 +515,6 @@ class RouterRoute:
         known, self.epoch, _ = read_topology(answer)
         self._write_slots = read_write_slots(answer)
         self.is_replicated = self.forwards or answer.get("is_replicated") is True
-        self.takes_bundles = answer.get("bundles") is True
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
 

@@ -81,8 +81,7 @@ OF_WORKERS: Final = {
 
 def shown_by_workers(shards: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     """As CONFIG GET shows them; `shards`: what each worker answers to `configure`."""
-    # A worker of an older release, in a rolling restart, tells less.
-    first = {"lfu_log_factor": 10, "lfu_decay_ms": _MINUTE_MS, **shards[0]}
+    first = shards[0]
     found = {name: str(first.get(option, 0)) for name, option in OF_WORKERS.items()}
     total = sum(shard["memory_bytes"] for shard in shards)
     return found | {"maxmemory": str(total), "lfu-decay-time": str(first["lfu_decay_ms"] // _MINUTE_MS)}

@@ -60,7 +60,7 @@ class StopFlag:
         except BlockingIOError:
             return
         except OSError:
-            # A supervisor of an earlier release, from before a rolling restart, gives a pipe that can only be written to: its signal is the order.
+            # The supervisor has ended.
             pass
         self.set = True
 

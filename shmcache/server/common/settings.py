@@ -31,7 +31,7 @@ class Settings(Part):
 
     instance: str
     folder: str = ""
-    """Where the instance has its sockets. Supervisors of 0.1.0 do not say it to all."""
+    """Where the instance has its sockets."""
     gid: int = -1
     """Group whose members may use the instance; -1: nobody else."""
     log_level: str
@@ -95,11 +95,11 @@ class WorkerSettings(Settings):
     compact: dict[str, Any]
     """Options of the engine that it does not keep."""
     short_headers: bool = False
-    """Whether the shard changes to layout 2. A supervisor of an earlier release does not ask for it."""
+    """Whether the shard changes to layout 2."""
     moves_memory: bool = False
     """Whether the supervisor moves memory between the shards."""
     pools_memory: bool = False
-    """Whether workers draw free memory themselves. A supervisor of an earlier release would hand it out again."""
+    """Whether workers draw free memory themselves."""
     capacity_bytes: int = 0
     """Of a new region, if that is more than its default."""
     log_bytes: int
@@ -226,12 +226,9 @@ class KeeperSettings(Settings):
     save_points: tuple[list[int], ...] = ()
     """Redis' way to say when: pairs of seconds and writes."""
     rewrite_percentage: int = 0
-    """A supervisor of an earlier release passes none, so compaction begins with the next full start."""
     rewrite_min_bytes: int = 64 << 20
     saves_last: bool = False
     """Make a snapshot at a stop also without timed ones, unless there is an append-only file."""
-    saves_first: bool = False
-    """A supervisor of an earlier release sets it instead of `Word.RECOVERED_TO_MS`."""
     snapshot_keep: int
     snapshot_level: int
     data_key_file: str

@@ -100,8 +100,7 @@ class Snapshots:
     @property
     def is_recovering(self) -> bool:
         """Whether the result of a point-in-time recovery is yet to be saved."""
-        is_recovered = self._settings.saves_first or self._region.word(Word.RECOVERED_TO_MS) > 0
-        return is_recovered and not self._has_lineage()
+        return self._region.word(Word.RECOVERED_TO_MS) > 0 and not self._has_lineage()
 
     def _note_recovery(self) -> None:
         """Raises OSError."""

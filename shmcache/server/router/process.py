@@ -38,7 +38,6 @@ from ..common import exit_codes
 from ..common.malloc import private_bytes, release_free_memory
 from ..common.network.connection import Network
 from ..common.network.poller import Selector
-from ..common.paths import socket_folder
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import RouterSettings
 from .client_sockets import Fronts
@@ -222,8 +221,7 @@ class Router:
 
         def ask() -> None:
             try:
-                folder = self._settings.folder or socket_folder(self._view.snapshot)
-                ask_supervisor(folder, self._settings.instance, "start", role="relay")
+                ask_supervisor(self._settings.folder, self._settings.instance, "start", role="relay")
             except ShmcacheError as error:
                 self._log.error("cannot start the relay for a replica", reason=str(error))
 

@@ -49,7 +49,6 @@ from .restarting.watchdog import Watchdog
 from .runtime_files import RuntimeFiles
 from .security_findings import findings
 from .startup_data.privacy import Privacy
-from .startup_data.role import disown_role
 
 _LOOP_S_MAX: Final = 1.0
 
@@ -416,8 +415,6 @@ class Supervisor:
             self._directory.update(router_endpoints=tuple(report["endpoints"]))
         elif child.kind is RELAY:
             self._lacks_data = report["lacks_data"]
-            if not report.get("stores_role"):
-                disown_role(self._config)
             relay, log = report["endpoints"]
             child.change(relay_listen=relay, log_listen=log)
             # The router and local clients look for the replication region when the directory changes.

@@ -7,6 +7,8 @@ from functools import partial
 from typing import Any, Final
 
 from ... import _engine
+from ...compat.clients import CALLS as TRANSACTION_CALLS
+from ...compat.clients import Aside, Preparing, is_ending
 from ...errors import LimitExceeded, ProtocolError, Unavailable
 from ...limits import (
     PACING_POLL_MS,
@@ -33,8 +35,6 @@ from .limit import Limit
 from .listener import Doors, Message
 from .owner_calls import answer_owner_call
 from .peers import PeerCalls
-from .prepared_parts import CALLS as TRANSACTION_CALLS
-from .prepared_parts import Aside, Preparing, is_ending
 from .replication import Replicating, split_options
 from .room_waits import Handlers, RoomWaits
 from .scripts import enable_scripts
@@ -201,9 +201,6 @@ class Service:
             if call == "wait":
                 wishes = {"ack": arguments["replicas"], "ack_timeout_ms": arguments["timeout_ms"]}
                 return self._admission.hold(message, "count", wishes, needs_disk=False)
-            if call == "settle":
-                # From a coordinator of an earlier release.
-                return self._admission.hold(message, "verdict", arguments, needs_disk=True)
             if call == "borrow":
                 return self._borrower.borrow(*_engine.take_asked_shortage(self._owner), partial(self._reply, message, header))
             if call == "administer":

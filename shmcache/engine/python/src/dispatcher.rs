@@ -56,7 +56,7 @@ struct Instance {
     epoch: u32,
     plan: u32,
     ahead_us: i64,
-    /// The router takes bundles, and its workers take mixed batches.
+    /// The frames go to a router, which takes bundles.
     #[pyo3(default)]
     bundles: bool,
     frame_bytes: usize,
@@ -417,7 +417,7 @@ impl PyDispatcher {
     }
 
     /// Flights for all frames and their payloads, or for none if one is too large or lacks a line.
-    fn prepare(&self, py: Python, frames: Vec<Frame>, is_mixed: bool, data: &[u8], units: &[Unit]) -> Option<(Vec<Flight>, Vec<Vec<u8>>)> {
+    fn prepare(&self, py: Python, frames: Vec<Frame>, data: &[u8], units: &[Unit]) -> Option<(Vec<Flight>, Vec<Vec<u8>>)> {
         let fits = |frame: &Frame| frame.places.iter().map(|&at| units[at].bytes.len()).sum::<usize>() <= self.instance.frame_bytes;
         if !self.is_current() || !frames.iter().all(fits) {
             return None;
@@ -428,8 +428,7 @@ impl PyDispatcher {
             let Some(flight) = self.flight(py, frame, None, host) else { break };
             flights.push(flight);
         }
-        let takes_units = |line: &Py<PyLine>| matches!(&line.borrow(py).line, Link::Line(line) if line.takes_units());
-        if flights.len() < count || is_mixed && !self.instance.bundles && !flights[0].line.as_ref().is_some_and(takes_units) {
+        if flights.len() < count {
             self.release(py, &mut flights);
             return None;
         }
@@ -549,15 +548,15 @@ impl PyDispatcher {
         let mut results = vec![py.None().into_bound(py); units.len()];
         let mut done = 0;
         while done < units.len() {
-            let (frames, is_mixed) = if is_transaction {
+            let frames = if is_transaction {
                 let reach = units.iter().fold(Reach::Any, |reach, unit| reach.and(unit.reach));
                 let mut frame = Frame::joined(&units, 0..units.len(), reach.shard());
                 frame.flags |= TRANSACTION;
-                (vec![frame], false)
+                vec![frame]
             } else {
                 next_wave(&units, done..units.len().min(done + instance.frame_commands), self.slots.shards())
             };
-            let Some((mut flights, payloads)) = self.prepare(py, frames, is_mixed, &data, &units) else {
+            let Some((mut flights, payloads)) = self.prepare(py, frames, &data, &units) else {
                 return self.hand_over(py, &mut [], &results[..done], until_us);
             };
             self.send_all(py, &mut flights, until_us, &payloads);

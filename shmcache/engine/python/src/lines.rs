@@ -457,7 +457,6 @@ impl PyLines {
         let (route, header) = addressed(message)?;
         let body = match body.extract() {
             Ok("count") => Body::Count,
-            Ok("verdict") => Body::Verdict,
             _ => Body::Payload(body.extract()?),
         };
         owner.parts().map(|(owner, _)| self.lines.hold(route, &header, body, self::ack(ack), needs_disk, owner))

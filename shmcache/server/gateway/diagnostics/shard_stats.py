@@ -25,7 +25,7 @@ class ShardStats:
                 self._follow(attachment.snapshot)
                 if (total := self._summaries.total(attachment.reader)) is not None:
                     return [total | {"policy": attachment.reader.shard_info(0)["policy"]}]
-        # A worker has not ticked yet, or is of an earlier release.
+        # A worker has not ticked yet.
         return await call_workers(self._gateway, "stats")
 
     def _follow(self, snapshot: DirectorySnapshot) -> None:

@@ -1,6 +1,6 @@
 """How memory moves between shards: pure functions of the shards' figures (docs/internals/memory-limit.md).
 
-Workers draw free memory themselves. Moves are for full caches, replicas and workers of earlier releases.
+Workers draw free memory themselves. Moves are for full caches and replicas.
 A move lowers the limits of its givers. Takers are raised only by `raises`, from memory that no shard claims.
 So no move raises the sum of the limits above the sum of the shares, and a kill leaves nothing to repair.
 """

@@ -76,12 +76,6 @@ def _inode(folder: Path) -> int:
         os.close(fd)
 
 
-def disown_role(config: Config) -> None:
-    """After a rolling downgrade, the relay no longer keeps the file current."""
-    if config.persistence.data_dir:
-        markers.forget_ancestry(OS_FILES, Path(config.persistence.data_dir))
-
-
 def _term(config: Config, start: Start) -> Term:
     kind: Kind = "restore" if start.rewound_ms else "unknown" if start.restore else "start"
     term = Term(

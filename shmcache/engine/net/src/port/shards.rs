@@ -167,7 +167,7 @@ impl Shard {
         header[4..8].copy_from_slice(&epoch.to_le_bytes());
         Shard {
             is_active: false,
-            is_retired: !line.takes_units(),
+            is_retired: false,
             line,
             has_ended: false,
             header,

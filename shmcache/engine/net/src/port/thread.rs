@@ -182,9 +182,7 @@ impl Io {
     pub fn missing_lines(&mut self, serving: &[bool]) -> Vec<usize> {
         let missing = serving.iter().enumerate().filter_map(|(number, &is_serving)| {
             let shard = self.cx.shards.place(number)?;
-            shard
-                .iter_mut()
-                .for_each(|shard| shard.is_retired = !is_serving || !shard.line.takes_units());
+            shard.iter_mut().for_each(|shard| shard.is_retired = !is_serving);
             (is_serving && shard.is_none()).then_some(number)
         });
         missing.collect()

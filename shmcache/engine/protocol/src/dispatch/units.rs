@@ -106,8 +106,8 @@ fn with(flags: u8, unit: &Unit) -> u8 {
     flags & unit.flags & READ_ONLY | (flags | unit.flags) & SCRIPTS
 }
 
-/// The frames of the first wave among `places`, and whether it needs a worker that takes mixed batches.
-pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> (Vec<Frame>, bool) {
+/// The frames of the first wave among `places`.
+pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> Vec<Frame> {
     // A script may use keys that it has not declared, so no other frame may be in flight beside it. It does not join a
     // frame for another shard, where each of its calls would be a round trip.
     let next = &units[places.clone()];
@@ -120,7 +120,7 @@ pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> (Vec<Fr
                 .take_while(|unit| is_script(unit) && unit.reach.shard() == 0)
                 .count();
             let places = places.start..places.start + at_first.max(1);
-            return (vec![Frame::joined(units, places, next[0].reach.shard())], false);
+            return vec![Frame::joined(units, places, next[0].reach.shard())];
         }
         script => Wave::of(
             next[..script.unwrap_or(next.len())]
@@ -130,7 +130,7 @@ pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> (Vec<Fr
     };
     let places = places.start..places.start + wave.units;
     if let Some(shard) = wave.joined {
-        return (vec![Frame::joined(units, places, shard)], wave.units > 1);
+        return vec![Frame::joined(units, places, shard)];
     }
     let mut frames: Vec<Frame> = Vec::new();
     let mut frame_of = vec![None; shards];
@@ -143,7 +143,7 @@ pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> (Vec<Fr
         frames[at].flags = with(frames[at].flags, &units[place]);
         frames[at].places.push(place);
     }
-    (frames, false)
+    frames
 }
 
 #[cfg(test)]
@@ -158,7 +158,7 @@ mod tests {
             flags,
         };
         let units: Vec<Unit> = units.iter().map(unit).collect();
-        let frames = next_wave(&units, 0..units.len(), 3).0.into_iter();
+        let frames = next_wave(&units, 0..units.len(), 3).into_iter();
         frames
             .map(|frame| (frame.shard, frame.flags, frame.places.to_vec()))
             .collect()

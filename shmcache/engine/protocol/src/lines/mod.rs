@@ -257,14 +257,9 @@ impl Line {
         self.writer.taken(&self.map)
     }
 
-    /// Whether the worker takes MULTI units and PARK in batches.
-    pub fn takes_units(&self) -> bool {
-        self.map.load(line::TAKES_UNITS) == 1
-    }
-
     /// Whether the PARK frame with this request id may have written. Exact for the newest of them, once the worker is gone.
     pub fn park_may_have_written(&self, request: u64) -> bool {
-        !self.takes_units() || self.map.load(line::PARK_WROTE) >= request
+        self.map.load(line::PARK_WROTE) >= request
     }
 
     /// Whether closing the line could end a lease.

@@ -58,7 +58,7 @@ impl Owner {
             return;
         }
         if !self.parked.watches.lines.contains_key(&shard) {
-            let Some(line) = self.open_line(shard).filter(Line::takes_units) else {
+            let Some(line) = self.open_line(shard) else {
                 return self.parked.refuse(topic);
             };
             self.parked.watches.lines.insert(shard, line);

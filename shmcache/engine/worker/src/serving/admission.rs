@@ -234,14 +234,6 @@ impl Lines {
                     out.int(if is_fenced { 0 } else { acknowledged.into() });
                     (held.header, out)
                 }
-                Body::Verdict => {
-                    out.array(1);
-                    out.array(3);
-                    out.int(acknowledged.into());
-                    out.int(needed.into());
-                    out.push(if verdict.is_durable { Marker::True } else { Marker::False }.to_u8());
-                    (held.header, out)
-                }
             };
             self.send(held.route, answer);
         }

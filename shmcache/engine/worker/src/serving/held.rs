@@ -67,8 +67,6 @@ pub enum Body {
     Payload(Vec<u8>),
     /// The number of acknowledgements (the control call `wait`).
     Count,
-    /// The verdict itself (the control call `settle`, from a coordinator of an earlier release).
-    Verdict,
     /// No reply: the verdict settles this entry of another store.
     Part(Id),
 }

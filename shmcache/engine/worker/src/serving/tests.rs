@@ -236,7 +236,7 @@ fn held_replies_are_due_when_enough_replicas_have_them_or_when_they_time_out() {
     assert_eq!(due(&mut store, &progress(&[], 0), 6), [(4, verdict(2, 2, true))]);
     store.push(
         Held {
-            body: Body::Verdict,
+            body: Body::Count,
             ..held(5, 1, 10)
         },
         100,

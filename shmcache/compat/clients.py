@@ -1,4 +1,6 @@
-"""A worker's parts in transactions over several shards: prepared, held, and ended as the first shard decides.
+"""The calls that only earlier clients send, which coordinate a cross-shard transaction themselves. They stay for good.
+
+A worker's part is prepared, held, and ended as the first shard decides.
 
 The first (lowest) shard of a transaction is its decider. Whoever carries the transaction out tells it to commit; if nothing is heard for TRANSACTION_LEASE_MS
 it gives the transaction up. The others do what the decider did, told or not: they see it in its region (`_engine.Decisions`).
@@ -8,9 +10,9 @@ import time
 from collections import OrderedDict, deque
 from typing import Any, Final
 
-from ... import _engine
-from ...errors import ProtocolError
-from ...limits import (
+from .. import _engine
+from ..errors import ProtocolError
+from ..limits import (
     TRANSACTION_ASIDE_BYTES_MAX,
     TRANSACTION_ASIDE_MESSAGES_MAX,
     TRANSACTION_CALL_BYTES_MAX,
@@ -19,10 +21,10 @@ from ...limits import (
     TRANSACTION_LOOK_MS,
     TRANSACTION_OUTCOMES_MAX,
 )
-from ...protocol.wire import codec, frames
-from ..common.settings import WorkerSettings
-from ..common.shard_regions import outcome_at, overdue_outcome_at
-from .replication import Refusal, Replicating, split_options
+from ..protocol.wire import codec, frames
+from ..server.common.settings import WorkerSettings
+from ..server.common.shard_regions import outcome_at, overdue_outcome_at
+from ..server.worker.replication import Refusal, Replicating, split_options
 
 _ENDING: Final = frozenset({"decide", "commit", "abandon"})
 CALLS: Final = _ENDING | {"prepare"}
