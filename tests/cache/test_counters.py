@@ -4,8 +4,6 @@ import pytest
 
 import shmcache
 from tests.replication.pairs import primary, replica
-from tests.support.releases import LATEST, cases, release_python, served_by
-from tests.support.wheels import BUILD_S_MAX
 
 
 def check_counters(url):
@@ -27,12 +25,8 @@ def test_only_a_new_counter_gets_the_ttl():
     check_counters("memory://")
 
 
-@pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases(LATEST))
-def test_an_earlier_server_counts_also_behind_a_new_replica(release):
-    with (
-        primary(workers=2, prefix=served_by(release_python(release))) as old,
-        replica(old, workers=1, forward_writes=True) as new,
-    ):
-        for url in (old.url, old.tcp, new.url, new.tcp):
+@pytest.mark.slow
+def test_a_server_counts_also_behind_a_forwarding_replica():
+    with primary(workers=2) as one, replica(one, workers=1, forward_writes=True) as two:
+        for url in (one.url, one.tcp, two.url, two.tcp):
             check_counters(url)

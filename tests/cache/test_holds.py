@@ -10,7 +10,7 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.errors import CommandFailed, LockLost, LockTimeout
+from shmcache.errors import LockLost, LockTimeout
 from tests.client.test_patched_sockets import PATCHES
 from tests.support.instance import wait_until
 
@@ -125,13 +125,3 @@ def work(number):
     return cache.get_or_compute("k", lambda: green.sleep(0.2) or number)
 print(len(set(one.{result}() for one in [green.spawn(work, number) for number in range(3)])))"""
     assert subprocess.check_output([sys.executable, "-c", program]) == b"1\n"
-
-
-def test_an_older_server_is_named_as_the_cause(local, monkeypatch):
-    async def refuse(_driver, command, *_, **__):
-        raise CommandFailed("ERR", "syntax error" if command == "SET" else f"unknown command '{command}'")
-
-    monkeypatch.setattr("shmcache.cache.drivers.Driver.call", refuse)
-    for guard in (local.lock("l"), local.semaphore("s", 2)):
-        with pytest.raises(CommandFailed, match="older release"), guard:
-            pass

@@ -9,7 +9,7 @@ import pytest
 
 import shmcache
 from shmcache.testing import Clock, disabled
-from tests.support.releases import LATEST, cases, output, release_python
+from tests.support.releases import cases, output, release_python
 
 NUMBERS = itertools.count()
 
@@ -105,7 +105,7 @@ print(*(pid == os.getpid() for pid in (same("a"), same({"b": 1, "a": 2}), edited
 
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("265e0536", LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3"))
 def test_results_of_an_earlier_release_are_reused_if_they_meet_the_options(instance, prefix, release):
     assert output(release_python(release), PROGRAM, instance.url, prefix, "None") == "True True True\n"
     assert output(sys.executable, PROGRAM, instance.url, prefix, "1000") == "False False True\n"

@@ -288,8 +288,8 @@ def test_earlier_releases_miss_views_and_read_plain_values(signed, instance, pre
 
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases(LATEST))
-def test_the_latest_release_reads_views(signed, instance, prefix, release):
+@pytest.mark.parametrize("release", cases("6a60c3d3", LATEST))
+def test_later_releases_read_views(signed, instance, prefix, release):
     signed.set("view", columns(), view=True)
     program = EARLIER + 'print(cache.view("view")["n"].sum())'
     printed = output(release_python(release), program, instance.url, prefix, KEYS[0].decode())

@@ -32,7 +32,7 @@ class Replaced:
     ahead_us = 0
     slots = write_slots = known = SlotMap.of([0] * 16384, 1)
     sends = 0
-    set_epoch, by_shard = None, False
+    set_epoch = None
 
     def search(self) -> None:
         return None

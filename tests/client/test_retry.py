@@ -44,9 +44,9 @@ class Shards(Replaced):
     """Two shards that answer OK, except as `script` says: by the number of the frame, a list of results
     or the code that refuses all of it. Fetching the slot map gives one with another tag."""
 
-    def __init__(self, script: dict[int, Any], *, reaches: bool = True) -> None:
+    def __init__(self, script: dict[int, Any]) -> None:
         self.script, self.frames, self.fetches = script, [], 0
-        self.slots = self.write_slots = self.known = SlotMap.of(HALVES, 2, reaches=reaches)
+        self.slots = self.write_slots = self.known = SlotMap.of(HALVES, 2)
 
     def target(self, slot: int, flags: int = 0) -> Target:
         return Target("ipc:///shards", (1, 1))
@@ -56,7 +56,7 @@ class Shards(Replaced):
 
     def forget(self) -> None:
         self.fetches += 1
-        self.slots = self.write_slots = SlotMap.of(HALVES, 2 + self.fetches, reaches=self.slots.reaches)
+        self.slots = self.write_slots = SlotMap.of(HALVES, 2 + self.fetches)
 
     def run(self, steps_of: Any, units: Any, timeout: float = 5) -> Any:
         steps, replies, answer = steps_of(self, units, Deadline.after(timeout)), [], None
@@ -154,9 +154,8 @@ def test_a_later_frame_does_not_overtake_a_refused_one(monkeypatch, code):
     assert sent == [f"SET a {number}" for number in (0, 1, 1, 2, 3)]
 
 
-@pytest.mark.parametrize("later", [("DEL", "a", "{a}2"), ("FLUSHALL",)])
-def test_a_moved_command_is_not_repeated_after_a_later_one_on_its_key(later):
-    shards = Shards({0: [error("MOVED"), 1]}, reaches=False)
+def test_a_moved_command_is_not_repeated_after_a_later_one_on_its_key():
+    shards, later = Shards({0: [error("MOVED"), 1]}), ("DEL", "a", "{a}2")
     assert type(shards.run(pipeline_steps, [("SET", "a", 1), later])[0]) is Moved
 
 

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 import shmcache
-from shmcache.client.requests.legacy import divide_by_shards as divide
-from shmcache.errors import CrossSlot, ReadOnly
+from shmcache.errors import ReadOnly
 from shmcache.protocol.commands import SlotMap, slot_of_key
 from tests.persistence.calls import begin_cold
 from tests.replication.pairs import primary, replica
@@ -17,30 +16,8 @@ from tests.support.instance import RunningInstance, running_instance
 THREE = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
 
 
-def commands_of(divided: Any) -> dict[int, list[Any]]:
-    return {batch.shard: batch.commands for batch in divided.batches}
-
-
 def keys_of(shard: int, count: int) -> list[str]:
     return [key for key in (f"k{n}" for n in range(1000)) if THREE.shard_of[slot_of_key(key)] == shard][:count]
-
-
-def test_divided() -> None:
-    """By shards in ascending order; what can be split is, what has no key goes with the others, a check at the head stands at the head of each part."""
-    (a, b), (c, d) = keys_of(0, 2), keys_of(2, 2)
-    divided = divide([("SET", c, 1), ("PING",), ("MGET", a, c, b, d), ("GET", a)], THREE)
-    assert commands_of(divided) == {0: [("PING",), ("MGET", a, b), ("GET", a)], 2: [("SET", c, 1), ("MGET", c, d)]}
-    assert divided.merged([["PONG", [1, 2], 3], ["OK", [4, 5]]]) == ["OK", "PONG", [1, 4, 2, 5], 3]
-    checked = divide([("CHECKSTAMP", d, 1, a, 2, c, 3), ("SET", c, 1)], THREE)
-    assert commands_of(checked) == {0: [("CHECKSTAMP", a, 2)], 2: [("CHECKSTAMP", d, 1, c, 3), ("SET", c, 1)]}
-    assert checked.merged([["OK"], ["OK", "OK"]]) == ["OK", "OK"]
-    assert commands_of(divide([("PING",)], THREE)) == {0: [("PING",)]}
-    assert commands_of(divide([("GET", c), ("ECHO", "x")], THREE)) == {2: [("GET", c), ("ECHO", "x")]}
-    assert [batch.commands for batch in divide([], THREE).batches] == [[]]
-    assert set(commands_of(divide([("DBSIZE",), ("GET", a)], THREE))) == {0, 1, 2}
-    with pytest.raises(CrossSlot, match="RENAME"):
-        divide([("GET", a), ("RENAME", a, c)], THREE)
-    assert commands_of(divide([("RENAME", a, b)], THREE, by_shard=True)) == {0: [("RENAME", a, b)]}
 
 
 def test_over_shards(cache: Any) -> None:

@@ -10,7 +10,7 @@ import pytest
 import zmq
 
 from shmcache._engine import SESSION_PREFIX
-from shmcache.errors import OutcomeUnknown, ResponseError, StalePlan, Unavailable
+from shmcache.errors import OutcomeUnknown, ReleaseMismatch, ResponseError, StalePlan, Unavailable
 from shmcache.limits import FORWARD_DOUBT_S_MAX, FORWARD_DRAIN_MS_MAX
 from shmcache.protocol.connections.security import Security
 from shmcache.protocol.shm.cluster import Memory
@@ -168,13 +168,6 @@ def test_an_executed_write_is_answered_before_its_deadline_even_if_it_never_arri
     assert frames.stamp_of(replica.replies[0][1]) == 5
 
 
-def test_the_stamp_of_an_earlier_release_is_left_to_the_client():
-    replica = Replica(Primary("tcp://old:1"))
-    replica.write(1)
-    replica.wires[0].answer(stamps=())
-    assert frames.stamp_of(replica.replies[0][1]) == 99
-
-
 def test_a_failover_from_a_frozen_primary_sends_nothing_twice():
     replica = Replica()
     (old,) = replica.wires
@@ -279,23 +272,10 @@ def test_the_primary_keeps_its_replies_while_any_is_missing():
     assert [one[-2][1] & frames.CAUGHT_UP for one in replica.wires[0].writes] == [frames.CAUGHT_UP, 0]
 
 
-@pytest.mark.parametrize(
-    ("react", "expected"),
-    [
-        (FakeWire.answer, "OK"),
-        (FakeWire.end, OutcomeUnknown),
-        (lambda wire: wire.answer(results=()), OutcomeUnknown),
-        (lambda wire: wire.refuse("UNAVAILABLE"), OutcomeUnknown),
-    ],
-)
-def test_a_silent_primary_of_an_earlier_release_gets_inquiries(react, expected):
+def test_a_primary_of_an_older_release_gets_no_write():
     replica = Replica(PLAIN, has_sessions=False)
     replica.write(1, route=SESSION)
-    replica.run(2000)
-    (wire,) = replica.wires
-    assert {one[-1] for one in wire.writes[1:]} == {codec.encode_commands([])}
-    react(wire)
-    assert replica.outcomes() == {1: expected}
+    assert (replica.outcomes(), replica.wires[0].writes) == ({1: ReleaseMismatch}, [])
 
 
 def test_without_a_primary_writes_are_unavailable():

@@ -1,4 +1,4 @@
-"""A cluster of an earlier release is upgraded node by node, and works in each mixture."""
+"""A cluster of the previous release is upgraded node by node, and works in each mixture."""
 
 import pytest
 
@@ -15,12 +15,12 @@ KEYS = [f"key{number}" for number in range(200)]
 
 
 def patch(client):
-    """Earlier releases cannot apply patches within a transaction. The key is in slot 3300, which moves."""
+    """It logs patches within a transaction. The key is in slot 3300, which moves."""
     text = "redis.call('BITFIELD', KEYS[1], 'INCRBY', 'u32', 0, 1, 'INCRBY', 'u32', 80000, 1)"
     client.eval(text, 1, "b")
 
 
-@pytest.mark.parametrize("release", cases("d4b18a8b", "265e0536", LATEST))
+@pytest.mark.parametrize("release", cases(LATEST))
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release):
     old = served_by(release_python(release))
@@ -48,9 +48,8 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release)
                 wait_equal(*nodes.running(), seconds=SETTLE_S)
 
         def check_counts():
-            """The replicas of d4b18a8b report no fsyncs, and its hubs take their links for clients."""
+            """Replicas report their fsyncs, and hubs do not take their links for clients."""
             primary, standby = first.settle()
-            early = [node for node in (primary, standby) if node.prefix and release == "d4b18a8b"]
             with (
                 shmcache.connect(primary.url + "?direct=true", timeout=SETTLE_S) as above,
                 shmcache.connect(standby.url + "?direct=true", timeout=SETTLE_S) as below,
@@ -60,12 +59,10 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release)
                 wait_until(
                     lambda: (above.publish("news", "x"), subscriber.get_message(timeout=0.1))[1], SETTLE_S
                 )
-                assert above.pubsub_numpat() == bool(early)
-                if primary not in early:
-                    replicas = int(standby not in early)
-                    assert above.waitaof(1, replicas, 0) == [1, replicas]
-                    with Raw(primary.resp_port) as raw:
-                        assert raw.ask(f"WAITAOF 1 1 {30_000 if replicas else 10}") == [1, replicas]
+                assert above.pubsub_numpat() == 0
+                assert above.waitaof(1, 1, 0) == [1, 1]
+                with Raw(primary.resp_port) as raw:
+                    assert raw.ask("WAITAOF 1 1 30000") == [1, 1]
 
         def upgrade(node):
             assert node.stop() == 0

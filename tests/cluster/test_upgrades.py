@@ -109,7 +109,7 @@ def test_a_successor_that_cannot_be_imported_ends_no_process(etcd, tmp_path):
 
 
 @pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases("2663ed6", "265e0536", LATEST))
+@pytest.mark.parametrize("release", cases(LATEST))
 def test_a_running_pair_of_the_last_release_joins_without_a_sync(etcd, release):
     old = {"prefix": served_by(release_python(release)), "ephemeral": False, "log_level": "info"}
     with pair(old | {"workers": 2}, old) as (one, two):

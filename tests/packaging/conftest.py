@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.releases import RELEASES, cases, output, release_python
+from tests.support.releases import LATEST, RELEASES, cases, output, release_python
 from tests.support.wheels import shared_wheel
 
 
@@ -17,3 +17,9 @@ def old(request: pytest.FixtureRequest) -> str:
     python = release_python(request.param)
     assert request.param in output(python, "import shmcache._engine as engine; print(engine.__file__)")
     return python
+
+
+@pytest.fixture(scope="module", params=cases(LATEST))
+def previous(request: pytest.FixtureRequest) -> str:
+    """A Python that has the only release whose servers run beside ours."""
+    return release_python(request.param)

@@ -1,4 +1,7 @@
-"""Each earlier release, built from git, beside this one: its programs, its clients and its data keep working."""
+"""Each earlier release, built from git, beside this one: its programs, clients and data keep working.
+
+Only the servers of the previous release run beside ours. `test_older_servers.py` has the others.
+"""
 
 import json
 import os
@@ -80,7 +83,7 @@ def test_a_program_prints_what_it_printed_with_each_release():
         assert [output(sys.executable, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
 
 
-@pytest.mark.parametrize("release", cases("265e0536", LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", LATEST))
 def test_a_redis_client_with_library_reader_1_reads_shared_memory(release: str):
     program = """
 import sys, shmcache.redis
@@ -92,12 +95,15 @@ print({client.get("key") for _ in range(200)}, client.local_reads().local > 0)
         assert output(release_python(release), program, str(instance.resp_port)) == "{b'value'} True\n"
 
 
-def test_each_client_works_with_each_server(old: str):
-    outputs = []
-    for server in (old, sys.executable):
-        with running_instance(workers=2, prefix=served_by(server)) as instance:
-            outputs += [output(client, PROGRAM, url) for client in (old, sys.executable) for url in (instance.url, instance.tcp)]
-    assert outputs == [PRINTED] * 8
+def test_its_clients_work_with_this_server(old: str):
+    with running_instance(workers=2) as instance:
+        assert [output(old, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
+
+
+def test_each_client_works_with_the_previous_server(previous: str):
+    with running_instance(workers=2, prefix=served_by(previous)) as instance:
+        outputs = [output(client, PROGRAM, url) for client in (previous, sys.executable) for url in (instance.url, instance.tcp)]
+    assert outputs == [PRINTED] * 4
 
 
 def test_local_reads_of_an_old_client_keep_keys_from_eviction(old: str):
@@ -117,8 +123,8 @@ with shmcache.connect(sys.argv[1], timeout=30) as c:
 
 
 @pytest.mark.parametrize("old_is_primary", [True, False])
-def test_replication_between_the_releases(old: str, old_is_primary: bool):
-    first, second = (served_by(old), []) if old_is_primary else ([], served_by(old))
+def test_replication_between_the_releases(previous: str, old_is_primary: bool):
+    first, second = (served_by(previous), []) if old_is_primary else ([], served_by(previous))
     with primary(workers=2, prefix=first) as one:
         output(sys.executable, PROGRAM, one.url)
         # Many slices, and one in pieces.
@@ -134,41 +140,50 @@ def test_replication_between_the_releases(old: str, old_is_primary: bool):
             assert copy.mget(list(bulk)) == list(bulk.values())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("old_is_primary", [True, False])
-def test_forwarding_between_the_releases(old: str, old_is_primary: bool):
-    """Either client reads its own writes. SWAPDB and FLUSHDB go key by key to an old primary."""
-    first, second = (served_by(old), []) if old_is_primary else ([], served_by(old))
+def check_forwarding(first: list[str], second: list[str], *clients: str):
+    """Each client reads its own writes. `first` and `second`: the prefixes of the primary and the replica."""
     names = [f"k{n}" for n in range(20)]
     program = f"import sys, shmcache; c = shmcache.connect(sys.argv[1], timeout=30); c.mset(dict.fromkeys({names}, sys.argv[2])); print(set(c.mget({names})))"
     with primary(workers=2, prefix=first) as one, replica(one, workers=3, prefix=second, forward_writes=True, resp="127.0.0.1:0") as two:
         wait_forwarding(two)
-        for number, (client, url) in enumerate((client, url) for client in (old, sys.executable) for url in (two.url, two.tcp)):
+        for number, (client, url) in enumerate((client, url) for client in clients for url in (two.url, two.tcp)):
             assert output(client, program, url, str(number)) == f"{{b'{number}'}}\n"
-        if old_is_primary:
-            with redis.Redis(port=two.resp_port, protocol=2) as zero, redis.Redis(port=two.resp_port, db=1, protocol=2) as other:
-                assert other.set("k0", "other") and zero.swapdb(0, 1)
-                assert (zero.mget("k0", "k1"), other.mget(names)) == ([b"other", None], [b"3"] * 20)
-                assert other.flushdb()
-                assert (zero.dbsize(), other.dbsize()) == (1, 0)
+        with redis.Redis(port=two.resp_port, protocol=2) as zero, redis.Redis(port=two.resp_port, db=1, protocol=2) as other:
+            assert other.set("k0", "other") and zero.swapdb(0, 1)
+            assert (zero.mget("k0", "k1"), other.mget(names)) == ([b"other", None], [b"%d" % number] * 20)
+            assert other.flushdb()
+            assert (zero.dbsize(), other.dbsize()) == (1, 0)
+
+
+@pytest.mark.parametrize("old_is_primary", [True, False])
+def test_forwarding_between_the_releases(previous: str, old_is_primary: bool):
+    first, second = (served_by(previous), []) if old_is_primary else ([], served_by(previous))
+    check_forwarding(first, second, previous, sys.executable)
+
+
+@pytest.mark.older_release
+def test_its_clients_write_through_a_replica(old: str):
+    check_forwarding([], [], old)
+
+
+CONTENTS = """
+import sys, hashlib, shmcache
+with shmcache.connect(sys.argv[1]) as c:
+    found = [c.mget("k0", "k1", "large"), c.expiretime("large"), sorted(c.hgetall("h").items()), c.lrange("l", 0, -1), c.xrange("x")]
+    print(len(c.keys()), sorted(c.keys()), hashlib.sha256(repr(found).encode()).hexdigest())
+"""
 
 
 @pytest.mark.parametrize("cold", [False, True])
 def test_data_of_a_killed_old_server_open(old: str, tmp_path: Path, cold: bool):
     """From shared memory, and from the disk."""
-
-    def contents() -> list:
-        with shmcache.connect(instance.url) as c:
-            return [sorted(c.keys()), c.mget("k0", "k1", "large"), c.expiretime("large"), c.hgetall("h"), c.lrange("l", 0, -1), c.xrange("x")]
-
     with instance_folder(workers=2, prefix=served_by(old), ephemeral=False, data_dir=tmp_path / "data", aof="always") as instance:
         output(old, PROGRAM, instance.start().url)
-        before, children = contents(), psutil.Process(instance.pid).children()
+        before, children = output(old, CONTENTS, instance.url), psutil.Process(instance.pid).children()
         instance.kill()
         wait_until(lambda: not any(role_of(child.pid) for child in children), 30, "the end of its processes")
         if cold:
             remove_objects(instance.name)
         instance.prefix = []
-        instance.start()
-        assert contents() == before
-        assert len(before[0]) == 26
+        assert output(sys.executable, CONTENTS, instance.start().url) == before
+        assert before.startswith("26 ")

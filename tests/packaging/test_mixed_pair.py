@@ -1,17 +1,21 @@
-"""A pair of this release and one that stores no role changes its roles, also across a rollback."""
+"""Servers of this release and the previous one: role changes, rolling restarts and rollbacks."""
 
-import contextlib
+import sys
+from pathlib import Path
 
 import pytest
 
 import shmcache
 from cli.replication import relay_call
-from shmcache.protocol.shm.replication import ReplicationRegion
-from tests.replication.pairs import role, status, wait_caught_up, wait_equal
+from tests.procedures import data
+from tests.replication.pairs import role, wait_caught_up, wait_equal
 from tests.replication.survival import switch_over, takes_writes
+from tests.support import words
 from tests.support.instance import instance_folder, remove_objects, wait_until
-from tests.support.releases import cases, release_python, served_by
+from tests.support.releases import Installation, served_by
 from tests.support.wheels import BUILD_S_MAX
+
+pytestmark = pytest.mark.timeout(BUILD_S_MAX)
 
 WAIT_S = 60
 
@@ -24,15 +28,11 @@ def restart(node, prefix, *, reboots):
     node.start()
 
 
-@pytest.mark.parametrize("without_roles", cases("6a60c3d3"))
-@pytest.mark.timeout(BUILD_S_MAX)
-def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, without_roles):
-    old, written = served_by(release_python(without_roles)), []
+def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, previous):
+    old, written = served_by(previous), []
 
     def check(primary, replica):
         wait_until(lambda: (role(primary), role(replica)) == ("primary", "replica"), WAIT_S, "the roles")
-        with contextlib.closing(ReplicationRegion.open(primary.name)) as region:
-            wait_until(lambda: not region.identity().fence, WAIT_S, "the reply to the fence")
         wait_caught_up(replica)
         wait_until(lambda: takes_writes(primary), WAIT_S, "the worker's role")
         with shmcache.connect(primary.url, timeout=WAIT_S) as client:
@@ -55,10 +55,7 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, without_roles):
         relay_call(b.name, "promote", timeout=WAIT_S)
         check(b, a)
 
-        # The earlier release stores no role.
         restart(a, old, reboots=True)
-        wait_until(lambda: status(b)["conflicts"], WAIT_S, "the conflict")
-        relay_call(a.name, "demote", {"primary": b.tcp}, WAIT_S)
         check(b, a)
 
         restart(b, old, reboots=False)
@@ -66,7 +63,6 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, without_roles):
         switch_over(b, a.name)
         check(a, b)
 
-        # Its file `ancestry` still says that it is the primary.
         restart(b, [], reboots=True)
         assert wait_until(lambda: role(b), WAIT_S) == "replica"
         check(a, b)
@@ -74,3 +70,25 @@ def test_role_changes_and_a_rollback_keep_all_writes(tmp_path, without_roles):
         check(b, a)
         relay_call(a.name, "promote", timeout=WAIT_S)
         check(a, b)
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False])
+def test_a_rolling_restart_goes_to_the_other_release_and_back(tmp_path, previous, is_upgrade):
+    """The supervisor stays, so it runs beside all other kinds of process of the other release."""
+    first, other = (previous, sys.executable) if is_upgrade else (sys.executable, previous)
+    installation = Installation(tmp_path, first)
+    options = {"resp": "127.0.0.1:0", "relay_listen": "tcp://127.0.0.1:0", "channels": True}
+    with instance_folder(workers=2, prefix=installation.prefix, data_dir=tmp_path / "d", **options) as node:
+        expected = data.fill(node.start(), databases=(0, 9))
+        for python in (other, first):
+            installation.install(python)
+            assert not words.shmcache("restart", "--rolling", node.name).returncode
+            maps = Path(f"/proc/{node.worker_pid(0)}/maps").read_text()
+            assert (shmcache._engine.__file__ in maps) == (python == sys.executable)
+            assert data.state(node) == expected
+            with shmcache.connect(node.tcp, timeout=WAIT_S) as client:
+                assert (
+                    client.pipeline(transaction=True).mset({"a": 1, "b": 2}).delete("a", "b").execute()[1]
+                    == 2
+                )
+        assert "child died" not in node.log()

@@ -3,13 +3,11 @@
 import json
 import random
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 import shmcache
-from shmcache import _engine
 from tests.engine.regions import regions
 from tests.procedures import data
 from tests.replication.pairs import primary, replica, wait_caught_up
@@ -161,61 +159,19 @@ def test_old_tools_give_a_whole_result_or_fail(old: str, tmp_path: Path, layout:
 
 @pytest.mark.slow
 @early
-def test_a_rolling_restart_keeps_layout_1_and_a_warm_restart_ends_it(old: str, tmp_path: Path):
-    """Afterwards the old server refuses the regions and leaves them as they are."""
-    python = tmp_path / "python"
-
-    def install(target: str) -> None:
-        python.write_text(f'#!/bin/sh\nexec {target} "$@"\n')
-        python.chmod(0o755)
-
-    def usage_of_new(key: str) -> int:
-        with shmcache.connect(instance.url, timeout=30) as client:
-            client.set(key, "value")
-            return client.memory_usage(key)
-
-    # The old supervisor starts its children by that script.
-    main = f"import runpy, sys; sys.executable = {str(python)!r}; "
-    main += "runpy.run_module('shmcache.server', run_name='__main__')"
-    prefix = ["sh", "-c", f'shift 4; exec {old} -P -c "$0" "$@"', main]
-    install(old)
-    with instance_folder(workers=1, prefix=prefix, ephemeral=False) as instance:
-        instance.start()
-        long = usage_of_new("old")
-        expected = data.fill(instance, databases=(0, 9))
-        install(sys.executable)
-        subprocess.run(
-            [sys.executable, "-m", "shmcache.cli", "restart", "--rolling", instance.name], check=True
-        )
-        assert _engine.__file__ in Path(f"/proc/{instance.worker_pid()}/maps").read_text()
-        assert data.state(instance) == expected
-        assert usage_of_new("rolled") == long
-        assert instance.stop() == 0
-        instance.prefix = []
-        instance.start()
-        assert usage_of_new("new") < long
-        assert instance.stop() == 0
-        instance.prefix = served_by(old)
-        with pytest.raises(AssertionError, match="layout version 2"):
-            instance.start()
-        instance.prefix = []
-        with shmcache.connect(instance.start().url) as client:
-            assert client.mget("old", "rolled", "new") == [b"value"] * 3
-            client.delete("rolled", "new")
-        assert data.state(instance) == expected
-
-
-@pytest.mark.slow
-@early
 def test_a_start_with_layout_1_lets_the_old_server_take_over(old: str):
     values = {b"key:%d" % number: b"%d" % number for number in range(5000)}
     with instance_folder(workers=2, ephemeral=False) as instance:
         with shmcache.connect(instance.start().url, timeout=60) as client:
             client.mset(values)
             client.hset("hash", mapping=values)
-        expected = data.fill(instance, databases=(0, 9))
+            expected, keys = data.fill(instance, databases=(0, 9)), client.dbsize()
         assert instance.stop() == 0
         assert instance.start(layout=1).stop() == 0
         del instance.options["layout"]
         instance.prefix = served_by(old)
+        program = "import sys, shmcache; c = shmcache.connect(sys.argv[1]); print(c.dbsize(), c.hlen('hash'))"
+        assert output(old, program, instance.start().url).split() == [str(keys), str(len(values))]
+        assert instance.stop() == 0
+        instance.prefix = []
         assert data.state(instance.start()) == expected

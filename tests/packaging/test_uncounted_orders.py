@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import redis
 
 from shmcache import Client
 from shmcache.cli.replication import relay_call
@@ -36,9 +37,10 @@ def full(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInst
         ephemeral=False,
         data_dir=tmp_path,
         aof="everysec",
+        resp="127.0.0.1:0",
         relay_listen="tcp://127.0.0.1:0",
     ) as instance:
-        with Client(instance.start().url, timeout=60) as client:
+        with redis.Redis(port=instance.start().resp_port, protocol=2) as client:
             # A shard waits for the other one's memory only if it cannot evict.
             client.config_set("maxmemory-policy", "noeviction")
             for key in STRINGS:
@@ -100,6 +102,9 @@ def test_a_restart_keeps_all(full: RunningInstance, start: str) -> None:
 
 
 def test_a_replica_gets_all_and_keeps_it_when_it_is_promoted(full: RunningInstance) -> None:
+    full.stop()
+    full.prefix = []
+    full.start()
     options = {name: full.options[name] for name in ("memory", "workers", "policy")}
     with replica(full, **options) as second:
         assert_complete(second)

@@ -8,13 +8,13 @@ import pytest
 import redis
 
 import shmcache
-from tests.persistence.calls import begin_cold, execute
+from tests.persistence.calls import begin_cold
 from tests.replication.pairs import primary, replica, wait_equal
 from tests.support import words
 from tests.support.etcd import etcd_cluster
-from tests.support.instance import running_instance, wait_until
+from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
-from tests.support.releases import RELEASES, cases, output, release_python, served_by
+from tests.support.releases import RELEASES, cases, output, release_python
 from tests.support.sharded import sharded_cluster
 from tests.support.tiers import scaled
 
@@ -141,22 +141,3 @@ def test_a_local_client_of_an_earlier_release_finds_them(release):
         # A new root keeps the flag.
         client.expire("set", 1000)
         assert output(release_python(release), program, node.url) == "b'1' [1.0]\n1 b'0' 3\n"
-
-
-@pytest.mark.older_release
-def test_servers_of_an_earlier_release_refuse_them(tmp_path):
-    old = served_by(release_python("265e0536"))
-    with primary(data_dir=tmp_path, aof="everysec", ephemeral=False) as node:
-        with replica(node, prefix=old) as copy:
-            execute(node, "SADD", "set", LONG)
-            wait_until(lambda: "KeyTooLong" in copy.log(), WAIT_S, "the replica's error")
-            assert execute(copy, "EXISTS", "set") == 0
-        assert node.stop() == 0
-        for options, message in (({}, "layout version 3"), ({"cold": True}, "KeyTooLong")):
-            node.prefix, before = old, len(node.log())
-            with node.launch(**node.options | options) as process:
-                assert process.wait(WAIT_S) != 0
-            assert message in node.log()[before:]
-            node.prefix = ()
-            assert execute(node.start(), "SISMEMBER", "set", LONG)
-            assert node.stop() == 0

@@ -6,12 +6,10 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-import redis
 
 import shmcache
 from shmcache.errors import ShmcacheError
@@ -110,41 +108,6 @@ def test_a_signal_to_one_process_alone_ends_nothing() -> None:
         with shmcache.connect(instance.url) as client:
             client.set("k", "v")
         assert instance.child_pids() == children
-
-
-def test_order_of_an_earlier_release() -> None:
-    """A rolling restart replaces its children, not the supervisor: that one gives a pipe to write to, and its signal alone is the order."""
-    code = "import os, signal, sys; from shmcache.server.common.role import StopFlag; flag = StopFlag(os.pipe()[1]); os.kill(os.getpid(), 15); sys.exit(7 * flag.set)"
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 7
-
-
-EARLIER_SUPERVISOR = """
-import os
-from types import SimpleNamespace
-from shmcache.server.supervisor import children
-
-def pipe():
-    return [SimpleNamespace(detach=lambda fd=fd: fd) for fd in os.pipe()]
-
-children.socket = SimpleNamespace(socketpair=pipe)
-children.Child.end = lambda self: self.signal(children.signal.SIGTERM)
-"""
-
-
-@pytest.mark.slow
-def test_children_of_an_earlier_releases_supervisor(tmp_path: Path) -> None:
-    """As after a rolling restart into this release: each process serves on, and ends when it is told to."""
-    (tmp_path / "sitecustomize.py").write_text(EARLIER_SUPERVISOR)
-    options = {"resp": "127.0.0.1:0", "metrics": "127.0.0.1:0", "relay_listen": "tcp://127.0.0.1:0", "channels": True, "data_dir": str(tmp_path / "data")}
-    with running_instance(environment={"PYTHONPATH": str(tmp_path)}, **options) as instance:
-        children = instance.child_pids()
-        assert len(children) == 7
-        time.sleep(1)
-        with redis.Redis(port=instance.resp_port) as client:
-            assert client.set("k", "v")
-        assert instance.child_pids() == children
-        instance.stop()
-        assert "children killed" not in instance.log()
 
 
 SIGNALLED = """

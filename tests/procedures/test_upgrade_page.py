@@ -1,4 +1,4 @@
-"""Upgrades from an earlier release and back, as upgrade.md says, with a comparison of all data."""
+"""Upgrades from the previous release and back, as upgrade.md says, with a comparison of all data."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.support.instance import instance_folder
 from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.wheels import BUILD_S_MAX
 
-pytestmark = [pytest.mark.parametrize("release", cases("265e0536", LATEST)), pytest.mark.timeout(BUILD_S_MAX)]
+pytestmark = [pytest.mark.parametrize("release", cases(LATEST)), pytest.mark.timeout(BUILD_S_MAX)]
 
 
 @pytest.mark.parametrize("kind", ["replica", "peers"])
@@ -40,9 +40,6 @@ def test_a_downgrade_with_a_data_directory(tmp_path, release):
             patch(client)
             patch(client)
         expected = state(node)
-        assert node.stop() == 0
-        assert not words.shmcache("snapshot", "save", node.start(layout=1).name).returncode
-        del node.options["layout"]
         node.prefix = served_by(release_python(release))
         for is_cold in (False, True):
             assert node.stop() == 0

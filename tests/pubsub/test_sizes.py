@@ -2,7 +2,6 @@
 
 import contextlib
 import random
-import time
 
 import pytest
 import redis
@@ -12,7 +11,7 @@ import shmcache
 from shmcache.errors import LimitExceeded
 from shmcache.protocol.wire import control
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import LATEST, cases, output, release_python, served_by
+from tests.support.releases import LATEST, cases, output, release_python
 from tests.support.signals import stopped
 from tests.support.tiers import scaled
 from tests.support.wheels import BUILD_S_MAX
@@ -198,7 +197,7 @@ def test_many_subscriptions_reach_an_upstream_and_end_with_their_connection(uppe
 
 
 @pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases("265e0536", LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", LATEST))
 def test_earlier_clients_send_and_receive_large_messages(upper, release):
     program = """if True:
         import shmcache, sys
@@ -209,41 +208,3 @@ def test_earlier_clients_send_and_receive_large_messages(upper, release):
                 print(len(subscriber.get_message(timeout=60)["data"]))
     """
     assert output(release_python(release), program, upper.url, upper.tcp).split() == [str(4 * MB)] * 2
-
-
-@pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases("d4b18a8b", "265e0536"))
-@pytest.mark.parametrize("earlier_is_upstream", [True, False])
-def test_the_limit_of_an_earlier_hub_applies_while_it_is_linked(release, earlier_is_upstream):
-    def accepts(size):
-        try:
-            client.publish("unheard", bytes(size))
-        except LimitExceeded as error:
-            if "earlier release" in str(error):
-                return False
-            raise
-        return True
-
-    prefix = served_by(release_python(release))
-    with (
-        running_instance(workers=1, channels=True) as ours,
-        running_instance(workers=1, channels=True, prefix=prefix) as theirs,
-        connect(ours.url) as client,
-        subscribed(theirs.url, "mixed") as subscriber,
-    ):
-        below, above = (ours, theirs) if earlier_is_upstream else (theirs, ours)
-        hub_call(below, "upstream", endpoints=[above.tcp])
-        wait_until(lambda: not accepts(MB + 1), WAIT_S)
-        wait_until(lambda: hub_stats(above)["topics"] == 1, WAIT_S)
-        client.publish("mixed", bytes(MB))
-        assert receives(subscriber, bytes(MB))
-        if release == "265e0536":
-            # A third hub has not learned of the limit yet. Its message must not break the link.
-            hub_call(ours, "forward", messages=[[b"c", b"mixed", bytes(4 * MB), 7, 1, 1, 0]])
-            wait_until(lambda: "too large for its release" in ours.log(), WAIT_S)
-            first = wait_until(
-                lambda: client.publish("mixed", "x") or subscriber.get_message(timeout=0.2), WAIT_S
-            )
-            assert first["type"] == ("message" if earlier_is_upstream else "missed")
-        hub_call(below, "upstream", endpoints=[])
-        wait_until(lambda: time.sleep(0.5) or accepts(MB + 1), WAIT_S)

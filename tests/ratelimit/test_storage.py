@@ -15,8 +15,6 @@ import shmcache.ratelimit
 import shmcache.testing
 from shmcache.errors import ConfigError, InstanceNotFound
 from tests.support.instance import running_instance
-from tests.support.releases import LATEST, cases, release_python, served_by
-from tests.support.wheels import BUILD_S_MAX
 
 LIMIT = limits.parse("3/hour")
 
@@ -58,11 +56,9 @@ def test_each_strategy_in_memory(uri):
     asyncio.run(check_strategies(uri))
 
 
-@pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", [pytest.param(None, marks=pytest.mark.slow), *cases(LATEST)])
-def test_each_strategy_with_a_named_instance(release):
-    options = {"prefix": served_by(release_python(release))} if release else {}
-    with running_instance(workers=2, **options) as instance:
+@pytest.mark.slow
+def test_each_strategy_with_a_named_instance():
+    with running_instance(workers=2) as instance:
         for uri in (instance.url, f"shm+{instance.tcp}"):
             asyncio.run(check_strategies(uri))
             asyncio.run(check_strategies(f"async+{uri}"))

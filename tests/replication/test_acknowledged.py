@@ -64,7 +64,6 @@ def test_the_workers_socket_holds_replies_like_a_line():
                 break
         assert reply == codec.encode_error("NOTREPLICATED", text, {"acknowledged": 1, "needed": 2})
         assert worker.control("wait", replicas=1, timeout_ms=4000) == 1
-        assert worker.control("settle", ack=2, ack_timeout_ms=0) == [1, 2, True]
 
 
 @pytest.mark.slow

@@ -14,8 +14,6 @@ from tests.leases.callers import counted
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import wait_until
-from tests.support.releases import LATEST, cases, release_python, served_by
-from tests.support.wheels import BUILD_S_MAX
 from tests.support.wire import Wire
 
 pytestmark = pytest.mark.slow
@@ -74,14 +72,3 @@ def test_a_dead_worker_of_the_primary_is_reported(proxied):
     generation = one.snapshot().shards[0].generation
     check_a_dead_worker_is_reported(one, two)
     one.wait_healed(0, generation)
-
-
-@pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases(LATEST))
-def test_a_dead_worker_of_an_earlier_release_is_reported(release):
-    with (
-        primary(workers=1, prefix=served_by(release_python(release))) as one,
-        replica(one, workers=1, forward_writes=True) as two,
-    ):
-        wait_forwarding(two)
-        check_a_dead_worker_is_reported(one, two)

@@ -171,7 +171,7 @@ def test_a_peer_has_each_event_once():
 
 
 @pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases("265e0536", LATEST))
+@pytest.mark.parametrize("release", cases(LATEST))
 def test_the_records_of_events_do_not_disturb_an_older_replica(release):
     with (
         running_instance(workers=2, resp="127.0.0.1:0", relay_listen="tcp://127.0.0.1:0") as new,

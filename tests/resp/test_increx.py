@@ -11,14 +11,10 @@ from pathlib import Path
 import pytest
 
 import shmcache
-from tests.replication.pairs import replica, wait_equal
 from tests.resp.test_command_events import Observer
 from tests.resp.test_newer_commands import check
-from tests.support.instance import running_instance
 from tests.support.real_redis import real_redis
-from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.stories import Client
-from tests.support.wheels import BUILD_S_MAX
 
 RECORDED = Path(__file__).parents[1] / "fixtures/increx-8.8.txt"
 INTS = f"0 1 -1 2 5 -7 10 {2**63 - 1} {-(2**63)}".split()
@@ -108,17 +104,6 @@ def test_the_client_method(instance):
         assert client.increx("i", byint=-9, lbound=0, saturate=True, persist=True) == [0, -2]
         assert client.ttl("i") == -1
         assert [client.increx("i", byfloat=0.1, ubound=0.3) for _ in "1234"][2:] == [[0.3, 0.1], [0.3, 0]]
-
-
-@pytest.mark.timeout(BUILD_S_MAX)
-@pytest.mark.parametrize("release", cases(LATEST))
-def test_an_older_replica_gets_the_writes(release):
-    with (
-        running_instance(workers=1, resp="127.0.0.1:0", relay_listen="tcp://127.0.0.1:0") as new,
-        replica(new, workers=1, prefix=served_by(release_python(release))) as old,
-    ):
-        with_events(new.resp_port, [row[:3] for row in recorded()[:100]])
-        wait_equal(new, old)
 
 
 if __name__ == "__main__":

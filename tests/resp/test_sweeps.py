@@ -11,7 +11,6 @@ import redis
 
 import shmcache
 from shmcache._engine import are_repeatable
-from shmcache.protocol.commands import SlotMap, plan
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 
 KEYS = [f"k{number}" for number in range(1500)]
@@ -84,11 +83,6 @@ def test_a_flush_keeps_its_place_in_a_pipeline(served: RunningInstance, single: 
             other.set("kept", 1)
             client.pipeline(transaction=False).mset(dict.fromkeys(KEYS, 1)).flushdb().eval("return 1", 0).set("a", 1).execute()
             assert (client.keys(), other.get("kept")) == ([b"a"], b"1")
-
-
-def test_older_workers_are_flushed_one_by_one() -> None:
-    parts = plan(("FLUSHALL",), SlotMap.of([0, 1], 2, reaches=True)).parts
-    assert [(part.shard, part.args) for part in parts] == [(0, ("FLUSHALL",)), (1, ("FLUSHALL",))]
 
 
 def test_a_swap_is_never_sent_again() -> None:

@@ -12,13 +12,11 @@ import pytest
 import shmcache
 from shmcache._engine import open_lines
 from shmcache.client.routing import exchange, routes
-from shmcache.client.transport import connection, liveness
+from shmcache.client.transport import liveness
 from tests.security.conftest import router_figures
 from tests.support.instance import running_instance, wait_until
-from tests.support.releases import EARLY_RELEASES, LATEST, cases, release_python, served_by
 from tests.support.signals import stopped
 from tests.support.tiers import scaled
-from tests.support.valve import Valve
 
 KEYS = [f"key{number}" for number in range(200)]
 both_clients = pytest.mark.parametrize("module", [shmcache, shmcache.aio], ids=["sync", "asyncio"])
@@ -78,37 +76,6 @@ def test_pipelines_with_large_requests_and_replies(site, module):
         for key, value in values.items():
             pipeline.set(key, value).getdel(key)
         assert result(pipeline.execute())[1::2] == list(values.values())
-
-
-@pytest.mark.parametrize("release", cases(LATEST))
-@both_clients
-def test_at_an_earlier_router_a_late_write_runs_once_and_a_lost_one_is_repeated(release, module, monkeypatch):
-    monkeypatch.setattr(connection, "CLIENT_INQUIRY_S", 0.02)
-    monkeypatch.setattr(liveness, "CLIENT_PING_AFTER_S", 60)
-    with (
-        running_instance(workers=1, prefix=served_by(release_python(release))) as instance,
-        shmcache.connect(instance.url, timeout=30) as local,
-        contextlib.closing(Valve(int(instance.tcp.rpartition(":")[2]), of_replies=True)) as valve,
-        connected(module, f"tcp://127.0.0.1:{valve.port}", timeout=30) as (client, result),
-        ThreadPoolExecutor(1) as pool,
-    ):
-        valve.set(0)
-        is_set = pool.submit(lambda: result(client.set("k", "first")))
-        wait_until(lambda: local.get("k") == b"first")
-        local.set("k", "second")
-        before, polls = router_figures(instance)["replies"], iter(range(1, 1 << 20))
-        wait_until(lambda: router_figures(instance)["replies"] - next(polls) >= before + 4)
-        valve.set(None)
-        assert (is_set.result(), result(client.get("k"))) == (True, b"second")
-
-        # The worker has taken the request when its waiter shows.
-        local.execute_command("LEASE", "held", "owner", 60_000)
-        lease = pool.submit(
-            lambda: result(client.execute_command("LEASE", "held", "next", 60_000, "WAIT", 25_000))
-        )
-        wait_until(lambda: local._drive(waiters(local)))
-        psutil.Process(instance.worker_pid(0)).kill()
-        assert lease.result()
 
 
 def waiters(client):
@@ -195,19 +162,3 @@ def test_concurrent_calls_survive_a_wrong_idea_of_the_servers_clock(site):
             return await asyncio.gather(*(client.set(key, 1) for key in KEYS[:10]))
 
     assert all(asyncio.run(run()))
-
-
-@pytest.mark.parametrize("release", cases(*EARLY_RELEASES, "d4b18a8b", "265e0536"))
-@both_clients
-def test_a_router_of_an_earlier_release_refuses_a_bundle_and_the_client_goes_on(release, module):
-    """As after a downgrade, the client still takes the router for one of this release."""
-    with (
-        running_instance(workers=2, prefix=served_by(release_python(release))) as instance,
-        connected(module, instance.tcp, timeout=30) as (client, result),
-    ):
-        client._route.takes_bundles = True
-        client._channels.dispatchers.clear()
-        client._use_reader()
-        for times in (1, 2, 3):
-            assert result(counting(client).execute()) == [times * number for number in range(len(KEYS))]
-        assert (client._route.takes_bundles, router_figures(instance)["refused"]) == (False, 1)

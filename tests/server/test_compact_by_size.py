@@ -9,7 +9,7 @@ import shmcache
 from tests.replication.pairs import wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.ports import free_port
-from tests.support.releases import LATEST, cases, output, release_python, served_by
+from tests.support.releases import LATEST, cases, output, release_python
 from tests.support.signals import suspend
 
 pytestmark = pytest.mark.slow
@@ -54,14 +54,14 @@ def test_an_instance_gets_an_aof_and_then_a_peer(tmp_path):
             assert contents(client) == (FIELDS, MEMBERS | {b"new"}, RANKED)
 
 
-@pytest.mark.parametrize("release", cases("265e0536", LATEST))
-def test_earlier_releases_read_them_without_the_worker_and_change_them(release, tmp_path):
+@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", LATEST))
+def test_earlier_releases_read_them_without_the_worker(release):
     python = release_python(release)
     program = """import shmcache, sys
 client = shmcache.connect(sys.argv[1])
 print(client.hgetall("hash"), sorted(client.smembers("set")), client.zrange("zset", 0, -1))"""
     with (
-        running_instance(data_dir=tmp_path, aof="always") as instance,
+        running_instance() as instance,
         shmcache.connect(instance.url, timeout=60) as client,
     ):
         fill(client)
@@ -71,9 +71,3 @@ print(client.hgetall("hash"), sorted(client.smembers("set")), client.zrange("zse
             assert output(python, program, instance.url).strip() == f"{FIELDS} {sorted(MEMBERS)} {RANKED}"
         finally:
             os.kill(worker, signal.SIGCONT)
-    with (
-        running_instance(prefix=served_by(python), data_dir=tmp_path, aof="always") as instance,
-        shmcache.connect(instance.url, timeout=60) as client,
-    ):
-        assert client.hset("hash", "new", 2) == client.sadd("set", -1) == client.zadd("zset", {"z": 2}) == 1
-        assert contents(client) == (FIELDS | {b"new": b"2"}, MEMBERS | {b"-1"}, [*RANKED, b"z"])

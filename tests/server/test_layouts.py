@@ -9,7 +9,7 @@ import pytest
 
 import shmcache
 from shmcache.errors import ConfigError
-from shmcache.server.layouts import PROCESS_INTERFACE, check_installed, layouts
+from shmcache.server.layouts import check_installed, layouts
 from tests.support.instance import instance_folder
 
 OF_THE_FIRST_RELEASE = {"data", "directory", "persistence", "replication"}
@@ -19,7 +19,7 @@ OF_THE_FIRST_RELEASE = {"data", "directory", "persistence", "replication"}
 def install(answer: dict[str, int], folder: Path, patch: pytest.MonkeyPatch) -> None:
     """From now on the interpreter says that a package with this answer is installed."""
     python = folder / "python"
-    python.write_text(f"#!/bin/sh\ntest \"$*\" = '-P -m shmcache.server.layouts' && echo '{json.dumps(answer)}'\n")
+    python.write_text(f"#!/bin/sh\ntest \"$*\" = '-P -m shmcache.server.layouts' && echo '{json.dumps(answer)}' || true\n")
     python.chmod(0o755)
     patch.setattr(sys, "executable", str(python))
 
@@ -27,7 +27,7 @@ def install(answer: dict[str, int], folder: Path, patch: pytest.MonkeyPatch) -> 
 def test_the_answer_has_what_earlier_releases_compare() -> None:
     answer = subprocess.run([sys.executable, "-P", "-m", "shmcache.server.layouts"], capture_output=True, check=True).stdout
     assert json.loads(answer) == layouts()
-    assert set(layouts()) == OF_THE_FIRST_RELEASE | {"entries", "log", "processes"}
+    assert set(layouts()) == OF_THE_FIRST_RELEASE | {"entries", "log", "processes", "release"}
     check_installed()
 
 
@@ -36,20 +36,13 @@ def test_processes_of_another_kind_are_refused(tmp_path: Path, monkeypatch: pyte
     for name in ("processes", "data"):
         own = layouts()
         install(own | {name: own[name] + 1}, tmp_path, monkeypatch)
-        with pytest.raises(ConfigError, match=f"memory layout \\({name} {own[name]} -> {own[name] + 1}\\), which a rolling restart cannot"):
+        with pytest.raises(ConfigError, match=f"or release \\({name} {own[name]} -> {own[name] + 1}\\), which a rolling restart cannot"):
             check_installed()
 
 
-def test_not_back_to_a_release_without_short_headers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    install({name: version for name, version in layouts().items() if name != "entries"}, tmp_path, monkeypatch)
-    with pytest.raises(ConfigError, match="entries 2 -> 1"):
-        check_installed()
-
-
-def test_not_back_to_the_first_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It does not say which processes it has, and they would not end when they are asked to."""
-    install({name: version for name, version in layouts().items() if name in OF_THE_FIRST_RELEASE}, tmp_path, monkeypatch)
-    with pytest.raises(ConfigError, match=f"processes {PROCESS_INTERFACE} -> 1"):
+def test_not_back_to_a_release_before_the_previous_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    install({name: version for name, version in layouts().items() if name != "release"}, tmp_path, monkeypatch)
+    with pytest.raises(ConfigError, match=r"release 3 -> older\)"):
         check_installed()
 
 
@@ -68,10 +61,3 @@ def test_a_start_with_layout_1_converts_the_data_once() -> None:
         with shmcache.connect(instance.start().url, timeout=60) as client:
             client.mset(values)
         assert [restart(1), restart(2)] == [(40, 1), (24, 1)]
-
-
-def test_a_release_without_long_names_is_refused_only_once_there_are_some(tmp_path, monkeypatch):
-    install({name: version for name, version in layouts().items() if name != "log"}, tmp_path, monkeypatch)
-    check_installed(2)
-    with pytest.raises(ConfigError, match="log 3 -> 2"):
-        check_installed(3)

@@ -1,11 +1,8 @@
-"""Settings of the processes: as the supervisor makes them, and as those of another release do."""
+"""Settings of the processes, as the supervisor makes them."""
 
-import importlib
 import json
 from dataclasses import replace
 from pathlib import Path
-
-import pytest
 
 from shmcache.cluster.settings import EtcdSettings
 from shmcache.config import load
@@ -23,23 +20,10 @@ from shmcache.server.common.settings import (
 from shmcache.server.supervisor.plan import make_plan, needs_keeper
 from shmcache.server.supervisor.processes import AGENT, KINDS, RELAY, WORKER
 
-OF_0_1_0 = json.loads((Path(__file__).resolve().parents[1] / "fixtures/settings-0.1.0.json").read_text())
-"""By module under `shmcache.server`: what the supervisor of commit fa4f0f5 gives."""
 TYPES: dict[str, type[Settings]] = {
     "worker": WorkerSettings, "router": RouterSettings, "relay": RelaySettings, "hub": HubSettings, "keeper": KeeperSettings,
     "gateway.process": GatewaySettings, "metrics": MetricsSettings,
 }  # fmt: skip
-
-
-@pytest.mark.parametrize("module", TYPES)
-def test_the_first_release_starts_our_processes(module: str) -> None:
-    """By its module paths, with its settings: what came later has a default, what has gone is ignored."""
-    assert callable(importlib.import_module(f"shmcache.server.{module}").main)
-    given = OF_0_1_0[module]
-    made = json.loads(json.dumps(TYPES[module].from_json(given).to_json()))
-    gone = {"relay": {"message_bytes"}, "metrics": {"relay"}}.get(module, set())
-    assert given.keys() - made.keys() == gone
-    assert {name: made[name] for name in given.keys() - gone} == {name: given[name] for name in given.keys() - gone}
 
 
 def test_all_settings_survive_json() -> None:

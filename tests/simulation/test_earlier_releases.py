@@ -8,10 +8,8 @@ import pytest
 from shmcache.persistence.files import OS_FILES
 from shmcache.persistence.lifecycle import markers
 from shmcache.protocol.shm.replication import new_identity
-from shmcache.replication.messages import Confirmed
-from shmcache.replication.succession import legacy, rules
+from shmcache.replication.succession import rules, unknown
 from shmcache.replication.succession.ancestry import Ancestry, Grant, Place, Split, Stored, Term, unpack
-from tests.simulation.operators import World
 
 VERSION_1 = Path(__file__).parents[1] / "fixtures/persistence/ancestry-1"
 A, B = "tcp://a:1", "tcp://b:1"
@@ -38,11 +36,11 @@ def test_a_restore_does_not_revive_the_ancestry_from_before_a_rollback(tmp_path,
 
 
 def upgraded(*fences):
-    return legacy.ancestry_of(replace(new_identity(), epoch=3, fence="\n".join(fences)), 0, "c", 1).terms
+    return unknown.ancestry_of(replace(new_identity(), epoch=3, fence="\n".join(fences)), 0, "c", 1).terms
 
 
 def test_an_upgrade_keeps_all_pending_fences():
-    assert legacy.unfenced(upgraded(A, B)) == [A, B]
+    assert rules.unnotified(upgraded(A, B)) == [A, B]
 
 
 @pytest.mark.parametrize(
@@ -52,22 +50,3 @@ def test_an_upgrade_keeps_all_pending_fences():
 def test_a_pending_fence_deposes_an_earlier_promotion(kind, epoch, meeting):
     own = Term(1, "start", 1), Term(2, kind, epoch, "a", A)
     assert rules.meet(own, upgraded(A), A, is_empty=False) == meeting
-
-
-def test_a_promotion_outlasts_a_switchover_that_an_earlier_release_has_overruled():
-    world = World(0, faults=())
-    world.writes = False
-    world.run(500)
-    a, b = world.repair(), world.nodes["b"]
-    overruling_epoch = a.stored.epoch + 2
-
-    def confirm_without_a_term(_call):
-        world.pause(a, 60_000)
-        return Confirmed(is_valid=True)
-
-    a.relay.roles.switchovers.on_confirm = confirm_without_a_term
-    a.call("switchover", to=b.address)
-    world.run(2_000)
-    assert world.writers() == [b]
-    world.call(b, "promote")
-    assert not world.call(b, "fence", epoch=overruling_epoch, router=a.address)["understood"]

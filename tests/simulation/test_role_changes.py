@@ -7,6 +7,7 @@ import pytest
 from shmcache.limits import SWITCHOVER_S_MAX
 from shmcache.replication.messages import encode
 from shmcache.replication.state import Promotion
+from shmcache.replication.succession import rules
 from tests.simulation.data import numbers_at
 from tests.simulation.operators import World
 
@@ -115,6 +116,10 @@ def test_a_restarted_relay_confirms_no_second_successor(world):
     assert world.writers() == [b] and world.logged["promoted"] == 1
 
 
+def unnotified(node):
+    return node.relay.node.state.is_primary and rules.unnotified(node.relay.node.state.terms)
+
+
 @pytest.mark.parametrize("targets", ["c", "cb"])
 def test_a_former_primary_is_fenced_after_later_switchovers(world, targets):
     a, primary, c = world.nodes.values()
@@ -127,7 +132,7 @@ def test_a_former_primary_is_fenced_after_later_switchovers(world, targets):
     world.nodes["b"].kill_relay()
     assert a in world.writers()
     world.run(16_000)
-    assert world.writers() == [primary] and not any(node.stored.fence for node in world.nodes.values())
+    assert world.writers() == [primary] and not any(unnotified(node) for node in world.nodes.values())
     world.converge(primary)
 
 
@@ -141,7 +146,7 @@ def test_the_promoted_end_of_a_chain_fences_its_start(world, repoints):
     if repoints:
         world.call(b, "replicate", primary=c.address)
     world.run(9_000)
-    assert world.writers() == [c] and a.stored.upstream == c.address and not c.stored.fence
+    assert world.writers() == [c] and a.stored.upstream == c.address and not unnotified(c)
     world.converge(c)
 
 
@@ -158,7 +163,7 @@ def test_a_peer_stays_a_peer_when_its_replica_is_promoted(world):
     a.kill_relay()
     world.call(b, "promote")
     world.run(4_000)
-    assert list(a.relay.roles.links) == ["tcp://peer:1"] and not b.stored.fence
+    assert list(a.relay.roles.links) == ["tcp://peer:1"] and not unnotified(b)
 
 
 def test_an_operator_can_make_a_primary_follow_an_older_epoch(world):

@@ -16,8 +16,10 @@ from tests.support.wheels import UNOPTIMISED, run
 
 EARLY_RELEASES = ("fa4f0f5", "2663ed6")
 """They have region layout 1, and no clusters."""
-LATEST = "6a60c3d3"
-RELEASES = (*EARLY_RELEASES, "d4b18a8b", "265e0536", LATEST)
+TOO_OLD = (*EARLY_RELEASES, "d4b18a8b", "265e0536", "6a60c3d3")
+"""Their clients and data work with this release. Their servers are refused."""
+LATEST = "e86580b9"
+RELEASES = (*TOO_OLD, LATEST)
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag
 
@@ -57,6 +59,22 @@ def output(python: str, program: str, *words: str) -> str:
 def served_by(python: str) -> list[str]:
     """The `prefix` of a test instance that this Python runs."""
     return ["sh", "-c", 'shift; exec "$0" "$@"', python]
+
+
+class Installation:
+    """A package that is upgraded or downgraded under a running supervisor, as by pip."""
+
+    def __init__(self, folder: Path, python: str) -> None:
+        """`prefix` is for a test instance. Its supervisor runs under `python`, which is installed first."""
+        self._program = folder / "python"
+        self.install(python)
+        main = f"import runpy, sys; sys.executable = {str(self._program)!r}; "
+        main += "runpy.run_module('shmcache.server', run_name='__main__')"
+        self.prefix = ["sh", "-c", f'shift 4; exec {python} -P -c "$0" "$@"', main]
+
+    def install(self, python: str) -> None:
+        self._program.write_text(f'#!/bin/sh\nexec {python} "$@"\n')
+        self._program.chmod(0o755)
 
 
 def _build(commit: str, source: Path) -> None:
