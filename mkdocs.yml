@@ -111,6 +111,7 @@ nav:
       - internals/kubernetes.md
       - internals/slot-moves.md
       - internals/following.md
+      - internals/releases.md
       - internals/platforms.md
       - internals/testing.md
       - internals/conformance.md
