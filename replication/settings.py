@@ -29,4 +29,4 @@ class RelayOptions:
     ancestry: str = ""
     """The file `ancestry` as of the instance's start. Empty in a cluster, and without a data directory."""
     slot_ranges: tuple[list[int], ...]
-    """For the relay of an earlier release, after a rolling restart."""
+    """Unused. The previous release's relay cannot start without it."""

@@ -46,7 +46,7 @@ class OwnLogs:
         self.snapshot, self.cluster = snapshot, cluster
         self.reader: Reader = open_reader(snapshot)
         self.whole = False
-        """Whether somebody follows who does not know strings that change in part: then all get whole values."""
+        """Whether a peer follows, which cannot apply patches of strings: then all get whole values."""
 
     def unserved(self) -> int:
         """In a cluster: the slots that this node does not serve, as the bits of a number."""

@@ -558,7 +558,7 @@ READY_PATIENCE_S: Final = 2.0
 IDENTITY_SAVE_MS: Final = 100
 """How often a replica notes how far it has come. What it applied since then it applies again: that changes nothing."""
 REPLICATION_LOOK_S: Final = 1.0
-"""How often a router looks for a relay between directory changes: supervisors of earlier releases do not announce one."""
+"""How often a router looks for a relay between directory changes."""
 ARRIVALS_ASK_MS: Final = 2
 """How often a replica of a replica asks it which writes of the primary are there, while some come."""
 ARRIVALS_ASK_MS_MAX: Final = 100

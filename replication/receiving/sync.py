@@ -38,7 +38,6 @@ class _Copy:
     window: Window = field(default_factory=Window)
     size: int = 0
     permille: int | None = 0
-    """An upstream of an earlier release reports none."""
     has_large_slice: bool = False
     """The workers may still be applying a large value."""
 

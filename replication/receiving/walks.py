@@ -28,7 +28,7 @@ class Walk:
                 self.deleted += reply.deleted
                 self._step(worker, calls if reply.cursor or not reply.done else calls[1:], reply.cursor)
             elif batch.error and calls == ["reserve"]:
-                # The index of an earlier release grows only with its data.
+                # The index then grows with its data.
                 self._step(worker, [], 0)
             elif batch.error:
                 self.error = batch.error

@@ -342,8 +342,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "WAITAOF",
         "As for WAIT, but it is never forwarded: a replica answers for its own disk and its own replicas, "
-        "and refuses a `numreplicas` above 0 if it forwards writes. Replicas of earlier releases never "
-        "count. Replicas count only for an instance with up to 512 workers.",
+        "and refuses a `numreplicas` above 0 if it forwards writes. Replicas count only for an "
+        "instance with up to 512 workers.",
     ),
     (
         "ACL SETUSER",

@@ -16,10 +16,7 @@ from ..common.settings import WorkerSettings
 
 @contextlib.contextmanager
 def board_row(owner: _engine.Owner, settings: WorkerSettings, log: Any) -> Iterator[Doorbell | None]:
-    """Gives the socket by which a released claim wakes this worker.
-
-    The workers create and remove the board, because the supervisor may be of an earlier release.
-    """
+    """Gives the socket by which a released claim wakes this worker."""
     name, bell = claims_name(settings.instance), None
     paths = [bell_path(settings.folder, settings.instance, f"c{shard}") for shard in range(settings.shards)]
     with contextlib.ExitStack() as joined:

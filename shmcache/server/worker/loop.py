@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from ... import _engine
 from ...compat.clients import CALLS as TRANSACTION_CALLS
-from ...compat.clients import Aside, Preparing, is_ending
+from ...compat.clients import ClientParts, is_ending
 from ...errors import LimitExceeded, ProtocolError, Unavailable
 from ...limits import (
     PACING_POLL_MS,
@@ -35,6 +35,7 @@ from .limit import Limit
 from .listener import Doors, Message
 from .owner_calls import answer_owner_call
 from .peers import PeerCalls
+from .prepared_parts import Aside
 from .replication import Replicating, split_options
 from .room_waits import Handlers, RoomWaits
 from .scripts import enable_scripts
@@ -55,7 +56,7 @@ class Service:
         self._doors = Doors(owner, settings, log)
         self._replicating = Replicating(owner, settings, self._doors, log)
         self._scripts = enable_scripts(owner, directory, settings, log)
-        self._preparing = Preparing(owner, self._scripts, self._replicating, settings, log)
+        self._preparing = ClientParts(owner, self._scripts, self._replicating, settings, log)
         self._administration = Administration(settings, self._doors.watch, log)
         self._limit = limit
         limit.listen(self._doors.watch)
@@ -248,7 +249,7 @@ class Service:
 
     # --- transactions over several shards -----------------------------------------------------------
     def _part(self, call: str, message: Message, header: frames.Header, arguments: dict[str, Any]) -> None:
-        """A call about this shard's part of a transaction. Raises what `Preparing` does."""
+        """A call about this shard's part of a transaction. Raises what `ClientParts` does."""
         preparing, replicating = self._preparing, self._replicating
         if call == "prepare":
             # The part needs the primary lease like a batch with its flags.

@@ -138,7 +138,7 @@ class _Wait:
         else:
             parked, result = codec.decode_results(self.reply.payload)
             if result is None:
-                # A worker of an earlier release does not know PARK, and tries the command once.
+                # A worker that has refused PARK has tried the command once.
                 return NotServed.TIMED_OUT if parked == "OK" else NotServed.CANNOT_PARK
         if not isinstance(result, ShmcacheError):
             return result

@@ -5,7 +5,7 @@
 //! payload: | 0xc1 | part | part | ...       part: | the payload's length, 4 bytes | header | payload |
 //! ```
 //!
-//! msgpack never uses 0xc1, so a router of an earlier release refuses a bundle as a malformed control call.
+//! msgpack never uses 0xc1, so no control call looks like a bundle.
 
 use crate::lines::{header as fields, Header};
 use crate::reply::Sink;
@@ -88,10 +88,7 @@ pub fn each_reply(header: &Header, payload: &[u8], mut take: impl FnMut(&Header,
             .for_each(|(header, payload)| take(header, payload));
     } else {
         let mut refusal = Vec::new();
-        refusal.error(
-            "UNAVAILABLE",
-            "the router was replaced by one of an earlier release; not executed",
-        );
+        refusal.error("UNAVAILABLE", "the router has refused the bundle; not executed");
         (id ^ ID_BIT..)
             .take(count(header))
             .for_each(|id| take(&fields::renumbered(*header, id), &refusal));
