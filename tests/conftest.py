@@ -1,4 +1,4 @@
-"""What all suites share: the `--slow` and `--long` flags, an end for tests that hang, and the programs that tests compare with."""
+"""What all suites share: the flags of the tiers, an end for tests that hang, and the programs that tests compare with."""
 
 import contextlib
 import faulthandler
@@ -34,6 +34,7 @@ _long_only = pytest.StashKey[dict[str, str]]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="also run the tests marked slow")
+    parser.addoption("--release", action="store_true", help="also run the tests marked release")
     parser.addoption("--long", action="store_true", help="run all tests, with many rounds and large sizes")
 
 
@@ -108,7 +109,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         is_named = any(word.startswith(function) for word in config.args)
         is_too_slow = item.get_closest_marker("slow") and not (is_named or config.getoption("--slow"))
         is_long = item.get_closest_marker("long") or item.get_closest_marker("older_release")
-        (left_out if is_too_slow or is_long else chosen).append(item)
+        is_for_release = item.get_closest_marker("release") and not config.getoption("--release")
+        (left_out if is_too_slow or is_long or is_for_release else chosen).append(item)
     if left_out:
         config.hook.pytest_deselected(items=left_out)
         items[:] = chosen

@@ -88,7 +88,7 @@ def with_output_checks(program: str) -> str:
     return PRINTS + program
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("page", [one for one in PAGES if one != WITH_CELERY], ids=lambda page: page.stem)
 def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request):
     program = code_in(page, "python")

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.checkout import commit_or_skip, project_files
 from tests.support.programs import program_or_skip
 
@@ -46,6 +48,7 @@ def test_python_is_formatted():
         assert found.returncode == 0, found.stdout + found.stderr
 
 
+@pytest.mark.slow
 def test_rust_is_formatted(monkeypatch):
     """Through stdin, because rustfmt would also check the modules that a named file declares."""
     cargo_bin = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / "bin"

@@ -17,7 +17,9 @@ def exists(test):
 
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_a_mutation_applies_and_its_test_exists(name):
-    ast.parse(MUTATIONS[name].source())
+    source = MUTATIONS[name].source()
+    if not MUTATIONS[name].is_rust:
+        ast.parse(source)
     assert exists(MUTATIONS[name].test)
 
 

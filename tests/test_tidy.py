@@ -10,6 +10,8 @@ import tomllib
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 import shmcache
 from tests.support.checkout import project_files
 
@@ -73,6 +75,7 @@ def test_nothing_advises_installing_this_project_by_name():
     assert not [(file, found) for file in files for found in advice.findall((ROOT / file).read_text(errors="replace"))]
 
 
+@pytest.mark.slow
 def test_ruff_finds_nothing():
     """With the rules of pyproject.toml, tests and scripts included."""
     found = subprocess.run([sys.executable, "-m", "ruff", "check", "--no-cache", "--output-format", "concise", "."], cwd=ROOT, capture_output=True, text=True, check=False)
@@ -84,6 +87,7 @@ def tree(path: Path) -> ast.Module:
     return ast.parse(path.read_text())
 
 
+@pytest.mark.slow
 def test_modules_say_what_they_are():
     """Each module begins with a docstring."""
     assert not [name(path) for path in SOURCES if not ast.get_docstring(tree(path))]
@@ -131,6 +135,7 @@ def layer(part: str) -> int:
     return next(number for number, parts in enumerate(LAYERS) if part in parts)
 
 
+@pytest.mark.slow
 def test_imports_go_one_way():
     """Of the server only the gateway, and the router as its primary's client, use the client."""
     for path in set(SOURCES) - {ROOT / "shmcache/__init__.py"}:

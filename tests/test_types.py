@@ -47,6 +47,7 @@ def mypy(*arguments: str, cwd: Path) -> None:
     assert found.returncode == 0, found.stdout + found.stderr
 
 
+@pytest.mark.slow
 def test_mypy_finds_nothing():
     """With the settings of pyproject.toml: strict, the whole package."""
     mypy(cwd=ROOT)

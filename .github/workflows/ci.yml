@@ -37,3 +37,6 @@ jobs:
           rustup component add clippy rustfmt
           apt-get update && apt-get install -y python3-dev python3-venv
       - run: .ci/run
+      # packaging/release runs this tier too, but without root it skips Kubernetes.
+      - if: github.workflow == 'release'
+        run: TESTS_NO_SKIPS=1 scripts/test --release

@@ -29,6 +29,7 @@ def fire():
         on_load.pop()()
 
 
+@pytest.mark.slow_after_first
 def test_each_type_comes_back_equal_and_writable(make):
     writer, cache = make(pickle=KEYS[1:]), make(pickle=KEYS)
     matrix = np.arange(300_000).reshape(500, -1)
@@ -48,6 +49,7 @@ def test_each_type_comes_back_equal_and_writable(make):
     assert cache.get("nested") is None
 
 
+@pytest.mark.slow_after_first
 def test_payloads_of_each_padding_are_sent(cache):
     data = random.Random(0).randbytes(HUGE_BUFFER_BYTES + 8)
     for cut in range(8):
@@ -79,6 +81,7 @@ leaves = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(derandomize=True, database=None, deadline=None)
 @given(
     st.recursive(leaves, lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.binary(), inner)),

@@ -73,6 +73,7 @@ def test_one_loads_and_all_get_a_copy(crowd, client, prefix):
     assert 900 < client.ttl(prefix + "k") <= 1000
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("method", "args"), [("delete", ["k"]), ("delete_tag", ["t"]), ("clear", []), ("set", ["k", "new"])])
 @pytest.mark.parametrize("old", ["old", None])
 def test_what_was_loaded_before_a_change_goes_to_its_caller_alone(crowd, local, method, args, old):

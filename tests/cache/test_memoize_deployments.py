@@ -120,6 +120,7 @@ def test_a_setting_without_an_assignment_counts_by_its_value(project, tmp_path, 
         assert project.start().rate() == rate
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("change", ["taxes.VAT['de'] = @", "taxes.VAT = {'de': @}", "taxes.VAT.update(de=@)"])
 def test_another_module_may_override_a_literal(project, change):
     project.write(taxes="VAT = {'de': 0}", prices=prices("import taxes, overrides", "taxes.VAT['de']"))

@@ -101,6 +101,7 @@ def function(expression, options=""):
     return f"\n@cache.memoize({options})\ndef f(): return {expression}\n"
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", SETTINGS)
 def test_a_script_hits_only_with_the_same_values(script, name):
     setup, expression = SETTINGS[name]

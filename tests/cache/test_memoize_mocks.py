@@ -128,6 +128,7 @@ PATCHES = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("is_called_before", [False, True], ids=["first call", "later call"])
 @pytest.mark.parametrize("name", PATCHES)
 def test_a_patched_call_shares_nothing(shop, local, name, is_called_before):

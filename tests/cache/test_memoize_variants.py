@@ -61,6 +61,7 @@ def settled(*calls):
     return rounds[4]
 
 
+@pytest.mark.slow
 @pytest.mark.needs_server
 @pytest.mark.parametrize("difference", DIFFERENCES)
 def test_two_processes_that_reject_each_others_results_both_hit(instance, prefix, local, difference):
@@ -95,6 +96,7 @@ INVALIDATIONS = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("invalidation", INVALIDATIONS)
 @pytest.mark.parametrize("url", ["url", "tcp"])
 def test_invalidation_reaches_every_variant(instance, prefix, url, invalidation):
@@ -216,6 +218,7 @@ print(halved(product), halved(product))
 """
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("changed", ["product.total", "product.category.size"])
 def test_a_model_that_the_call_has_changed_is_another_argument(changed):
     program = MODELS.replace("{0}", changed)

@@ -76,6 +76,7 @@ def signed(instance, prefix):
         yield cache
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("kind", [dict, pd.DataFrame, pl.DataFrame])
 def test_every_call_returns_a_view_also_the_first_of_a_cache(make, request, kind):
     make(pickle=KEYS).set("set", kind(columns()), 100, tags=["t"], view=True)
@@ -176,6 +177,7 @@ def test_the_signature_is_verified_once_for_each_version(signed, monkeypatch):
         assert all(holds(signed.view("k")["n"], number) for _ in range(3)) and len(checks) == number
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("keys", [KEYS, ()])
 def test_a_changed_value_is_never_unpickled(keys):
     with shmcache.Cache("memory://", pickle=keys) as cache:
@@ -231,6 +233,7 @@ def test_views_outlive_overwrites_eviction_a_fork_and_the_worker():
 DTYPES = ["bool", "int8", "uint64", "float32", "complex128", "datetime64[ns]", "timedelta64[ns]"]
 
 
+@pytest.mark.slow
 @quick
 @given(frames.data_frames([frames.column(name, dtype=name) for name in DTYPES]), st.sampled_from([1, -1, 2]))
 def test_pandas_frames_equal_their_pickles(frame, step):
@@ -248,6 +251,7 @@ def test_pandas_frames_equal_their_pickles(frame, step):
             pd.testing.assert_frame_equal(found, pickle.loads(pickle.dumps(value)), check_exact=True)
 
 
+@pytest.mark.slow
 @quick
 @given(parametric.dataframes(min_cols=0, allow_null=True), st.integers(0, 1))
 def test_polars_frames_come_back_equal(frame, skipped):

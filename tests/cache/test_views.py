@@ -108,6 +108,7 @@ def test_misses_and_other_types(cache):
         cache.view(None)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("transaction", [False, True])
 @pytest.mark.parametrize(
     "commands",

@@ -90,6 +90,7 @@ def test_a_report_keeps_other_results_and_survives_a_failure(
     assert [path.name for path in tmp_path.glob("*.svg")] == ["pubsub.svg"]
 
 
+@pytest.mark.slow
 def test_a_section_from_another_machine_has_its_own_setup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

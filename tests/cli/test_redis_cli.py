@@ -162,6 +162,7 @@ def redis_cli(redis_server_program):
         yield lambda line: subprocess.run([*start, *shlex.split(line)], capture_output=True, timeout=60)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("ours", "theirs"), [("--raw", "--raw"), ("-n 3", "-n 3 --no-raw")])
 def test_exec_prints_what_redis_cli_prints(run, redis_cli, ours, theirs):
     for line in REPLIES.strip().splitlines():

@@ -109,6 +109,7 @@ def test_screen_keys_resize_and_ctrl_c(instance: RunningInstance):
         assert not [code for code in (b"\x1b]", b"\x07", "\u202e".encode(), b"Traceback") if code in console.raw]
 
 
+@pytest.mark.slow
 def test_vt100_gets_only_its_own_codes(instance: RunningInstance):
     with top(instance.name, TERM="vt100") as console:
         console.expect(r"^[01] .{56} \d*9\d*$")

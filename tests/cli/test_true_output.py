@@ -63,6 +63,7 @@ def test_get_notes_a_stale_value(run, instance):
     assert (done.stdout, b"stale" in done.stderr) == (b"old\n", True)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("name", "opener"),
     [

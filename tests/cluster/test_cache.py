@@ -120,6 +120,7 @@ def test_callers_on_all_nodes_share_one_load(nodes, connect):
     assert (found, loads) == (["value"] * 4, [1])
 
 
+@pytest.mark.slow
 def test_a_holder_at_a_replica_never_reads_older_values_than_the_former_holder(nodes, connect):
     primary, standby = nodes.settle()
     there, here = connect(primary.url), connect(standby.url, timeout=0.7)

@@ -71,6 +71,7 @@ def test_status_is_the_same_on_each_node_and_elsewhere(cluster, nodes, etcd):
         assert rows["standby"]["lag_bytes"] is not None
 
 
+@pytest.mark.slow
 def test_status_works_without_etcd(cluster, nodes):
     primary, standby = nodes.settle()
     closed = f"http://127.0.0.1:{free_port()}"

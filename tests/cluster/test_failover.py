@@ -39,6 +39,7 @@ def full_syncs(node):
     return node.log().count("full sync started")
 
 
+@pytest.mark.slow
 def test_the_standby_takes_over_and_an_empty_primary_erases_nothing(etcd):
     with replica_set(etcd) as nodes:
         primary, standby, _ = nodes.settle()
@@ -87,6 +88,7 @@ def assert_fenced(client, write):
     raise AssertionError(raised.value)
 
 
+@pytest.mark.slow
 def test_a_paused_primary_is_fenced_and_saves_what_it_lost(etcd):
     with replica_set(etcd, (2, 1), failover_after="3s") as nodes:
         primary, standby = nodes.settle()
@@ -144,6 +146,7 @@ def test_all_nodes_restart_at_once(etcd, has_disks):
         assert (has_keys(first), has_keys(second)) == (has_disks, has_disks)
 
 
+@pytest.mark.slow
 def test_writes_go_on_without_etcd_and_it_heals_when_emptied():
     with etcd_cluster() as etcd:
         etcd.wait_ready()

@@ -49,7 +49,7 @@ def test_a_planned_failover_is_dropped_only_if_none_of_its_requests_can_arrive(h
     assert (world.pause_ms(3_000) < 500) == (not has_restarted)
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_the_standby_replaces_a_primary_that_receives_nothing(nodes):
     for seed in range(10):
@@ -65,6 +65,7 @@ def break_disk(node):
     node.relay_report = lambda: replace(report(), disk_error="full")
 
 
+@pytest.mark.slow
 def test_a_node_with_a_full_disk_is_neither_primary_nor_standby():
     world = punctual(3)
     first, second = world.primary, world.standby
@@ -82,6 +83,7 @@ def test_a_node_with_a_full_disk_is_neither_primary_nor_standby():
     assert world.writers() == [third]
 
 
+@pytest.mark.slow
 def test_a_standby_without_etcd_is_replaced_only_by_a_better_one():
     for nodes in (2, 3):
         world = punctual(nodes)

@@ -120,7 +120,7 @@ def test_the_standby_writes_within_the_target():
     assert max(pauses) <= 3_500
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["etcd", "standby"])
 def test_a_primary_writes_on_while_it_reaches_its_standby_or_etcd(lost):
     world = settled(2)
@@ -135,6 +135,7 @@ def test_a_primary_writes_on_while_it_reaches_its_standby_or_etcd(lost):
     assert world.state.epoch == epoch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_a_primary_writes_on_when_its_standby_returns_empty_at_once(nodes):
     for seed in range(0, 20, 4):
@@ -180,6 +181,7 @@ def test_a_primary_with_only_read_replicas_needs_no_lease():
     assert (world.state.standby, world.primary.lease[1]) == (ALONE, FOREVER_US)
 
 
+@pytest.mark.slow
 def test_a_read_replica_does_not_take_over_from_a_primary_without_a_standby():
     world = settled(2, read_replicas=1)
     world.kill(world.standby, 200_000)

@@ -92,6 +92,7 @@ def test_replies_have_the_shapes_of_a_real_sentinel(nodes, connect, tmp_path):
                 assert shape(ours.ask(f"SENTINEL {words}")) == shape(theirs.ask(f"SENTINEL {words}")), words
 
 
+@pytest.mark.slow
 def test_a_replica_refuses_writes_on_every_path(nodes, connect):
     primary, standby = nodes.settle()
     assert connect(primary, "SET kept 1").ask("WAIT 1 0") == 1

@@ -74,6 +74,7 @@ def test_the_examples_cover_all_writes():
     assert without_example == {"FILL", "FLUSHALL", "FLUSHDB", "LEASE", "LEAVE", "RESTORE", "UNLEASE"}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("elements", [5, 300])
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_over_the_limit_exactly_the_commands_of_redis_are_served(

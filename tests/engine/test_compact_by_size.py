@@ -118,6 +118,7 @@ def test_commands_with_many_members_of_a_set_of_integers(shards):
     assert sorted(map(int, [*popped, *ask("SMEMBERS", "a")])) == sorted({*one} - {*other})
 
 
+@pytest.mark.slow_after_first
 @each_shape
 @pytest.mark.parametrize("update", ["add", "remove", "renew"])
 @pytest.mark.parametrize(

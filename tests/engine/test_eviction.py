@@ -46,6 +46,7 @@ def alive(owner: _engine.Owner, prefix: bytes, count: int) -> list[int]:
     return [n for n, name in enumerate(names) if owner.command("EXISTS", name)]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", EVICTING)
 def test_memory_stays_under_the_limit(policy: str):
     """Every policy makes room for new keys, and never counts more than the limit."""
@@ -59,6 +60,7 @@ def test_memory_stays_under_the_limit(policy: str):
         assert owner.command("GET", b"k3:%d" % (FILL // 4 - 1)) == VALUE
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", VOLATILE)
 def test_volatile_policies_spare_keys_without_deadline(policy: str):
     """Only keys with a deadline go; when there are none left, writes fail and nothing is lost."""
@@ -108,6 +110,7 @@ def test_policy_and_limit_change_live():
             owner.configure(policy="nosuch")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu", "volatile-lru", "volatile-lfu"])
 def test_keys_that_only_readers_touch_stay(policy: str):
     """Marks of lock-free readers reach eviction: keys that only they use survive a flood."""

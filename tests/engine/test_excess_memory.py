@@ -24,6 +24,7 @@ def promote_and_allow_eviction(writer):
     writer.owner.configure(policy="allkeys-lru")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("value_bytes", [200, 3000, 100_000])
 @pytest.mark.parametrize("change", [promote, promote_and_restart, promote_and_allow_eviction])
 def test_the_first_write_evicts_little(writers: Writers, change, value_bytes):

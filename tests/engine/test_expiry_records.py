@@ -18,6 +18,7 @@ OLD_VALUES = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("old", OLD_VALUES)
 @pytest.mark.parametrize("elements", [5, 200])
 @pytest.mark.parametrize("flags", [0, _engine.FLAG_TRANSACTION], ids=["alone", "transaction"])

@@ -5,6 +5,8 @@ import mmap
 import multiprocessing
 import time
 
+import pytest
+
 from shmcache import _engine
 from tests.engine.flag import Flag
 from tests.engine.regions import walk
@@ -108,6 +110,7 @@ def flush_for_ever(writer: Writer, stop: Flag) -> None:
     owner.close()
 
 
+@pytest.mark.slow
 def test_read_while_the_owner_flushes(writers: Writers):
     """Never a mixture of two marks: each record's stamp is one that a flush had, with slots of that flush."""
     writer = writers(node=1, tombstone_life_ms=LIFE_MS, log_bytes=64 << 20)

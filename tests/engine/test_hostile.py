@@ -144,6 +144,7 @@ def check_payload(owner: _engine.Owner, payload: bytes, flags: int) -> None:
     owner.verify()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "volatile-ttl"])
 def test_random_commands_never_break_the_owner(regions, policy):
     """Hostile arguments to random commands: each is answered, owner and reader agree, accounts add up."""

@@ -230,6 +230,7 @@ CONTRADICTORY = {
 }
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("name", OUTSIDE_THE_HEAP | CONTRADICTORY)
 def test_readers_and_owners_survive_damaged_words_of_layout_2(crashed, name):
     """A walk does not follow a word out of the heap."""
@@ -267,6 +268,7 @@ def test_owners_survive_garbage(crashed, region, words):
     )
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("words", [1, 30, 3000])
 def test_tailers_survive_garbage(crashed, words):
     """A log overwritten with noise: a tailer refuses by type, and never returns a record that is damaged."""

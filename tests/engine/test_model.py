@@ -289,6 +289,7 @@ def run(examples: int, steps: int, shrink: bool) -> None:
     run_state_machine_as_test(Comparison, settings=chosen)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(scaled(300, 3600))
 def test_engine_answers_as_the_model():
     """A few thousand steps; with --long, over a hundred thousand."""

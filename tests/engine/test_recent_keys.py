@@ -41,6 +41,7 @@ def traffic() -> Iterator[Traffic]:
         yield Traffic(made)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("value_bytes", [20, 2000, 10_000])
 def test_a_key_outlives_the_promised_writes_after_it_was_written(traffic: Traffic, value_bytes: int) -> None:
     steps, sessions, lost = 10, deque[str](), 0

@@ -111,6 +111,7 @@ def test_parts_of_one_element_and_of_several(both: Differential):
         both.owner.verify()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(3))
 def test_random_transactions(both: Differential, seed: int):
     chooser = random.Random(1000 + seed)

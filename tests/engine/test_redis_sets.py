@@ -162,6 +162,7 @@ def test_random_streams(sized: Differential):
             sized.same_state(*[f"{{t}}s{number}" for number in range(4)])
 
 
+@pytest.mark.slow_after_first
 def test_random_transactions(sized: Differential):
     chooser = random.Random(9)
     for _ in range(300):

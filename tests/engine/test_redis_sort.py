@@ -76,6 +76,7 @@ def test_sets_and_sorted_sets(both: Differential, count: int):
     both.owner.verify()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(3))
 def test_random_sort(both: Differential, seed: int):
     chooser = random.Random(seed)

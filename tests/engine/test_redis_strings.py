@@ -124,6 +124,7 @@ def arguments(chooser: random.Random) -> tuple[bytes, ...]:
     return pick(commands)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(4))
 def test_random(both: Differential, seed: int):
     chooser = random.Random(seed)

@@ -165,7 +165,7 @@ def arguments(chooser: random.Random, key: bytes) -> tuple[Argument, ...]:
     )  # fmt: skip
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_random(both: Differential, seed: int):
     chooser = random.Random(seed)
@@ -178,6 +178,7 @@ def test_random(both: Differential, seed: int):
     both.same_state(*KEYS)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", range(3))
 def test_random_transactions(both: Differential, seed: int):
     chooser = random.Random(1000 + seed)

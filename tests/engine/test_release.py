@@ -74,6 +74,7 @@ def changing_sizes(regions, limit, policy, phases):
     return peak
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-lru", pytest.param("allkeys-random", marks=pytest.mark.slow)])
 def test_the_bound_holds_while_value_sizes_change(regions, policy):
     phases = range(13_000, 13_001), range(200, 201), range(300, 3000), range(20_000, 200_000), range(400, 401)
@@ -92,6 +93,7 @@ def test_a_shard_that_cannot_evict_keeps_its_bound_and_takes_all_that_fits(regio
     assert blocks(regions) <= 1.05 * 16 * MB
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     "sizes", [[8], [100, 700, 5000], [300, 20_000, 60_000]], ids=["tiny", "small", "large"]
 )

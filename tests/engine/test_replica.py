@@ -79,6 +79,7 @@ def test_replica_does_not_evict(writers: Writers):
     replica.owner.verify()
 
 
+@pytest.mark.slow
 def test_replica_that_cannot_take_more_says_so(writers: Writers):
     """The region's capacity is the end: an error that names it, nothing lost, nothing evicted."""
     primary = writers(memory_bytes=200 * MB, log_bytes=256 * MB)

@@ -96,6 +96,7 @@ def nobody_went(owner: _engine.Owner) -> bool:
     return owner.stats()["evicted"] == 0 and owner.command("EXISTS", *SMALL) == len(SMALL)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", _engine.POLICIES)
 def test_what_fits_is_taken_and_what_never_fits_costs_nobody(regions, policy):
     """Free pages count wherever they lie, the old value's too; a value that cannot fit is refused before anything goes."""

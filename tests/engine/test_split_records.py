@@ -73,7 +73,7 @@ def test_one_shard_gets_the_input(log: bytes):
     assert _engine.RecordSplitter(bytes(32768), 1).split(log)[0] is log
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 3])
 def test_damage_is_told_with_its_offset(log: bytes, shards: int):
     """One wrong byte, or a cut, and nothing is returned."""

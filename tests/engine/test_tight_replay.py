@@ -60,6 +60,7 @@ def source(writers):
     return writers(64 * MB, 64 * MB)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("form", ["snapshot", "log"])
 @pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "allkeys-random"])
 def test_a_load_keeps_the_collections_that_fit(writers, source, form, policy):

@@ -130,6 +130,7 @@ def test_single_writer_buries_nothing(writers: Writers):
         writer.owner.configure(tombstone_life_ms=0)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "volatile-ttl", "allkeys-random"])
 def test_tombstones_go_first_when_memory_is_needed(writers: Writers, policy: str):
     """Full of tombstones is as good as empty: no living key goes for them, and no write is refused."""

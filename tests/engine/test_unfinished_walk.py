@@ -169,6 +169,7 @@ def test_a_replica_of_a_peer_removes_the_keys_that_both_peers_have_emptied():
         assert [site("EXISTS", "key") for site in (one, two, replica)] == [0, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [0, 1])
 def test_eviction_takes_a_whole_collection(writers, node):
     """The short search for a victim misses the only key, which is one of very many entries."""
@@ -200,6 +201,7 @@ MEMORY USAGE zset; SORT_RO set ALPHA; DBSIZE
 """
 
 
+@pytest.mark.slow
 def test_every_command_has_the_result_that_it_has_after_the_walk(writers):
     reads = [text.split() for line in READS.strip().splitlines() for text in line.split(";")]
     source, writer = writers(), writers()

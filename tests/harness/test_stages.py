@@ -19,11 +19,11 @@ exit 1
 STAGES = (
     "target/tests",
     "--durations",
-    "check-macos",
+    "not alone tests/engine",
     "--ignored",
     "loom",
     "clippy",
-    "not alone",
+    "slow and not alone",
     "-m alone",
 )
 
@@ -31,8 +31,7 @@ STAGES = (
 def run_ci(root, fails, lists="--failed-list=*"):
     """`id` prints nothing, so the script installs no system packages."""
     texts = {name: (ROOT / name).read_text() for name in (".ci/run", "scripts/test")}
-    texts |= dict.fromkeys(("scripts/setup", "scripts/check-macos"), PROGRAM)
-    texts |= dict.fromkeys((".venv/bin/python", "target/checked/bin/python"), PROGRAM)
+    texts |= dict.fromkeys(("scripts/setup", ".venv/bin/python", "target/checked/bin/python"), PROGRAM)
     texts |= {f"bin/{name}": PROGRAM for name in ("cargo", "dpkg", "id", "micromamba")}
     # The lowest priority would starve these programs on a busy machine.
     texts |= {"bin/nice": '#!/bin/sh\nshift 2\nexec "$@"', "tests/test_timed.py": "@pytest.mark.alone"}
@@ -52,8 +51,9 @@ def run_ci(root, fails, lists="--failed-list=*"):
 def test_any_stage_fails_the_run_and_the_others_still_run(tmp_path, stage):
     done = run_ci(tmp_path, stage)
     assert done.returncode == (stage in STAGES), done.stderr
-    is_pytest = stage in ("--durations", "not alone", "-m alone")
+    is_pytest = stage in ("--durations", "slow and not alone", "-m alone")
     assert ("scripts/test --slow @target/failed-slow" in done.stderr) == is_pytest
+    assert ("scripts/test --checked --slow @target/failed-checked" in done.stderr) == ("engine" in stage)
 
 
 @pytest.mark.parametrize(("fails", "passes"), [("--durations", True), ("-m pytest", False)])

@@ -90,7 +90,7 @@ asyncio.run(ask())
 """
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("shift_s", [-3600, 3600], ids=["behind", "ahead"])
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_client_whose_clock_is_wrong(shift_s: int, way: str):

@@ -14,7 +14,7 @@ from tests.support.signals import stopped
 from tests.support.tiers import scaled
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("mode", ["bad_calls", "corrupt_regions"])
 def test_the_library_survives(mode):

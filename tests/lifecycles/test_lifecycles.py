@@ -46,6 +46,7 @@ def live(seed: int, events: list[str], redis_server_program: str, kind=Lifecycle
         return lifecycle.counts
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_each_event_once(redis_server_program):
     counts = live(1, random.Random(1).sample(EVENTS, len(EVENTS)), redis_server_program)

@@ -45,7 +45,7 @@ def contents(wheel: Path) -> set[str]:
         return {name for name in archive.namelist() if not name.endswith("/")}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_wheel_holds_exactly_the_package(wheel: Path):
     """All Python sources, the stub and the engine, nothing else: no Rust, no tests, no generic top-level name."""
@@ -54,7 +54,7 @@ def test_wheel_holds_exactly_the_package(wheel: Path):
     assert {name for name in contents(wheel) if name.endswith(".so")} == BINARIES
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
     (tmp_path / wheel.name).symlink_to(wheel)
@@ -72,11 +72,18 @@ def test_a_c_program_builds_against_the_archive(wheel: Path, tmp_path: Path):
     assert run("./a.out", cwd=tmp_path).split() == ["*3", "$6", "CLIENT"]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(BUILD_S_MAX)
-def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
+@pytest.mark.parametrize("kind", [pytest.param("native", marks=pytest.mark.slow), pytest.param("portable", marks=pytest.mark.release)])
+def test_wheel_works_without_rust(kind: str, request: pytest.FixtureRequest, tmp_path: Path):
     """In an empty environment with no compiler on the path: the README's example runs, and a cluster keeps its data."""
-    assert "-cp311-abi3-manylinux_2_28_" in wheel.name
+    if kind == "portable":
+        wheel = request.getfixturevalue("wheel")
+        assert "-cp311-abi3-manylinux_2_28_" in wheel.name
+    else:
+        # Cargo still has the build of scripts/setup.
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}{os.pathsep}{Path.home()}/.cargo/bin"
+        run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", tmp_path, ".", cwd=ROOT, PATH=path)
+        (wheel,) = tmp_path.glob("*.whl")
     Environment(tmp_path, sys.executable).pip("install", "--only-binary=:all:", "--constraint", LOCK, wheel)
     bare = partial(run, cwd=tmp_path, PATH=str(tmp_path / "env/bin"), PYTHONPATH="")
     bare("python", "-c", "import shmcache.cli, shmcache.replication.tail, shmcache.cli.bench.traces.replay")
@@ -86,7 +93,7 @@ def test_wheel_works_without_rust(wheel: Path, tmp_path: Path):
     restart_cluster_in_wrong_order(tmp_path / "env/bin/python")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(BUILD_S_MAX)
 def test_sdist_builds_the_same_wheel(wheel: Path):
     """The sdist holds the sources of package and engine, and what is built from it equals the package."""

@@ -15,6 +15,8 @@ from packaging.version import Version
 from tests.support.programs import find_program, skip_for_lack
 from tests.support.wheels import BUILD_S_MAX, LOCK, ROOT, Environment, run, run_readme_example
 
+pytestmark = pytest.mark.release
+
 SUITE_S_MAX = 3600
 BETWEEN_OTHERS = pytest.mark.long("endurance: it repeats what the versions before and after it run")
 LATER_PYTHONS = "3.12", pytest.param("3.13", marks=BETWEEN_OTHERS), "3.14", "3.15"
@@ -86,13 +88,11 @@ def find_python(version):
     return own / "bin/python"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(2 * BUILD_S_MAX)
 def test_smoke_with_the_lowest_versions(wheel, tmp_path):
     lowest_environment(tmp_path, wheel).run("-m", "tests.packaging.smoke")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(2 * BUILD_S_MAX)
 @pytest.mark.parametrize("version", LATER_PYTHONS)
 def test_smoke_on_a_later_python(wheel, tmp_path, version):

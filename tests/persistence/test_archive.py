@@ -384,6 +384,7 @@ def test_interrupted_restore(copied: Path, tmp_path: Path) -> None:
         instance.start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"])
 def test_each_endpoint_variable_allows_http(s3: S3, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     for variable, value in s3.environment.items():

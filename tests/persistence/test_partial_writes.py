@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 import redis
 
 import shmcache
@@ -35,6 +36,7 @@ def send(client, way, calls):
     pipeline.execute()
 
 
+@pytest.mark.slow
 def test_the_aof_grows_with_the_change(tmp_path):
     disks = [{"data_dir": tmp_path / name, "aof": "everysec"} for name in "ab"]
     with (

@@ -90,6 +90,7 @@ def test_snapshot_without_a_log(tmp_path: Path) -> None:
             check(client)
 
 
+@pytest.mark.slow
 def test_killed_under_always(tmp_path: Path) -> None:
     """What was acknowledged is on the disk, though everything died and the memory is gone."""
     with running_instance(workers=2, data_dir=str(tmp_path), aof="always", ephemeral=False) as instance:

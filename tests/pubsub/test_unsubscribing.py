@@ -71,6 +71,7 @@ def test_a_task_subscribes_again_while_another_unsubscribes(url, name):
     asyncio.run(main())
 
 
+@pytest.mark.slow_after_first
 def test_tasks_join_and_leave_one_channel(url, name):
     async def toggle(pubsub, pick):
         for _ in range(200):

@@ -142,6 +142,7 @@ def peer() -> Iterator[redis.Redis]:
         yield client
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("rules", RULES)
 def test_rules_beside_a_real_redis(rules: str, admin: redis.Redis, peer: redis.Redis):
     """The same answer to ACL SETUSER; then every request is allowed to the same users, or refused with the same words."""

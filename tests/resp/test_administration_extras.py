@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 import redis
 
 from tests.resp.test_table import ask, mapped
@@ -65,6 +66,7 @@ def test_hotkeys(client: redis.Redis) -> None:
     assert [hotkeys("RESET"), hotkeys("GET")] == ["OK", None]
 
 
+@pytest.mark.slow_after_first
 def test_redis_loads_the_file_of_redis_cli_rdb(
     instance: RunningInstance, client: redis.Redis, redis_server_program: str, tmp_path: Path
 ) -> None:

@@ -117,6 +117,7 @@ def flush(observers: dict[str, Observer]) -> None:
         observer.events([["FLUSHALL"]])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("how", ["pipeline", "transaction", "script"])
 @pytest.mark.parametrize("case", CASES)
 def test_each_command_has_its_events(observers, case, how):

@@ -69,6 +69,7 @@ def ask(wire: Wire, commands: list[list[bytes]]) -> list[Any]:
     return [read_reply(wire) for _ in commands]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("how", ["packets", "transactions", "database"])
 @pytest.mark.parametrize("resp", [2, 3])
 def test_random_commands(how: str, resp: int, single: RunningInstance, peer: RealRedis) -> None:

@@ -104,6 +104,7 @@ def test_a_script_scans_what_it_has_written(ours, command):
     assert sorted(name.decode() for name in ours.ask(["EVAL", script, "0"])[0][1:]) == [*names, "new"]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("is_atomic", [False, True], ids=["pipeline", "transaction"])
 @pytest.mark.parametrize("command", FORMS)
 def test_random_changes_leave_the_same_elements_as_in_redis(ours, theirs, command, is_atomic):
@@ -127,6 +128,7 @@ def test_random_changes_leave_the_same_elements_as_in_redis(ours, theirs, comman
             )
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("small", "large"), ["01", "10", "12"])
 def test_a_small_database_takes_a_few_calls_beside_a_large_one(ours, small, large):
     ours.ask(["SELECT", large])

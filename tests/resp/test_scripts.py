@@ -107,6 +107,7 @@ def outcome(client: redis.Redis, *command: object) -> object:
         return f"{type(error).__name__} {error}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_as_the_original(script: str, one: redis.Redis, original: redis.Redis):
     for client in (one, original):

@@ -102,6 +102,7 @@ def test_a_request_that_a_killed_router_has_lost_is_repeated(site, module):
         assert (is_set.result(), site.local.get("lost")) == (True, b"found")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("address", ["tcp", "url"])
 def test_threads_with_loops_of_their_own_share_an_asyncio_client(site, address):
     client = shmcache.aio.connect(getattr(site.instance, address), **site.options)
@@ -133,6 +134,7 @@ def test_a_call_in_flight_gets_its_reply_after_aclose(site, address):
     asyncio.run(run())
 
 
+@pytest.mark.slow_after_first
 def test_a_burst_of_first_calls_shares_the_topology_and_waits_at_the_routers_limit(site, monkeypatch):
     asked, calling = [], routes.calling
     monkeypatch.setattr(routes, "calling", lambda *call, **more: asked.append(call) or calling(*call, **more))

@@ -105,6 +105,7 @@ def test_another_instance_cannot_share_the_port(site):
     assert done.returncode and "Address already in use" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_costs_little_memory_and_loses_no_reply(site, client, dealer):
     value, count = bytes(1 << 20), 400
     client.set("{b}large", value)

@@ -89,6 +89,7 @@ def test_what_follows() -> None:
     assert check_allowance(None, 4, None, 4 << 30).level == "ok"
 
 
+@pytest.mark.slow
 def test_the_start_refuses_what_doctor_would(tmp_path: Path) -> None:
     """The kernel killed this instance as it filled."""
     hook = "from shmcache.server.supervisor import cgroups as c; import dataclasses as d\n"

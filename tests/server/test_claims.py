@@ -121,6 +121,7 @@ def test_a_stopped_worker_keeps_no_other_from_preparing(instance, client, keys, 
     assert prepared == set(range(2, WORKERS))
 
 
+@pytest.mark.slow
 def test_a_long_wait_ends_with_its_cause(instance, client, keys, pool):
     with (
         long_script(instance, client, pool, [keys[6], keys[7]], []),
@@ -217,6 +218,7 @@ def test_client_unblock_needs_no_claim(instance, client, keys, pool):
             assert popped.result(30) is None
 
 
+@pytest.mark.slow
 def test_a_waiter_whose_element_has_come_does_not_time_out_for_lack_of_its_claim(
     instance, client, keys, pool
 ):
@@ -250,6 +252,7 @@ def test_the_claim_of_a_worker_that_does_not_run_ends(instance, client, keys, po
         assert wide.result(30)
 
 
+@pytest.mark.slow
 def test_contending_scripts_transactions_and_blocked_moves_lose_nothing(instance, client, keys, pool):
     lists, rounds = [f"{{{key}}}list" for key in keys], scaled(100, 3000)
     client.mset(dict.fromkeys(keys, 0))

@@ -95,6 +95,7 @@ class TestWithRoom:
         await_housekeeping(started)
         assert (client.llen(queue), client.exists(target)) == (length, 1)
 
+    @pytest.mark.slow_after_first
     @pytest.mark.parametrize("way", ["alone", "multi", "script", "undeclared"])
     def test_the_memory_of_a_deleted_list_is_free_at_once_without_the_supervisor(self, started, client, way):
         push(client, tag_of(3, 8), 40)

@@ -22,6 +22,7 @@ def cluster(seed):
     return simulation.history(1 + seed % 5, seed, read_replicas=seed % 3)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("history", [operators.history, cluster])
 def test_a_seed_repeats_its_history(history):
     first, other, again = [

@@ -64,6 +64,7 @@ def test_our_own_exception_is_not_blamed_on_the_sender():
         node.call("hello", **arguments_of("hello"))
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("turn", range(3))
 def test_histories_survive_malformed_replies(turn, monkeypatch):
     chance, on_message, spoiled = random.Random(run_seed() + turn), Instance.on_message, []

@@ -63,6 +63,7 @@ def test_the_target_of_a_cancelled_switchover_does_not_replace_the_primary(world
     world.converge(a)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("pause_ms", [0, 20, 40, 60, 1_500])
 def test_only_one_of_two_targets_becomes_the_primary(world, pause_ms):
     a, b, c = world.nodes.values()

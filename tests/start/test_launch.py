@@ -84,6 +84,7 @@ def test_processes_at_once_start_one_server(name, url, count):
     assert sorted(lines) == sorted(["start", *(f"{n + 1} {server_pid(name)}" for n in range(count))])
 
 
+@pytest.mark.slow
 def test_server_is_small_and_apart_from_its_starter(name, url, tmp_path):
     """The script's pipes end with it, and it has no child and no warning. Other processes start on demand."""
     program = """
@@ -131,6 +132,7 @@ def test_next_call_replaces_a_killed_or_stopped_server(name, url):
     assert count_clients(name) == 0
 
 
+@pytest.mark.slow
 def test_event_loop_runs_during_a_start(name, url):
     async def main():
         async with shmcache.aio.Cache(url, start=True) as cache:
@@ -168,6 +170,7 @@ def test_idle_end_saves_and_frees(name, url, monkeypatch, tmp_path):
             cache.set("k", HALF)
 
 
+@pytest.mark.slow
 def test_failed_start_tells_everybody_why(url, monkeypatch):
     monkeypatch.setenv("SHMCACHE_POLICY", "none")
     with pytest.raises(StartFailed, match="SHMCACHE_POLICY") as raised:
@@ -363,6 +366,7 @@ def test_the_server_finds_the_package_where_its_starter_did(monkeypatch):
     assert Path(launcher._environment()["PYTHONPATH"], "shmcache/__init__.py").samefile(shmcache.__file__)
 
 
+@pytest.mark.slow
 def test_the_server_finds_dependencies_where_its_starter_did(url, tmp_path):
     """An empty environment gets shmcache and its dependencies from two additions to `sys.path`."""
     venv.create(tmp_path / "empty", symlinks=True)

@@ -6,6 +6,7 @@ import os
 import shutil
 
 import numpy as np
+import pytest
 
 import shmcache
 import shmcache.aio
@@ -53,6 +54,7 @@ def test_get_raw_prints_the_stored_bytes(name, url, capfdbinary):
         assert capfdbinary.readouterr().out == client.get("key") + b"\n"
 
 
+@pytest.mark.slow
 def test_ignored_variables_are_logged(name, url, monkeypatch, caplog, tmp_path):
     def as_new_process():
         monkeypatch.setattr("shmcache.client.routing.ignored_options._checked", {})
@@ -87,6 +89,7 @@ def test_ignored_variables_are_logged(name, url, monkeypatch, caplog, tmp_path):
         assert caplog.messages == [message]
 
 
+@pytest.mark.slow
 def test_the_advice_of_page_works(name, url, capsys, monkeypatch):
     with shmcache.connect(url, start=True) as client:
         client.ping()

@@ -1,6 +1,7 @@
 """Apply each stored mutation to a scratch copy, and name the test that catches it.
 
-A test counts only if it belongs to the default tier, fails with the mutation, and passes without it.
+A test counts only if it belongs to the default tier, fails with the mutation, and passes without it. For a mutation in
+Rust, both runs use an engine without optimisation and, like that of `scripts/test`, without debug assertions.
 """
 
 import argparse
@@ -17,9 +18,12 @@ from pathlib import Path
 import pytest
 
 import shmcache
+from shmcache import _engine
 from tests.support.checkout import ROOT, project_files
 from tests.support.mutations import QUICK_SHARE_MIN, Mutation, is_in_quick_list, stored_mutations
+from tests.support.wheels import UNOPTIMISED, run
 
+_BUILDS = ROOT / "target/mutations"
 SOURCE_CHECKS = tuple(f"tests/test_{name}.py" for name in ("format", "mutations", "tidy", "types"))
 """They would notice the edit, and not its effect."""
 
@@ -28,12 +32,13 @@ class Scratch:
     """Copies of the project and of the installed package, with the running Python's other packages."""
 
     def __init__(self, root: Path) -> None:
-        self._root, self._bin = root, root / "target/checked/bin"
+        self._root, self._bin = root, root / ".venv/bin"
         self.output = ""
         """Of the latest run of pytest."""
         for name in project_files():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, root / name, follow_symlinks=False)
+        (root / "target").mkdir()
         venv.create(self._bin.parent, symlinks=True)
         (packages,) = self._bin.parent.glob("lib/python*/site-packages")
         self._package = packages / "shmcache"
@@ -52,8 +57,23 @@ class Scratch:
         else:
             copy.symlink_to(program)
 
+    def build_engine(self) -> None:
+        """From the copy's sources. Only the crates that have changed are compiled again."""
+        variables = UNOPTIMISED | {"PYO3_PYTHON": sys.executable, "CARGO_INCREMENTAL": "1"}
+        words = "cargo", "build", "--release", "--locked", "--package=python", f"--target-dir={_BUILDS}"
+        run(*words, cwd=self._root / "shmcache/engine", **variables)
+        self._install_engine(_BUILDS / "release/lib_engine.so")
+
+    def _install_engine(self, built: Path | str) -> None:
+        installed = self._package / Path(_engine.__file__).name
+        installed.unlink()
+        shutil.copy(built, installed)
+
     def _write(self, file: str, text: str) -> None:
         """Servers import the installed copy, and some tests import `cli` or `replication` directly."""
+        if file.endswith(".rs"):
+            (self._root / file).write_text(text)
+            return
         for path in (self._root / file, self._package / file.removeprefix("shmcache/")):
             path.write_text(text)
             for bytecode in path.parent.glob(f"__pycache__/{path.stem}.*"):
@@ -64,9 +84,12 @@ class Scratch:
         original = (self._root / mutation.file).read_text()
         self._write(mutation.file, mutation.source())
         try:
+            if mutation.is_rust:
+                self.build_engine()
             yield
         finally:
             self._write(mutation.file, original)
+            self._install_engine(_engine.__file__)
 
     def _pytest(self, *words: str) -> list[str]:
         variables = os.environ | {"PYTHONDONTWRITEBYTECODE": "", "PYDANTIC_DISABLE_PLUGINS": "1"}
@@ -117,7 +140,7 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.names) - stored.keys():
         parser.error(f"no such mutation: {', '.join(sorted(unknown))}")
-    chosen, caught = [stored[name] for name in options.names or stored], []
+    chosen, caught = [stored[name] for name in options.names or stored], {}
     with tempfile.TemporaryDirectory(prefix="shmc-mutate-") as directory:
         # Some tests run programs as another user.
         os.chmod(directory, 0o755)
@@ -125,14 +148,18 @@ def main() -> int:
         tier = scratch.default_tier(mutation.test for mutation in chosen)
         for mutation in chosen:
             if test := catcher(scratch, mutation, tier, options.search):
-                caught.append(test)
+                caught[mutation] = test
                 verdict = f"{'quick' if is_in_quick_list(test) else 'default':8} {test}"
             else:
                 verdict = f"SURVIVED {mutation.promise}"
             print(f"{scratch.output if options.verbose else ''}{mutation.name:28} {verdict}", flush=True)
-        if caught and (test := scratch.first_failure(*sorted(set(caught)))):
-            sys.exit(f"{scratch.output}{test} also fails without a mutation, so it proves nothing")
-    quick = sum(map(is_in_quick_list, caught))
+        for is_rust in sorted({mutation.is_rust for mutation in caught}):
+            if is_rust:
+                scratch.build_engine()
+            tests = {test for mutation, test in caught.items() if mutation.is_rust == is_rust}
+            if test := scratch.first_failure(*sorted(tests)):
+                sys.exit(f"{scratch.output}{test} also fails without a mutation, so it proves nothing")
+    quick = sum(map(is_in_quick_list, caught.values()))
     print(f"Of {len(chosen)} mutations, scripts/test catches {len(caught)}, and --quick at least {quick}.")
     return int(len(caught) < len(chosen) or (not options.names and quick < QUICK_SHARE_MIN * len(chosen)))
 

@@ -17,6 +17,10 @@ class Mutation:
     new: str
     test: str = ""
 
+    @property
+    def is_rust(self) -> bool:
+        return self.file.endswith(".rs")
+
     def source(self) -> str:
         """The file's text with the fault."""
         text = (ROOT / self.file).read_text()

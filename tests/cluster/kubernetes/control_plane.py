@@ -30,7 +30,7 @@ def eventually(condition, what):
 
 def _program(name):
     path = shutil.which(name, path=_INSTALLED)
-    return path or skip_for_lack(f"{name}: install micromamba, and run `scripts/test --slow`")
+    return path or skip_for_lack(f"{name}: install micromamba, and run `scripts/test --release`")
 
 
 class ControlPlane:

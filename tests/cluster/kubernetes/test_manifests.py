@@ -70,6 +70,7 @@ def test_each_set_has_its_own_pods_and_the_same_list_of_sets(generate):
     assert {host.split(".")[1] for host in hosts} == {f"shop-{name}" for name in names}
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("words", "cause"),
     [

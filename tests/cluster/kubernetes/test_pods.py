@@ -16,7 +16,7 @@ from tests.support.hosts import hosts
 from tests.support.instance import wait_until
 from tests.support.signals import suspend
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 START_S = 180
 SMALL = ("--memory", "64MB", "--workers", 1, "--namespace", "web", "--option", "failover-after=3s")

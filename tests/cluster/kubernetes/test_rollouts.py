@@ -16,7 +16,7 @@ from tests.support.markdown import code_in, shell_lines
 from tests.support.replica_set import replica_set
 from tests.support.words import environment
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 EARLIER = Path(__file__).resolve().parents[2] / "fixtures/cluster/manifests-d4b18a8b.yaml"
 NEW_IMAGES = ("--image", "example.test/shmcache:2", "--etcd-image", "example.test/etcd:v3.5")

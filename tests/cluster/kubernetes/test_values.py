@@ -77,6 +77,7 @@ def test_services_and_ports_have_the_same_families(generate, families):
     assert ("0.0.0.0" in " ".join(server_of(found)["args"])) == (families == ["IPv4"])
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("values", "cause"),
     [
