@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import random
 import threading
 import time
 import uuid
@@ -16,8 +17,11 @@ from shmcache.errors import NotReplicated, OutcomeUnknown
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, request_failover
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 PAUSE_S = 0.02
+OUTAGE_PAUSE_S = scaled(0.25, PAUSE_S)
+"""For outages of seconds, which every caller meets even at this pace."""
 OPTIONS = {"timeout": SETTLE_S, "ack": "standby", "ack_timeout": SETTLE_S}
 
 
@@ -76,10 +80,10 @@ FEW_CALLS = (_transaction, _mset)
 class Applications:
     """For each URL a sync and an asyncio client, each of which runs all CALLS at once."""
 
-    def __init__(self, *urls, calls=tuple(CALLS), **options):
+    def __init__(self, *urls, calls=tuple(CALLS), pause_s=PAUSE_S, **options):
         self._urls, self._calls, self._options = urls, calls, OPTIONS | options
         self._done, self._threads, self._clients = threading.Event(), [], []
-        self._prefix = uuid.uuid4().hex[:8]
+        self._prefix, self._pause_s = uuid.uuid4().hex[:8], pause_s
         self.succeeded, self.errors = Counter(), defaultdict(list)
 
     def _jobs(self):
@@ -115,18 +119,22 @@ class Applications:
         except Exception as error:
             self.errors[job].append(error)
 
+    def _pause(self):
+        """It varies, so that the callers do not all rest at the same time."""
+        return self._pause_s * random.uniform(0.5, 1.5)
+
     def _work(self, client, job):
         while not self._done.is_set():
             with self._counted(job):
                 job[2](client, self._keys(job), self.succeeded[job] + 1)
-            time.sleep(PAUSE_S)
+            time.sleep(self._pause())
 
     async def _work_async(self, url):
         async def work(job):
             while not self._done.is_set():
                 with self._counted(job):
                     await job[2](client, self._keys(job), self.succeeded[job] + 1)
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(self._pause())
 
         async with shmcache.aio.connect(url, **self._options) as client:
             await asyncio.gather(*(work((url, "asyncio", call)) for call in self._calls))

@@ -11,8 +11,10 @@ from tests.replication.pairs import wait_equal
 from tests.support.collections import collections
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease
+from tests.support.tiers import scaled
 
 ACCOUNTS = [f"account:{number}" for number in range(6)]
+_PAUSE_S = scaled(0.025, 0.003)
 
 
 def syncs(*nodes):
@@ -63,7 +65,7 @@ class Load:
 
     def _write(self):
         numbers = itertools.count()
-        while not self._done.wait(0.005):
+        while not self._done.wait(_PAUSE_S):
             for node in self._nodes.running():
                 with contextlib.suppress(ShmcacheError):
                     if has_lease(node):
@@ -71,7 +73,7 @@ class Load:
 
     def _write_to(self, node, numbers):
         with shmcache.connect(node.url, timeout=5, ack="standby", ack_timeout=5) as client:
-            while has_lease(node) and not self._done.wait(0.003):
+            while has_lease(node) and not self._done.wait(_PAUSE_S):
                 number, transaction = next(numbers), client.pipeline(transaction=True)
                 for key in ACCOUNTS:
                     transaction.incr(key)

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,9 +11,9 @@ import redis
 
 import shmcache
 from shmcache.protocol.connections import curve
-from tests.cluster.named_hosts import WITH_HOSTS_FILE
+from tests.cluster.named_hosts import WITH_HOSTS_FILE, resolving
 from tests.cluster.test_joining import write_certificate
-from tests.support import netns
+from tests.support import netns, preloaded
 from tests.support.etcd import etcd_cluster
 from tests.support.firewall import map_ports
 from tests.support.hosts import hosts
@@ -84,6 +83,7 @@ def test_a_cluster_with_mapped_ports_and_ipv6_only_fails_over_and_grows(tmp_path
             [*netns.command_prefix(host.namespace), *WITH_HOSTS_FILE, str(tmp_path / "hosts")]
             for host in machines
         ]
+        prefix_of = stack.enter_context(resolving(tmp_path / "hosts"))
         etcd = stack.enter_context(etcd_cluster(hosts=[("[fd77::4]", prefixes[3])]))
         secret, public = map(str, curve.generate(tmp_path / "keys", "node"))
         options = {
@@ -99,15 +99,17 @@ def test_a_cluster_with_mapped_ports_and_ipv6_only_fails_over_and_grows(tmp_path
             sharded_cluster(etcd, ((1, 1), (1,)), starts=False, initial=1, **options)
         )
         places = dict(zip(cluster.nodes.values(), found, strict=True))
-        for (node, place), prefix in zip(places.items(), prefixes, strict=False):
-            node.prefix = prefix
+        for (node, place), host in zip(places.items(), machines, strict=False):
+            node.prefix = prefix_of(host)
             node.options |= place.options() | {"etcd": etcd.option.replace("[fd77::4]", "etcd.test")}
             ports = {"resp_tls": 6380, "resp_sentinel": 26379, "resp_sentinel_tls": 26380}
             node.options |= {name: f"{place.bound}:{port}" for name, port in ports.items()}
 
         def run(*words, host=3, **more):
             variables = environment(SHMCACHE_SERVER_KEY=public, SHMCACHE_CLIENT_KEY=secret)
-            return subprocess.run([*prefixes[host], sys.executable, *words], env=variables, cwd=ROOT, **more)
+            # Only the product's modules are found from any directory.
+            prefix = prefix_of(machines[host]) if words[1] in preloaded.MODULES else prefixes[host]
+            return preloaded.run([*prefix, sys.executable, *words], env=variables, cwd=ROOT, **more)
 
         def command(*words):
             access = "--cluster", cluster.name, "--etcd", etcd.option, "--etcd-plaintext"

@@ -15,12 +15,29 @@ from tests.support import preloaded
 from tests.support.tiers import scaled
 from tests.support.words import in_process
 
+ROOT = Path(__file__).resolve().parents[2]
+LIGHT_FAILOVER_BENCH = """
+import sys
+from functools import partial
+from shmcache.cli.app import run
+from shmcache.cli.bench.cluster import failover
+from tests.support import preloaded
+
+preloaded.use_in_benchmarks()
+failover._PROBE_PAUSE_S *= 8
+failover.in_turns = partial(failover.in_turns, seconds=0.2)
+failover.shmcache_cluster = partial(failover.shmcache_cluster, workers=1)
+run(sys.argv[1:])
+"""
+"""The command line, with fewer writes and workers, and shorter measurements."""
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_every_row_is_measured(redis_server_program):
-    command = [sys.executable, "-m", "shmcache.cli", "bench", "failover", "--rounds", "1", "--json"]
-    with preloaded.Popen(command, stdout=subprocess.PIPE) as process:
+    program = scaled(("-c", LIGHT_FAILOVER_BENCH), ("-m", "shmcache.cli"))
+    command = [sys.executable, *program, "bench", "failover", "--rounds", "1", "--json"]
+    with preloaded.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as process:
         rows = {row["work"]: row for row in json.load(process.stdout)["rows"] if row["value"] is not None}
     assert process.returncode == 0
     assert rows["first write after the primary's death, median"]["peer_value"] > 0
@@ -34,6 +51,7 @@ def test_every_row_is_measured(redis_server_program):
 @pytest.mark.timeout(900)
 def test_every_row_of_several_sets_is_measured(capsys, monkeypatch):
     monkeypatch.setattr(sets, "SETS", scaled((2,), sets.SETS))
+    monkeypatch.setattr(sets, "in_turns", partial(sets.in_turns, seconds=scaled(0.2, 1.0)))
     done = in_process(capsys, "bench", "sets", "--rounds", 2, "--requests", 16, "--json")
     assert done.returncode == 0, done
     assert [row["ratio"] > 0 for row in json.loads(done.stdout)["rows"]] == [True] * scaled(4, 6)

@@ -18,6 +18,8 @@ from tests.cluster.applications import (
     CALLS,
     FEW_CALLS,
     OPTIONS,
+    OUTAGE_PAUSE_S,
+    PAUSE_S,
     Applications,
     frozen,
     hand_over,
@@ -31,9 +33,8 @@ from tests.support.tiers import scaled
 pytestmark = pytest.mark.slow
 
 KEYS = {f"scan:{number}".encode(): b"1" for number in range(600)}
-WITH_CALLS = pytest.mark.parametrize(
-    "calls", [FEW_CALLS, pytest.param(tuple(CALLS), marks=pytest.mark.slow)], ids=["few", "all"]
-)
+FEW, ALL = pytest.param(FEW_CALLS, id="few"), pytest.param(tuple(CALLS), id="all")
+WITH_CALLS = pytest.mark.parametrize("calls", scaled([ALL], [FEW, ALL]))
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +110,9 @@ def test_a_frozen_primary_is_a_pause(trio, calls):
         shmcache.connect(url_of(trio), **OPTIONS) as listener,
         listener.pubsub(ignore_subscribe_messages=True) as subscriber,
         ThreadPoolExecutor() as pool,
-        Applications(url_of(trio), standby.url, third.url, calls=calls) as applications,
+        Applications(
+            url_of(trio), standby.url, third.url, calls=calls, pause_s=OUTAGE_PAUSE_S
+        ) as applications,
     ):
         subscriber.subscribe("news")
         held, lock = client.lock("held", 600), locker.lock("taken", 600, thread_local=False)
@@ -180,7 +183,7 @@ def test_graceful_restarts_fail_no_command(etcd):
         nodes.settle()
         url = url_of(nodes)
         with (
-            Applications(url, ack=None) as applications,
+            Applications(url, pause_s=scaled(0.08, PAUSE_S), ack=None) as applications,
             shmcache.connect(url, timeout=SETTLE_S) as idle,
             asyncio.Runner() as runner,
         ):
@@ -204,7 +207,8 @@ def test_graceful_restarts_fail_no_command(etcd):
 
 def test_a_killed_primary_is_a_pause(trio):
     primary, standby, third = trio.settle()
-    with Applications(url_of(trio), f"{third.tcp}?direct=true", standby.url, third.url) as applications:
+    urls = url_of(trio), f"{third.tcp}?direct=true", standby.url, third.url
+    with Applications(*urls, pause_s=OUTAGE_PAUSE_S) as applications:
         applications.progress()
         trio.kill_host(primary)
         applications.progress()

@@ -9,7 +9,7 @@ import pytest
 import shmcache
 from shmcache.errors import NotAuthorized
 from shmcache.protocol.connections import curve
-from tests.cluster.applications import Applications, frozen, hand_over, url_of
+from tests.cluster.applications import OUTAGE_PAUSE_S, Applications, frozen, hand_over, url_of
 from tests.cluster.named_hosts import NamedHosts, named_hosts
 from tests.support import netns
 from tests.support.ports import free_port
@@ -41,7 +41,7 @@ def test_nodes_with_keys_of_their_own(etcd, tmp_path):
         with pytest.raises(NotAuthorized):
             shmcache.connect(both, client_key=str(tmp_path / "stranger.key"), timeout=SETTLE_S)
         with (
-            Applications(both, urls[primary], client_key=key) as applications,
+            Applications(both, urls[primary], pause_s=OUTAGE_PAUSE_S, client_key=key) as applications,
             shmcache.connect(urls[primary], client_key=key, timeout=SETTLE_S) as client,
             client.pubsub(ignore_subscribe_messages=True) as subscriber,
         ):

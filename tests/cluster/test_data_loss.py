@@ -17,6 +17,7 @@ from tests.replication.pairs import status, wait_equal
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, has_lease, memory_of, replica_set, request_failover
+from tests.support.tiers import scaled
 
 
 @pytest.mark.slow_after_first
@@ -54,7 +55,7 @@ def test_the_old_primary_is_killed_again_during_the_failover(etcd):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", [(2, 1), (2, 1, 3)])
+@pytest.mark.parametrize("workers", scaled([(2, 1)], [(2, 1), (2, 1, 3)]))
 def test_a_rolling_update_replaces_every_node_by_an_empty_one(etcd, workers):
     with replica_set(etcd, workers, failover_after="3s") as nodes:
         with Load(nodes) as load:
@@ -69,8 +70,20 @@ def test_a_rolling_update_replaces_every_node_by_an_empty_one(etcd, workers):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first_has", ["the oldest", "none"])
-@pytest.mark.parametrize("saving", [{"aof": "always"}, {}], ids=["aof", "snapshots"])
+@pytest.mark.parametrize(
+    ("saving", "first_has"),
+    [
+        pytest.param({"aof": "always"}, "none", id="aof-none"),
+        pytest.param({}, "the oldest", id="snapshots-the oldest"),
+        *scaled(
+            [],
+            [
+                pytest.param({"aof": "always"}, "the oldest", id="aof-the oldest"),
+                pytest.param({}, "none", id="snapshots-none"),
+            ],
+        ),
+    ],
+)
 def test_after_a_restart_of_all_nodes_the_newest_data_win(etcd, saving, first_has):
     """The newest write is a deletion, which leaves no entry with its stamp."""
     with replica_set(etcd, starts=False, failover_after="3s", **saving) as nodes:

@@ -57,7 +57,7 @@ def write_at_every_node(nodes, batch, pause_s):
 def test_no_write_fails_while_etcd_is_down(cluster):
     etcd, nodes = cluster
     etcd.kill()
-    write_at_every_node(nodes, 1, 0.01)
+    write_at_every_node(nodes, 1, scaled(0.05, 0.01))
     wait_until(
         lambda: all(memory_of(node).etcd_error for node in nodes.running()), what="etcd to count as lost"
     )

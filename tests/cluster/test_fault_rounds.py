@@ -18,11 +18,13 @@ FIXED = {
     "a failover without DNS": (206, 1),
 }
 """Seeds and rounds in which release d4b18a8b fails. A change of the generator needs new ones."""
+LONG_ONLY = {"a restore from archives after a move"}
+"""test_move_durability.py restores a cluster after a move with far fewer processes."""
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("name", FIXED)
+@pytest.mark.parametrize("name", scaled([name for name in FIXED if name not in LONG_ONLY], list(FIXED)))
 def test_fixed_rounds(name, tmp_path):
     seed, number = FIXED[name]
     _, finding = runs.run_seed(seed, [number], tmp_path)

@@ -18,6 +18,7 @@ from tests.support.instance import wait_until
 from tests.support.ports import free_port
 from tests.support.replica_set import SETTLE_S, memory_of, replica_set
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 FILLER = {f"filler:{number}": number for number in range(50)}
 SLOW_SCRIPT = "for i = 1, 200000 do end return redis.call('SET', KEYS[1], 1)"
@@ -87,7 +88,7 @@ def test_no_write_path_confirms_a_write_after_a_failover(etcd):
         for node in nodes.nodes.values():
             node.options["resp"] = free_port()
         nodes.start()
-        for number in range(8):
+        for number in range(scaled(2, 8)):
             primary, standby = nodes.settle()
             workers = [psutil.Process(pid) for pid in primary.pids_of("worker")]
             agent = psutil.Process(primary.child_pid("agent"))

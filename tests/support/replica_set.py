@@ -17,6 +17,8 @@ from tests.support.etcd import EtcdCluster
 from tests.support.instance import RunningInstance, instance_folder, remove_objects, wait_until
 
 SETTLE_S = 60
+_SETTLE_PAUSE_S_MAX = 0.2
+"""Each poll is a request to the agent, and a standby may take many seconds."""
 
 
 def memory_of(node: RunningInstance) -> Memory:
@@ -90,7 +92,7 @@ class ReplicaSet:
                 return None
             return [primary, standby, *(node for node in others if node is not standby)]
 
-        return wait_until(find, SETTLE_S, "a primary with a standby")
+        return wait_until(find, SETTLE_S, "a primary with a standby", pause_s_max=_SETTLE_PAUSE_S_MAX)
 
     def kill_host(self, node: RunningInstance) -> None:
         """All its processes die, and its memory is lost."""
