@@ -16,6 +16,7 @@ from tests.replication.pairs import wait_equal
 from tests.support import words
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, replica_set
+from tests.support.tiers import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 OPTIONS = {"curve": "on", "ephemeral": False, "channels": True, "failover_after": "5s"}
@@ -58,7 +59,7 @@ def application(nodes, server_key, tmp_path):
     done, written = threading.Event(), []
 
     def write():
-        while not done.wait(0.02):
+        while not done.wait(scaled(0.05, 0.02)):
             client.sadd(server_key, len(written))
             written.append(b"%d" % len(written))
 
@@ -83,7 +84,7 @@ def test_the_key_changes_without_an_outage(nodes, tmp_path):
             assert execute(node, "SET", "forwarded", 1)
         nodes.settle()
         status = ("cluster", "status", "--name", replicas[0].name)
-        wait_until(lambda: not words.shmcache(*status).returncode, SETTLE_S, "a healthy set")
+        wait_until(lambda: not words.shmcache(*status).returncode, SETTLE_S, "a healthy set", pause_s_max=1)
         with (
             shmcache.connect(replicas[0].url) as client,
             client.pubsub(ignore_subscribe_messages=True) as pubsub,

@@ -18,6 +18,7 @@ from tests.persistence.calls import execute
 from tests.replication.pairs import digests, pair, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.large_collections import LENGTH, TYPES, additions
+from tests.support.object_store import CHEAP_RESTORE
 from tests.support.replica_set import SETTLE_S, agent_call, replica_set
 from tests.support.signals import stopped
 from tests.support.slow_work import SlowWork
@@ -132,19 +133,19 @@ def contents(node):
 def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path, monkeypatch):
     """With --long, on 4 GB."""
     monkeypatch.setattr("tests.support.instance.START_S_MAX", 600)
-    count, archive = scaled(2, 1200), f"file://{tmp_path}/archive"
+    count, archive = scaled(1, 1200), f"file://{tmp_path}/archive"
     size = {"memory": scaled("256MB", "6GB"), "resp": "127.0.0.1:0", "policy": "noeviction"}
     options = OPTIONS | size | {"aof": "everysec", "archive": archive, "archive_every": "1s"}
     done, written = threading.Event(), []
 
     def write(url):
         with shmcache.connect(url, timeout=SETTLE_S) as client:
-            while not done.wait(0.005):
+            while not done.wait(scaled(0.02, 0.005)):
                 with contextlib.suppress(OutcomeUnknown, CacheTimeout):
                     client.sadd("written", len(written))
                     written.append(b"%d" % len(written))
 
-    with replica_set(etcd, (2, 2), starts=False, failover_after="10s", **options) as nodes:
+    with replica_set(etcd, scaled((2, 1), (2, 2)), starts=False, failover_after="10s", **options) as nodes:
         for name, node in nodes.nodes.items():
             node.options["data_dir"] = tmp_path / name
         nodes.start()
@@ -176,6 +177,10 @@ def test_maintenance_a_failover_and_a_restore_under_writes(etcd, tmp_path, monke
         assert after == expected | {b"written": after[b"written"]}
         wait_saved(standby)
     with running_instance(
-        restore=f"{archive}/{standby.options['node_name']}", data_dir=tmp_path / "new", workers=3, **size
+        restore=f"{archive}/{standby.options['node_name']}",
+        data_dir=tmp_path / "new",
+        workers=3,
+        environment=CHEAP_RESTORE,
+        **size,
     ) as new:
         assert contents(new) == after

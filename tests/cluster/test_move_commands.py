@@ -16,6 +16,7 @@ from shmcache.cli.common import reply
 from shmcache.cli.moving import cluster_reading
 from shmcache.observation.cluster_status import read_status
 from shmcache.protocol.wire.slot_owners import text_of
+from tests.cluster.test_move_transfer import stored_keys
 from tests.procedures import data
 from tests.support import preloaded
 from tests.support.instance import wait_until
@@ -168,6 +169,10 @@ def test_a_target_without_memory_is_refused_and_nothing_is_lost(etcd, capsys):
             assert client.exists(*values) == len(values)
         assert b"from s1 to s0: failed" in in_process(capsys, "cluster", "status", *words[3:]).stdout
         wait_until(lambda: read_status(node.name)["last_move_failure"], SETTLE_S, "the event")
+        assert any("too little memory" in move.error for move in cluster.registry().moves.failed)
+        # The target orders the drop of its partial copy after the move has left the queue.
+        own = sum(cluster.owners.by_slot[key_slot(key)] == "s0" for key in values)
+        wait_until(lambda: stored_keys(node) == own, SETTLE_S, "the drop")
 
 
 @pytest.mark.timeout(300)

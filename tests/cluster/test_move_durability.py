@@ -20,11 +20,22 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
 from tests.support.sharded import sharded_cluster
 from tests.support.small_disk import small_disk
+from tests.support.tiers import scaled
 from tests.support.words import in_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 COUNT = 200
+SHORT_WAIT = """
+# A preloaded server may import this file late.
+import sys
+
+import shmcache.limits
+
+shmcache.limits.MOVE_OBSTACLE_S = 0.5
+if module := sys.modules.get("shmcache.replication.slot_moves.move_target"):
+    module.MOVE_OBSTACLE_S = 0.5
+"""
 
 
 @contextlib.contextmanager
@@ -78,11 +89,11 @@ def obstacle(cluster):
 
 
 def shorten_the_wait(node, folder):
-    (folder / "sitecustomize.py").write_text("import shmcache.limits\nshmcache.limits.MOVE_OBSTACLE_S = 0.5")
+    (folder / "sitecustomize.py").write_text(SHORT_WAIT)
     node.environment["PYTHONPATH"] = str(folder)
 
 
-@pytest.mark.parametrize("ack", [0, 1])
+@pytest.mark.parametrize("ack", scaled([0], [0, 1]))
 def test_a_move_waits_for_the_targets_replica(etcd, ack):
     """With `--ack 0`, a client may still have asked for an acknowledgement."""
     with sharded_cluster(etcd, ((1, 1), (1, 1)), ack=ack, failover_after="4s") as cluster:
@@ -203,7 +214,7 @@ def archived_move(etcd, folder, covers_move=False, **options):
         yield cluster, expected, before
 
 
-@pytest.mark.parametrize("aof", ["off", "everysec"])
+@pytest.mark.parametrize("aof", scaled(["everysec"], ["off", "everysec"]))
 def test_archives_alone_restore_a_cluster_after_a_move(etcd, tmp_path, aof):
     with archived_move(etcd, tmp_path, aof=aof) as (cluster, expected, _):
         with ThreadPoolExecutor() as pool:
@@ -213,10 +224,14 @@ def test_archives_alone_restore_a_cluster_after_a_move(etcd, tmp_path, aof):
 
 
 def test_a_node_starts_with_the_newest_owners_under_the_shared_prefix(etcd, tmp_path):
-    with archived_move(etcd, tmp_path) as (cluster, _, _):
+    """Snapshots alone then restore the whole cluster."""
+    with archived_move(etcd, tmp_path, aof="off") as (cluster, expected, _):
         archived_slots(tmp_path, "s0a")[-1].unlink()
-        source = cluster.nodes["s0a"]
+        source, target = cluster.nodes.values()
         assert memory_of(source.start(restore=source.options["archive"])).owners.count("s0") == 0
+        target.start(restore=target.options["archive"])
+        assert not cluster.await_moves()
+        assert (cluster.owners.count("s0"), data.state(target)) == (0, expected)
 
 
 def test_a_target_with_outdated_owners_keeps_the_keys_until_the_source_returns(etcd, tmp_path):

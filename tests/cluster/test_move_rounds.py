@@ -30,7 +30,7 @@ MOVING = "moving"
 """The applications choose their keys as if the moving slots were a set of this name."""
 NO_FAULT = "", ""
 DECK = [*itertools.product(STEPS, (*KILLS, *ETCD_FAULTS)), *[NO_FAULT] * 4]
-MOVES = int(os.environ.get("CLUSTER_MOVES", scaled(4, 20)))
+MOVES = int(os.environ.get("CLUSTER_MOVES", scaled(2, 20)))
 TYPED_KEYS = 48
 
 

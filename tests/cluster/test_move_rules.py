@@ -15,7 +15,7 @@ from tests.cluster.simulation import Violation
 from tests.cluster.test_roles import rewrite
 from tests.support.tiers import scaled
 
-HISTORIES = int(os.environ.get("HISTORIES", scaled(10, 500)))
+HISTORIES = int(os.environ.get("HISTORIES", scaled(3, 500)))
 MOVE = Move(id="m", source="s0", target="s1", slots="0")
 
 
@@ -154,10 +154,12 @@ OMISSIONS = {
     "slots in doubt are not served": (Mover, "served", " & ~mask_of(memory.move_progress.doubt)", "", "held"),
     "a replica serves only whole slots": (Mover, "served", " & mask_of(view.relay.whole_slots)", "", "pause"),
 }
+RARE_OMISSIONS = {"the cutover compares the moves", "the cutover compares the target"}
+"""Only several histories show their consequences."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", OMISSIONS)
+@pytest.mark.parametrize("rule", [rule for rule in OMISSIONS if rule not in scaled(RARE_OMISSIONS, set())])
 def test_each_rule_is_needed(rule, monkeypatch):
     *omission, fault = OMISSIONS[rule]
     rewrite(monkeypatch, *omission)

@@ -30,6 +30,7 @@ LIBRARY = "#!lua name=one\nredis.register_function('one', function() return 1 en
 
 @pytest.fixture(scope="module")
 def cluster(etcd):
+    """Its tests come last, so that it does not run beside those with a cluster of their own."""
     options = {"failover_after": "20s", "log_size": "1mb", "worker_timeout": 0}
     with sharded_cluster(etcd, ((2, 1), (3, 2)), **options) as found:
         yield found
@@ -70,6 +71,49 @@ def direct(node):
 
 def relay_call(node, name):
     return control.call(ipc_endpoint(node.folder, node.name, "relay"), name, {}, SETTLE_S)
+
+
+def test_a_value_above_the_targets_message_size_fails_the_move(etcd):
+    with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", message_size="2mb") as cluster:
+        key = cluster.key_in("s0")
+        with direct(cluster.sets["s0"].primary()) as client:
+            client.setrange(key, 3 << 20, "end")
+            cluster.start_move(str(key_slot(key)), "s1")
+            (failed,) = cluster.await_moves()
+            assert "--message-size" in failed.error and client.getrange(key, -3, -1) == b"end"
+
+
+def test_a_string_larger_than_every_buffer_moves(etcd):
+    options = {"failover_after": "5s", "memory": "1200mb", "log_size": "1mb"}
+    with sharded_cluster(etcd, ((1,), scaled((1,), (1, 1))), **options) as cluster:
+        key, size = cluster.key_in("s0"), scaled(MOVE_QUEUE_BYTES_MAX + 1, 500 << 20)
+        with shmcache.connect(cluster.sets["s0"].primary().url, timeout=SETTLE_S) as client:
+            client.setrange(key, size - 3, "end")
+            cluster.move(str(key_slot(key)), "s1")
+        for node in cluster.sets["s1"].running():
+            with direct(node) as reader:
+                assert (reader.strlen(key), reader.getrange(key, -3, -1)) == (size, b"end")
+
+
+def test_slots_that_went_away_and_back_are_restored_from_the_aof(etcd, tmp_path):
+    with sharded_cluster(etcd, ((2,), (1,)), starts=False, failover_after="20s", aof="always") as cluster:
+        for name, one in cluster.sets.items():
+            one.nodes[f"{name}a"].options["data_dir"] = tmp_path / name
+        cluster.start()
+        cluster.settle()
+        node, slots = cluster.sets["s0"].primary(), text_of(cluster.owners.mask("s0") & mask_of("0-8191"))
+        own, keys = keys_in(text_of(cluster.owners.mask("s0") & ~mask_of(slots)), 10), keys_in(slots, 100)
+        with shmcache.connect(node.tcp, timeout=SETTLE_S) as client:
+            client.mset(dict.fromkeys([*own, *keys], 1))
+            cluster.move(slots, "s1")
+            client.delete(*keys[50:])
+            cluster.move(slots, "s0")
+        node.stop()
+        remove_objects(node.name)
+        node.start(workers=3)
+        assert not cluster.await_moves()
+        with direct(cluster.sets["s0"].primary()) as client:
+            assert client.mget([*own, *keys]) == [b"1"] * 60 + [None] * 50
 
 
 def test_slots_move_away_and_back_under_writes_with_all_their_keys(cluster, client, slots):
@@ -177,60 +221,3 @@ def test_different_function_libraries_fail_a_move(cluster, client, slots):
         finally:
             source.function_flush()
     assert "different function libraries" in failed.error
-
-
-def test_a_target_without_enough_memory_fails_the_move_and_evicts_nothing(etcd):
-    options = {"failover_after": "20s", "memory": "32mb", "policy": "noeviction"}
-    with sharded_cluster(etcd, ((1,), (1,)), **options) as cluster:
-        keys = {name: keys_in(text_of(cluster.owners.mask(name)), 2000) for name in cluster.sets}
-        with shmcache.connect(cluster.sets["s0"].primary().tcp, timeout=SETTLE_S) as client:
-            for key in (*keys["s0"], *keys["s1"]):
-                client.set(key, b"v" * 10_000)
-            cluster.start_move("0-16383", "s1")
-            (failed,) = cluster.await_moves()
-            assert "too little memory" in failed.error and client.dbsize() == 4000
-        # The target orders the drop of its partial copy after the move has left the queue.
-        wait_until(lambda: stored_keys(cluster.sets["s1"].primary()) == 2000, SETTLE_S, "the drop")
-
-
-def test_a_value_above_the_targets_message_size_fails_the_move(etcd):
-    with sharded_cluster(etcd, ((1,), (1,)), failover_after="20s", message_size="2mb") as cluster:
-        key = cluster.key_in("s0")
-        with direct(cluster.sets["s0"].primary()) as client:
-            client.setrange(key, 3 << 20, "end")
-            cluster.start_move(str(key_slot(key)), "s1")
-            (failed,) = cluster.await_moves()
-            assert "--message-size" in failed.error and client.getrange(key, -3, -1) == b"end"
-
-
-def test_a_string_larger_than_every_buffer_moves(etcd):
-    options = {"failover_after": "5s", "memory": "1200mb", "log_size": "1mb"}
-    with sharded_cluster(etcd, ((1,), (1, 1)), **options) as cluster:
-        key, size = cluster.key_in("s0"), scaled(MOVE_QUEUE_BYTES_MAX + 1, 500 << 20)
-        with shmcache.connect(cluster.sets["s0"].primary().url, timeout=SETTLE_S) as client:
-            client.setrange(key, size - 3, "end")
-            cluster.move(str(key_slot(key)), "s1")
-        for node in cluster.sets["s1"].running():
-            with direct(node) as reader:
-                assert (reader.strlen(key), reader.getrange(key, -3, -1)) == (size, b"end")
-
-
-def test_slots_that_went_away_and_back_are_restored_from_the_aof(etcd, tmp_path):
-    with sharded_cluster(etcd, ((2,), (1,)), starts=False, failover_after="20s", aof="always") as cluster:
-        for name, one in cluster.sets.items():
-            one.nodes[f"{name}a"].options["data_dir"] = tmp_path / name
-        cluster.start()
-        cluster.settle()
-        node, slots = cluster.sets["s0"].primary(), text_of(cluster.owners.mask("s0") & mask_of("0-8191"))
-        own, keys = keys_in(text_of(cluster.owners.mask("s0") & ~mask_of(slots)), 10), keys_in(slots, 100)
-        with shmcache.connect(node.tcp, timeout=SETTLE_S) as client:
-            client.mset(dict.fromkeys([*own, *keys], 1))
-            cluster.move(slots, "s1")
-            client.delete(*keys[50:])
-            cluster.move(slots, "s0")
-        node.stop()
-        remove_objects(node.name)
-        node.start(workers=3)
-        assert not cluster.await_moves()
-        with direct(cluster.sets["s0"].primary()) as client:
-            assert client.mget([*own, *keys]) == [b"1"] * 60 + [None] * 50

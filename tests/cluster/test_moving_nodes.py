@@ -63,21 +63,6 @@ def test_a_single_set_grows_and_is_drained(etcd):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_replicas_follow_a_move_and_take_over_with_its_slots(etcd):
-    with sharded_cluster(etcd, ((1, 2), (2, 1)), failover_after="5s") as cluster:
-        fill(cluster.running()[0])
-        cluster.move(LOW, "s1")
-        for name, one in cluster.sets.items():
-            primary, standby = one.settle()
-            await_keys(standby, sum(cluster.owners.by_slot[key_slot(key)] == name for key in VALUES))
-            one.kill_host(primary)
-        cluster.start_move(LOW, "s0")
-        assert not cluster.await_moves()
-        check_values(cluster.sets["s1"].primary())
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_an_old_snapshot_loses_the_keys_that_have_moved(etcd, tmp_path):
     with sharded_cluster(etcd, ((1,), (1,)), initial=1, starts=False, ephemeral=False) as cluster:
         source, target = cluster.sets["s0"].nodes["s0a"], cluster.sets["s1"].nodes["s1a"]

@@ -12,12 +12,13 @@ from shmcache.protocol.wire import control
 from tests.cluster.load import assert_same
 from tests.support.etcd import etcd_cluster
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
+from tests.support.tiers import scaled
 
 
 @pytest.mark.slow
 def test_each_node_has_its_own_archive_and_restores_from_it(etcd, tmp_path):
     url = f"file://{tmp_path}/archive/"
-    with replica_set(etcd, (2, 1), starts=False, archive=url, aof="always") as nodes:
+    with replica_set(etcd, scaled((1, 1), (2, 1)), starts=False, archive=url, aof="always") as nodes:
         for node in nodes.nodes.values():
             node.options["data_dir"] = node.folder / "data"
         nodes.start()

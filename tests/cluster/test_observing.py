@@ -30,6 +30,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
+    """Its tests come last, so that it does not run beside those with nodes of their own."""
     with replica_set(etcd, (2, 1), failover_after="10s", metrics="0", resp="0") as found:
         yield found
 
@@ -45,87 +46,6 @@ def metric(node, family, **labels):
 
 def events(node, kind):
     return [event["text"] for event in read_history(node.name)["events"] if event["kind"] == kind]
-
-
-def test_every_tool_shows_a_planned_failover(nodes):
-    former, primary = nodes.settle()
-    request_failover(former)
-    nodes.primary(other_than=former)
-    nodes.settle()
-    wait_until(lambda: metric(primary, "has_lease"), SETTLE_S)
-    text = f"planned failover from {name(former)} to {name(primary)}, epoch 3: on request"
-    for node, role in ((primary, "primary"), (former, "standby")):
-        assert wait_until(lambda node=node: events(node, "failover"), SETTLE_S) == [text]
-        assert len(events(node, "joined")) == 1
-        wait_until(lambda node=node, role=role: metric(node, "role", role=role), SETTLE_S)
-        assert metric(node, "has_lease") == (node is primary)
-        assert [metric(node, "failovers_total", kind=kind) for kind in ("planned", "unplanned")] == [1, 0]
-        assert text in as_text(describe(node.name, 0))
-    assert 0 < metric(primary, "lease_left_seconds") <= 8
-    assert metric(former, "info", node_name=name(former), primary=name(primary), standby=name(former))
-    wait_until(lambda: "shmcache_replica_connected" not in scrape(former), SETTLE_S, "no former replicas")
-
-    def top():
-        found = json.loads(cli("top", "--once", "--json", "--url", former.tcp).stdout)
-        return found if not found["warnings"] else None
-
-    view = wait_until(top, SETTLE_S, "a view without warnings")
-    assert (view["cluster"]["role"], view["cluster"]["last_failover"]["text"]) == ("standby", text)
-    assert [(row["kind"], row["name"]) for row in view["replication"]] == [("upstream", name(primary))]
-    stats = json.loads(cli("stats", "--json", "--url", primary.tcp).stdout)["cluster"]
-    assert (stats["role"], stats["standby"], stats["fenced_writes"]) == ("primary", name(former), 0)
-    page = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
-    assert not [field for field in stats if f"`{field}`" not in page]
-
-
-def test_doctor_finds_differences_within_the_set(nodes):
-    primary, standby = nodes.settle()
-    checks = doctor(primary)
-    assert checks["etcd"].finding.startswith("1 of 1 address(es) answer, version 3.")
-    peer = checks[f"node {name(standby)} from {primary.name}"]
-    assert peer.finding == "agent, router, relay, log stream, Redis port answer"
-    assert checks["set options"].finding == "no difference between 2 of 2 node(s)"
-    assert (checks["set size"].level, checks["set hosts"].level) == ("warn", "warn")
-    with redis.Redis(port=standby.resp_port) as client:
-        client.execute_command("ACL", "SETUSER", "reader", "on", ">secret", "+get")
-        client.config_set("maxmemory-policy", "noeviction")
-        client.config_set("maxmemory", "32mb")
-    for part in (f"32.0 MiB on {name(standby)}", f"noeviction on {name(standby)}", "ACL users: digest"):
-        # A process that needs over a second to answer is left out of the comparison.
-        wait_until(lambda part=part: part in doctor(primary)["set options"].finding, SETTLE_S, part)
-
-
-def test_doctor_names_the_port_or_name_that_fails(nodes, monkeypatch):
-    primary, standby = nodes.settle()
-    memory, security = memory_of(primary), agent_call(primary, "settings")["security"]
-
-    def check(**changes):
-        peer = cluster_facts.ask_node(replace(memory.nodes[name(standby)], **changes), memory, security)
-        return cluster_checks.check_peer("x", peer)
-
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        address = f"tcp://127.0.0.1:{closed.getsockname()[1]}"
-        assert check(agent=address).finding == f"agent at {address}: Connection refused"
-        assert check(router=address).finding == f"router at {address}: Connection refused"
-    assert check(agent=memory.node.agent).finding.endswith("another node answers there")
-
-    def fail(*_arguments, **_options):
-        raise socket.gaierror(socket.EAI_NONAME, "unknown name")
-
-    monkeypatch.setattr(socket, "getaddrinfo", fail)
-    assert check(router="tcp://b.invalid:1").finding == "its name does not resolve: b.invalid (unknown name)"
-
-
-def test_a_stopped_agent_does_not_look_healthy(nodes):
-    _, standby = nodes.settle()
-    with stopped(standby.child_pid("agent")):
-        await_events(standby, "agent_stalled")
-        assert "! the agent has not run for" in as_text(describe(standby.name, 0))
-        wait_until(lambda: metric(standby, "role", role="unknown"), SETTLE_S)
-        assert one(scrape(standby), "up", process="agent") == 0
-    await_events(standby, "agent_resumed")
-    wait_until(lambda: one(scrape(standby), "up", process="agent"), SETTLE_S)
 
 
 def test_doctor_uses_the_keys_of_the_node(etcd, tmp_path):
@@ -184,3 +104,85 @@ def test_lost_writes_and_a_lost_etcd_show_on_the_page():
         checks = doctor(former)
         assert checks["etcd"].level == "fail"
         assert checks[f"node {name(primary)} from {former.name}"].finding.startswith("no port answers")
+
+
+def test_every_tool_shows_a_planned_failover(nodes):
+    former, primary = nodes.settle()
+    request_failover(former)
+    nodes.primary(other_than=former)
+    nodes.settle()
+    wait_until(lambda: metric(primary, "has_lease"), SETTLE_S)
+    text = f"planned failover from {name(former)} to {name(primary)}, epoch 3: on request"
+    for node, role in ((primary, "primary"), (former, "standby")):
+        assert wait_until(lambda node=node: events(node, "failover"), SETTLE_S) == [text]
+        assert len(events(node, "joined")) == 1
+        wait_until(lambda node=node, role=role: metric(node, "role", role=role), SETTLE_S)
+        assert metric(node, "has_lease") == (node is primary)
+        assert [metric(node, "failovers_total", kind=kind) for kind in ("planned", "unplanned")] == [1, 0]
+        assert text in as_text(describe(node.name, 0))
+    assert 0 < metric(primary, "lease_left_seconds") <= 8
+    assert metric(former, "info", node_name=name(former), primary=name(primary), standby=name(former))
+    family = "shmcache_replica_connected"
+    wait_until(lambda: family not in scrape(former), SETTLE_S, "no former replicas", pause_s_max=1)
+
+    def top():
+        found = json.loads(cli("top", "--once", "--json", "--url", former.tcp).stdout)
+        return found if not found["warnings"] else None
+
+    view = wait_until(top, SETTLE_S, "a view without warnings", pause_s_max=1)
+    assert (view["cluster"]["role"], view["cluster"]["last_failover"]["text"]) == ("standby", text)
+    assert [(row["kind"], row["name"]) for row in view["replication"]] == [("upstream", name(primary))]
+    stats = json.loads(cli("stats", "--json", "--url", primary.tcp).stdout)["cluster"]
+    assert (stats["role"], stats["standby"], stats["fenced_writes"]) == ("primary", name(former), 0)
+    page = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
+    assert not [field for field in stats if f"`{field}`" not in page]
+
+
+def test_doctor_finds_differences_within_the_set(nodes):
+    primary, standby = nodes.settle()
+    checks = doctor(primary)
+    assert checks["etcd"].finding.startswith("1 of 1 address(es) answer, version 3.")
+    peer = checks[f"node {name(standby)} from {primary.name}"]
+    assert peer.finding == "agent, router, relay, log stream, Redis port answer"
+    assert checks["set options"].finding == "no difference between 2 of 2 node(s)"
+    assert (checks["set size"].level, checks["set hosts"].level) == ("warn", "warn")
+    with redis.Redis(port=standby.resp_port) as client:
+        client.execute_command("ACL", "SETUSER", "reader", "on", ">secret", "+get")
+        client.config_set("maxmemory-policy", "noeviction")
+        client.config_set("maxmemory", "32mb")
+    for part in (f"32.0 MiB on {name(standby)}", f"noeviction on {name(standby)}", "ACL users: digest"):
+        # A process that needs over a second to answer is left out of the comparison.
+        wait_until(lambda part=part: part in doctor(primary)["set options"].finding, SETTLE_S, part)
+
+
+def test_doctor_names_the_port_or_name_that_fails(nodes, monkeypatch):
+    primary, standby = nodes.settle()
+    memory, security = memory_of(primary), agent_call(primary, "settings")["security"]
+
+    def check(**changes):
+        peer = cluster_facts.ask_node(replace(memory.nodes[name(standby)], **changes), memory, security)
+        return cluster_checks.check_peer("x", peer)
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"tcp://127.0.0.1:{closed.getsockname()[1]}"
+        assert check(agent=address).finding == f"agent at {address}: Connection refused"
+        assert check(router=address).finding == f"router at {address}: Connection refused"
+    assert check(agent=memory.node.agent).finding.endswith("another node answers there")
+
+    def fail(*_arguments, **_options):
+        raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    assert check(router="tcp://b.invalid:1").finding == "its name does not resolve: b.invalid (unknown name)"
+
+
+def test_a_stopped_agent_does_not_look_healthy(nodes):
+    _, standby = nodes.settle()
+    with stopped(standby.child_pid("agent")):
+        await_events(standby, "agent_stalled")
+        assert "! the agent has not run for" in as_text(describe(standby.name, 0))
+        wait_until(lambda: metric(standby, "role", role="unknown"), SETTLE_S)
+        assert one(scrape(standby), "up", process="agent") == 0
+    await_events(standby, "agent_resumed")
+    wait_until(lambda: one(scrape(standby), "up", process="agent"), SETTLE_S)

@@ -5,6 +5,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -67,13 +68,16 @@ def test_three_hosts(tmp_path):
         def succeeds(*words, prefix=prefixes[2]):
             return subprocess.run([*prefix, *words], env=variables, cwd=application).returncode == 0
 
+        def await_success(words, what, prefix=prefixes[2]):
+            """Each attempt starts an interpreter, which takes a core from the nodes."""
+            wait_until(lambda: succeeds(*words, prefix=prefix) or time.sleep(3), START_S, what)
+
         for host in machines:
             start(host, etcd, "--initial-cluster")
             start(host, serve, "--cluster")
         for prefix in prefixes:
-            probe = "shmcache", "cluster", "probe", "ready"
-            wait_until(lambda prefix=prefix, probe=probe: succeeds(*probe, prefix=prefix), START_S, "a node")
-        wait_until(lambda: succeeds(*shlex.split(status)), START_S, "a standby")
+            await_success(("shmcache", "cluster", "probe", "ready"), "a node", prefix)
+        await_success(shlex.split(status), "a standby")
         assert succeeds(*shlex.split(failover))
         program = code_in(PAGE, "python").replace("10.0.0.", "10.77.0.")
         program = f"import shmcache\n{program}\ncache.set('a', 1)\nassert cache.get('a') == 1"

@@ -18,6 +18,7 @@ from tests.support.following import WAIT_S, address, importing, source_server, w
 from tests.support.instance import running_instance, wait_until
 from tests.support.redis_files import LIBRARY, contents
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 from tests.support.values import fill_values
 from tests.support.words import in_process, refused
 
@@ -159,7 +160,7 @@ def test_a_broken_link_resumes_or_copies_again(source, instance, target, start):
         suspend(running.process.pid)
         source.client.client_kill_filter(_type="slave")
         source.client.config_set("repl-backlog-size", "16kb")
-        writer.proceed(500)
+        writer.proceed(scaled(250, 500))
         running.process.send_signal(signal.SIGCONT)
         running.says("copying all keys again")
         last = start("--cutover")
@@ -177,12 +178,12 @@ def test_killed_imports_and_workers(source, instance, target, start):
         running = start("--follow")
         running.says("no offset to continue from")
         running.phase("following")
-        for shard in (0, 1, 0):
+        for shard in scaled((0, 1), (0, 1, 0)):
             generation = instance.kill_worker(shard)
             instance.wait_healed(shard, generation)
             with pytest.raises(redis.BusyLoadingError):
                 target.mset({"a": 1, "b": 1})
-            writer.proceed(100)
+            writer.proceed(scaled(30, 100))
         last = start("--cutover")
         last.phase("open")
         last.confirm()

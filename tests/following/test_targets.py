@@ -12,6 +12,7 @@ from tests.support.instance import wait_until
 from tests.support.redis_files import LIBRARY, contents
 from tests.support.replica_set import despite_slow_etcd
 from tests.support.sharded import sharded_cluster
+from tests.support.tiers import scaled
 from tests.support.values import fill_values, values
 from tests.support.words import in_process
 
@@ -76,7 +77,7 @@ def test_into_a_cluster_by_one_of_its_replicas(source, cluster):
                 client.set(cluster.key_in(name), 1)
         with redis.Redis(port=primary.resp_port, retry=None) as port, pytest.raises(redis.BusyLoadingError):
             port.set(cluster.key_in("s0"), 1)
-        writer.proceed(100)
+        writer.proceed(scaled(30, 100))
         with importing(address(source), replica.tcp, "--cutover") as last:
             last.phase("open")
             last.confirm()

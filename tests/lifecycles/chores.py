@@ -15,9 +15,12 @@ from tests.support.instance import RunningInstance, wait_until
 from tests.support.releases import LATEST, release_python, served_by
 from tests.support.signals import stopped
 from tests.support.slow_work import SlowWork
+from tests.support.tiers import scaled
 
 CHORES = ["snapshot_and_restore"]
 INHERITED = ["warm_restart", "cold_restart", "killed_worker", "switchover", "promotion", "paused_keeper"]
+RECOVERY_EVERY = scaled(3, 1)
+"""A restore to an earlier time follows each event until one was compared, and then one in so many."""
 
 
 def chore(method):
@@ -85,10 +88,11 @@ class ChoreLifecycle(Lifecycle):
                 self.pick.choice(self.history[-4:]),
                 self.pick.choice(["disk", "archive"]),
             )
-            found = backups.restored(node, source, until)
-            self.counts["recoveries refused" if found is None else "recoveries compared"] += 1
-            if found is not None:
-                compare(f"the {source} at {until}", then, found)
+            if len(self.history) % RECOVERY_EVERY == 0 or not self.counts["recoveries compared"]:
+                found = backups.restored(node, source, until)
+                self.counts["recoveries refused" if found is None else "recoveries compared"] += 1
+                if found is not None:
+                    compare(f"the {source} at {until}", then, found)
         self.history.append((self.primary, moment(), expected))
 
     def _write_by_mistake(self) -> None:

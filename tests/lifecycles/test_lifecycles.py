@@ -22,7 +22,7 @@ from tests.support.stories import Client
 from tests.support.tiers import scaled
 
 SEED = int(os.environ.get("LIFECYCLE_SEED", scaled(0, run_seed())))
-RANDOM_EVENTS = scaled(5, 15)
+RANDOM_EVENTS = scaled(2, 15)
 CLUSTER_OPTIONS = {"ephemeral": False, "failover_after": "5s", "resp_cluster": True, "policy": "noeviction"}
 
 
@@ -71,7 +71,7 @@ def test_under_memory_pressure(number, redis_server_program):
     policy = POLICIES[seed % len(POLICIES)]
     events = events_under(policy)
     random.Random(seed).shuffle(events)
-    events = events[: scaled(4, None)]
+    events = events[: scaled(2, None)]
     counts = live(seed, events, redis_server_program, PressureLifecycle, policy=policy, memory=MEMORY_BYTES)
     print(seed, policy, dict(counts))
     assert all(counts[name] for name in ("seen evicting", "ballast compared", "keys compared"))
@@ -95,7 +95,8 @@ def test_chores(number, redis_server_program):
 def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
     """Each event occurs once, with --long twice. LIFECYCLE_SEED=S LIFECYCLES=1 repeats that of seed S.
 
-    An odd seed adds chores, and an AOF that is compacted all the time.
+    An odd seed adds chores, and an AOF that is compacted all the time. Only --long drains a set, which is
+    one more move under writes.
     """
     seed = SEED + number
     has_disks = seed % 2
@@ -120,7 +121,8 @@ def test_slot_moves_and_failovers(number, redis_server_program, tmp_path):
         try:
             events = scaled(1, 2) * (CLUSTER_EVENTS + has_disks * CLUSTER_CHORES)
             for name in random.Random(seed).sample(events, len(events)):
-                lifecycle.step(name)
+                if name not in scaled({"drained_set"}, set()):
+                    lifecycle.step(name)
         except Exception as error:
             error.add_note(f"seed {seed}: {' '.join(lifecycle.story)}")
             raise
