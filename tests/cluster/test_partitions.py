@@ -11,6 +11,7 @@ from shmcache.protocol.shm.cluster import ClusterRegion
 from tests.cluster.network import ETCD_HOST, host_of, network
 from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, memory_of
+from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
 FAILOVER_S = 5
@@ -37,10 +38,10 @@ def write_for(node, seconds, **options):
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             client.incr("count")
-            time.sleep(0.02)
+            time.sleep(scaled(0.05, 0.02))
 
 
-@pytest.mark.parametrize("direction", ["both", "ab", "ba"])
+@pytest.mark.parametrize("direction", scaled(["ab", "ba"], ["both", "ab", "ba"]))
 def test_an_isolated_primary_stops_within_its_lease_and_the_standby_takes_over(cut, direction):
     wires, nodes, primary, standby, _ = cut
     region = ClusterRegion.open(primary.name)

@@ -19,6 +19,7 @@ from tests.support.instance import wait_until
 from tests.support.replica_set import SETTLE_S, replica_set
 from tests.support.sharded import served_mask, sharded_cluster
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
 
@@ -156,7 +157,7 @@ def test_a_port_without_the_option_refuses_data_once_sharded(etcd):
 
 
 KEYS = [f"k{number}" for number in range(10)]
-PAUSE_S = 0.02
+PAUSE_S = scaled(0.1, 0.02)
 
 
 def commands(client, turn):

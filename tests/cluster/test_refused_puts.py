@@ -7,6 +7,7 @@ import pytest
 from shmcache.cluster.view import Handover
 from shmcache.protocol.wire.membership import NO_STANDBY
 from tests.cluster.simulation import settled
+from tests.support.tiers import scaled
 
 
 def punctual(nodes, seed=0):
@@ -52,7 +53,7 @@ def test_a_planned_failover_is_dropped_only_if_none_of_its_requests_can_arrive(h
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_the_standby_replaces_a_primary_that_receives_nothing(nodes):
-    for seed in range(10):
+    for seed in range(0, 10, scaled(4, 1)):
         world = punctual(nodes, seed)
         standby = world.standby
         world.cut([*world.nodes, "etcd"], [world.primary.name], 100_000, both_ways=False)

@@ -25,7 +25,9 @@ from tests.support import preloaded, words
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import instance_folder, wait_until
 from tests.support.replica_set import SETTLE_S, agent_call, has_lease, memory_of, replica_set
+from tests.support.tiers import scaled
 
+WORKERS = scaled((2, 1, 1), (2, 1, 3))
 RECORDS = {name: NodeRecord(id=f"{name}.1", set="s0", incarnation=1) for name in "abcd"}
 STATE = SetState(version=6).successor("a.1/1", epoch=2, primary="a.1", standby="b.1", failover_ms=1500)
 LATER = STATE.successor("b.1/2", epoch=3, primary="b.1", standby="*")
@@ -138,7 +140,7 @@ def takes_writes(node):
 
 @pytest.mark.slow
 def test_primary_and_standby_both_die(etcd):
-    with replica_set(etcd, failover_after="3s") as nodes:
+    with replica_set(etcd, WORKERS, failover_after="3s") as nodes:
         primary, standby, third = nodes.settle()
         expected = data.fill_all(primary, standby, third)
         for node in (standby, primary):
@@ -171,7 +173,7 @@ def test_primary_and_standby_both_die(etcd):
 
 @pytest.mark.slow
 def test_nothing_changes_if_the_primary_returns_during_the_question(etcd):
-    with replica_set(etcd, failover_after="3s") as nodes:
+    with replica_set(etcd, WORKERS, failover_after="3s") as nodes:
         primary, standby, third = nodes.settle()
         for node in (standby, primary):
             nodes.kill_processes(node)
@@ -208,11 +210,11 @@ def needs_no_recovery(node):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("is_restored", scaled([True], [False, True]))
 def test_etcd_loses_data_with_and_without_a_living_primary(is_restored, tmp_path):
     with etcd_cluster() as etcd:
         etcd.wait_ready()
-        with replica_set(etcd, failover_after="3s") as nodes:
+        with replica_set(etcd, WORKERS, failover_after="3s") as nodes:
             first = nodes.settle()[0]
             etcd.kill()
             backup = shutil.copytree(etcd.folder / "e0", tmp_path / "e0") if is_restored else None

@@ -22,11 +22,11 @@ from tests.support.tiers import scaled
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 def test_invariants_hold_under_random_faults(nodes):
-    for seed in range(4):
+    for seed in range(scaled(2, 4)):
         history(nodes, seed, faults=SHORT_FAULTS)
 
 
-HISTORIES = int(os.environ.get("HISTORIES", scaled(10, 2_000)))
+HISTORIES = int(os.environ.get("HISTORIES", scaled(5, 2_000)))
 
 
 @pytest.mark.slow
@@ -138,7 +138,7 @@ def test_a_primary_writes_on_while_it_reaches_its_standby_or_etcd(lost):
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_a_primary_writes_on_when_its_standby_returns_empty_at_once(nodes):
-    for seed in range(0, 20, 4):
+    for seed in range(0, 20, scaled(8, 4)):
         world = settled(nodes, seed)
         world.is_punctual = True
         world.run(2_000)

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -21,10 +22,12 @@ import pytest
 import redis
 
 import shmcache
+from shmcache.protocol.wire.membership import name_of
 from tests.support.instance import remove_objects, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import program_or_skip
-from tests.support.replica_set import SETTLE_S
+from tests.support.replica_set import SETTLE_S, memory_of
+from tests.support.tiers import scaled
 from tests.support.words import environment
 from tests.support.words import shmcache as run_shmcache
 
@@ -104,7 +107,7 @@ def has_ended(process):
     return True
 
 
-@pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("ending", scaled([signal.SIGTERM], [signal.SIGINT, signal.SIGTERM]))
 def test_the_printed_instructions_work_and_nothing_is_left(clone, ending):
     with clone.run("--failover-after", "5s") as script:
         first, pid = clone.printed(r"node (\w) is the primary. To kill it: kill -9 (\d+)\n")
@@ -140,33 +143,41 @@ def succeeds(*words):
     return run_shmcache(*words).returncode == 0
 
 
+def becomes_ready(name):
+    """Each probe is a process, which competes with the starting node for the cores."""
+    time.sleep(1)
+    return succeeds("cluster", "probe", "ready", "--name", name)
+
+
 def test_a_redis_client_writes_through_the_maintenance(clone):
     """As in the manual: one node at a time, the primary last."""
     acknowledged, done = [], threading.Event()
 
     def write(master):
-        while not done.wait(0.005):
+        while not done.wait(scaled(0.02, 0.005)):
             # After an error, the same member is sent again.
             with contextlib.suppress(redis.ConnectionError, redis.ReadOnlyError):
                 master.sadd("members", len(acknowledged))
                 acknowledged.append(len(acknowledged))
 
     def await_writes(writing):
-        goal = len(acknowledged) + 150
+        goal = len(acknowledged) + scaled(50, 150)
         wait_until(lambda: len(acknowledged) >= goal or (writing.done() and writing.result()), SETTLE_S)
 
     with clone.run("--failover-after", "20s") as script, ThreadPoolExecutor(1) as pool:
         primary = clone.printed(r"node (\w) is the primary")
+        standby = name_of(memory_of(SimpleNamespace(name=f"{clone.name}-{primary}")).state.standby)
+        order = sorted("abc", key=lambda node: (node == primary, node == standby))
         with eval(clone.printed(r"Redis clients +(.*)"), {"redis": redis}) as master:
             writing = pool.submit(write, master)
             try:
-                for node in sorted("abc", key=lambda node: node == primary):
+                for node in scaled(order[1:], order):
                     await_writes(writing)
                     name = f"{clone.name}-{node}"
                     assert succeeds("stop", name)
                     clone.printed(f"node {node} has ended")
                     script.send_signal(signal.SIGUSR1)
-                    wait_until(partial(succeeds, "cluster", "probe", "ready", "--name", name), SETTLE_S)
+                    wait_until(partial(becomes_ready, name), SETTLE_S)
                 clone.printed(rf"node [^{primary}] is the primary")
                 await_writes(writing)
             finally:
@@ -175,33 +186,28 @@ def test_a_redis_client_writes_through_the_maintenance(clone):
             assert sorted(map(int, master.smembers("members"))) == acknowledged
 
 
-def test_the_instructions_for_several_sets_work(clone):
-    keys = [f"key:{number}" for number in range(20)]
-    with clone.run("--sets", "2", "--failover-after", "20s") as script:
+@pytest.mark.parametrize("has_spare", scaled([True], [True, False]))
+def test_the_instructions_for_several_sets_work(clone, has_spare):
+    keys = {f"key:{number}": b"%d" % number for number in range(20)}
+
+    def output_of(label):
+        command = [*shlex.split(clone.printed(rf"{label} +(.*)")), "--timeout=20"]
+        return subprocess.check_output(command, cwd=clone.root, text=True)
+
+    sets = ("--spare-sets", "1") if has_spare else ("--sets", "2")
+    with clone.run(*sets, "--failover-after", "20s") as script:
         clone.printed(r"node s1\w is the primary of s1")
         names = {"shmcache": SimpleNamespace(connect=partial(shmcache.connect, timeout=30)), "redis": redis}
-        for label, text in (("status", "8192 slots"), ("planned change", "primary of set s0, epoch")):
-            command = [*shlex.split(clone.printed(rf"{label} +(.*)")), "--timeout=20"]
-            assert text in subprocess.check_output(command, cwd=clone.root, text=True)
-        with eval(clone.printed(r"any host +(.*)"), names) as native:
-            assert all(native.set(key, key) for key in keys)
-        with eval(clone.printed(r"Redis clients +(.*)"), names) as cluster:
-            assert [cluster.get(key).decode() for key in keys] == keys
-        script.send_signal(signal.SIGINT)
-        assert script.wait(SETTLE_S) == 0
-    assert not clone.leftovers()
-
-
-def test_the_instructions_for_a_spare_set_work(clone):
-    keys = {f"key:{number}": b"x" for number in range(20)}
-    with clone.run("--spare-sets", "1", "--failover-after", "20s") as script:
-        names = {"shmcache": SimpleNamespace(connect=partial(shmcache.connect, timeout=30))}
+        assert f"{16384 if has_spare else 8192} slots" in output_of("status")
         with eval(clone.printed(r"any host +(.*)"), names) as native:
             native.mset(keys)
-            for label, text in (("grow", "slots: s0 8192, s1 8192"), ("shrink", "set s1 is removed")):
-                command = [*shlex.split(clone.printed(rf"{label} +(.*)")), "--timeout=20"]
-                assert text in subprocess.check_output(command, cwd=clone.root, text=True)
-                assert native.mget(list(keys)) == list(keys.values())
+            with eval(clone.printed(r"Redis clients +(.*)"), names) as cluster:
+                assert {key: cluster.get(key) for key in keys} == keys
+            if has_spare:
+                for label, text in (("grow", "slots: s0 8192, s1 8192"), ("shrink", "set s1 is removed")):
+                    assert text in output_of(label)
+                    assert native.mget(list(keys)) == list(keys.values())
+        assert "primary of set s0, epoch" in output_of("planned change")
         script.send_signal(signal.SIGINT)
         assert script.wait(SETTLE_S) == 0
     assert not clone.leftovers()

@@ -15,6 +15,7 @@ from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
 from tests.support.replica_set import SETTLE_S, despite_slow_etcd, memory_of, replica_set, request_failover
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 
 @pytest.fixture(scope="module")
@@ -216,7 +217,7 @@ def test_planned_failovers_under_load_answer_exactly_the_writes_that_they_execut
             wait_until(have_written, SETTLE_S, "writes")
 
         try:
-            for _ in range(6):
+            for _ in range(scaled(2, 6)):
                 wait_for_writes()
                 fail_over(nodes)
             wait_for_writes()

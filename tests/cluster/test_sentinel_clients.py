@@ -11,6 +11,7 @@ from tests.support.instance import wait_until
 from tests.support.programs import program_or_skip
 from tests.support.replica_set import SETTLE_S, despite_slow_etcd, replica_set
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 PASSWORD = "secret"
 
@@ -25,7 +26,8 @@ def redis_cli(node, *words):
 
 @pytest.mark.slow
 def test_clients_follow_a_planned_failover_without_errors_and_leave_a_dead_host(etcd):
-    with replica_set(etcd, failover_after="3s", resp_password=PASSWORD, **RESP) as nodes:
+    workers = scaled((2, 1, 1), (2, 1, 3))
+    with replica_set(etcd, workers, failover_after="3s", resp_password=PASSWORD, **RESP) as nodes:
         primary, standby, third = settle(nodes)
         with Raw(third.resp_port) as anonymous:
             assert anonymous.ask("SENTINEL MASTERS").startswith("-NOAUTH")

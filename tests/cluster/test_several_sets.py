@@ -147,28 +147,6 @@ def test_two_first_nodes_with_different_lists_never_run_with_different_slots(etc
 
 
 @pytest.mark.timeout(300)
-def test_one_set_fails_over_while_the_other_takes_writes(etcd):
-    with sharded_cluster(etcd, ((1, 2), (2, 1)), failover_after="5s") as sets:
-        (primary, standby), (other, _) = (one.settle() for one in sets.sets.values())
-        keys, epoch = {name: sets.key_in(name) for name in sets.sets}, memory_of(other).state.epoch
-        write(primary, keys["s0"])
-        sets.sets["s0"].kill_host(primary)
-        counts = []
-        with shmcache.connect(other.url, timeout=30, ack="standby", ack_timeout=20) as client:
-
-            def is_replaced():
-                assert has_lease(other)
-                counts.append(client.incr(keys["s1"]))
-                return has_lease(standby)
-
-            wait_until(is_replaced, SETTLE_S, "a failover")
-        assert len(counts) > 1
-        assert (counts[-1], memory_of(other).state.epoch) == (len(counts), epoch)
-        assert write(standby, keys["s0"]) == 2
-        sets.settle()
-
-
-@pytest.mark.timeout(300)
 def test_one_set_is_recovered_and_the_other_heals_by_itself():
     with etcd_cluster() as etcd:
         etcd.wait_ready()

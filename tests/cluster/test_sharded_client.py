@@ -14,6 +14,7 @@ from shmcache.errors import CrossSlot, ResponseError, WatchError, WrongSet
 from tests.support.instance import running_instance, wait_until
 from tests.support.sharded import sharded_cluster
 from tests.support.signals import stopped
+from tests.support.tiers import scaled
 
 TIMEOUT_S = 30
 KEYS = [f"key{number}" for number in range(24)]
@@ -107,7 +108,7 @@ def test_random_commands_give_the_results_of_one_instance(cluster, plain, module
         chance = random.Random(f"{module.__name__} {way} {options}")
         try:
             await outcomes(client, [("flushall",)] * chance.choice([1, 2]))
-            for _ in range(80):
+            for _ in range(scaled(40, 80)):
                 commands = [random_command(chance) for _ in range(chance.choice([1, 1, 1, 2, 9]))]
                 assert await outcomes(client, commands) == await outcomes(model, commands), commands
             keys = client.scan_iter(count=3)

@@ -17,6 +17,7 @@ from tests.support.collections import fill_collections
 from tests.support.instance import role_of, wait_until
 from tests.support.releases import LATEST, cases, release_python, served_by
 from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set, request_failover
+from tests.support.tiers import scaled
 from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,7 @@ FILLED = b"-small", b"-large"
 
 @pytest.fixture(scope="module")
 def nodes(etcd):
-    with replica_set(etcd, ephemeral=False, failover_after="6s") as found:
+    with replica_set(etcd, scaled((2, 1, 1), (2, 1, 3)), ephemeral=False, failover_after="6s") as found:
         with shmcache.connect(found.settle()[0].url, timeout=30) as client:
             fill_collections(client)
         yield found
@@ -78,7 +79,7 @@ def test_repeated_planned_failovers(nodes, load, turns):
 
 
 def test_each_node_stops_and_starts_with_its_memory(nodes, load):
-    for role in (2, 1, 0, 0):
+    for role in scaled((1, 0), (2, 1, 0, 0)):
         node = nodes.settle()[role]
         assert node.stop() == 0
         print("stop of role", role, load.wait())

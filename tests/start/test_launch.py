@@ -29,6 +29,7 @@ from shmcache.server.supervisor.auto_start.background import memory_bytes
 from tests.support.instance import role_of, running_instance, wait_until
 from tests.support.owners import root_or_skip
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 
 MB = 1 << 20
 HALF = Fraction(1, 2)
@@ -327,7 +328,9 @@ def holders_of_start(name):
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("victim", ["starter", "server"])
 def test_kill_at_each_step_of_a_start(name, url, victim):
-    for part in ("start", "directory", "private", "0.data", "0.log"):
+    parts = "start", "directory", "private", "0.data", "0.log"
+    # Once the directory exists, the server no longer depends on its starter.
+    for part in scaled(parts[:2], parts) if victim == "starter" else parts:
         with subprocess.Popen([sys.executable, "-c", f"import shmcache; shmcache.connect({url!r}, start=True)"]) as starter:
             servers = wait_until(lambda: holders_of_start(name) - {starter.pid}, 30) if victim == "server" else ()
             while not Path(f"/dev/shm/shmcache.{name}.{part}").exists() and starter.poll() is None:
@@ -346,8 +349,8 @@ def test_kill_at_each_step_of_a_start(name, url, victim):
 @pytest.mark.timeout(300)
 def test_clients_come_around_the_idle_end(name, url, monkeypatch):
     monkeypatch.setenv("SHMCACHE_IDLE_TIMEOUT", "1")
-    chance, servers = random.Random(1), set()
-    for _ in range(8):
+    chance, servers, rounds = random.Random(1), set(), scaled(4, 8)
+    for _ in range(rounds):
         with shmcache.connect(url, start=True) as client:
             assert client.incr("n") == 1
             servers.add(server_pid(name))
@@ -355,7 +358,7 @@ def test_clients_come_around_the_idle_end(name, url, monkeypatch):
         while directory.snapshot().state == "serving":
             time.sleep(0.001)
         time.sleep(chance.choice([0, 0.005, 0.02, 0.1]))
-    assert len(servers) == 8
+    assert len(servers) == rounds
 
 
 def test_the_server_finds_the_package_where_its_starter_did(monkeypatch):

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from shmcache.protocol.shm.presence import is_running
+from tests.support.tiers import scaled
 
 GEVENT = "from gevent import monkey; monkey.patch_all(); import gevent"
 SLOW = pytest.mark.slow
@@ -58,7 +59,7 @@ def test_first_call_starts_the_server(name, url, patch, calls):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("preload", [False, pytest.param(True, marks=SLOW)])
+@pytest.mark.parametrize("preload", scaled([True], [False, True]))
 def test_gunicorn_with_gevent_workers(url, tmp_path, preload):
     """With `--preload` the arbiter starts the server; it collects every child that ends."""
     (tmp_path / "app.py").write_text(APP.format(url=url, first_call='cache.get("n")' * preload))

@@ -10,6 +10,7 @@ import pytest
 from tests.support.instance import running_instance
 from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
+from tests.support.tiers import scaled
 
 NEW_DEV = "mount -t tmpfs none /dev; mknod -m 666 /dev/null c 1 3; mknod -m 666 /dev/urandom c 1 9"
 HOSTS = {
@@ -74,7 +75,7 @@ def test_a_running_instance_behind_a_read_only_mount(run):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cause", ["does not exist", "is read-only"])
+@pytest.mark.parametrize("cause", scaled(["does not exist"], ["does not exist", "is read-only"]))
 def test_the_command_line(run, cause):
     for words, code in (("serve --memory 64MB --workers 1", 1), ("get key", 2)):
         done = run(HOSTS[cause], "-m", "shmcache.cli", *words.split())
