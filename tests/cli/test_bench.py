@@ -11,6 +11,7 @@ from shmcache.cli.bench.common.turns import void
 from shmcache.cli.bench.suite import BENCHMARKS
 from tests.support import preloaded
 from tests.support.small_bench import bench_rows
+from tests.support.tiers import scaled
 
 
 @pytest.mark.slow_after_first
@@ -18,6 +19,7 @@ from tests.support.small_bench import bench_rows
 def test_benchmark_gives_rows(name: str, redis_server_program: str, memcached_program: str, monkeypatch: pytest.MonkeyPatch):
     """Each benchmark measures something, with every peer present."""
     monkeypatch.setattr("shmcache.cli.bench.calls.network.SECONDS", 0.05)
+    monkeypatch.setattr("shmcache.cli.bench.persistence.persistence.SECONDS", scaled(2.0, 5.0))
     rows = importlib.import_module(f"shmcache.cli.bench.{BENCHMARKS[name][0]}.{name}").run(500)
     assert set(BENCHMARKS) >= {name}
     assert rows

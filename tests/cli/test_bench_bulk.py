@@ -21,6 +21,7 @@ from shmcache.cli.bench.common.launcher import free_port, wait_for
 from shmcache.cli.bench.common.temporary import instance
 from shmcache.cli.snapshot.checking import size_of
 from tests.cli.test_bench_eviction import bench
+from tests.support.tiers import scaled
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -94,7 +95,7 @@ def test_every_row_is_measured(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", scaled([signal.SIGTERM], [signal.SIGINT, signal.SIGTERM]))
 def test_an_interrupt_leaves_nothing(tmp_path: Path, number: signal.Signals) -> None:
     def has_aof() -> bool:
         # Unlike rglob and stat, these ignore what the benchmark removes meanwhile.

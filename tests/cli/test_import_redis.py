@@ -19,9 +19,12 @@ from tests.support.collections import collections, fill_collections
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.ports import silent_port
 from tests.support.real_redis import RealRedis, real_redis
+from tests.support.tiers import scaled
 from tests.support.words import environment, refused, shmcache
 
-KEYS = 100_000
+KEYS = scaled(20_000, 100_000)
+PACED = ("--page", "500", "--rate", str(KEYS // 10))
+"""For an import that is interrupted: it would take ten seconds."""
 
 
 @pytest.fixture
@@ -56,7 +59,7 @@ def begin(redis: RealRedis, target: RunningInstance, folder: Path, *words: str) 
 
 @pytest.mark.slow
 def test_everything_comes(redis: RealRedis, target: RunningInstance, tmp_path: Path):
-    """100,000 keys, binary ones, empty ones, large ones, expiry; and nothing is left behind."""
+    """Many keys, binary ones, empty ones, large ones, expiry; and nothing is left behind."""
     fill(redis, KEYS)
     redis.client.set(b"\xff\x00\r\n", bytes(range(256)))
     redis.client.set("", "")
@@ -106,16 +109,16 @@ def test_interrupted_and_gone_on_with(redis: RealRedis, target: RunningInstance,
     """Ctrl-C, kill -9, then to the end: all there, and not read from the beginning again."""
     fill(redis, KEYS)
     state = tmp_path / "state"
-    words = ["--page", "500", "--rate", "40000", "--state", "state"]
+    words = [*PACED, "--state", "state"]
     with begin(redis, target, tmp_path, *words) as process:
         # By what is noted, not by what the target has: the note of a page follows its writes.
-        wait_until(lambda: state.exists() and json.loads(state.read_text())["seen"] > 10_000, 30, "progress is noted")
+        wait_until(lambda: state.exists() and json.loads(state.read_text())["seen"] > KEYS // 10, 30, "progress is noted")
         process.send_signal(signal.SIGINT)
         out, err = process.communicate(timeout=30)
     assert (process.returncode, out) == (130, b"")
     assert b"--resume" in err
     noted = json.loads(state.read_text())
-    assert 10_000 < noted["seen"] < KEYS
+    assert KEYS // 10 < noted["seen"] < KEYS
     assert noted["cursor"] > 0
     assert noted["source"] == redis.url
     refused(shmcache("import", redis.url, target.name, "--resume", "--match", "x*", "--state", "state", cwd=tmp_path), "match")
@@ -128,7 +131,7 @@ def test_interrupted_and_gone_on_with(redis: RealRedis, target: RunningInstance,
     done = shmcache("import", redis.url, target.name, "--resume", "--keep", "--state", "state", "--json", cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
-    assert found["kept"] < 60_000
+    assert found["kept"] < 0.6 * KEYS
     assert found["written"] + found["kept"] >= KEYS
     assert keys_there(target) == KEYS
     with package.connect(target.url, timeout=60) as client:
@@ -143,8 +146,8 @@ def test_redis_dies_in_the_middle(redis_server_program: str, target: RunningInst
     """Exit code 2 and a state; the next Redis has other cursors, so that the copy begins anew by itself."""
     with real_redis(redis_server_program) as redis:
         fill(redis, KEYS)
-        with begin(redis, target, tmp_path, "--page", "500", "--rate", "30000") as process:
-            wait_until(lambda: keys_there(target) > 5_000, 30, "keys")
+        with begin(redis, target, tmp_path, *PACED) as process:
+            wait_until(lambda: keys_there(target) > KEYS // 20, 30, "keys")
             redis.process.kill()
             out, err = process.communicate(timeout=60)
         assert (process.returncode, out) == (2, b"")
@@ -166,8 +169,8 @@ def test_redis_dies_in_the_middle(redis_server_program: str, target: RunningInst
 def test_target_dies_in_the_middle(redis: RealRedis, target: RunningInstance, tmp_path: Path):
     """What the state says is there, is there."""
     fill(redis, KEYS)
-    with begin(redis, target, tmp_path, "--page", "500", "--rate", "30000", "--timeout", "1") as process:
-        wait_until(lambda: keys_there(target) > 5_000, 30, "keys")
+    with begin(redis, target, tmp_path, *PACED, "--timeout", "1") as process:
+        wait_until(lambda: keys_there(target) > KEYS // 20, 30, "keys")
         target.stop()
         out, err = process.communicate(timeout=60)
     assert (process.returncode, out) == (2, b"")

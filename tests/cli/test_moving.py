@@ -20,6 +20,7 @@ from shmcache.limits import IMPORT_BATCH_COMMANDS
 from tests.support.collections import LATER, collections, fill_collections
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.small_disk import small_disk
+from tests.support.tiers import scaled
 from tests.support.words import environment, refused, shmcache
 
 HEADER = b'{"shmcache_export":1}\n'
@@ -59,7 +60,7 @@ def state(instance: RunningInstance) -> dict[bytes, tuple[bytes, int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["all.jsonl", "all.jsonl.zst", "all.msgpack", "all.msgpack.zst"])
+@pytest.mark.parametrize("name", ["all.jsonl", *scaled([], ["all.jsonl.zst", "all.msgpack"]), "all.msgpack.zst"])
 def test_there_and_back(source: RunningInstance, target: RunningInstance, tmp_path: Path, name: str):
     """Every way of writing it brings the same keys, values and expiry; a second time nothing changes."""
     file = tmp_path / name
@@ -201,7 +202,7 @@ def test_wrong_streams(target: RunningInstance):
 @pytest.mark.slow
 def test_full_instance(tmp_path: Path):
     """OOM names the line."""
-    lines = b"".join(json.dumps({"key": f"k{n}", "value": "v" * 10_000}).encode() + b"\n" for n in range(9_000))
+    lines = b"".join(json.dumps({"key": f"k{n}", "value": "v" * 10_000}).encode() + b"\n" for n in range(scaled(3_000, 9_000)))
     with running_instance(memory="16MB", policy="noeviction") as instance:
         refused(shmcache("snapshot", "import", "-", instance.name, stdin=lines), "line ", "OOM")
 

@@ -52,10 +52,10 @@ def test_bars(tmp_path: Path):
             assert b"%" not in out
             assert words[1].replace("save", "snapshot").encode() in shown
             assert b"%" in shown
-        code, out, shown = on_a_terminal("snapshot", "import", str(file), instance.name)
-        assert b"MB/s" in shown or b"KB/s" in shown
-        # Time left, in the manner of 0:00:01.
-        assert b"0:00:" in shown
+            if words[1] == "import":
+                assert b"MB/s" in shown or b"KB/s" in shown
+                # Time left, in the manner of 0:00:01.
+                assert b"0:00:" in shown
 
 
 def test_lines_without_a_terminal(capsys, monkeypatch):

@@ -19,6 +19,7 @@ import pytest
 from shmcache.cli import status
 from shmcache.cli.common.connection import ControlChannel, parse_target
 from shmcache.cli.top.remote import RemoteSource
+from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.signals import suspend
 from tests.support.traffic import HOSTILE, HOSTILE_SHOWN, hostile_traffic
@@ -77,7 +78,7 @@ def top(*words: str, **variables: str) -> Iterator[Console]:
 
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([*TOP, "--interval", "0.2", *words], capture_output=True, text=True, timeout=60, check=False)
+    return preloaded.run([*TOP, "--interval", "0.2", *words], capture_output=True, text=True, timeout=60, check=False)
 
 
 @pytest.fixture(scope="module")
@@ -204,7 +205,7 @@ def test_it_waits_for_an_instance_to_come_back():
         assert b"\x1b[1;31m" in console.raw
         assert run(instance.name, "--once").returncode == 2
         for words in (["stats"], ["stats", "hot"], ["stats", "clients"], ["replicas"]):
-            done = subprocess.run([*TOP[:-1], *words, instance.name], capture_output=True, text=True, timeout=60, check=False)
+            done = preloaded.run([*TOP[:-1], *words, instance.name], capture_output=True, text=True, timeout=60, check=False)
             assert (done.returncode, "is not running" in done.stderr) == (2, True)
         instance.start(workers=2)
         assert "old" not in console.expect(r"^1 +0 ")

@@ -11,6 +11,7 @@ from shmcache.errors import InstanceNotFound, ShmcacheError
 from tests.support.history import Event, Recorder, load, version_of, versioned
 from tests.support.history_checks import violations
 from tests.support.instance import wait_until
+from tests.support.tiers import scaled
 
 WRITERS = 3
 KEYS_EACH = 12
@@ -20,6 +21,8 @@ LIST_LENGTH_MAX = 400
 CALL_S_MAX = 6.0
 """Longer than an instance needs to come back: most writes outlive a kill."""
 RETRY_S = 0.02
+PAUSE_S = scaled(0.004, 0.001)
+"""Between two operations of a writer."""
 SIZES = (0,) * 12 + (700,) * 4 + (5_000,) * 2 + (40_000,)
 """Of values: in the log itself, and beside it."""
 _SAFE = 1
@@ -60,7 +63,7 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         try:
-            while not self._stopped.wait(0.001):
+            while not self._stopped.wait(PAUSE_S):
                 with self.turn:
                     try:
                         self._step()

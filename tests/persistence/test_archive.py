@@ -22,6 +22,7 @@ from tests.persistence.calls import begin_cold, keeper_call, refusal
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.object_store import CHEAP_RESTORE, S3, environment, s3_server
 from tests.support.ports import free_port
+from tests.support.tiers import scaled
 from tests.support.valve import Valve
 
 
@@ -103,7 +104,7 @@ def test_there_and_back(tmp_path: Path, s3: S3, kind: str) -> None:
 
         # No snapshot, no stop: the time alone ends the segment.
         wait_archived(instance, segment=wait_until(filled_segment, 60))
-        with restored(tmp_path, url, is_cheap=False, **common) as other:
+        with restored(tmp_path, url, is_cheap=kind == "file", workers=scaled(1, 3), **common) as other:
             assert "keys read from snapshot 1" in other.ready_line
             assert has(other)
             assert has(other, "late")
@@ -119,7 +120,7 @@ def test_last_words(tmp_path: Path, s3: S3) -> None:
         fill(instance)
         instance.stop()
         assert [name for name in s3.names() if name.startswith("log/")] == ["log/0000000001.aof"]
-        with restored(tmp_path, s3.url, is_cheap=False, environment=s3.environment) as other:
+        with restored(tmp_path, s3.url, is_cheap=False, workers=scaled(1, 3), environment=s3.environment) as other:
             assert "read from the append-only file" in other.ready_line
             assert has(other)
             assert (tmp_path / "elsewhere/log/0000000001.aof").stat().st_mode & 0o777 == 0o600
@@ -138,14 +139,16 @@ def test_last_words(tmp_path: Path, s3: S3) -> None:
 @pytest.mark.slow
 def test_killed_in_an_upload(tmp_path: Path, s3: S3) -> None:
     """kill -9 of the keeper while a snapshot is sent: the next one goes on and does not send again what is there."""
-    valve = Valve(s3.port)
+    # Each of the two shards has more than one part of an upload.
+    valve, megabytes = Valve(s3.port), scaled(24, 48)
     try:
         with archiving(tmp_path, s3.url, environment=environment(valve.port), memory="256MB", snapshot_compression=0) as instance:
             with shmcache.connect(instance.url, timeout=20) as client:
-                for n in range(48):
+                for n in range(megabytes):
                     client.set(f"large{n}", os.urandom(1 << 20))
             wait_until(lambda: archive_status(instance)["state"] == "idle", 60)
-            valve.set(90 << 20)
+            # The segment passes, and seven eighths of the snapshot.
+            valve.set((2 * megabytes - megabytes // 8) << 20)
             keeper_call(instance, "save")
             wait_until(lambda: valve.is_shut, 60, "the upload stands still")
             assert "snapshots/0000000001/manifest.json" not in s3.names()
@@ -165,7 +168,7 @@ def test_killed_in_an_upload(tmp_path: Path, s3: S3) -> None:
                 shmcache.connect(instance.url, timeout=20) as one,
                 shmcache.connect(other.url, timeout=20) as two,
             ):
-                assert all(one.get(f"large{n}") == two.get(f"large{n}") for n in range(48))
+                assert all(one.get(f"large{n}") == two.get(f"large{n}") for n in range(megabytes))
                 assert two.exists("large0")
     finally:
         valve.close()
@@ -362,7 +365,7 @@ def test_interrupted_restore(copied: Path, tmp_path: Path) -> None:
     name = "snapshots/0000000001/shard-0001.snap"
     whole = (copied / name).read_bytes()
     flip(copied / name)
-    with running_instance(workers=1) as instance:
+    with running_instance(workers=1, environment=CHEAP_RESTORE) as instance:
         instance.stop()
         options = {"data_dir": str(tmp_path / "data"), "restore": f"file://{copied}"}
         refusal(instance, **options)

@@ -12,6 +12,7 @@ from tests.persistence.test_archive import fill, wait_archived
 from tests.procedures import data
 from tests.replication.pairs import primary, replica, status, wait_equal
 from tests.support.instance import RunningInstance, wait_until
+from tests.support.object_store import CHEAP_RESTORE
 from tests.support.signals import stopped
 
 
@@ -65,7 +66,8 @@ def test_ring_has_gone_on(tmp_path: Path) -> None:
         for n in range(100):
             fill(one, f"more{n}.", 100)
         assert all(open_tailer(name, "test", "oldest").position > 0 for name in before)
-        with replica(one, workers=1, data_dir=str(tmp_path / "two"), restore=f"file://{tmp_path}/old") as two:
+        source = {"restore": f"file://{tmp_path}/old", "environment": CHEAP_RESTORE}
+        with replica(one, workers=1, data_dir=str(tmp_path / "two"), **source) as two:
             wait_equal(one, two)
             assert copies(two) == 2
 
@@ -79,6 +81,7 @@ def test_another_history(tmp_path: Path) -> None:
         one.stop()
         one.start(cold=True)
         fill(one, "second")
-        with replica(one, workers=2, data_dir=str(tmp_path / "two"), restore=f"file://{tmp_path}/store") as two:
+        source = {"restore": f"file://{tmp_path}/store", "environment": CHEAP_RESTORE}
+        with replica(one, workers=2, data_dir=str(tmp_path / "two"), **source) as two:
             wait_equal(one, two)
             assert copies(two) == 2

@@ -80,7 +80,7 @@ def test_a_small_disk_loses_its_window_and_no_write_while_the_archive_stalls(tmp
         assert execute(instance.start(), "GET", "key") == last
     for until, value in (0, last), (before_gap, first), (in_gap, None):
         source = {"restore": archive, "until": f"{until:.3f}" if until else "0", "workers": 1}
-        with instance_folder(data_dir=tmp_path / str(until), **source) as other:
+        with instance_folder(data_dir=tmp_path / str(until), environment=CHEAP_RESTORE, **source) as other:
             assert (execute(other, "GET", "key") if starts(other, "that time") else None) == value
 
 

@@ -136,13 +136,14 @@ def attack(folder: Path, allowed: list[dict[str, Any]], rounds: int, seed: int) 
 @pytest.mark.parametrize("seed", range(1, scaled(2, 150)))
 @pytest.mark.timeout(600)
 def test_mutations(tmp_path: Path, allowed: list[dict[str, Any]], seed: int) -> None:
+    rounds = scaled(160, 400)
     tracemalloc.start()
-    counts = attack(tmp_path / "data", allowed, 400, seed)
+    counts = attack(tmp_path / "data", allowed, rounds, seed)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < _MEMORY_BYTES_MAX
-    assert counts["refused"] > 200
-    assert counts["right"] > 5 or seed > 1
+    assert counts["refused"] > rounds // 2
+    assert counts["right"] > rounds // 80 or seed > 1
 
 
 def forged(meta: bytes | None, head: Head, stored: bytes, kind: FileKind) -> bytes:

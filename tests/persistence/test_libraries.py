@@ -16,6 +16,7 @@ from shmcache.persistence.lifecycle.restore import prepare
 from shmcache.persistence.snapshots import Manifest, read_manifest, snapshot_numbers
 from tests.persistence.calls import begin_cold, keeper_call, refusal
 from tests.support.instance import RunningInstance, running_instance, wait_until
+from tests.support.object_store import CHEAP_RESTORE
 
 
 def text(name: str, number: int) -> str:
@@ -121,7 +122,10 @@ def test_a_snapshot_has_those_of_its_moment(tmp_path: Path):
         assert not read_manifest(data, 1).libraries
         assert read_manifest(data, 2).libraries
         assert "libraries" not in (data / "snapshots/0000000001/manifest.json").read_text()
-        with kept(elsewhere, restore=archive.as_uri()) as other, shmcache.connect(other.url) as cache:
+        with (
+            kept(elsewhere, restore=archive.as_uri(), environment=CHEAP_RESTORE) as other,
+            shmcache.connect(other.url) as cache,
+        ):
             assert names(cache) == [b"one"]
             assert cache.get("a") == b"1"
             wait_saved(elsewhere)

@@ -17,8 +17,9 @@ from tests.support.disk_lives import Shards, read_back
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
 from tests.support.movers import Movers
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 
-COPIES = 60
+COPIES = scaled(30, 60)
 
 
 def kill_everything(instance: RunningInstance, chance: random.Random) -> None:
@@ -39,7 +40,7 @@ def test_what_is_moved_between_shards_is_on_the_disk_once(tmp_path: Path, aof: s
     with running_instance(workers=3, policy="noeviction", ephemeral=False, **options) as instance, Movers(instance.url) as movers:
         # With `everysec`, a kill may lose even the initial elements.
         keeper_call(instance, "sync")
-        for workers in (3, 2, 3):
+        for workers in scaled((3, 2), (3, 2, 3)):
             before = movers.moves
             time.sleep(chance.uniform(0.8, 1.6))
             wait_until(lambda before=before: movers.moves > before, 60, "a move")

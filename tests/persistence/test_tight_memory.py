@@ -11,6 +11,7 @@ from tests.support.memory_oracle import tag_of
 from tests.support.owners import root_or_skip
 from tests.support.programs import program_or_skip
 from tests.support.room import MB, PATIENCE_S
+from tests.support.tiers import scaled
 
 KEYS, FIELDS = 120, 200
 """Of 1 KB each: 25 MB."""
@@ -48,7 +49,9 @@ def test_whole_hashes_load_and_evicted_ones_stay_gone(tmp_path, aof):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "options", [{"workers": 1}, {"workers": 2}, {"workers": 4}, {"workers": 2, "fixed_shares": True}], ids=str
+    "options",
+    [*({"workers": count} for count in scaled((1, 4), (1, 2, 4))), {"workers": 2, "fixed_shares": True}],
+    ids=str,
 )
 def test_data_that_fit_are_complete_although_the_cache_was_full_earlier(tmp_path, options):
     """The AOF has no reads, so a replay that evicts takes the keys that were kept by reading them."""

@@ -21,6 +21,7 @@ from shmcache.server.common.exit_codes import BAD_CONFIG, START_FAILED
 from shmcache.server.common.paths import ipc_endpoint, socket_folder
 from tests.persistence.warm_reader import value_of
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
+from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
 KEYS = 300
@@ -83,10 +84,10 @@ def reading(instance: RunningInstance) -> Iterator[Callable[[], dict[str, Any]]]
         process.communicate()
 
 
-@pytest.fixture(params=[False, True], ids=["memory", "disk"])
+@pytest.fixture(params=["memory", "disk"])
 def kept(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInstance]:
     """Without and with a data folder."""
-    disk = {"data_dir": str(tmp_path / "data"), "aof": "everysec"} if request.param else {}
+    disk = {"data_dir": str(tmp_path / "data"), "aof": "everysec"} if request.param == "disk" else {}
     with running_instance(workers=2, ephemeral=False, **disk) as instance:
         fill(instance)
         yield instance
@@ -113,6 +114,7 @@ def test_readers_do_not_notice(kept: RunningInstance) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("kept", scaled(["disk"], ["memory", "disk"]), indirect=True)
 def test_upgrade_with_the_same_layout(kept: RunningInstance, tmp_path: Path) -> None:
     """The second start is of a copy of the package in another folder: it takes what the first one left, and its reader reads on."""
     copy = tmp_path / "upgraded"
@@ -185,7 +187,7 @@ def stopped_without_a_disk(tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", scaled(["0.data", "1.log"], KINDS))
 def test_another_layout_without_a_disk(stopped_without_a_disk: Stopped, kind: str) -> None:
     """Refused, with the way out; nothing is removed."""
     with stopped_without_a_disk.again() as instance:
@@ -218,7 +220,7 @@ def saved(stopped_with_a_disk: Stopped) -> Iterator[RunningInstance]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [*KINDS, "persistence", "replication"])
+@pytest.mark.parametrize("kind", [*scaled(KINDS[1:], KINDS), "persistence", "replication"])
 def test_another_layout_with_a_disk(saved: RunningInstance, kind: str) -> None:
     """It says so, and reads snapshot and log instead."""
     make_foreign(region(saved, kind))
@@ -230,7 +232,7 @@ def test_another_layout_with_a_disk(saved: RunningInstance, kind: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [*KINDS, "persistence"])
+@pytest.mark.parametrize("kind", [*scaled(["0.data", "0.hints", "1.log"], KINDS), "persistence"])
 def test_a_region_is_missing(saved: RunningInstance, kind: str) -> None:
     """Of the data: all is read from disk. The persistence region alone is made anew, beside the data in memory."""
     region(saved, kind).unlink()

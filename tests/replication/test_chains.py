@@ -18,6 +18,7 @@ from tests.replication.pairs import primary, relay_pid, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import RunningInstance, remove_objects, wait_until
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 
 
 @contextlib.contextmanager
@@ -41,7 +42,7 @@ def test_own_writes_are_read_at_the_end_of_a_chain() -> None:
         def write_elsewhere() -> None:
             with shmcache.connect(nodes[0].url) as client:
                 batch = client.pipeline()
-                while not stop.is_set():
+                while not stop.wait(scaled(0.005, 0)):
                     for n in range(200):
                         batch.set(f"{{other}}{n}", n)
                     batch.execute()

@@ -14,6 +14,7 @@ from tests.support.hosts import hosts
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.signals import suspend
 from tests.support.small_disk import small_disk
+from tests.support.tiers import scaled
 
 ROUTER, RELAY, LOG = 7400, 7410, 7411
 NONE = Damage()
@@ -67,7 +68,7 @@ def test_damaged_bytes_of_the_log_are_found_and_what_they_hit_comes_again() -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", scaled([1], [1, 2, 3]))
 def test_a_wire_that_damages_answers_all_the_time_is_got_over(seed: int) -> None:
     """Of one answer in five and one published payload in ten a byte is flipped, lengths and handshakes included, and it does not end."""
     with damaged_pair(Damage(share=0.1), Damage(share=0.2), seed) as (one, two, proxies), shmcache.connect(one.url) as client:

@@ -136,7 +136,7 @@ def test_the_link_stays_up_on_an_overloaded_host(theirs, own):
         primary(workers=own, **options) as two,
         shmcache.connect(one.url, timeout=60) as client,
     ):
-        for first in range(0, 1600, 100):
+        for first in range(0, scaled(400, 1600), 100):
             client.mset({f"k{number}": value for number in range(first, first + 100)})
         with overloaded(one, two):
             relay_call(two.name, "replicate", {"primary": one.tcp}, 60)

@@ -14,8 +14,9 @@ from tests.persistence.test_moving import kill_everything
 from tests.replication.pairs import pair, relay_pid, wait_caught_up
 from tests.support.movers import Movers
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 
-STOPS = 40
+STOPS = scaled(20, 40)
 _SETTLED_S = 0.05
 """What a relay has sent is applied by then."""
 

@@ -14,6 +14,7 @@ from shmcache.limits import PUBLISH_FRAME_BYTES, PUBLISH_QUEUE_FRAMES
 from tests.replication.pairs import pair, primary, relay_pid, replica, status, wait_caught_up, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 
 
 def write_all_kinds(client: shmcache.Client, rounds: int = 300) -> None:
@@ -99,14 +100,15 @@ def test_a_killed_process_costs_a_pause_and_nothing_else(who: str):
     with pair({"workers": 2}, {"workers": 2}) as (one, two), shmcache.connect(one.url) as client:
         victim = one if who.endswith("primary") else two
         current_pid = partial(victim.child_pid, "relay") if who.startswith("relay") else victim.worker_pid
-        for number in range(3):
+        kills = scaled(2, 3)
+        for number in range(kills):
             for n in range(2000):
                 client.set(f"k{n}", f"{number}:{n}")
                 if n == 1000:
                     os.kill(pid := current_pid(), signal.SIGKILL)
             wait_until(lambda: current_pid() not in (0, pid), what="the process is back")
         wait_equal(one, two)
-        assert victim.log().count("child died") >= 3
+        assert victim.log().count("child died") >= kills
 
 
 @pytest.mark.slow
