@@ -13,6 +13,7 @@ import shmcache
 from shmcache.errors import LockLost, LockTimeout
 from tests.client.test_patched_sockets import PATCHES
 from tests.support.instance import wait_until
+from tests.support.tiers import scaled
 
 
 def test_one_holder_at_a_time_with_growing_tokens(cache):
@@ -112,8 +113,14 @@ def test_a_cancelled_request_that_arrives_after_its_withdrawal_leaves_no_lock(in
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["url", "tcp"])
-@pytest.mark.parametrize(("library", "result"), [("gevent", "get"), ("eventlet", "wait")])
+@pytest.mark.parametrize(
+    ("library", "result", "way"),
+    [
+        ("gevent", "get", "url"),
+        ("eventlet", "wait", "tcp"),
+        *scaled([], [("gevent", "get", "tcp"), ("eventlet", "wait", "url")]),
+    ],
+)
 def test_a_waiting_greenlet_lets_the_holder_run(instance, prefix, way, library, result):
     program = f"""{PATCHES[library]}
 import {library} as green, shmcache

@@ -14,6 +14,7 @@ import shmcache
 from shmcache._engine import HUGE_BUFFER_BYTES
 from shmcache.cache.encoding import packing
 from shmcache.protocol.wire.codec import encode_commands
+from tests.support.tiers import scaled
 
 KEYS = [b"the newer secret of these tests", b"the older secret of these tests"]
 on_load = []
@@ -82,7 +83,7 @@ leaves = st.one_of(
 
 
 @pytest.mark.slow
-@settings(derandomize=True, database=None, deadline=None)
+@settings(derandomize=True, database=None, deadline=None, max_examples=scaled(40, 100))
 @given(
     st.recursive(leaves, lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.binary(), inner)),
     st.data(),

@@ -18,6 +18,7 @@ from shmcache.errors import CacheTimeout, DataError, LoadFailed
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import wait_until
+from tests.support.tiers import scaled
 
 
 class Gate:
@@ -275,9 +276,11 @@ def test_many_keys_go_in_parts(cache, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_more_keys_than_the_server_has_leases_are_all_stored(instance, prefix, way):
+    """A shard has 65,536 leases."""
+    count = scaled(70_000, 100_000)
     with shmcache.Cache(getattr(instance, way), prefix=f"{{{prefix}}}", timeout=60) as cache:
-        cache.get_or_compute_many(range(100_000), list)
-        assert cache.delete_many(range(100_000)) == 100_000
+        cache.get_or_compute_many(range(count), list)
+        assert cache.delete_many(range(count)) == count
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.memoize_pairs import run_pairs
+from tests.support.tiers import scaled
 
 ROOT = Path(__file__).resolve().parents[2]
 STATELESS = {"redefined class", "class constant"}
@@ -34,7 +35,9 @@ def test_pairs_in_one_process(instance, seeds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("first", "count"), [(500, 60), long(30_000, 5_000)], ids=["quick", "long"])
+@pytest.mark.parametrize(
+    ("first", "count"), [(500, scaled(30, 60)), long(30_000, 5_000)], ids=["quick", "long"]
+)
 @pytest.mark.needs_server
 def test_pairs_in_two_processes(instance, first, count):
     """Processes have different hash seeds. The same call hits; the other call of the pair is right."""

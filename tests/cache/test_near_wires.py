@@ -11,6 +11,7 @@ import shmcache
 from shmcache.limits import NEAR_STALE_S_MAX
 from tests.support.hosts import hosts
 from tests.support.instance import wait_until
+from tests.support.tiers import scaled
 
 KEYS = range(8)
 
@@ -48,7 +49,10 @@ def network():
         {"loss": 0.3, "delay_ms": 300, "jitter_ms": 100, "duplicate": 0.1, "reorder": 0.1},
         *(
             pytest.param(fault, marks=pytest.mark.slow)
-            for fault in ("ab", "ba", {"loss": 0.1}, {"delay_ms": 100}, {"delay_ms": 700}, {"delay_ms": 2000})
+            for fault in scaled(
+                ("ab", "ba", {"delay_ms": 700}),
+                ("ab", "ba", {"loss": 0.1}, {"delay_ms": 100}, {"delay_ms": 700}, {"delay_ms": 2000}),
+            )
         ),
     ],
     ids=str,

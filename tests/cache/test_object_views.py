@@ -29,11 +29,16 @@ from shmcache.errors import DataError
 from tests.cache.test_views import block, churn, figures, holds, is_shared
 from tests.support.instance import running_instance, wait_until
 from tests.support.releases import LATEST, cases, output, release_python
+from tests.support.tiers import scaled
 
 KEYS = [b"a secret for these tests"]
 FIXTURE = Path(__file__).parents[1] / "fixtures" / "object-view-1.bin"
 quick = settings(
-    derandomize=True, database=None, deadline=None, max_examples=60, suppress_health_check=list(HealthCheck)
+    derandomize=True,
+    database=None,
+    deadline=None,
+    max_examples=scaled(25, 60),
+    suppress_health_check=list(HealthCheck),
 )
 restored = []
 

@@ -19,9 +19,11 @@ from shmcache._engine import key_slot
 from shmcache.protocol.wire import codec, frames
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.seeds import run_seed
+from tests.support.tiers import scaled
 from tests.support.wire import wire
 
-IDLE_CONNECTIONS = 10_000
+IDLE_CONNECTIONS = scaled(5_000, 10_000)
+"""Above SOCKETS_MAX and LISTEN_BACKLOG_CONNECTIONS."""
 SPARE_DESCRIPTORS = 500
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00NULL" + bytes(16) + b"\0" + bytes(31)
 READY = b"\x04\x1c\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"

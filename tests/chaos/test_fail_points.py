@@ -15,7 +15,7 @@ from tests.support.tiers import scaled
 
 SHARDS = scaled(2, 16)
 POINTS_MIN = scaled(3, 12)
-SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 1800)))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(6, 1800)))
 
 
 def attack(folder: Path, patch: pytest.MonkeyPatch, seconds: float) -> int:

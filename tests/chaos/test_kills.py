@@ -15,7 +15,7 @@ from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 SHARDS = scaled(2, 16)
-SECONDS = float(os.environ.get("CHAOS_S", scaled(12, 3600)))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(6, 3600)))
 
 
 @pytest.fixture

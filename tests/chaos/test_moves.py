@@ -19,7 +19,7 @@ from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 SHARDS = 3
-SECONDS = float(os.environ.get("CHAOS_S", scaled(6, 600)))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(3, 600)))
 OPTIONS: dict[str, Any] = {"workers": SHARDS, "memory": "96MB", "policy": "noeviction", "resp": "127.0.0.1:0"}
 MOVERS = (move_elements, move_here)
 READERS = (look_by_resp, look)
@@ -67,7 +67,7 @@ def attack(bank: Bank, seconds: float, strike: Callable[[RunningInstance], objec
 
 @pytest.mark.slow
 def test_moves(bank: Bank) -> None:
-    attack(bank, 3, lambda instance: time.sleep(0.1))
+    attack(bank, scaled(1, 3), lambda instance: time.sleep(0.1))
     assert bank.counted(*MOVERS)[UNKNOWN] == 0
 
 

@@ -31,7 +31,7 @@ from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 SHARDS = scaled(3, 16)
-SECONDS = float(os.environ.get("CHAOS_S", scaled(4, 600)))
+SECONDS = float(os.environ.get("CHAOS_S", scaled(2, 600)))
 OPTIONS: dict[str, Any] = {"workers": SHARDS, "memory": f"{32 * SHARDS}MB", "policy": "noeviction", "resp": "127.0.0.1:0"}
 POINTS = (*OF_TRANSACTIONS, "GroupHalfApplied", "Applied")
 

@@ -8,6 +8,7 @@ import pytest
 
 import shmcache
 from tests.support.instance import running_instance, wait_until
+from tests.support.tiers import scaled
 
 PRELUDE = """
 import asyncio, json, os, resource, sys, threading
@@ -111,7 +112,7 @@ def test_threads_share_the_descriptors_and_the_mappings(instance, how, threads):
 @pytest.mark.slow
 def test_32_threads_and_64_shards_fit_into_1024_descriptors():
     with running_instance(workers=64, memory="1GB", log_size="1MB") as large:
-        for how in ("one cache", "own caches", "asyncio"):
+        for how in scaled(["one cache"], ["one cache", "own caches", "asyncio"]):
             check_threads(large, 1024, how, 32, 500)
 
 

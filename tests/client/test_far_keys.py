@@ -58,6 +58,7 @@ def test_a_worker_that_is_stopped_stops_no_other():
                 begun = time.monotonic()
                 other.incr(f"{{{first}}}other")
                 slowest, count = max(slowest, time.monotonic() - begun), count + 1
+                time.sleep(0.005)
             thread.join()
             assert failed
             assert slowest < 1

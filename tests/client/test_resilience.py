@@ -349,7 +349,7 @@ def test_largest_value() -> None:
         assert cache.set("k", value) is True
         assert cache.get("k") == value
         with pytest.raises(ShmcacheError):
-            cache.set("k", value + b"x")
+            cache.set("k", bytes(len(value) + 1))
         assert cache.strlen("k") == len(value)
 
 

@@ -7,8 +7,10 @@ import pytest
 import shmcache
 from tests.support.halves import TOGETHER, TRANSACTION, halves, writing
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.tiers import scaled
 
-KILLS = 10
+KILLS = scaled(6, 10)
+SECONDS = scaled(0.4, 1.0)
 
 
 def ways(cache: Any, keys: list[str]) -> dict[str, tuple[int, int]]:
@@ -22,11 +24,11 @@ def ways(cache: Any, keys: list[str]) -> dict[str, tuple[int, int]]:
 
     back = keys[::-1]
     return {
-        "mget": halves(lambda: cache.mget(keys), together=True),
-        "get": halves(lambda: [cache.get(keys[0]), cache.get(keys[-1])], together=False),
-        "back": halves(lambda: [cache.get(keys[-1]), cache.get(keys[0])], together=False),
-        "pipeline": halves(lambda: piped(keys), together=False),
-        "pipeline back": halves(lambda: piped(back), together=False),
+        "mget": halves(lambda: cache.mget(keys), together=True, seconds=SECONDS),
+        "get": halves(lambda: [cache.get(keys[0]), cache.get(keys[-1])], together=False, seconds=SECONDS),
+        "back": halves(lambda: [cache.get(keys[-1]), cache.get(keys[0])], together=False, seconds=SECONDS),
+        "pipeline": halves(lambda: piped(keys), together=False, seconds=SECONDS),
+        "pipeline back": halves(lambda: piped(back), together=False, seconds=SECONDS),
     }
 
 

@@ -12,12 +12,13 @@ from shmcache import _engine
 from tests.engine.generators import one_of
 from tests.engine.regions import execute
 from tests.engine.writers import Writer, Writers
+from tests.support.tiers import scaled
 
 LIFE_MS = 3_600_000
 SHORT_LIVES_S = 0.015
 """The generators give deadlines of up to 12 ms: none may pass between two looks that are compared."""
 RELAXED = settings(
-    max_examples=150,
+    max_examples=scaled(60, 150),
     deadline=None,
     suppress_health_check=list(HealthCheck),
     phases=[Phase.generate],

@@ -22,6 +22,7 @@ from tests.engine.damage import in_child
 from tests.engine.regions import execute, settle
 from tests.engine.releasing import LARGE, MIB, WAIT_S_MAX, Shard, releasing_shard
 from tests.support.seeds import run_seed
+from tests.support.tiers import scaled
 
 COMMON_PLACE, CLIENTS_AT, MARKS_AT = 192, 4096, 4096 + 1024 * 64
 HEADERS_BYTES = MARKS_AT + 4 * 4096
@@ -204,7 +205,7 @@ def test_readers_are_right_while_memory_comes_and_goes(shard: Shard):
         child(lambda: partial(look, random.Random(run_seed() + 1))) as second,
         child(lambda: walk) as third,
     ):
-        for turn in range(8):
+        for turn in range(scaled(4, 8)):
             shard.disk.free()
             sizes = rng.choices((20, 300, 3000, 100_000), (500, 500, 30, 1), k=len(passing))
             shard.write({key: value_of(key, size) for key, size in zip(passing, sizes, strict=True)})

@@ -9,6 +9,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.flag import Flag
 from tests.engine.regions import Regions, regions, walk
+from tests.support.tiers import scaled
 
 HEAD = 400
 """Bytes at the front that are all the same after each change."""
@@ -55,7 +56,7 @@ def test_a_value_that_changes_all_the_time_is_read_whole(count: int, read: Calla
         owner = FORK.Process(target=write, args=(made, stop, count))
         owner.start()
         try:
-            lengths, busy, end = set(), 0, time.monotonic() + 1.5
+            lengths, busy, end = set(), 0, time.monotonic() + scaled(0.6, 1.5)
             while time.monotonic() < end + (0 if len(lengths) > 10 else 60):
                 try:
                     value = read(reader)

@@ -13,6 +13,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.damage import PAGE_BYTES, WORD_BYTES, Regions, in_child, scribble
 from tests.support.programs import skip_for_lack
+from tests.support.tiers import scaled
 
 HEADER_END = 360
 HARMFUL = (0, 1, 7, 1000, 4097, 1 << 20, 1 << 33, 1 << 63, (1 << 64) - 1, 0xFF << 40)
@@ -155,7 +156,7 @@ def test_owners_survive_any_header(crashed, part):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", [1, 30, 3000, 300_000])
+@pytest.mark.parametrize("words", [1, 30, 3000, scaled(30_000, 300_000)])
 def test_readers_survive_a_heap_of_garbage(crashed, words):
     """Index and heap overwritten with noise: a look ends with a value, None or Busy, in bounded time."""
 
@@ -188,7 +189,8 @@ def test_readers_survive_chains_without_end(crashed):
             b"".join(word.to_bytes(8, "little") for word in [0] + [entry] * 6 + [loop | 1]),
             loop,
         )
-        return look(regions.reader(), rng, 20)
+        # With this seed, later looks only repeat the ways of the first 11.
+        return look(regions.reader(), rng, scaled(11, 20))
 
     assert in_child(probe)["result"] >= 0
 
@@ -254,7 +256,7 @@ def test_owners_survive_garbage(crashed, region, words):
 
     def probe() -> set[str]:
         outcomes = set()
-        for seed in range(25):
+        for seed in range(scaled(8, 25)):
             rng = random.Random(f"{region} {words} {seed}")
             regions = crashed.copy()
             scribble(getattr(regions, region), rng, words, first=PAGE_BYTES if region == "data" else 0)
@@ -275,7 +277,7 @@ def test_tailers_survive_garbage(crashed, words):
 
     def probe() -> set[str]:
         outcomes = set()
-        for seed in range(40):
+        for seed in range(scaled(12, 40)):
             rng = random.Random(f"tail {words} {seed}")
             regions = crashed.copy()
             scribble(regions.log, rng, words)
@@ -306,7 +308,7 @@ def test_garbage_in_the_hints_costs_only_statistics(policy):
             key = b"key-%d" % number
             owner.command("SET", key, key * 40, "EX", 1000)
             assert reader.get(key) == key * 40
-            if number % 400 == 0:
+            if number % scaled(1000, 400) == 0:
                 scribble(regions.hints, rng, 20_000)
                 owner.stats()
                 owner.tick()

@@ -15,6 +15,7 @@ from tests.engine.test_release import MB, blocks, settle
 from tests.engine.test_release import regions as regions
 from tests.support.instance import wait_until
 from tests.support.small_disk import small_disk
+from tests.support.tiers import scaled
 
 MADV_COLLAPSE = 25
 
@@ -89,7 +90,7 @@ def test_a_full_cache_with_mixed_sizes_keeps_its_huge_pages(regions, largest):
     chance, sizes, written = random.Random(0), {}, 0
     with closing(regions.create(400 * MB, policy="allkeys-lru")) as owner:
         owner.enable_huge_pages()
-        while written < 1200 * MB:
+        while written < scaled(800, 1200) * MB:
             size = sizes[key := str(len(sizes))] = int(1000 * (largest / 1000) ** chance.random())
             owner.command("SET", key, key.encode().ljust(size))
             if written // MB != (written := written + size) // MB:

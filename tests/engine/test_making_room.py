@@ -15,7 +15,7 @@ def codes(results):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru"])
+@pytest.mark.parametrize("policy", scaled(["allkeys-density"], ["allkeys-density", "allkeys-lru"]))
 def test_sadd_evicts_while_another_set_exists(writers, policy):
     """The roots are two of some 70,000 buckets."""
     owner = writers(32 * MIB, policy=policy).owner

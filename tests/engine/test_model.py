@@ -293,7 +293,7 @@ def run(examples: int, steps: int, shrink: bool) -> None:
 @pytest.mark.timeout(scaled(300, 3600))
 def test_engine_answers_as_the_model():
     """A few thousand steps; with --long, over a hundred thousand."""
-    run(examples=scaled(80, 1500), steps=scaled(50, 100), shrink=scaled(False, True))
+    run(examples=scaled(50, 1500), steps=scaled(50, 100), shrink=scaled(False, True))
 
 
 def test_keys_of_the_pool_differ():

@@ -8,6 +8,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.regions import regions
 from tests.support.differential import Differential
+from tests.support.tiers import scaled
 
 KEYS = (b"a", b"b", b"none")
 
@@ -116,7 +117,7 @@ def without_times(theirs: Any, ours: Any) -> bool:
 
 @pytest.mark.slow
 def test_random_runs(both: Differential) -> None:
-    for seed in range(6):
+    for seed in range(scaled(3, 6)):
         chooser = random.Random(seed)
         both.reset()
         for number in range(150):

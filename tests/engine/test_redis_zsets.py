@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.differential import Argument, Differential, Refusal, exact, near, unordered
+from tests.support.tiers import scaled
 
 KEYS = (b"a", b"b", b"c", b"none")
 LARGE = 200
@@ -166,7 +167,7 @@ def arguments(chooser: random.Random, key: bytes) -> tuple[Argument, ...]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(scaled(2, 4)))
 def test_random(both: Differential, seed: int):
     chooser = random.Random(seed)
     for step in range(2000):

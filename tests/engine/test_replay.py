@@ -12,12 +12,13 @@ from hypothesis import strategies as st
 from shmcache import _engine
 from tests.engine.generators import Command, one_of
 from tests.engine.regions import execute, new_regions, regions, settle
+from tests.support.tiers import scaled
 
 LOG_BYTES = 4 << 20
 MEMORY_BYTES = 1 << 20
 SHORT_MS = 50
 RELAXED = settings(
-    max_examples=60,
+    max_examples=scaled(25, 60),
     deadline=None,
     suppress_health_check=list(HealthCheck),
     phases=[Phase.generate],
@@ -120,7 +121,7 @@ def test_a_damaged_byte_is_refused_with_its_offset():
         log = drain(tailer)
         records = _engine.decode_records(log)
         chance = random.Random(1)
-        for at in sorted(chance.sample(range(len(log)), 200)):
+        for at in sorted(chance.sample(range(len(log)), scaled(60, 200))):
             damaged = bytearray(log)
             damaged[at] ^= 1 << chance.randrange(8)
             with pytest.raises(_engine.EngineError, match=r"\d+"):

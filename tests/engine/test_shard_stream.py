@@ -12,6 +12,7 @@ from shmcache import _engine
 from tests.engine.flag import Flag
 from tests.engine.regions import Regions, execute, regions, settle, walk
 from tests.support.instance import wait_until
+from tests.support.tiers import scaled
 
 MEMORY_BYTES = 256 << 20
 LOG_BYTES = 16 << 20
@@ -163,7 +164,7 @@ def write(made: Regions, stop: Flag, seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("max_bytes", [1, 100_000, 1 << 30])
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", scaled([2], [1, 2]))
 def test_a_stream_beside_a_writer_is_the_state(max_bytes: int, seed: int):
     """Each copy is applied as it comes, and its log is followed until the writer has stopped."""
     with regions() as made, contextlib.ExitStack() as stack:

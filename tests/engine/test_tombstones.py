@@ -7,6 +7,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.regions import execute, settle
 from tests.engine.writers import Writer, Writers
+from tests.support.tiers import scaled
 
 LIFE_MS = 600_000
 MB = 1 << 20
@@ -151,7 +152,7 @@ def test_tombstones_go_first_when_memory_is_needed(writers: Writers, policy: str
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "allkeys-lfu", "volatile-lru"])
-@pytest.mark.parametrize("size", [0, 3, 300])
+@pytest.mark.parametrize("size", scaled([0, 300], [0, 3, 300]))
 def test_eviction_makes_progress(writers: Writers, policy: str, size: int):
     """Also where a tombstone is larger than the entry of the key that was evicted."""
     writer = writers(memory_bytes=MB, policy=policy, node=1, tombstone_life_ms=LIFE_MS)

@@ -135,7 +135,7 @@ def is_comparable(words: list[str]) -> bool:
 def test_random_transactions_and_scripts(observers):
     pick = random.Random(run_seed())
     flush(observers)
-    for _ in range(scaled(60, 2000)):
+    for _ in range(scaled(30, 2000)):
         commands = []
         for how in pick.choices(["transaction", "script"], k=3):
             commands += wrapped(

@@ -22,6 +22,7 @@ from tests.resp.replies import read_reply
 from tests.resp.test_short_way import ENDS, LAST, random_command, request
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import suspend
+from tests.support.tiers import scaled
 from tests.support.units import A, B
 
 SET, GET = request("SET", "a", "1"), request("GET", "a")
@@ -101,7 +102,7 @@ def switches(thread: int) -> int:
 
 
 @pytest.mark.slow_after_first
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(scaled(2, 6)))
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_any_stream_in_any_pieces_has_the_same_replies(server, seed, protocol):
     """In one piece, and by a connection with tracking, for comparison."""

@@ -7,6 +7,7 @@ import pytest
 
 from tests.resp.conftest import Wire
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.tiers import scaled
 
 RULES = [
     "~* &* +@all", "~a:* +@all", "~a:* %R~b:* %W~c +@read +set +lpush", "~* +@all -del -@hash", "~a* ~b:1 +@all -@dangerous", "%RW~a:* +get +set", "%R~* +@all",
@@ -36,8 +37,10 @@ def pipelines(seed: int) -> list[bytes]:
 
 
 @pytest.mark.slow_after_first
-@pytest.mark.parametrize("resp", [2, 3])
-@pytest.mark.parametrize("rules", RULES)
+@pytest.mark.parametrize(
+    ("rules", "resp"),
+    [(rules, resp) for number, rules in enumerate(RULES) for resp in scaled([2 + number % 2], [2, 3])],
+)
 def test_both_ways_give_the_same_answers(instance: RunningInstance, rules: str, resp: int):
     admin, watcher = Wire(instance.resp_port), Wire(instance.resp_port)
     admin.ask(b"ACL SETUSER limited reset on nopass %b\r\n" % rules.encode(), b"+OK\r\n")

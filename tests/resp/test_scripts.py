@@ -17,6 +17,7 @@ from tests.resp.replies import read_reply
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import real_redis
+from tests.support.tiers import scaled
 from tests.support.timing import CLOCK_SLACK_S, cpu_time_below
 
 COUNT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
@@ -274,9 +275,18 @@ def by_sha(client: redis.Redis, script: str, key: str) -> object:
     return client.evalsha(client.script_load(script), 1, key)
 
 
+def with_ways(scripts: list[str]) -> list[tuple[str, Callable[..., object]]]:
+    """Without `--long` the two ways take turns, and only a script that calls a command goes both."""
+    ways = [by_text, by_sha]
+    return [
+        (script, way)
+        for number, script in enumerate(scripts)
+        for way in (ways if "redis.call" in script else scaled([ways[number % 2]], ways))
+    ]
+
+
 @pytest.mark.slow_after_first
-@pytest.mark.parametrize("run", [by_text, by_sha])
-@pytest.mark.parametrize("script", ENDLESS)
+@pytest.mark.parametrize(("script", "run"), with_ways(ENDLESS))
 def test_endless(script: str, run: Callable[..., object], one: redis.Redis):
     begun = time.monotonic()
     with pytest.raises(redis.ResponseError, match=r"time limit|too large"):
@@ -352,8 +362,7 @@ def worker_of(client: redis.Redis) -> bytes:
 
 
 @pytest.mark.slow_after_first
-@pytest.mark.parametrize("run", [by_text, by_sha])
-@pytest.mark.parametrize("script", GREEDY)
+@pytest.mark.parametrize(("script", "run"), with_ways(GREEDY))
 def test_greedy(script: str, run: Callable[..., object], one: redis.Redis):
     """The worker lives."""
     worker = worker_of(one)

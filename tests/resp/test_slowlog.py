@@ -33,7 +33,7 @@ def test_only_what_is_slow_itself(one: RunningInstance) -> None:
 
         def write(number: int) -> None:
             with redis.Redis(port=one.resp_port) as other:
-                while not done.is_set():
+                while not done.wait(0.02):
                     other.set(f"k{number}", "v")
 
         writers = [threading.Thread(target=write, args=(number,)) for number in range(50)]

@@ -9,6 +9,9 @@ import redis
 import shmcache
 from tests.support.halves import FIELDS, TOGETHER, TRANSACTION, halves, writing
 from tests.support.instance import RunningInstance
+from tests.support.tiers import scaled
+
+SECONDS = scaled(0.4, 1.0)
 
 
 @pytest.fixture
@@ -31,10 +34,10 @@ def test_reads(instance: RunningInstance, reader: Any, program: str, tag: str) -
 
     with writing(program, instance, keys):
         found = {
-            "mget": halves(lambda: reader.mget(keys), together=True),
-            "get": halves(lambda: [reader.get(keys[0]), reader.get(keys[-1])], together=False),
-            "pipeline": halves(lambda: piped(keys), together=False),
-            "pipeline back": halves(lambda: piped(keys[::-1]), together=False),
+            "mget": halves(lambda: reader.mget(keys), together=True, seconds=SECONDS),
+            "get": halves(lambda: [reader.get(keys[0]), reader.get(keys[-1])], together=False, seconds=SECONDS),
+            "pipeline": halves(lambda: piped(keys), together=False, seconds=SECONDS),
+            "pipeline back": halves(lambda: piped(keys[::-1]), together=False, seconds=SECONDS),
         }
     print(found)
     assert not any(wrong for wrong, _ in found.values()), found
@@ -49,7 +52,7 @@ def test_fields_of_a_large_hash(instance: RunningInstance, reader: Any, count: i
     fields = written[:: count // 40]
     with writing(FIELDS, instance, written), shmcache.connect(instance.url) as local:
         found = {
-            "by RESP": halves(lambda: reader.hmget("large", fields), together=True),
-            "from memory": halves(lambda: local.hmget("large", fields), together=True),
+            "by RESP": halves(lambda: reader.hmget("large", fields), together=True, seconds=SECONDS),
+            "from memory": halves(lambda: local.hmget("large", fields), together=True, seconds=SECONDS),
         }
     assert not any(wrong for wrong, _ in found.values()), found

@@ -10,6 +10,7 @@ from tests.resp.conftest import Wire, stopped_disk
 from tests.resp.replies import read_reply
 from tests.resp.test_short_way import request
 from tests.support.instance import RunningInstance, running_instance
+from tests.support.tiers import scaled
 
 KEYS = ["{a}1", "{a}2", "b", "list", "hash"]
 
@@ -70,7 +71,7 @@ def pair(port: int) -> Iterator[tuple[Wire, Wire]]:
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_whole_and_in_pieces(pair: tuple[Wire, Wire], protocol: int, database: int) -> None:
     rng = random.Random(f"{protocol} {database}")
-    stories = [random_commands(rng) for _ in range(150)]
+    stories = [random_commands(rng) for _ in range(scaled(60, 150))]
     answers: list[list[list[Any]]] = []
     for wire in pair:
         ask(wire, request("HELLO", protocol) + request("SELECT", 0) + request("FLUSHALL"), 3)

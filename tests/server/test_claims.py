@@ -254,7 +254,7 @@ def test_the_claim_of_a_worker_that_does_not_run_ends(instance, client, keys, po
 
 @pytest.mark.slow
 def test_contending_scripts_transactions_and_blocked_moves_lose_nothing(instance, client, keys, pool):
-    lists, rounds = [f"{{{key}}}list" for key in keys], scaled(100, 3000)
+    lists, rounds = [f"{{{key}}}list" for key in keys], scaled(50, 3000)
     client.mset(dict.fromkeys(keys, 0))
 
     def work(number):

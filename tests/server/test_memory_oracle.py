@@ -23,7 +23,7 @@ ROUNDS = int(os.environ.get("MEMORY_ROUNDS") or scaled(1, 20))
         (1, "allkeys-density"),
         (8, "allkeys-density"),
         (8, "noeviction"),
-        (32, "allkeys-lru"),
+        *scaled([], [(32, "allkeys-lru")]),
         pytest.param(1, "noeviction", marks=pytest.mark.long),
         pytest.param(8, "volatile-ttl", marks=pytest.mark.long),
         pytest.param(32, "noeviction", marks=pytest.mark.long),

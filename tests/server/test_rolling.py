@@ -40,13 +40,24 @@ def restart(instance: RunningInstance, *words: str) -> "subprocess.CompletedProc
 
 
 @pytest.fixture
-def whole(tmp_path: Path) -> Iterator[RunningInstance]:
-    """An instance with every kind of process."""
-    with running_instance(
-        workers=2, memory="256MB", policy="noeviction", ephemeral=False, channels=True, relay_listen="tcp://127.0.0.1:0",
-        data_dir=str(tmp_path), aof="everysec", resp="127.0.0.1:0", metrics="0",
-    ) as instance:  # fmt: skip
+def whole(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningInstance]:
+    """An instance with two workers, a router and every other kind of process, or those of `needs`."""
+    others = {
+        "relay": {"relay_listen": "tcp://127.0.0.1:0"},
+        "hub": {"channels": True},
+        "keeper": {"data_dir": str(tmp_path), "aof": "everysec"},
+        "gateway": {"resp": "127.0.0.1:0"},
+        "metrics": {"metrics": "0"},
+    }
+    roles = scaled(getattr(request, "param", others), others)
+    options = {name: value for role in roles for name, value in others[role].items()}
+    with running_instance(workers=2, memory="256MB", policy="noeviction", ephemeral=False, **options) as instance:
         yield instance
+
+
+def needs(*roles: str) -> pytest.MarkDecorator:
+    """Without `--long`, `whole` has only these further processes: each successor costs an interpreter's start."""
+    return pytest.mark.parametrize("whole", [roles], indirect=True, ids=["+".join(roles) or "plain"])
 
 
 @pytest.mark.slow
@@ -56,7 +67,7 @@ def test_under_load(whole: RunningInstance) -> None:
     What must not be sent twice (counters, transactions) may end as unknown when its sender sleeps in the middle of sending to a process that
     ends just then: on a machine with more processes than cores that happens, once in tens of thousands of writes.
     """
-    with Crowd(whole) as crowd:
+    with Crowd(whole, writers=scaled(2, 3), readers=scaled(1, 2)) as crowd:
         crowd.wait_busy()
         for _ in range(scaled(1, 2)):
             before = set(whole.child_pids())
@@ -79,11 +90,13 @@ def test_under_load(whole: RunningInstance) -> None:
 
 
 @pytest.mark.slow
+@needs()
 def test_counters_of_remote_clients(whole: RunningInstance) -> None:
     """What must not be sent twice goes through workers and router that are replaced, by several clients at once, and counts once each."""
     stop = threading.Event()
     counts: dict[str, int] = {}
     errors: list[Exception] = []
+    processes = len(whole.child_pids())
 
     def count(url: str, key: str) -> None:
         longest, n = 0.0, 0
@@ -110,7 +123,7 @@ def test_counters_of_remote_clients(whole: RunningInstance) -> None:
         thread.join()
     print(done.stdout, counts)
     assert done.returncode == 0, done.stderr
-    assert "[1/8] worker 0: ready after" in done.stdout
+    assert f"[1/{processes}] worker 0: ready after" in done.stdout
     assert "instance" in done.stdout.splitlines()[-1]
     assert not errors
     with shmcache.connect(whole.url) as client:
@@ -118,6 +131,7 @@ def test_counters_of_remote_clients(whole: RunningInstance) -> None:
 
 
 @pytest.mark.slow
+@needs("keeper")
 def test_the_log_goes_on(whole: RunningInstance) -> None:
     """The keeper's successor goes on where it was: everything is on the disk afterwards, without a snapshot."""
     with shmcache.connect(whole.url) as client:
@@ -135,6 +149,7 @@ def test_the_log_goes_on(whole: RunningInstance) -> None:
 
 @pytest.mark.slow
 @pytest.mark.alone
+@needs("hub")
 def test_refused_when_not_whole(whole: RunningInstance) -> None:
     """With a process missing, or another rolling restart under way, it is refused with the reason, and nothing is ended."""
     folder = whole.folder
@@ -247,7 +262,7 @@ def test_blocked_redis_clients_lose_no_element() -> None:
 
         with ThreadPoolExecutor(5) as pool:
             consumers = [pool.submit(consume) for _ in range(4)]
-            rolled = pool.submit(lambda: (wait_until(lambda: taken), roll(instance), roll(instance)))
+            rolled = pool.submit(lambda: (wait_until(lambda: taken), [roll(instance) for _ in range(scaled(1, 2))]))
             try:
                 for last in itertools.takewhile(lambda _: not rolled.done(), itertools.count()):
                     client.rpush("ab"[last % 2], last)

@@ -121,7 +121,7 @@ def test_fixed_shares_do_not_move():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("policy", ["allkeys-density", "allkeys-lru", "volatile-ttl"])
+@pytest.mark.parametrize("policy", ["allkeys-density", *scaled([], ["allkeys-lru"]), "volatile-ttl"])
 def test_idle_keys_give_way_to_another_shard_s_pressure_but_a_large_key_does_not(policy: str):
     with (
         running_instance(workers=3, memory="48MB", policy=policy) as instance,
@@ -183,7 +183,7 @@ def test_a_full_cache_stays_within_its_bound_whoever_is_killed():
         words = [sys.executable, "-c", LOAD, instance.url, str(run_seed()), *tags]
         load = preloaded.Popen(words)
         try:
-            for victim in ["worker", "worker", "supervisor", "worker", "reader"] * scaled(2, 4):
+            for victim in ["worker", "worker", "supervisor", "worker", "reader"] * scaled(1, 4):
                 # A limit has just changed, so a move is probably under way.
                 before = figures(instance, "limit_bytes")
                 wait_until(lambda before=before: figures(instance, "limit_bytes") != before, WAIT_S, "a move")
