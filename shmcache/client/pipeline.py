@@ -242,9 +242,8 @@ explain_missing(PipelineCore, {name: f"{name}() is not available on a pipeline: 
 
 
 def _read_or_error(route: LocalRoute, command: Args) -> Any:
-    assert route.attachment is not None
     try:
-        return read(route.attachment, command)
+        return read(route.attached, command)
     except ResponseError as error:
         return error
 

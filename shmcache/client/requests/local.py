@@ -78,17 +78,16 @@ def read_steps(
     regions_gone = False
     while True:
         yield from route.prepare(deadline, regions_gone=regions_gone)
-        assert route.attachment is not None
+        attachment = route.attached
         try:
-            return read(route.attachment, args)
+            return read(attachment, args)
         except Retired as error:
             attempt += 1
             regions_gone = True
             yield from pause(attempt, deadline, route.given_up(error))
         except EngineError:
             looks += 1
-            slots = route.attachment.slots
-            if looks > _LOOKS or not _is_spread(args, slots):
+            if looks > _LOOKS or not _is_spread(args, attachment.slots):
                 return (yield from command_steps(route, args, deadline, options))
             until = time.monotonic() + READ_AGAIN_MS / 1000
             if until >= deadline.at:

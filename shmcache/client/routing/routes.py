@@ -72,6 +72,8 @@ if TYPE_CHECKING:
     from .memory import MemoryInstance
     from .nodes import Choice, Node, Nodes
 
+_CLOSED = "the client was closed during the call"
+
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
@@ -168,9 +170,15 @@ class LocalRoute:
         return attachment is not None and attachment.directory.version == attachment.version
 
     @property
+    def attached(self) -> Attachment:
+        """After `prepare`. Raises Unavailable if another thread has closed the client since."""
+        if (attachment := self.attachment) is None:
+            raise Unavailable(_CLOSED)
+        return attachment
+
+    @property
     def slots(self) -> SlotMap:
-        assert self.attachment is not None
-        return self.attachment.slots
+        return self.attached.slots
 
     @property
     def write_slots(self) -> SlotMap:
@@ -541,8 +549,9 @@ class RouterRoute:
 
     @property
     def slots(self) -> SlotMap:
-        assert self.known is not None
-        return self.known
+        if (known := self.known) is None:
+            raise Unavailable(_CLOSED)
+        return known
 
     @property
     def write_slots(self) -> SlotMap:
