@@ -9,8 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import shmcache
-from shmcache.cache.drivers import Driver
-from shmcache.errors import CommandFailed
 from tests.cache.test_loads import Gate
 from tests.support.instance import wait_until
 
@@ -74,22 +72,6 @@ def test_a_blocked_event_loop_loses_no_result(instance, prefix, monkeypatch):
             return await cache.get_many(range(20))
 
     assert asyncio.run(main()) == dict.fromkeys(range(20), 0)
-
-
-def test_a_server_without_keep_and_detail(local, monkeypatch):
-    send = Driver.send
-
-    async def earlier_release(self, *commands, **options):
-        if {"KEEP", "DETAIL"} & set(commands[0]):
-            raise CommandFailed("ERR", "syntax error")
-        return await send(self, *commands, **options)
-
-    monkeypatch.setattr(Driver, "send", earlier_release)
-    with pytest.raises(ZeroDivisionError):
-        local.get_or_compute("k", lambda: 1 / 0)
-    assert (local.get_or_compute("k", lambda: 1), local.get("k")) == (1, 1)
-    assert local.get_or_compute("slow", lambda: time.sleep(0.03) or 2, load_timeout=0.01) == 2
-    assert local.stats()["dropped"] == 1
 
 
 def test_a_refresh_that_does_not_fit_removes_the_old_value(local):

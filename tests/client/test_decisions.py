@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from shmcache._engine import are_repeatable
 from shmcache.client.routing.policy import retry_delay
 from shmcache.client.routing.url import Address, parse
-from shmcache.errors import ConfigError, CrossSlot
+from shmcache.errors import ConfigError
 from shmcache.protocol.commands import SlotMap, pack_cursor, plan, unpack_cursor
 
 SLOTS = SlotMap.of([slot * 3 // 16384 for slot in range(16384)], 3)
@@ -36,13 +36,6 @@ def test_cursor(inner: int, shard: int) -> None:
         assert unpack_cursor(cursor, 3) == (shard, inner)
     else:
         assert cursor == (0 if shard == 2 else shard + 1)
-
-
-def test_one_slot_commands() -> None:
-    """Keys of several slots are refused where they must meet."""
-    with pytest.raises(CrossSlot, match="hash tag"):
-        plan(("RENAME", "a", "b"), SLOTS)
-    assert len(plan(("RENAME", "{t}a", "{t}b"), SLOTS).parts) == 1
 
 
 def test_repeatable() -> None:

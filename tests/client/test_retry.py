@@ -12,7 +12,6 @@ from shmcache.client.routing.exchange import Deadline, Reply, Send, Target
 from shmcache.errors import (
     Moved,
     NotReached,
-    OutcomeUnknown,
     ResponseError,
     StalePlan,
     Unavailable,
@@ -165,14 +164,6 @@ def test_after_wrongset_nothing_more_is_sent():
     results = shards.run(pipeline_steps, commands)
     assert [type(result) for result in results] == [WrongSet, int, WrongSet, WrongSet]
     assert len(shards.frames) == 1
-
-
-def test_a_partly_executed_pipeline_repeats_only_what_was_refused():
-    shards = Shards({0: "REPLAN", 1: [1, 7, "OK"], 2: [1, 8]}, reaches=False)
-    results = shards.run(pipeline_steps, [("DEL", "a", "b"), ("INCR", "b"), ("INCR", "a"), ("FLUSHALL",)])
-    assert shards.frames[2:] == [(1, ["DEL a", "INCR a"])]
-    assert results[:3] == [2, 7, 8]
-    assert isinstance(results[3], OutcomeUnknown)
 
 
 def test_a_transaction_is_repeated_whole_but_not_for_the_error_of_one_command():

@@ -204,7 +204,7 @@ def test_losses_become_gaps_and_late_messages_are_dropped(cluster):
 
 def test_a_link_repeats_refused_calls_and_reports_expired_messages(monkeypatch):
     calls = []
-    link = SetLink(None, 0, None)
+    link = SetLink(None, None)
     monkeypatch.setattr(link, "_call", lambda _name, **arguments: not calls.append(arguments))
     now = time.monotonic()
     old, new = ((b"c", b"news", b"", 1, number, 1, 0) for number in (1, 2))

@@ -54,8 +54,8 @@ def test_clients_refuse_it_and_the_tools_for_an_upgrade_work(old):
                 shmcache.connect(url)
         for command, code in (("status", 0), ("doctor", 1)):
             done = words.shmcache(command, node.name)
-            assert (done.returncode, done.stderr) == (code, "")
-            assert "too old" in " ".join(done.stdout.split())
+            assert (done.returncode, done.stderr) == (code, b"")
+            assert b"too old" in b" ".join(done.stdout.split())
         assert output(sys.executable, CONTENTS, upgrade(node).url) == before
 
 
@@ -74,7 +74,7 @@ def test_its_supervisor_replaces_no_process_and_starts_none_of_ours(old, tmp_pat
         installation.install(sys.executable)
         children = node.child_pids()
         with within_2_s():
-            assert "full restart" in words.shmcache("restart", "--rolling", node.name).stderr
+            assert b"full restart" in words.shmcache("restart", "--rolling", node.name).stderr
         with pytest.raises(ConfigError, match="needs a full restart"):
             ask_supervisor(node.folder, node.name, "restart", timeout=WAIT_S)
         assert node.child_pids() == children

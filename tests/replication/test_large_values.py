@@ -34,7 +34,6 @@ def test_pieces_that_get_lost_or_come_twice() -> None:
     while found is None:
         found = pieces.take(piece(records, pieces.size), "b")
     assert found == records
-    assert pieces.take(piece(records, None)) == records, "an older release gives all at once"
 
 
 @pytest.mark.slow

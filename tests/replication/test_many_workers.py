@@ -11,12 +11,15 @@ import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
 from shmcache.limits import ACK_PAUSE_MS_MAX, ANSWER_S_MAX, COPIES_MAX, HEARTBEAT_LATE_MS, SLICES_IN_FLIGHT
+from shmcache.protocol.releases import RELEASE
+from shmcache.protocol.wire import control
 from shmcache.replication.receiving.patience import Questions
 from shmcache.replication.receiving.window import Window
 from tests.replication.links import Following
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.replication.test_full_sync import SlowWorkers
 from tests.support.tiers import scaled
+from tests.support.wire import wire
 
 SHARDS = 64
 LAST_SLICE = {"records": b"", "done": True, "position": 640, "last_stamp": 1}
@@ -26,7 +29,7 @@ SYNC_S_MAX = 300
 def requests(following, shard=None):
     """The ids and arguments of the requests for slices so far."""
     following.tick()
-    asked = [(n, fields) for n, fields in following.asked("slice") if "most" in fields]
+    asked = [(n, fields) for n, fields in following.asked("slice") if not fields["next"]]
     return [(n, fields) for n, fields in asked if shard in (None, fields["shard"])]
 
 
@@ -58,10 +61,23 @@ def test_an_overrun_restarts_one_shard_whose_late_slices_are_ignored():
 
 def test_a_replica_counts_as_copying_between_two_shards():
     """A cluster does not choose such a replica as its standby."""
-    hello = {"replica": "r", "name": "r", "router": "", "merge": False, "epoch": 1, "history": 1}
+    hello = {
+        "replica": "r",
+        "name": "r",
+        "router": "",
+        "merge": False,
+        "epoch": 1,
+        "history": 1,
+        "release": RELEASE,
+    }
     with primary(workers=2) as one:
         relay_call(one.name, "hello", hello)
-        assert relay_call(one.name, "slice", {"replica": "r", "shard": 0, "copy": 1, "number": 0})["done"]
+        with wire(f"ipc://{one.folder}/{one.name}.relay.sock", 60_000) as relay:
+            relay.socket.send_multipart(
+                control.request("slice", {"replica": "r", "shard": 0, "copy": 1, "number": 0})
+            )
+            # The records come first, in a frame of their own.
+            assert control.read_reply(relay.socket.recv_multipart())["done"]
         assert relay_call(one.name, "replicas")["replicas"][0]["copying"]
         relay_call(one.name, "hello", hello)
         assert not relay_call(one.name, "replicas")["replicas"][0]["copying"]

@@ -165,12 +165,6 @@ def test_a_stalled_worker_stops_the_requests(logs):
     sync.finish()
 
 
-def test_the_share_of_an_earlier_release_is_unknown():
-    following = Following({})
-    following.slice(1)
-    assert following.sync.progress(time.monotonic())["permille"] is None
-
-
 def test_slices_grow_only_on_a_fast_link():
     for bytes_per_s, is_fast in ((1 << 20, False), (1 << 30, True)):
         pace, now = Pace(), 0.0

@@ -38,8 +38,8 @@ class Receiver:
 
     def take(self):
         number = len(self.slices)
-        self.slices.append(found := self.copy.slice(number, None, number))
-        for record in decode_records(found["records"]):
+        self.slices.append(found := self.copy.slice(number, 0, number))
+        for record in decode_records(bytes(found["records"])):
             if record.kind == "set":
                 self.data[record.key] = record.value
             elif record.kind == "flush":

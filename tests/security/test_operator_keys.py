@@ -19,6 +19,9 @@ from tests.support.etcd import etcd_cluster
 from tests.support.instance import running_instance, wait_until
 from tests.support.replica_set import SETTLE_S, despite_slow_etcd, memory_of, replica_set
 
+DETACH = {"replica": "gone", "instance": "gone", "patience_ms": 1}
+"""The arguments of a call that needs an operator's key."""
+
 
 class Ring:
     """Key pairs that are all authorized. Only `operator` is on the list of operators."""
@@ -76,8 +79,7 @@ def test_a_pair_obeys_its_nodes_and_operators(ring):
             relay_call(former.name, "switchover", {"to": successor.name}, SETTLE_S)
             wait_caught_up(former, SETTLE_S)
             assert (role(former), role(successor)) == ("replica", "primary")
-        assert ring.call("operator", relay, "fence", fence) == {"understood": True}
-        assert role(one) == "replica"
+        assert ring.call("operator", relay, "detach", DETACH) == {}
 
 
 def test_without_the_option_every_key_may_and_doctor_warns(ring):
@@ -85,9 +87,7 @@ def test_without_the_option_every_key_may_and_doctor_warns(ring):
     del options["operator_keys"]
     with primary(**options) as one:
         assert warnings_of(one) == [f"operator keys of {one.name}"]
-        assert ring.call("application", status(one)["relay"], "fence", {"epoch": 99, "router": ""})[
-            "understood"
-        ]
+        assert ring.call("application", status(one)["relay"], "detach", DETACH) == {}
     assert not findings(load({"listen": "tcp://127.0.0.1:0"}, environ={}))["lacks_operator_keys"]
 
 

@@ -54,10 +54,10 @@ def test_clients_refuse_it(older, way):
 def test_a_rolling_restart_replaces_no_process_and_status_names_the_remedy(older):
     before = older.child_pids()
     done = words.shmcache("restart", "--rolling", older.name)
-    assert done.returncode and "full restart" in done.stderr
+    assert done.returncode and b"full restart" in done.stderr
     assert older.child_pids() == before
-    assert "full restart" in words.shmcache("status", older.name).stdout
-    assert json.loads(words.shmcache("status", older.name, "--json").stdout)[0]["release"] < RELEASE - 1
+    assert b"full restart" in words.shmcache("status", older.name).stdout
+    assert json.loads(words.shmcache("status", older.name, "--json").stdout)["release"] < RELEASE - 1
 
 
 def test_a_replica_does_not_follow_it_and_its_promotion_is_a_conflict(older):

@@ -1,7 +1,7 @@
 """Apply each stored mutation to a scratch copy, and name the test that catches it.
 
-A test counts only if it belongs to the default tier, fails with the mutation, and passes without it. For a mutation in
-Rust, both runs use an engine without optimisation and, like that of `scripts/test`, without debug assertions.
+A test counts only if it belongs to the default tier, fails with the mutation, and passes without it.
+For a mutation in Rust, both runs use an engine without optimisation and without debug assertions.
 """
 
 import argparse
