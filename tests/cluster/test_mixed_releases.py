@@ -1,4 +1,7 @@
-"""A cluster of the previous release is upgraded node by node, and works in each mixture."""
+"""A cluster of the previous release is upgraded node by node, and works in each mixture.
+
+An older cluster needs a stop of all its nodes.
+"""
 
 import pytest
 
@@ -6,7 +9,7 @@ import shmcache
 from tests.cluster.redis_port import RESP, Raw
 from tests.replication.pairs import wait_equal
 from tests.support.instance import wait_until
-from tests.support.releases import LATEST, cases, release_python, served_by
+from tests.support.releases import LATEST, TOO_OLD, cases, output, release_python, served_by
 from tests.support.replica_set import SETTLE_S, memory_of, request_failover
 from tests.support.sharded import sharded_cluster
 from tests.support.wheels import BUILD_S_MAX
@@ -95,3 +98,30 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release)
         for node in second.settle():
             upgrade(node)
         assert all(memory_of(node).owners == cluster.owners for node in cluster.running())
+
+
+@pytest.mark.parametrize("release", cases(*TOO_OLD[2:]))
+@pytest.mark.timeout(BUILD_S_MAX)
+def test_a_node_joins_an_older_cluster_only_after_all_nodes_have_stopped(etcd, release):
+    old = release_python(release)
+    with sharded_cluster(etcd, ((1, 1), (1,)), starts=False, ephemeral=False, failover_after="4s") as cluster:
+        for node in cluster.nodes.values():
+            node.prefix = served_by(old)
+        cluster.start()
+        cluster.settle()
+        primary, standby = next(iter(cluster.sets.values())).settle()
+        program = (
+            "import shmcache, sys; shmcache.connect(sys.argv[1], timeout=60).mset({n: n for n in range(99)})"
+        )
+        output(old, program, primary.tcp)
+        assert standby.stop() == 0
+        standby.prefix = []
+        with pytest.raises(AssertionError, match="Stop all nodes of the cluster"):
+            standby.start()
+        for node in cluster.running():
+            assert node.stop() == 0
+            node.prefix = []
+        cluster.start()
+        cluster.settle()
+        with shmcache.connect(standby.tcp, timeout=SETTLE_S) as client:
+            assert client.mget(range(99)) == [b"%d" % number for number in range(99)]

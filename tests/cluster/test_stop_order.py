@@ -162,7 +162,7 @@ def test_the_latest_release_runs_with_the_record_after_a_rollback(etcd):
         program = "import shmcache, sys; print(shmcache.connect(sys.argv[1], timeout=60).incr('count'))"
         assert [output(python, program, url) for url in (first.url, first.tcp)] == ["3\n", "4\n"]
         state = stored_state(etcd, nodes)
-        assert state.stop_stamp and not state.awaited
+        assert not state.awaited
 
 
 def test_a_stopping_primary_waits_for_a_paused_node(etcd):

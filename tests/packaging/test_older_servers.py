@@ -18,8 +18,6 @@ from tests.replication.pairs import role, status, wait_equal
 from tests.support import words
 from tests.support.instance import instance_folder, running_instance, wait_until
 from tests.support.releases import LATEST, TOO_OLD, Installation, output, release_python, served_by
-from tests.support.replica_set import SETTLE_S
-from tests.support.sharded import sharded_cluster
 from tests.support.wheels import BUILD_S_MAX
 
 pytestmark = [pytest.mark.timeout(BUILD_S_MAX), pytest.mark.older_release]
@@ -100,7 +98,7 @@ def test_its_primary_is_not_followed_and_a_promotion_reports_it(old):
         upgrade(second)
         with within_2_s():
             wait_until(lambda: "too old" in status(second)["links"][0]["last_error"], WAIT_S)
-            with shmcache.connect(second.tcp) as client, pytest.raises(ReleaseMismatch, match=REMEDY):
+            with pytest.raises(ReleaseMismatch, match=REMEDY), shmcache.connect(second.tcp) as client:
                 client.set("k0", "forwarded")
         assert relay_call(second.name, "promote", timeout=WAIT_S)["conflicts"]
         wait_until(lambda: second.log().count("conflict with another instance") > 1, WAIT_S)
@@ -127,31 +125,6 @@ def test_its_replica_is_refused_and_cannot_depose_this_primary(old):
         assert (status(first)["replicas"], len(status(first)["conflicts"])) == ([], 1)
         wait_equal(first, upgrade(second))
         wait_until(lambda: not status(first)["conflicts"], WAIT_S)
-
-
-@pytest.mark.parametrize("old", TOO_OLD[2:], indirect=True)
-def test_a_node_joins_its_cluster_only_after_all_nodes_have_stopped(old, etcd):
-    with sharded_cluster(etcd, ((1, 1), (1,)), starts=False, ephemeral=False, failover_after="4s") as cluster:
-        for node in cluster.nodes.values():
-            node.prefix = served_by(old)
-        cluster.start()
-        cluster.settle()
-        primary, standby = next(iter(cluster.sets.values())).settle()
-        program = (
-            "import shmcache, sys; shmcache.connect(sys.argv[1], timeout=60).mset({n: n for n in range(99)})"
-        )
-        output(old, program, primary.tcp)
-        assert standby.stop() == 0
-        standby.prefix = []
-        with pytest.raises(AssertionError, match="Stop all nodes of the cluster"):
-            standby.start()
-        for node in cluster.running():
-            assert node.stop() == 0
-            node.prefix = []
-        cluster.start()
-        cluster.settle()
-        with shmcache.connect(standby.tcp, timeout=SETTLE_S) as client:
-            assert client.mget(range(99)) == [b"%d" % number for number in range(99)]
 
 
 @pytest.mark.parametrize("old", TOO_OLD[1:], indirect=True)
