@@ -14,7 +14,7 @@ use protocol::bundle;
 use protocol::decode::MAX_TRANSACTION_COMMANDS;
 use protocol::dispatch::{ask, ask_all, is_plain, next_wave, Asked, Frame, Kind, Request, Unit};
 use protocol::lines::header::{request_id, OPTIONS, READ_ONLY, TRANSACTION};
-use protocol::lines::{Header, Link};
+use protocol::lines::Header;
 use protocol::plan::{Reach, SlotMap};
 use protocol::reply::Sink;
 use protocol::reply_types::Reply;
