@@ -40,7 +40,8 @@ def release_of_topology(answer: Mapping[str, Any]) -> int:
 
 
 def release_of_agent(state: Mapping[str, Any]) -> int:
-    return release_if("is_stopping" in state["memory"]["orders"])
+    """Until its relay has reported, the relays' handshake has to decide."""
+    return release_if(state["relay"] is None or "is_stopping" in state["relay"])
 
 
 def check_primary(coordinates: object) -> None:

@@ -45,8 +45,15 @@ def release_python(commit: str) -> str:
             (packages,) = (folder / "env").glob("lib/python*/site-packages")
             paths = [str(folder / "source"), *(path for path in sys.path if path.endswith("site-packages"))]
             (packages / "release.pth").write_text("\n".join(paths))
+            _declare_version(packages, "0.1.0" if commit in EARLY_RELEASES else "0.2.0")
             (folder / "done").touch()
     return str(folder / "env/bin/python")
+
+
+def _declare_version(packages: Path, version: str) -> None:
+    """Otherwise the release would find this one's metadata, and report that version to its cluster."""
+    (metadata := packages / f"shmcache-{version}.dist-info").mkdir()
+    (metadata / "METADATA").write_text(f"Name: shmcache\nVersion: {version}\n")
 
 
 def output(python: str, program: str, *words: str) -> str:
