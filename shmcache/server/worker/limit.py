@@ -118,7 +118,8 @@ class Limit:
             for needed in (least + least // _IMPORT_STEP_DIVISOR, least):
                 if self.can_borrow and not self.is_borrowing and self._owner.memory[1] < least:
                     self.borrow(needed, needed, BORROW_S_MAX, refusals.append)
-                    self._await_answer(BORROW_S_MAX)
+                    # The refusal after a timeout must not be missed: the next request may then succeed.
+                    self._await_answer(BORROW_S_MAX + BORROW_GRACE_S)
             if self._owner.memory[1] > limit:
                 return True
         if refusals:
