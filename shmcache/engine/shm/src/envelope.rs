@@ -111,7 +111,11 @@ pub fn claimed_bytes(first_word: u64) -> usize {
 fn check(envelope: &[u8]) -> [u8; 2] {
     let mut head = [0; 8];
     head[..6].copy_from_slice(&envelope[..6]);
-    let sum = crc32c::crc32c_append(crc32c::crc32c(&head), &envelope[8..]);
+    let sum = match (crc32c::crc32c(&head), &envelope[8..]) {
+        // Most values have no more, and a call costs as much as the checksum.
+        (sum, []) => sum,
+        (sum, rest) => crc32c::crc32c_append(sum, rest),
+    };
     ((sum >> 16) as u16 ^ sum as u16).to_le_bytes()
 }
 
