@@ -527,7 +527,7 @@ impl PyLines {
         loop {
             let mut owner = owner.borrow_mut();
             let (owner, latencies) = owner.parts()?;
-            let turn = self.lines.turn(owner, latencies, || has_events(bells));
+            let turn = self.lines.turn(owner, latencies, &|| has_events(bells));
             served += turn.served;
             owner.counters.messages += u64::from(turn.served);
             let mut began = Instant::now();

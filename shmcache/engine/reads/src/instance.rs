@@ -30,8 +30,8 @@ pub struct Instance {
 impl Instance {
     /// Append the reply to a client's command, for the port and for libshmcache. None: the shard's worker must answer.
     ///
-    /// Nothing is appended for an error.
-    #[inline]
+    /// Nothing is appended for an error. It is not inlined, so that only this crate compiles the commands for RESP.
+    #[inline(never)]
     pub fn answer(
         &self,
         database: u8,

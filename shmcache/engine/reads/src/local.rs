@@ -40,15 +40,15 @@ impl View for Local<'_> {
     }
 
     fn look<T>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        self.look_at::<T, USE>(key, part, visit)
+        self.look_at::<USE>(key, part).map(visit)
     }
 
     fn peek<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        self.look_at::<T, PEEK>(key, Part::Nothing, visit)
+        self.look_at::<PEEK>(key, Part::Nothing).map(visit)
     }
 
     fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
-        self.look_at::<T, AGAIN>(key, Part::All, visit)
+        self.look_at::<AGAIN>(key, Part::All).map(visit)
     }
 
     fn draw(&mut self) -> u64 {
@@ -79,8 +79,9 @@ impl<'a> Local<'a> {
         }
     }
 
-    #[inline]
-    fn look_at<T, const HOW: u8>(&mut self, key: &[u8], part: Part, visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
+    /// It takes no closure and is not inlined, because each of its 200 callers would get a copy of the whole lookup.
+    #[inline(never)]
+    fn look_at<const HOW: u8>(&mut self, key: &[u8], part: Part) -> Result<Option<Seen<'_>>, Busy> {
         let shard = self.reader.shard_of(key);
         let scratch = &mut self.scratch;
         let copy = |map: &ReaderMap, glimpse: Glimpse| {
@@ -102,17 +103,17 @@ impl<'a> Local<'a> {
             Err(unread) => Err(self.fail(unread)),
             Ok(None) => {
                 shard.count(false);
-                Ok(visit(None))
+                Ok(None)
             }
             Ok(Some((stamp, deadline, kind_code, total))) => {
                 shard.count(true);
-                Ok(visit(Some(Seen {
+                Ok(Some(Seen {
                     stamp,
                     deadline,
                     kind_code,
                     total,
                     value: &self.scratch,
-                })))
+                }))
             }
         }
     }

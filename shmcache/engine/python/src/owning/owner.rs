@@ -17,7 +17,7 @@ use worker::commands::latencies::Latencies;
 use worker::commands::slow::{shortened, MAX_ENTRIES};
 use worker::commands::spikes::{Spikes, EVENTS};
 use worker::commands::suspended::Outcome;
-use worker::cross::Peers;
+use worker::cross::{Answer, Peers};
 use worker::owner::budget::limit::Goal;
 use worker::owner::lease_table::Caller;
 use worker::owner::{Options, Owner};
@@ -256,10 +256,12 @@ impl PyOwner {
             owner.refresh_served();
         }
         let spec = resolve(&args).map_err(|fail| errors::fail(py, fail))?;
-        let mut sink = PySink::new(py, false);
-        latencies.run(owner, spec, &args, &mut sink);
+        // The reply is encoded first: a second kind of sink would compile all commands a second time.
+        let (mut reply, mut sink) = (Vec::new(), PySink::new(py, false));
+        latencies.run(owner, spec, &args, &mut reply);
         owner.counters.commands += 1;
         owner.publish_gauges();
+        Answer::of(&reply).map_err(|malformed| errors::fail(py, malformed.into()))?.write(&mut sink);
         sink.finish()
     }
 

@@ -187,7 +187,6 @@ impl Owner {
     }
 
     /// Run a job up to its first unit that needs a round or room. True if there is none; else `resume` has to follow.
-    #[inline]
     pub fn start(&mut self, job: &mut Job, latencies: &mut Latencies) -> Result<bool, Unfit> {
         if job.flags & FLAG_TRANSACTION != 0 || job.batch.count() > 1 {
             job.caller.ticket = 0;

@@ -6,7 +6,6 @@ use super::spikes::SpikesByEvent;
 use crate::owner::Owner;
 use hdrhistogram::Histogram;
 use protocol::calls::CallsByCommand;
-use protocol::reply::Sink;
 use protocol::table::{Spec, FAMILIES};
 use protocol::Args;
 use std::time::Instant;
@@ -62,7 +61,7 @@ impl Latencies {
     }
 
     /// Have the owner run a command that comes alone, not in a batch.
-    pub fn run(&mut self, owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) {
+    pub fn run(&mut self, owner: &mut Owner, spec: &Spec, args: &Args, out: &mut Vec<u8>) {
         let (begun, errors) = (Instant::now(), owner.counters.errors);
         owner.run(spec, args, out);
         self.ended = Instant::now();

@@ -293,7 +293,9 @@ impl Lines {
     }
 
     /// Answer what has come, until there is nothing or the caller is needed.
-    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies, has_rung: impl Fn() -> bool) -> Turn {
+    ///
+    /// If it were generic, the calling crate would compile all commands again.
+    pub fn turn(&mut self, owner: &mut Owner, latencies: &mut Latencies, has_rung: &dyn Fn() -> bool) -> Turn {
         let mut polled = None;
         let mut is_rung = |now: Instant, interval: Duration| {
             let is_due = now >= *polled.get_or_insert(now) + interval;

@@ -39,7 +39,7 @@ fn replies_to_writes_wait_for_the_disk() {
         client.send(&header(number), payload).unwrap();
         lines.wake(1, false);
         lines.rule.durable = Some(0);
-        let turn = lines.turn(&mut owner, &mut latencies, || false);
+        let turn = lines.turn(&mut owner, &mut latencies, &|| false);
         assert!(turn.served == 1 && turn.is_idle);
         owner.log_position()
     };
@@ -87,7 +87,7 @@ fn replies_behind_known_options_wait_for_replicas() {
         header[1] = if payload == SET { 16 } else { 16 | 2 };
         client.send(&header, &[OPTIONS, payload].concat()).unwrap();
         lines.wake(1, false);
-        let turn = lines.turn(owner, &mut latencies, || false);
+        let turn = lines.turn(owner, &mut latencies, &|| false);
         (turn.served, turn.passed.len(), owner.log_position())
     };
     assert_eq!(
@@ -131,7 +131,7 @@ fn what_a_relay_brings_is_applied_unless_somebody_has_to_say_why_not() {
         client.send(&control, &call).unwrap();
         lines.wake(1, false);
         lines.rule.mode = mode;
-        let turn = lines.turn(&mut owner, &mut latencies, || false);
+        let turn = lines.turn(&mut owner, &mut latencies, &|| false);
         let answer = client.take().unwrap().map(|place| client.frame(place).1.to_vec());
         (answer, turn.passed.len())
     };
@@ -152,7 +152,7 @@ fn an_owner_answers_plain_batches_itself_and_passes_the_rest_on() {
     lines.add(7, served);
     lines.rule.epoch = 5;
     client.send(&header(1), b"\x91\x93\xa3SET\xa1k\xa1v").unwrap();
-    let turn = lines.turn(&mut owner, &mut latencies, || false);
+    let turn = lines.turn(&mut owner, &mut latencies, &|| false);
     assert!(turn.is_idle && turn.served == 1);
     let place = client.wait().unwrap().unwrap();
     let (answer, payload) = client.frame(place);
@@ -170,7 +170,7 @@ fn an_owner_answers_plain_batches_itself_and_passes_the_rest_on() {
     ] {
         client.send(&odd, payload).unwrap();
         lines.wake(7, false);
-        let turn = lines.turn(&mut owner, &mut latencies, || false);
+        let turn = lines.turn(&mut owner, &mut latencies, &|| false);
         assert_eq!((turn.served, turn.passed.len(), turn.is_idle), (0, 1, false));
         assert_eq!(
             (turn.passed[0].line, turn.passed[0].header, &turn.passed[0].payload[..]),
@@ -236,7 +236,7 @@ fn held_replies_are_due_when_enough_replicas_have_them_or_when_they_time_out() {
     assert_eq!(due(&mut store, &progress(&[], 0), 6), [(4, verdict(2, 2, true))]);
     store.push(
         Held {
-            body: Body::Count,
+            body: Body::Payload(Vec::new()),
             ..held(5, 1, 10)
         },
         100,
