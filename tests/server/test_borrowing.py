@@ -144,6 +144,12 @@ def test_a_collection_grows_beyond_its_shard(client, poor, policy, kind):
     assert grow(client, poor, kind, 8000) > 11 * MB
 
 
+def test_the_shards_together_stay_within_the_memory(client):
+    with pytest.raises(OutOfMemory):
+        for number in range(17 * MB // 50_000):
+            client.set(f"{(LOW, HIGH)[number % 2]}{number}", bytes(50_000))
+
+
 def test_a_value_larger_than_the_instance_evicts_nothing(client):
     client.config_set("maxmemory-policy", "allkeys-lru")
     client.mset({f"{tag}{n}": bytes(1000) for tag in (LOW, HIGH) for n in range(100)})
