@@ -9,7 +9,6 @@ import posix
 import random
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -20,14 +19,12 @@ from tests.support.programs import program_or_skip
 from tests.support.seeds import SEED_VARIABLE, run_seed
 from tests.support.tiers import LONG_VARIABLE
 
-pytest_plugins = ["tests.support.leaks", "tests.support.verdicts"]
+pytest_plugins = ["tests.support.costs", "tests.support.leaks", "tests.support.verdicts"]
 
 HUNG_S = 120
 """Seconds after its time limit at which a test's process is ended. pytest-timeout interrupts a test by a signal, once: one that hangs in
 native code, or again while it cleans up, would hold up the whole run without a word of where."""
 
-_FIRST = {name: rank for rank, name in enumerate(Path(__file__).with_name("longest.txt").read_text().split())}
-"""These files start first, so that no process is left with one of them at the end."""
 _stderr = pytest.StashKey[int]()
 _long_only = pytest.StashKey[dict[str, str]]()
 
@@ -94,7 +91,6 @@ def _lacks_its_server(item: pytest.Item) -> bool:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Runs before `-m` selects, so that `-m slow` sees the marks that are added here."""
     items[:] = [item for item in items if not _lacks_its_server(item)]
-    items.sort(key=lambda item: _FIRST.get(item.nodeid.partition("::")[0], len(_FIRST)))
     marks = [(_function_of(item), item.get_closest_marker("long")) for item in items]
     in_ci = {function for function, mark in marks if mark is None}
     config.stash[_long_only] = {function: "".join(mark.args) for function, mark in marks if function not in in_ci}

@@ -19,6 +19,7 @@ from tests.support.signals import suspend
 GUARDS = pytest.mark.parametrize(("kind", "argument"), [("lock", 60), ("semaphore", 1)])
 
 
+@pytest.mark.slow
 @GUARDS
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_acquire_and_release(instance, prefix, way, kind, argument):

@@ -109,6 +109,7 @@ def test_a_decorator_may_supply_an_argument(local):
     assert (decorated(1), decorated(2), decorated.delete(1)) == (("session", 1), ("session", 2), True)
 
 
+@pytest.mark.slow
 def test_equal_objects_have_one_key_in_all_processes(tmp_path):
     (tmp_path / "a.py").write_text("""import dataclasses, multiprocessing, typing, shmcache
 @dataclasses.dataclass

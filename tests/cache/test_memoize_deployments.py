@@ -99,6 +99,7 @@ def test_an_edit_between_runs_misses(project, edit):
         assert (again(), again.cache_info().hits) == (7, 1)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(
     ("text", "header", "expression"),
     [
@@ -129,6 +130,7 @@ def test_another_module_may_override_a_literal(project, change):
         assert project.start().rate() == rate
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("edit", EDITS)
 def test_a_first_call_after_the_files_have_changed_stores_nothing_for_the_new_code(project, edit):
     project.write(taxes=taxes(edit, 19), prices=prices("from taxes import VAT"))

@@ -127,6 +127,7 @@ def one_numbered(argument):
     return next(NUMBERS)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("case", TRIPLES)
 def test_delete_reaches_equal_arguments(local, case):
     first, second, unequal = TRIPLES[case]

@@ -56,6 +56,7 @@ def test_stricter_options_miss_once_and_the_former_ones_reuse_their_result(cache
     assert "computed by other code" not in caplog.text
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("function", [numbered, wrapped], ids=["plain", "wrapped"])
 @pytest.mark.parametrize("sku", ["a", {"b": 1, "a": 2}, {"b": "x" * 300, "a": 2}], ids=["a", "dict", "long"])
 @pytest.mark.parametrize(

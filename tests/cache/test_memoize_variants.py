@@ -218,7 +218,7 @@ print(halved(product), halved(product))
 """
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("changed", ["product.total", "product.category.size"])
 def test_a_model_that_the_call_has_changed_is_another_argument(changed):
     program = MODELS.replace("{0}", changed)

@@ -182,7 +182,7 @@ def test_the_signature_is_verified_once_for_each_version(signed, monkeypatch):
         assert all(holds(signed.view("k")["n"], number) for _ in range(3)) and len(checks) == number
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [KEYS, ()])
 def test_a_changed_value_is_never_unpickled(keys):
     with shmcache.Cache("memory://", pickle=keys) as cache:

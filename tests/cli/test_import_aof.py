@@ -62,6 +62,7 @@ def resp(*lines):
     )
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("source", ["rdb-base", "command-base", "dump.rdb"])
 @pytest.mark.parametrize("server", SERVERS)
 def test_files_of_real_servers(instance, client, load, server, source):
@@ -102,6 +103,7 @@ def test_commands_do_not_act_on_the_data_of_the_target(client, load, tmp_path):
     assert 900 < client.ttl("new") <= 1000
 
 
+@pytest.mark.slow
 def test_a_part_is_refused(instance, client, load, directory, tmp_path):
     base = directory / "appendonly.aof.2.base.rdb"
     renamed = shutil.copy(base, tmp_path / "dump.rdb")

@@ -131,6 +131,7 @@ def test_dumb_terminal_gets_no_codes(instance: RunningInstance):
         assert re.fullmatch(rb"[ -~\r\n]*", console.raw)
 
 
+@pytest.mark.slow
 def test_json_goes_on_until_the_pipe_closes(instance: RunningInstance):
     with subprocess.Popen([*TOP, instance.name, "--json", "-i", "0.2"], stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         keys = (key for line in process.stdout for key in json.loads(line)["hot_keys"] or ())
@@ -140,6 +141,7 @@ def test_json_goes_on_until_the_pipe_closes(instance: RunningInstance):
         assert (process.wait(30), process.stderr.read()) == (0, b"")
 
 
+@pytest.mark.slow
 def test_once_by_tcp_has_no_hot_keys_and_starts_nothing(instance: RunningInstance):
     children = instance.child_pids()
     done = run("--url", instance.tcp, "--once")
@@ -179,6 +181,7 @@ def test_hung_and_killed_worker_show_without_colour(instance: RunningInstance):
         assert set(re.findall(rb"\x1b\[([\d;]*)m", console.raw)) == {b"", b"1", b"7"}
 
 
+@pytest.mark.slow
 def test_no_instance_is_one_line(instance: RunningInstance):
     with top(f"{instance.name}x") as console:
         assert console.process.wait(60) == 2

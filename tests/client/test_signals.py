@@ -104,6 +104,7 @@ def instance():
         yield found
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("rounds", [10, pytest.param(300, marks=pytest.mark.long)])
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_no_signal_is_lost(instance, way, rounds):

@@ -138,6 +138,7 @@ def test_a_holder_at_a_replica_never_reads_older_values_than_the_former_holder(n
     wait_until(lambda: read(0) == "new", SETTLE_S, "a permit")
 
 
+@pytest.mark.slow
 def test_what_waits_for_the_standby(nodes, connect):
     primary, standby = nodes.settle()
     cache, strict = connect(primary.url), connect(primary.url, ack=1)

@@ -109,6 +109,7 @@ def test_the_node_of_this_host_is_found(monkeypatch):
         local.local_node("c")
 
 
+@pytest.mark.slow
 def test_failover_returns_when_the_new_primary_takes_writes(cluster, nodes, etcd):
     primary, standby = nodes.settle()
     expected = data.fill(primary, "failover")

@@ -18,7 +18,7 @@ def punctual(nodes, seed=0):
     return world
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("has_restarted", [False, True])
 @pytest.mark.parametrize("paused", ["standby", "primary"])
 def test_writes_continue_after_a_pause_while_etcd_refuses_puts(paused, has_restarted):

@@ -162,7 +162,7 @@ def test_a_primary_that_hears_nothing_yields():
     assert world.primary is not primary
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 2, 3])
 def test_read_replicas_never_lead_and_follow_in_the_end(nodes):
     for seed in range(2):

@@ -112,6 +112,7 @@ def test_a_replica_refuses_writes_on_every_path(nodes, connect):
     assert connect(primary).ask("GET kept") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["REPLICAOF NO ONE", "SLAVEOF 127.0.0.1 1", "FAILOVER"])
 def test_roles_cannot_be_set_by_hand(nodes, connect, command):
     for node in nodes.running():

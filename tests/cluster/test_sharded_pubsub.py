@@ -85,6 +85,7 @@ def cluster(etcd):
         yield found
 
 
+@pytest.mark.slow
 def test_messages_reach_every_node(cluster):
     assert_all_reach_all(cluster.running(), "everywhere")
 

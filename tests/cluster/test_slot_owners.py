@@ -34,6 +34,7 @@ def test_every_slot_needs_one_owner(ranges):
         SlotOwners.from_json({"owners": {"s0": ranges}, "version": 1})
 
 
+@pytest.mark.slow
 def test_the_nodes_of_several_sets_agree(etcd):
     with sharded_cluster(etcd) as cluster:
         assert [memory_of(node).owners for node in cluster.running()] == [cluster.owners] * 2

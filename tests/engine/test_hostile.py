@@ -114,6 +114,7 @@ def test_random_bytes_are_refused_or_answered(settled, payload, flags):
     check_payload(settled, payload, flags)
 
 
+@pytest.mark.slow
 @settings(max_examples=600, deadline=None)
 @given(seed=st.integers(0, 2**32), flags=st.integers(0, 3))
 def test_mutated_batches_are_refused_or_answered(settled, seed, flags):

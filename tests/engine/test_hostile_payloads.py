@@ -68,6 +68,7 @@ def test_changed_payloads(seed: int):
         owner.verify()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("memory_bytes", [16 << 20, 8 << 30])
 def test_short_payloads_of_huge_values(memory_bytes: int):
     """Names that stand there once and belong to many things take neither memory nor time, however much there is."""

@@ -59,6 +59,7 @@ def sync(primary, replica, between=lambda: None):
     replica.owner.verify()
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize(("old_bytes", "new_bytes"), [(1000, 1000), (1000, 3000), (1000, MB), (MB, 1000)])
 def test_other_keys_replace_all_keys(writers, tight_replicas, old_bytes, new_bytes):
     replica = tight_replicas()

@@ -113,6 +113,7 @@ def test_a_load_that_can_borrow_keeps_a_collection_that_is_written_whole(writers
     assert target.command("SCARD", "union") == 15_000
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("form", ["snapshot", "log"])
 def test_peers_agree_on_whole_collections_when_one_evicts(writers, form):
     source = writers(64 * MB, 64 * MB, node=1)

@@ -23,6 +23,7 @@ from tests.support.values import fill_values
 from tests.support.words import in_process, refused
 
 
+@pytest.mark.slow
 def test_no_acknowledged_write_is_lost(source, instance, target, start):
     with writing(lambda: source.port) as writer:
         running = start("--cutover")

@@ -180,6 +180,7 @@ def test_tls_and_a_user_with_the_documented_permissions(redis_server_program, in
         assert contents(instance.resp_port) == contents(source.port)
 
 
+@pytest.mark.slow
 def test_a_replica_as_source_continues_in_its_primarys_database(redis_server_program, source, instance):
     with (
         source_server(redis_server_program, "--replicaof", "127.0.0.1", str(source.port)) as replica,

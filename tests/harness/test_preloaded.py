@@ -14,7 +14,7 @@ from tests.support.instance import running_instance, wait_until
 CLI = [sys.executable, "-m", "shmcache.cli"]
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["--version"], ["get"], ["get", "key", "--url", "unknown://scheme"]])
 def test_output_and_exit_code_are_those_of_a_new_interpreter(words):
     real, forked = (

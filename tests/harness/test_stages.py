@@ -47,6 +47,7 @@ def run_ci(root, fails, lists="--failed-list=*"):
     return done
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("stage", ["none of them", *STAGES])
 def test_any_stage_fails_the_run_and_the_others_still_run(tmp_path, stage):
     done = run_ci(tmp_path, stage)

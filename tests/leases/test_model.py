@@ -202,6 +202,7 @@ def run(machine: type[Machine], examples: int) -> None:
     run_state_machine_as_test(machine, settings=chosen)  # type: ignore[no-untyped-call]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("examples", [60, pytest.param(600, marks=pytest.mark.long)])
 def test_the_engine_agrees_with_the_model(examples: int) -> None:
     run(Machine, examples)

@@ -23,6 +23,7 @@ def two_keys(ask: Callers) -> list[str]:
     return ["a", "b"]
 
 
+@pytest.mark.slow_after_first
 def test_one_loads_and_the_waiters_get_its_value(ask: Callers) -> None:
     token = ask.load("k")
     assert ask.load("k") == ask.load("k", "RENEW", token) == token
@@ -69,6 +70,7 @@ def test_nothing_waits_in_a_transaction(ask: Callers) -> None:
     assert [ask("FILL", key, token, "old") for key, token in tokens.items()] == [None, None]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.filterwarnings("ignore:Call to .*experimental")
 def test_a_lock_goes_on_in_order_when_it_is_freed_or_expires(ask: Callers) -> None:
     assert ask("SET", "lock", "a", "NX", "PX", LONG_MS, "WAIT", LONG_MS)

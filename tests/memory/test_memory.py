@@ -135,6 +135,7 @@ for limit in range(30, 40):
     assert python(program).split() == ["True"] * 10
 
 
+@pytest.mark.slow
 def test_a_forked_child_is_empty_and_keeps_its_views():
     program = """
 import os, multiprocessing, numpy as np, shmcache

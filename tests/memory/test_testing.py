@@ -406,6 +406,7 @@ def test_the_plugin_does_nothing_unasked(tmp_path):
     assert "1 passed in" in output, output
 
 
+@pytest.mark.slow
 def test_a_cache_from_before_the_isolation_is_an_error(tmp_path):
     files = {"early.py": "import shmcache\ncache = shmcache.Cache('shm://site')"}
     output = run_pytest(tmp_path, files, "-p", "early", "-o", "shmcache_isolate=true")

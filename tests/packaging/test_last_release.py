@@ -78,6 +78,7 @@ def test_public_names_and_arguments_stay(old: str):
     assert before - recorded_names() == set()
 
 
+@pytest.mark.slow
 def test_a_program_prints_what_it_printed_with_each_release():
     with running_instance(workers=2) as instance:
         assert [output(sys.executable, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2

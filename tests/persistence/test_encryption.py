@@ -143,7 +143,7 @@ def test_generate(tmp_path: Path) -> None:
     assert CliRunner().invoke(app, ["keys", "generate"]).exit_code != 0
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [2, 3])
 def test_end_to_end(tmp_path: Path, key_file: Path, workers: int) -> None:
     """Snapshot and log of an instance hold no value to be read; it begins again from them, and not without the key."""

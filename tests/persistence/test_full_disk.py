@@ -109,6 +109,7 @@ def test_full_during_a_snapshot(disk: SmallDisk) -> None:
         assert keeper_call(instance, "save")["number"] == 2
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_a_cold_start_on_a_full_disk_keeps_its_writes_at_the_next_start(disk: SmallDisk, is_restored: bool) -> None:
     """That start cannot write its token into the directory, but the data in /dev/shm are the directory's."""

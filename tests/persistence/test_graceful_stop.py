@@ -68,7 +68,7 @@ def test_keeper_that_dies_during_the_stop_is_replaced(tmp_path):
         assert not missing(instance)
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("call", "arguments"), [("aof", {"policy": "everysec"}), ("save", {"wait": False})])
 def test_stop_finishes_a_snapshot_that_has_just_begun(tmp_path, call, arguments):
     data = {f"key{n}": os.urandom(100_000) for n in range(300)}

@@ -120,7 +120,7 @@ runpy.run_module("shmcache.server", run_name="__main__")
 """
 
 
-@pytest.mark.slow_after_first
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_stop_just_as_the_name_is_taken(number: int) -> None:
     with instance_folder(prefix=[sys.executable, "-c", SIGNALLED % number]) as instance:

@@ -115,6 +115,7 @@ def test_introspection(client: Any, name: str) -> None:
     two.close()
 
 
+@pytest.mark.slow_after_first
 def test_order_and_numbers(client: Any, name: str) -> None:
     """Messages come in the order of the hub, numbered without gap."""
     subscriber = client.pubsub(ignore_subscribe_messages=True)

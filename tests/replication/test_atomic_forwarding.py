@@ -19,6 +19,7 @@ def nodes():
         yield one, two
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["url", "tcp"])
 def test_the_native_client(nodes, way):
     one, two = nodes

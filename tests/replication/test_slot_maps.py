@@ -65,6 +65,7 @@ def rename_in_pipeline(client):
     return len(KEYS) - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("direction", ["there", "back"])
 def test_tcp_clients_after_a_switchover(instances, direction):
     """Each operation is the first of its client after the switchover."""

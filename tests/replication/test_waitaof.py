@@ -31,6 +31,7 @@ def nodes(tmp_path_factory):
         yield one, two, three
 
 
+@pytest.mark.slow
 def test_the_sequence_of_redissons_lock(nodes):
     lock = "redis.call('hincrby', KEYS[1], ARGV[2], 1) redis.call('pexpire', KEYS[1], ARGV[1])"
     with redis.Redis(port=nodes[0].resp_port) as client:

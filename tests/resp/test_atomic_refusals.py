@@ -193,6 +193,7 @@ LOADING = [("SCRIPT", "LOAD", "return 1"), ("SCRIPT", "FLUSH"), ("SCRIPT", "EXIS
 LOADING += [("FUNCTION", "LOAD", "REPLACE", LIBRARY), ("FUNCTION", "LIST"), ("FUNCTION", "FLUSH")]
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("command", LOADING, ids=lambda command: " ".join(command[:2]))
 def test_a_multi_with_a_script_command_is_one_transaction(server, client, tags, command):
     keys = [f"{tag}count" for tag in tags]

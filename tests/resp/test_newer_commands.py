@@ -213,6 +213,7 @@ def test_one_scan_step_covers_all_shards(instance: RunningInstance, client: redi
     assert [(int(cursor), set(found)) for cursor, found in steps] == [(0, keys)] * 4
 
 
+@pytest.mark.slow
 def test_randomkey_reaches_every_key_of_another_database(instance: RunningInstance) -> None:
     keys = {b"k%d" % number for number in range(8)}
     with redis.Redis(port=instance.resp_port, db=1) as port, shmcache.connect(instance.url, db=1) as native:

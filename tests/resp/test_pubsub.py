@@ -122,6 +122,7 @@ def test_a_message_comes_behind_what_was_written_before_it(instance, wire):
             assert int(reader.get("written")) >= int(data)
 
 
+@pytest.mark.slow_after_first
 def test_a_message_that_is_too_long_is_refused(client):
     with pytest.raises(redis.ResponseError, match="limit of 33554432"):
         client.publish("long", b"x" * 34_000_000)

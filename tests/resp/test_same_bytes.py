@@ -85,6 +85,7 @@ def answer(wire: Wire, line: str) -> bytes:
     return found.removesuffix(b"$7\r\nthe end\r\n")
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("story", STORIES)
 def test_same_bytes(story: str, resp: int, ours: Wire, peer: Wire) -> None:

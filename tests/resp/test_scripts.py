@@ -126,6 +126,7 @@ JSON = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", JSON)
 def test_json_as_the_original(text: str, one: redis.Redis, original: redis.Redis):
     """What is wrong with a text is said as there."""

@@ -111,6 +111,7 @@ REQUESTS = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("request_", REQUESTS)
 def test_keys_beside_a_real_redis(request_: str, client: redis.Redis, peer: redis.Redis) -> None:
     """Which arguments are keys, and what becomes of each."""
@@ -127,6 +128,7 @@ WRONG = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("request_", WRONG)
 def test_wrong_subcommands_beside_a_real_redis(request_: str, client: redis.Redis, peer: redis.Redis) -> None:
     assert ask(client, *request_.split()) == ask(peer, *request_.split())

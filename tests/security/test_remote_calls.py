@@ -68,6 +68,7 @@ def test_a_pipeline_is_one_message(site, module, monkeypatch):
             assert router_figures(site.instance)["requests"] == before + 2, "with the request for this figure"
 
 
+@pytest.mark.slow_after_first
 @both_clients
 def test_pipelines_with_large_requests_and_replies(site, module):
     values = {key: key.encode() * (1 << number) for number, key in enumerate(KEYS[:21])}

@@ -122,6 +122,7 @@ def test_a_client_that_does_not_read_costs_little_memory_and_loses_no_reply(site
         assert (frames.request_id_of(header), len(payload) > len(value)) == (number, True)
 
 
+@pytest.mark.slow_after_first
 def test_random_messages_harm_no_other_client(site, client, dealer):
     chance, sender, pid = random.Random(58), dealer(), site.instance.router_pid()
     payloads = [codec.encode_commands([["GET", "{b}k"]]), codec.encode_control("clock", {}), b""]

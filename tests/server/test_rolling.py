@@ -185,6 +185,7 @@ def roll(instance: RunningInstance) -> None:
     wait_until(lambda: ask_supervisor(instance.folder, instance.name, "restarting", timeout=60)["is_over"], 120)
 
 
+@pytest.mark.slow
 def test_new_workers_share_memory_as_after_a_start() -> None:
     """In interpreters of their own they take more than twice as much."""
     with running_instance(workers=2) as instance:

@@ -83,6 +83,7 @@ def test_a_reply_waits_for_a_part_that_lies_only_in_another_log(instance, port):
     assert region.row(2, Row.DURABLE) >= head and not region.row(0, Row.WAITING)
 
 
+@pytest.mark.slow
 def test_doctor_counts_cross_shard_commands_and_channels(instance, port):
     before = sum(shard["cross_commands"] for shard in stats(instance))
     port.mset(dict.fromkeys(KEYS, 1))

@@ -92,6 +92,7 @@ def test_a_shard_keeps_more_than_its_share_through_every_kind_of_start(tmp_path:
             instance.stop()
 
 
+@pytest.mark.slow
 def test_a_higher_maxmemory_is_usable_and_loans_are_returned():
     with (
         running_instance(workers=6, memory="48MB", log_size="1MB") as instance,

@@ -294,6 +294,7 @@ def test_a_replica_that_follows_an_outdated_sibling_saves_its_later_writes():
     assert keys <= lost_writes(world.nodes["b"].host)
 
 
+@pytest.mark.slow_after_first
 @pytest.mark.parametrize("seed", [10069, 10403, 50414])
 def test_lost_writes_are_saved_although_the_clocks_differ(seed):
     assert not (world := survival.history(seed)).oracle.findings, survival.report(world)

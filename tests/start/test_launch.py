@@ -78,6 +78,7 @@ assert not any([os.wait()[1] for _ in range(int(sys.argv[2]))])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [20, pytest.param(200, marks=pytest.mark.long)])
 def test_processes_at_once_start_one_server(name, url, count):
     audit = 'sys.addaudithook(lambda event, _: event == "os.posix_spawn" and os.write(1, b"start\\n"))'

@@ -21,6 +21,7 @@ class Trap:
         return os.mkdir, (self.path,)
 
 
+@pytest.mark.slow
 def test_get_prints_cached_values(name, url, capsys, tmp_path):
     values = {
         "1.5": 1.5,
