@@ -165,7 +165,10 @@ def test_a_start_with_layout_1_lets_the_old_server_take_over(old: str):
         with shmcache.connect(instance.start().url, timeout=60) as client:
             client.mset(values)
             client.hset("hash", mapping=values)
-            expected, keys = data.fill(instance, databases=(0, 9)), client.dbsize()
+            expected = data.fill(instance, databases=(0, 9))
+            # The old release knows no databases, and counts the keys of both.
+            with shmcache.connect(instance.url, timeout=60, db=9) as other:
+                keys = client.dbsize() + other.dbsize()
         assert instance.stop() == 0
         assert instance.start(layout=1).stop() == 0
         del instance.options["layout"]
