@@ -12,8 +12,9 @@ from shmcache import _engine
 from tests.engine.regions import regions
 from tests.support.instance import wait_until
 
-VALUES = [letter * (256 << 10) for letter in (b"a", b"b", b"c")]
-CHANGES = 100
+VALUES = [letter * 1000 for letter in (b"a", b"b", b"c")]
+"""Short enough to be overwritten in place."""
+READS, CHANGES = 200_000, 100
 FORK = multiprocessing.get_context("fork")
 
 
@@ -33,19 +34,19 @@ def overwrite(made):
 
 
 def test_a_value_is_whole_while_the_owner_overwrites_it():
-    """Most of a read is the copy, so a write overlaps it even if both processes share one core."""
     with regions() as made:
         made.create().close()
         writer = FORK.Process(target=overwrite, args=[made])
         writer.start()
         try:
-            reader, changes, last = made.reader(), 0, None
+            reader, reads, changes, last = made.reader(), 0, 0, None
             wait_until(lambda: reader.command("DBSIZE"), 30, "the first write")
-            while changes < CHANGES:
-                assert writer.is_alive()
+            while reads < READS or (changes < CHANGES and writer.is_alive()):
+                reads += 1
                 with contextlib.suppress(_engine.Busy):
                     number = VALUES.index(reader.get("key"))
                     changes, last = changes + (number != last), number
+            assert changes >= CHANGES
         finally:
             writer.kill()
             writer.join()
