@@ -26,7 +26,7 @@ def restart(
     as_json: Json = False,
 ) -> None:
     """Restart all processes of a local instance except the supervisor, one at a time, for example after an upgrade."""
-    from shmcache.protocol.releases import check_release
+    from shmcache.protocol.releases import check_instance
     from shmcache.protocol.shm.directory import Directory
     from shmcache.protocol.wire.supervisor_requests import ask_supervisor
     from shmcache.server.common.paths import socket_folder
@@ -37,7 +37,7 @@ def restart(
             "the instance; the data stays in shared memory"
         )
     snapshot = Directory.open(name).snapshot()
-    check_release(snapshot.release, f"instance {name!r}")
+    check_instance(name, snapshot.release)
     folder = socket_folder(snapshot)
     status = ask_supervisor(folder, name, "restart", timeout=_ASK_S)
     said: dict[str, str] = {}

@@ -9,7 +9,7 @@ import typer
 from shmcache.errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from shmcache.limits import HISTORY_STALL_S
 from shmcache.option_values import format_size
-from shmcache.protocol.releases import FULL_RESTART, OLDEST_PEER, TOO_OLD
+from shmcache.protocol.releases import OLDEST_PEER, TOO_OLD, full_restart
 from shmcache.protocol.shown import shown
 from shmcache.protocol.wire.channels import seen_from
 
@@ -234,7 +234,7 @@ def as_text(found: dict[str, Any]) -> str:
         *([f"  archive {shown(archive['url'])}, {archive.get('lag_s', 0):.0f} s behind the disk"] if (archive := found.get("archive")) else []),
         *(f"  aside   {aside_text(saved)}" for saved in found.get("aside", ())),
         *(f"  WARNING {trouble}" for trouble in found.get("backup_troubles", ())),
-        *([f"  WARNING it {TOO_OLD}. {FULL_RESTART}"] if found["release"] < OLDEST_PEER else []),
+        *([f"  WARNING it {TOO_OLD}. {full_restart(found['instance'])}"] if found["release"] < OLDEST_PEER else []),
         *_addresses(found),
     ]
     if "started_by" in found:

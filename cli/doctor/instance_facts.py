@@ -16,7 +16,7 @@ from shmcache.errors import ShmcacheError
 from shmcache.observation.cluster_status import read_status
 from shmcache.observation.cluster_text import with_node_names
 from shmcache.observation.vitals import read_vitals
-from shmcache.protocol.releases import FULL_RESTART, OLDEST_PEER, TOO_OLD
+from shmcache.protocol.releases import OLDEST_PEER, TOO_OLD, full_restart
 from shmcache.protocol.shm.names import region_name
 from shmcache.protocol.shm.regions import opened
 from shmcache.server.supervisor import cgroups
@@ -142,7 +142,7 @@ class Running:
         yield checks.check_cross_shard(self.name, len(vitals.shards), vitals.total("cross_commands"), vitals.total("commands"))
         yield from self._unanswered
         if self._release < OLDEST_PEER:
-            yield Check(f"release of {self.name}", "fail", f"it {TOO_OLD}", FULL_RESTART, command_for(self.name, "stop"))
+            yield Check(f"release of {self.name}", "fail", f"it {TOO_OLD}", full_restart(self.name), command_for(self.name, "stop"))
         if self._import:
             advice = "end the import with --cutover or --abort"
             yield Check(f"import into {self.name}", "warn", import_text(self._import), advice, "shmcache import --help")

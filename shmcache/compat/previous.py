@@ -44,6 +44,10 @@ def release_of_agent(state: Mapping[str, Any]) -> int:
     return release_if(state["relay"] is None or "is_stopping" in state["relay"])
 
 
-def check_primary(coordinates: object) -> None:
-    """Its replicas forward writes to a primary of any release. `coordinates` is all that they say of it."""
-    check_release(release_if(coordinates), "the primary to which this replica forwards writes")
+def check_primary(replica_release: int, coordinates: object) -> None:
+    """Its replicas forward writes to a primary of any release. `coordinates` is all that they say of it.
+
+    Our replicas check their primary themselves. What they say may date from before their upgrade.
+    """
+    if replica_release == OLDEST_PEER:
+        check_release(release_if(coordinates), "the primary to which this replica forwards writes")

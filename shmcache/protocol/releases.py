@@ -17,12 +17,21 @@ TOO_OLD: Final = (
     "runs a release that is too old for shmcache 0.3, which needs servers of 0.3 or of the last 0.2.0 "
     "(commit e86580b9)"
 )
-FULL_RESTART: Final = (
-    "Upgrade it with a full restart, which keeps its data: run `shmcache stop`, and start it again"
-)
 
 
-def check_release(release: int, server: str, remedy: str = FULL_RESTART) -> None:
+def full_restart(instance: str = "NAME") -> str:
+    return (
+        f"Upgrade it with a full restart: run `shmcache stop {instance}`, and start it again. That keeps its "
+        "data, unless it is ephemeral or was started automatically"
+    )
+
+
+def check_release(release: int, server: str, remedy: str = "") -> None:
     """`release` is that of the server's oldest process. Raises ReleaseMismatch."""
     if release < OLDEST_PEER:
-        raise ReleaseMismatch(f"{server} {TOO_OLD}. {remedy}")
+        raise ReleaseMismatch(f"{server} {TOO_OLD}. {remedy or full_restart()}")
+
+
+def check_instance(instance: str, release: int) -> None:
+    """The same for an instance on this host."""
+    check_release(release, f"instance {instance!r}", full_restart(instance))

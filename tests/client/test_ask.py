@@ -11,6 +11,7 @@ from shmcache.client.routing.exchange import Deadline, Request, calling, exchang
 from shmcache.client.routing.routes import RouterRoute
 from shmcache.client.transport.channels import Channels
 from shmcache.errors import CacheTimeout, OutcomeUnknown, ProtocolError, ShmcacheError
+from shmcache.protocol.releases import RELEASE
 from shmcache.protocol.wire import codec, control, frames
 from tests.support.instance import wait_until
 
@@ -43,7 +44,7 @@ class Peer:
                 number = frames.request_id_of(header)
                 if header[1] & frames.CONTROL:
                     # With a clock, the client would send no request whose timeout is below the hello's round trip.
-                    self._socket.send_multipart([identity, *control.reply({}, number)])
+                    self._socket.send_multipart([identity, *control.reply({"release": RELEASE}, number)])
                     continue
                 self.numbers.append(number)
                 for message in self.script.pop(0)(number) if self.script else []:

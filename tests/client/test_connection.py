@@ -44,9 +44,9 @@ class Link:
 
 
 class World:
-    def __init__(self, is_local=False, **hello):
+    def __init__(self, is_local=False, address="", **hello):
         self.now, self.links, self.results = 100.0, [], {}
-        self.connection = Connection(self.open_link, lambda: self.now, is_local=is_local)
+        self.connection = Connection(self.open_link, lambda: self.now, is_local=is_local, router=address)
         assert not self.send(A)
         self.run(0)
         self.greet(**hello)
@@ -109,6 +109,21 @@ def test_each_request_of_a_broken_link_is_settled_and_none_is_sent_again():
     assert world.results == {A: 7, B: "Unavailable", C: "FORGOTTEN", D: 8}
     assert [len(link.requests) for link in world.links] == [4, 0, 0]
     assert len({link.token for link in world.links}) == 3
+
+
+def test_too_old_a_server_that_takes_over_the_address_gets_no_request():
+    world = World(address="tcp://host:1")
+    world.send(A)
+    world.reset()
+    world.answer("clock", {"us": 0})
+    assert world.send(B)
+    assert world.results == {A: "OutcomeUnknown", B: "ReleaseMismatch"}
+    assert world.links[-1].is_closed and not world.links[-1].requests
+    world.run(1)
+    assert not world.send(C)
+    world.run(0)
+    world.greet()
+    assert world.send(C) and len(world.links[-1].requests) == 1
 
 
 def test_a_refusal_of_the_question_says_nothing_about_the_write():

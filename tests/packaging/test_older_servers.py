@@ -113,6 +113,38 @@ def test_its_primary_is_not_followed_and_a_promotion_reports_it(old):
 
 
 @too_old
+def test_a_primary_and_its_forwarding_replica_are_upgraded_as_the_manual_says(old):
+    options = {"prefix": served_by(old), **RELAY}
+    with (
+        instance_folder(workers=2, **options) as first,
+        instance_folder(workers=1, forward_writes=True, resp="127.0.0.1:0", **options) as second,
+    ):
+        output(old, PROGRAM, first.start().url)
+        second.start(replica_of=first.tcp)
+        wait_until(lambda: status(second)["links"][0]["caught_up"], WAIT_S, "the sync")
+        assert second.stop() == 0
+        upgrade(first)
+        second.prefix = []
+        for url in (second.start().url, second.tcp):
+            with shmcache.connect(url, timeout=WAIT_S) as client:
+                assert client.set("k0", url)
+        wait_equal(first, second)
+
+
+@too_old
+def test_a_connected_client_refuses_it_after_a_downgrade(old):
+    with instance_folder(workers=1, layout=1, ephemeral=False) as node:
+        with shmcache.connect(node.start().tcp, db=1, timeout=WAIT_S) as client:
+            assert client.set("key", "value")
+            assert node.stop() == 0
+            del node.options["layout"]
+            node.prefix = served_by(old)
+            node.start()
+            with pytest.raises(ReleaseMismatch, match=REMEDY):
+                client.dbsize()
+
+
+@too_old
 def test_its_replica_is_refused_and_cannot_depose_this_primary(old):
     with (
         running_instance(workers=2, **RELAY) as first,

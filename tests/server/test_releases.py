@@ -56,7 +56,7 @@ def test_a_rolling_restart_replaces_no_process_and_status_names_the_remedy(older
     done = words.shmcache("restart", "--rolling", older.name)
     assert done.returncode and b"full restart" in done.stderr
     assert older.child_pids() == before
-    assert b"full restart" in words.shmcache("status", older.name).stdout
+    assert f"`shmcache stop {older.name}`" in words.shmcache("status", older.name).stdout.decode()
     assert json.loads(words.shmcache("status", older.name, "--json").stdout)["release"] < RELEASE - 1
 
 

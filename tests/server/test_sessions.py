@@ -91,7 +91,7 @@ def test_only_tokens_need_a_session(connect):
     dealer, stock = connect(opens=False), connect(token=b"stock", opens=False)
     refusals = dealer.ask("INCR", "a"), dealer.ask("GET", "a", flags=frames.READ_ONLY), dealer.call("clock")
     assert refusals == ("NOSESSION",) * 3
-    assert list(stock.call("clock", open=True)) == ["us"]
+    assert list(stock.call("clock", open=True)) == ["us", "release"]
     assert stock.ask("INCR", "a") == 1
     assert [connect().settle(one, 2) for one in (dealer, stock)] == [None, None]
 

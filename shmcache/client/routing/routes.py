@@ -19,6 +19,7 @@ from ...errors import (
     InstanceNotFound,
     LayoutMismatch,
     NotAuthorized,
+    ReleaseMismatch,
     ShmcacheError,
     StartFailed,
     Unavailable,
@@ -34,7 +35,7 @@ from ...limits import (
 from ...protocol.attach import open_reader
 from ...protocol.commands import SlotMap
 from ...protocol.connections.host_addresses import hosts_of, prefetch
-from ...protocol.releases import check_release
+from ...protocol.releases import check_instance
 from ...protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
 from ...protocol.shm.names import cluster_name, directory_name
 from ...protocol.shm.presence import is_running
@@ -183,13 +184,14 @@ class LocalRoute:
     @property
     def write_slots(self) -> SlotMap:
         """By which writes are split: the slots of the primary, if they are forwarded to one."""
-        region = self._replication_region()
-        if region is None or self.attachment is None or not self._forwards(self.attachment):
+        region, attachment = self._replication_region(), self.attachment
+        if region is None or attachment is None or not self._forwards(attachment):
             return self.slots
         table = region.upstream_table()
         slots = self._forward_slots
         if table.shards:
-            previous.check_primary(region.word(Word.UPSTREAM_COORDINATES))
+            if self._as_client:
+                previous.check_primary(attachment.snapshot.release, region.word(Word.UPSTREAM_COORDINATES))
             if slots is None or slots.table != table:
                 slots = self._forward_slots = forwarded_slots(table)
         return slots if table.shards and slots is not None else self.slots
@@ -224,7 +226,7 @@ class LocalRoute:
         snapshot = directory.snapshot()
         if snapshot.state in ("starting", "retired"):
             raise Unavailable(f"instance {instance!r} is {snapshot.state}")
-        check_release(snapshot.release, f"instance {instance!r}")
+        check_instance(instance, snapshot.release)
         self._replication = (None, -1)
         # The mark comes first: it is cleared before other regions take these names.
         mark = map_mark(snapshot) if Trait.PRIVATE_MARK in directory.traits else CLEARED
@@ -579,7 +581,7 @@ class RouterRoute:
         self._asked_at.append(time.monotonic())
         yield from exchange(self, [request], deadline)
         self._asked_at.clear()
-        if isinstance(request.outcome, NotAuthorized):
+        if isinstance(request.outcome, NotAuthorized | ReleaseMismatch):
             raise request.outcome
         if not isinstance(request.outcome, bytes):
             assert request.outcome is not None

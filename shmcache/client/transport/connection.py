@@ -13,13 +13,14 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, Protocol
 
 from ..._engine import next_request_id
-from ...errors import CacheTimeout, NotAuthorized, ShmcacheError
+from ...errors import CacheTimeout, NotAuthorized, ReleaseMismatch, ShmcacheError
 from ...limits import (
     CLIENT_DIAL_AGAIN_S,
     CLIENT_FIRST_CHECK_S,
     CLIENT_RETRY_DELAY_MAX_MS,
     OUTCOMES_IDS_MAX,
 )
+from ...protocol.releases import check_release
 from ...protocol.wire import codec, control, frames
 from ..routing.endpoints import FORGOTTEN, REFUSED
 from ..routing.exchange import refusal_of
@@ -60,9 +61,13 @@ class Connection(Generic[L]):
         *,
         is_probe: bool = False,
         is_local: bool = False,
+        router: str = "",
     ) -> None:
-        """`open_link`: as for `Dialer`. `is_probe`: see `endpoints.PROBE`. `is_local`: a Unix socket."""
-        self._clock, self.is_probe, self._is_local = clock, is_probe, is_local
+        """`open_link`: as for `Dialer`. `is_probe`: see `endpoints.PROBE`. `is_local`: a Unix socket.
+
+        `router`: the address, if it is a router's. Each new link then checks the server's release.
+        """
+        self._clock, self.is_probe, self._is_local, self._router = clock, is_probe, is_local, router
         self.dialer = Dialer(open_link, clock, greets=not is_probe)
         self.peer: Peer[L] | None = None
         self.waiting: dict[int, Receiver] = {}
@@ -81,8 +86,8 @@ class Connection(Generic[L]):
         self._is_closing = False
         """The router has ended the session, and is refusing what was sent since."""
         self._wanted_until = -math.inf
-        self._refusal = "", -math.inf
-        """Why the server refuses the keys, and until when requests are told so without another attempt."""
+        self._refusal, self._refused_until = ("", ""), -math.inf
+        """The code and text for refused keys or too old a server. Until then, no link is attempted."""
 
     @property
     def is_open(self) -> bool:
@@ -96,9 +101,9 @@ class Connection(Generic[L]):
     def send(self, number: int, message: Message, receiver: Receiver, until: float) -> bool:
         """False: it stays unsent, and the caller may try again. The server starts it only before `until`."""
         now, peer = self._clock(), self.peer if self.is_open else None
-        if peer is None and now < self._refusal[1]:
-            self._refusal = self._refusal[0], min(self._refusal[1], now + retry_delay(1))
-            receiver.take(refusal_of(number, REFUSED, self._refusal[0]))
+        if peer is None and now < self._refused_until:
+            self._refused_until = min(self._refused_until, now + retry_delay(1))
+            receiver.take(refusal_of(number, *self._refusal))
             return True
         if peer is None or not self._transmit(peer, message, until, now):
             self._wanted_until, self.due_at = min(until, now + CLIENT_RETRY_DELAY_MAX_MS / 1000), now
@@ -227,10 +232,7 @@ class Connection(Generic[L]):
             self._adopt(peer, now)
             return []
         if self.peer is None and isinstance(dialer.error, NotAuthorized):
-            self._refusal, self._wanted_until = (str(dialer.error), now + CLIENT_DIAL_AGAIN_S), -math.inf
-            self._end(self._probes, REFUSED, self._refusal[0])
-            self._end(self._doubts, *_UNKNOWN)
-            dialer.close()
+            self._refuse(REFUSED, str(dialer.error), now)
             return []
         if self._is_local and isinstance(dialer.error, ConnectionRefusedError | FileNotFoundError):
             # Over TCP that could be a proxy, and the router might still know the outcomes.
@@ -238,12 +240,25 @@ class Connection(Generic[L]):
         polls = [now + min(one.link.poll_s, CLIENT_DIAL_AGAIN_S) for one in dialer.attempts]
         return [*polls, dialer.next_at] if is_wanted else polls
 
+    def _refuse(self, code: str, text: str, now: float) -> None:
+        self._refusal, self._refused_until = (code, text), now + CLIENT_DIAL_AGAIN_S
+        self._wanted_until = -math.inf
+        self._end(self._probes, code, text)
+        self._end(self._doubts, *_UNKNOWN)
+        self.dialer.close()
+
     def _adopt(self, peer: Peer[L], now: float) -> None:
         if self.peer is not None:
             self.lost_at = self.liveness.silent_since
             self.liveness.back_off(self.peer, now)
             self._drop(self.peer)
-        self.peer, self._refusal = peer, ("", -math.inf)
+        try:
+            if self._router:
+                check_release(peer.release, f"the server at {self._router}")
+        except ReleaseMismatch as error:
+            peer.link.close()
+            return self._refuse("RELEASE", str(error), now)
+        self.peer, self._refused_until = peer, -math.inf
         self._end((number for number, one in self._doubts.items() if one.router != peer.router), *_UNKNOWN)
         for message in self._probes.values():
             peer.link.send(message)

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ..._engine import SESSION_PREFIX, is_interrupt
+from ...compat import previous
 from ...errors import NotAuthorized, ShmcacheError
 from ...limits import CLIENT_DIAL_AGAIN_S, HANDSHAKE_MS_MAX
+from ...protocol.releases import RELEASE
 from ...protocol.wire import control
 from ..routing.policy import retry_delay, tries_again
 from .remote_clock import ServerClock
@@ -60,8 +62,8 @@ class Peer(Generic[L]):
     """Identifies the router process. None: the server keeps no session."""
     message_bytes: int = 0
     """A larger request ends the link. 0: the server has not said."""
-    release: int = 0
-    """Of a router. 0: it has not said."""
+    release: int = RELEASE
+    """An error in place of the clock says nothing about it."""
 
 
 def clock_in(result: Any) -> int | None:
@@ -134,8 +136,9 @@ class Dialer(Generic[L]):
             raise ConnectionAbortedError(str(result))
         if (theirs_us := clock_in(result)) is not None:
             peer.clock = ServerClock(theirs_us, peer.began_at, self._clock())
-            peer.router, peer.release = result.get("router"), result.get("release", 0)
-            peer.message_bytes = result.get("message_bytes", 0)
+            peer.router, peer.message_bytes = result.get("router"), result.get("message_bytes", 0)
+        if isinstance(result, dict):
+            peer.release = result.get("release") or previous.release_if("router" in result)
         return True
 
     def _fail(self, error: OSError, now: float) -> None:

@@ -196,7 +196,9 @@ def new_connection(endpoint: str, access: Access | None) -> Connection[SocketLin
             BUDGET.note_failure()
             raise
 
-    return Connection(open_link, time.monotonic, is_probe=use == PROBE, is_local=is_local)
+    # The nodes of a cluster are checked by their topology, and a hub's endpoint has a mark too.
+    router = "" if is_local or use else name
+    return Connection(open_link, time.monotonic, is_probe=use == PROBE, is_local=is_local, router=router)
 
 
 def awaited_by(connection: Connection[SocketLink]) -> dict[int, int]:

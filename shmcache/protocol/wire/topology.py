@@ -9,7 +9,7 @@ from typing import Any, Final
 from ...compat import previous
 from ...errors import ProtocolError, Unavailable
 from ..commands import SlotMap
-from ..releases import check_release
+from ..releases import OLDEST_PEER, check_release
 from ..shm.directory import SHARDS_MAX, DirectorySnapshot
 from ..shm.replication import ReplicationRegion
 from ..shm.slot_table import SlotTable
@@ -91,7 +91,7 @@ def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
     """The same from a `topology` reply; None if no writes are forwarded. Raises `ProtocolError`."""
     if "write_slots" not in answer:
         return None
-    previous.check_primary(answer.get("write_coordinates"))
+    previous.check_primary(answer.get("release", OLDEST_PEER), answer.get("write_coordinates"))
     return replace(read_slots(answer["write_slots"]), forwarded=True)
 
 

@@ -69,12 +69,8 @@ class Questions:
             tell(self._topology(is_compact=arguments.get("compact") is True))
         elif call == "clock":
             snapshot = self.view.snapshot
-            session = {
-                "router": self.run,
-                "message_bytes": snapshot.shards[0].message_bytes,
-                "release": snapshot.release,
-            }
-            tell({"us": now_us(), **(session if has_session else {})})
+            session = {"router": self.run, "message_bytes": snapshot.shards[0].message_bytes}
+            tell({"us": now_us(), "release": snapshot.release, **(session if has_session else {})})
         elif call == "outcomes":
             tell(self._outcomes(arguments.get("token"), arguments.get("ids"), curve_key))
         elif call == "channels":

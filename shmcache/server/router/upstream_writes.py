@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from ..._engine import next_request_id
 from ...client.transport.connection import Connection
 from ...client.transport.dialing import Link, clock_in
-from ...compat import previous
 from ...limits import (
     CLIENT_RESEND_BYTES_PER_S,
     FORWARD_DOUBT_S_MAX,
@@ -85,7 +84,7 @@ class UpstreamWrites:
         """Of the primary. Only while `is_responsive`."""
         peer = self._connection.peer
         assert peer is not None
-        return peer.release or previous.release_if(peer.router)
+        return peer.release
 
     def _silence_s(self, now: float) -> float:
         if not self._connection.is_open:
