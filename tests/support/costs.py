@@ -1,9 +1,9 @@
 """The CPU seconds of each test file. `tests/costs.txt` stores them, and the costliest files start first.
 
-With TESTS_COSTS=FILE, a run adds its own figures to that file. They include all reaped processes.
+With TESTS_COSTS=FILE, a run adds its own figures to that file. They are the whole machine's, because the
+children of a killed server are charged to nobody. So measure with one pytest process on an idle machine.
 """
 
-import fcntl
 import os
 from collections import Counter
 from pathlib import Path
@@ -32,11 +32,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def _cpu_seconds() -> float:
-    return sum(os.times()[:4])
+    user, nice, system, _idle, _iowait, irq, softirq = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item):
+    if not _output:
+        return (yield)
     before = _cpu_seconds()
     try:
         return (yield)
@@ -48,7 +51,6 @@ def pytest_sessionfinish() -> None:
     if not _output:
         return
     with open(_output, "a+") as output:
-        fcntl.flock(output, fcntl.LOCK_EX)
         output.seek(0)
         costs = _parse(output.read()) + _measured
         output.truncate(0)
