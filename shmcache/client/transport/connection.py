@@ -87,7 +87,7 @@ class Connection(Generic[L]):
         """The router has ended the session, and is refusing what was sent since."""
         self._wanted_until = -math.inf
         self._refusal, self._refused_until = ("", ""), -math.inf
-        """The code and text for refused keys or too old a server. Until then, no link is attempted."""
+        """The error for refused keys or too old a server, and until when requests get it at once."""
 
     @property
     def is_open(self) -> bool:

@@ -63,7 +63,7 @@ class Peer(Generic[L]):
     message_bytes: int = 0
     """A larger request ends the link. 0: the server has not said."""
     release: int = RELEASE
-    """An error in place of the clock says nothing about it."""
+    """The server's. It is taken for this release if the server answers the greeting with an error."""
 
 
 def clock_in(result: Any) -> int | None:
