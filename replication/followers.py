@@ -117,6 +117,8 @@ class Followers:
             raise ResponseError("STRANGER", HISTORY_CHANGED)
         if self._copies.request(caller, call, history) and call.replica in self._acks.followers:
             self._acks.followers[call.replica].syncing.add(call.shard)
+        if call.replica not in self._copies.unfinished():
+            self._node.publisher.beat_soon()
 
     def review(self, now: float) -> None:
         node, followers = self._node, self._acks.followers.values()
@@ -126,6 +128,7 @@ class Followers:
         copying = Counter(self._copies.unfinished())
         applies = [copying[one.replica_id] < node.logs.shards for one in followers if one.is_connected(now)]
         node.publisher.attend(bool(applies), awaited=any(applies))
+        node.publisher.keep_for([one.positions for one in followers])
         self._copies.review(now)
 
     def rows(self, now: float) -> list[dict[str, Any]]:

@@ -30,7 +30,7 @@ class Frame(NamedTuple):
     sent_ms: int
     records: bytes
     is_marked: bool = False
-    """Whether parts of transactions over several shards may be among the records."""
+    """Whether parts of transactions over several shards may be among the records. Of a heartbeat: a round is incomplete."""
 
 
 Fields = tuple[int, int, int, int, int, int, int, int, int, bytes]

@@ -192,11 +192,21 @@ class Publisher:
             for shard, tailer in enumerate(self._tailers):
                 tailer.close()
                 self._tailers[shard] = self._logs.tailer(shard, TAILER_NAME, None)
+            self._rounds = Rounds(self._logs.reader, self._tailers, self._read, is_whole=False)
             self.due_at = 0.0
         if (followed, awaited) != (self._attended, self._awaited):
             for tailer in self._tailers:
                 tailer.pace(tailer.ring_bytes if followed and awaited else 0)
         self._attended, self._awaited = followed, awaited
+
+    def keep_for(self, replicas: list[dict[int, int]]) -> None:
+        """`replicas`: what each known one has acknowledged, by shard. The workers free the large groups before that."""
+        for shard, tailer in enumerate(self._tailers):
+            tailer.keep_for_replicas(min((positions.get(shard, 0) for positions in replicas), default=None))
+
+    def beat_soon(self) -> None:
+        """A replica waits for heartbeats to end its sync."""
+        self._heartbeat_due = self.due_at = 0.0
 
     def ring(self) -> None:
         """An owner has written something."""
@@ -267,7 +277,7 @@ class Publisher:
             if at >= position:
                 self._last_stamps[shard] = max(self._last_stamps[shard], stamp)
             fields = shard, epoch, history, at, at, 0, self._last_seqs[shard], self._last_stamps[shard], now_ms, b""
-            self._context.emit(Publish(self._encoder.encode(fields)))
+            self._context.emit(Publish(self._encoder.encode(fields, is_marked=bool(self._rounds.lacking))))
 
     def tell(self, shard: int, position: int, stamp: int) -> None:
         """A worker says that its log up to `position` has everything up to `stamp`. Followers are told so, too: what they copied had no stamps."""

@@ -1105,6 +1105,10 @@ class Owner:
     @property
     def leases(self) -> int:
         """Load leases, permits and remembered failures."""
+    def apply_together(self, parts: list[tuple[int, bytes]], stamp: int) -> bool | None:
+        """On shard 0 of a replica: apply an atomic step of `RecordSplitter.merge` as one transaction.
+
+        Unless the result is True, nothing is done. None: a shard is busy, so try again. False: the parts have to be applied separately."""
     def apply(self, records: bytes, *, is_logged: bool = True) -> int:
         """Apply log records as `LogTailer.poll` returns them; each only if its (stamp, node) is larger than the entry's. Returns how many took effect.
 
@@ -1438,6 +1442,8 @@ class LogTailer:
         at that moment, among them the one that says what became of the key. Raises `Busy` (the value cannot be read just now, or the owner died before
         it applied what it published; the position is unchanged, call again), `Retired`, `Overtaken` (also for a frame of more than
         MAX_FRAME_BYTES: resynchronise). With `whole` a string that changed in part has its whole value, for receivers that know nothing else."""
+    def keep_for_replicas(self, position: int | None) -> None:
+        """Say from where the known replicas may still fetch, None without any. The writer frees the large groups before that."""
     def pace(self, lag_bytes_max: int) -> None:
         """Have writers wait while this tailer lags by so many bytes, or by half the ring. 0: never."""
     def prepare_wait(self) -> bool:
@@ -1533,6 +1539,12 @@ class Summaries:
     def total(self, reader: Reader) -> dict[str, Any] | None:
         """A part of the control call `stats`, for all shards together. None unless every current worker has stored its own."""
 
+def bytes_up_to_stamp(records: bytes, stamp: int) -> int:
+    """The length of the first groups, up to one with a larger stamp."""
+
+def bytes_up_to_seq(records: bytes, seq: int) -> int:
+    """The length of the first records, up to one with a larger sequence number."""
+
 def needs_of(records: bytes) -> list[tuple[int, int]]:
     """`LogFrame.needs` of records from another host. Raises as `decode_records`."""
 
@@ -1602,6 +1614,12 @@ class RecordSplitter:
         A group becomes one group in each shard that has a part of it. A flush goes to each shard that owns one of its slots. Records of node
         `drop_node` are left out, if it is not 0. Raises `EngineError` with the offset of a corrupt record, or of the end of records that end within a
         group. Without a node, records that all belong to one shard are returned as they are, checked. Other threads run meanwhile."""
+    def split_noting(self, records: bytes, drop_node: int = 0) -> tuple[list[bytes], bool]:
+        """As `split`, and whether a group has a part in several shards."""
+    def merge(self, frames: list[tuple[int, bytes]]) -> list[tuple[int | None, list[tuple[int, bytes]]]]:
+        """The steps in which a replica applies these pairs of a log's number and its checked records (engine/shm/src/log/merge.rs).
+
+        A step has pairs of a shard and its records. It begins with its largest stamp if it must be atomic, else with None."""
     def steps(self, records: bytes | memoryview, head: bytes, max_bytes: int) -> tuple[list[tuple[int, bytes]], bytes | None]:
         """As `split`, as calls for the workers: pairs of a shard and of `head` followed by a msgpack `bin` of records. Also `dropped_slots`.
 

@@ -477,10 +477,8 @@ REPLICAS_STOP_SILENCE_MS_MAX: Final = 60_000
 """A graceful stop does not wait for a replica that has been silent for longer. As Redis' `repl-timeout`."""
 REPLICAS_STOP_S_MAX: Final = 10.0
 """How long a graceful stop waits for replicas."""
-TOGETHER_BEATS: Final = 20
-"""Heartbeats of a log in which a part of a transaction over several shards does not come before a replica applies the others without it: two seconds."""
 TOGETHER_BYTES_MAX: Final = 64 << 20
-"""Frames that a replica holds because others that belong to them are missing; with more it applies them."""
+"""Frames that a replica holds because others that belong to them are missing. Above it, it takes only the frames that they lack."""
 PENDING_BYTES_MAX: Final = 64 << 20
 """Published frames that a replica keeps for one shard while an older gap is being fetched."""
 APPLY_BYTES_IN_FLIGHT_MAX: Final = 16 << 20
@@ -770,8 +768,6 @@ ROUND_PAUSE_S: Final = 50e-6
 """Between two of these looks."""
 ROUND_BYTES_MAX: Final = 64 << 20
 """Log that the keeper holds while such a rest is missing; more stays in the rings."""
-ROUND_REPLICA_S: Final = 0.5
-"""So long a replica's keeper waits for it: its own worker may be about to apply it."""
 AOF_FRAME_BYTES: Final = 256 << 10
 """Log records in one block of the append-only file, a larger group or value excepted."""
 AOF_LAG_BYTES_MAX: Final = 64 << 20

@@ -3,6 +3,9 @@
 Records are split by slot over the own shards and sent to their workers as control calls. Each worker gets its parts in order; a part
 that a dead worker has not answered goes to its successor again, with all that followed it: applying twice changes nothing.
 While a worker has two parts to do, what comes after them is gathered into one: the busier it is, the fewer messages it gets.
+
+A step with cross-shard writes is a *barrier*: it stands in the queues of all workers. Once they have all reached it, the worker of
+shard 0 commits it as one transaction. Frames that arrive meanwhile are gathered, so a busy replica needs fewer transactions.
 """
 
 import struct
@@ -11,7 +14,7 @@ from collections.abc import Sequence
 from itertools import compress, count
 from typing import Final, Literal, NamedTuple
 
-from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots
+from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots, needs_of
 from shmcache.limits import (
     APPLY_BYTES_IN_FLIGHT_MAX,
     APPLY_PARTS_IN_FLIGHT,
@@ -33,6 +36,7 @@ _APPLIED: Final = codec.encode_results([{"effective": 0}])[:-1]
 
 _CALL_BYTES: Final = 64
 """What a call counts for."""
+_PIECE_BYTES_MAX: Final = 16 << 20
 
 WorkerCall = Literal["role", "nothing", "mark", "sweep", "reserve", "barrier", "import", "drop"]
 _MAY_FAIL: Final = ("reserve", "barrier", "import", "drop")
@@ -83,16 +87,30 @@ class Batch:
 class _Part:
     """What one worker is to do: a call, or records to apply, which are gathered until they are sent."""
 
-    __slots__ = ("batches", "is_step", "number", "payload", "records", "size")
+    __slots__ = ("batches", "is_step", "number", "payload", "records", "size", "together")
 
     def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", *, is_step: bool = False) -> None:
         """`is_step`: of a full sync."""
         self.number, self.size, self.batches = number, size, [batch]
         self.records, self.payload, self.is_step = records, payload, is_step
+        self.together: tuple[int, dict[int, bytes]] | None = None
+        """Of a barrier: its largest stamp, and the records by shard."""
 
-    def message(self) -> list[bytes]:
-        payload = self.payload or b"".join((_APPLY, _BYTES.pack(0xC6, self.size), *self.records))
-        return [frames.pack_header(frames.CONTROL, 0, 0, self.number), payload]
+    def messages(self, message_bytes: int) -> list[list[bytes]]:
+        if self.together:
+            payload = codec.encode_control("together", {"stamp": self.together[0], "parts": [*self.together[1].items()]})
+        else:
+            payload = self.payload or b"".join((_APPLY, _BYTES.pack(0xC6, self.size), *self.records))
+        if len(payload) <= message_bytes:
+            return [[frames.pack_header(frames.CONTROL, 0, 0, self.number), payload]]
+        size, step = len(payload), min(_PIECE_BYTES_MAX, message_bytes - _CALL_BYTES)
+        return [
+            [
+                frames.pack_header(frames.CONTROL, 0, 0, self.number if at + step >= size else 0),
+                codec.encode_control("piece", {"at": at, "size": size, "data": payload[at : at + step]}),
+            ]
+            for at in range(0, size, step)
+        ]
 
 
 class _Lane:
@@ -138,6 +156,10 @@ class Applier:
         """In a cluster: the mask of the slots that held records are about to empty."""
         self.is_held = False
         """The workers get nothing until `release`."""
+        self._barriers = 0
+        self._gathered: list[tuple[int, bytes]] = []
+        """The frames behind the barriers: the upstream's shard and the records."""
+        self._gathered_batch = Batch(1)
 
     @property
     def generations(self) -> list[int]:
@@ -157,15 +179,59 @@ class Applier:
     def idle(self) -> bool:
         return self.bytes_in_flight == 0
 
-    def records(self, records: bytes) -> Batch:
-        """Raises EngineError if they are corrupt. This instance's own writes, which a peer sends back, are left out."""
-        batch, parts = Batch(), self._splitter.split(records, self._own_node)
+    def records(self, records: bytes, log: int | None = None) -> Batch:
+        """Raises EngineError if they are corrupt. This instance's own writes, which a peer sends back, are left out.
+
+        `log`: the upstream's shard, if each group has to be atomic also where it has keys of several own shards.
+        """
+        if self._barriers:
+            if log is not None:
+                needs_of(records)
+                return self.together([(log, records)])
+            self._submit_gathered()
+        parts, is_spread = self._splitter.split_noting(records, self._own_node)
+        if is_spread and log is not None:
+            return self.together([(log, records)])
+        batch = Batch()
         if self._holds_drops:
             self.note_drop(dropped_slots(records))
         for shard in compress(self._shards, parts):
             batch.parts_left += 1
             self._submit_records(shard, parts[shard], batch)
         return batch
+
+    def together(self, checked: list[tuple[int, bytes]]) -> Batch:
+        """Apply frames that have all parts of their transactions: pairs of the upstream's shard and of checked records."""
+        batch = self._gathered_batch
+        self._gathered += checked
+        for _, records in checked:
+            self.bytes_in_flight += len(records)
+            if self._holds_drops:
+                self.note_drop(dropped_slots(records))
+        if not self._barriers:
+            self._submit_gathered()
+        return batch
+
+    def _submit_gathered(self) -> None:
+        if not self._gathered:
+            return
+        gathered, batch, self._gathered, self._gathered_batch = self._gathered, self._gathered_batch, [], Batch(1)
+        self.bytes_in_flight -= sum(len(records) for _, records in gathered)
+        for stamp, parts in self._splitter.merge(gathered):
+            if stamp is None:
+                batch.parts_left += len(parts)
+                for shard, records in parts:
+                    self._submit_records(shard, records, batch)
+            elif parts:
+                barrier = _Part(next(self._numbers), sum(len(records) for _, records in parts), batch, [])
+                barrier.together = stamp, dict(parts)
+                batch.parts_left += 1
+                self._barriers += 1
+                self.bytes_in_flight += barrier.size
+                for lane in self._lanes:
+                    lane.waiting.append(barrier)
+                self._pump(0)
+        batch.parts_left -= 1
 
     def note_drop(self, slots: bytes | None) -> None:
         """The next records empty or lack these slots, so they wait until the node no longer serves them."""
@@ -211,6 +277,7 @@ class Applier:
         return batch
 
     def _submit(self, shard: int, part: _Part) -> None:
+        self._submit_gathered()
         self._lanes[shard].waiting.append(part)
         self.bytes_in_flight += part.size
         self._pump(shard)
@@ -229,11 +296,44 @@ class Applier:
     def _pump(self, shard: int) -> None:
         lane = self._lanes[shard]
         while lane.up and lane.waiting and len(lane.sent) < APPLY_PARTS_IN_FLIGHT and not self.is_held:
+            if lane.waiting[0].together:
+                return self._pump_barrier(lane.waiting[0])
             if self._logs and lane.waiting[0].size > _CALL_BYTES and self._logs[shard].laggard():
                 return self.paced.add(shard)
             part = lane.waiting.popleft()
             lane.sent.append(part)
-            self._emit(ToWorker(shard, part.message()))
+            self._send(shard, part)
+
+    def _pump_barrier(self, barrier: _Part) -> None:
+        if 0 in self.paced or not all(lane.up and not lane.sent and lane.waiting[0] is barrier for lane in self._lanes):
+            return
+        if self._logs and any(log.laggard() for log in self._logs):
+            return self.paced.add(0)
+        self._lanes[0].sent.append(barrier)
+        self._send(0, barrier)
+
+    def _send(self, shard: int, part: _Part) -> None:
+        for message in part.messages(self.message_bytes):
+            self._emit(ToWorker(shard, message))
+
+    def _end_barrier(self, barrier: _Part, parts: dict[int, bytes], message: list[bytes]) -> None:
+        is_applied = message[-1].startswith(_APPLIED)
+        if not is_applied and isinstance(result := read_reply(message), dict) and result.get("is_busy"):
+            return self.paced.add(0)
+        batch = barrier.batches[0]
+        for shard, lane in enumerate(self._lanes):
+            lane.waiting.popleft()
+            if not is_applied and shard in parts:
+                # It is too large for one transaction, or a worker is of the previous release.
+                lane.waiting.appendleft(_Part(next(self._numbers), len(parts[shard]), batch, [parts[shard]]))
+                batch.parts_left += 1
+        self.bytes_in_flight -= barrier.size * is_applied
+        batch.parts_left -= 1
+        self._barriers -= 1
+        if not self._barriers:
+            self._submit_gathered()
+        for shard in self._shards:
+            self._pump(shard)
 
     def answer(self, shard: int, message: list[bytes]) -> WorkerReply | None:
         """Take a worker's reply. Returns None if it only confirms records. Raises ApplyFailed."""
@@ -241,6 +341,8 @@ class Applier:
         if not lane.sent or frames.request_id_of(message[-2]) != lane.sent[0].number:
             return None
         part = lane.sent.popleft()
+        if part.together:
+            return self._end_barrier(part, part.together[1], message)
         self.bytes_in_flight -= part.size
         if part.is_step:
             self.slice_bytes -= part.size
@@ -266,15 +368,16 @@ class Applier:
         lane = self._lanes[shard]
         if lane.up:
             for part in lane.sent:
-                self._emit(ToWorker(shard, part.message()))
+                self._send(shard, part)
         self._pump(shard)
 
     def forget(self) -> None:
         """Drop the records that are not applied yet. Calls stay: a role change must reach every worker."""
         for lane in self._lanes:
-            lane.sent = deque(part for part in lane.sent if not (part.records or part.is_step))
-            lane.waiting = deque(part for part in lane.waiting if not (part.records or part.is_step))
-        self.slice_bytes = 0
+            lane.sent = deque(part for part in lane.sent if not (part.records or part.is_step or part.together))
+            lane.waiting = deque(part for part in lane.waiting if not (part.records or part.is_step or part.together))
+        self._gathered, self._gathered_batch = [], Batch(1)
+        self.slice_bytes = self._barriers = 0
         self.bytes_in_flight = sum(part.size for lane in self._lanes for part in (*lane.sent, *lane.waiting))
         for shard in range(len(self._lanes)):
             self._pump(shard)

@@ -9,6 +9,7 @@ Frames come in order, or with gaps, twice, late, damaged. What is handed on is o
 
 from dataclasses import dataclass, field
 
+from shmcache._engine import bytes_up_to_seq
 from shmcache.limits import FETCH_RETRY_MS, PENDING_BYTES_MAX
 
 from ..frames import Frame
@@ -36,6 +37,8 @@ class ShardFollower:
     _pending: dict[int, Frame] = field(default_factory=dict)
     pending_bytes: int = 0
     _asked_at: float | None = None
+    _seq: int = 0
+    """Of the last record that was handed on; 0 if it is not known."""
 
     @property
     def has_gap(self) -> bool:
@@ -47,12 +50,12 @@ class ShardFollower:
         return max(0, self.head - self.position)
 
     def offer(self, frame: Frame, *, fetched: bool = False) -> list[Frame]:
-        """Take a frame in; returns what can be applied now, in order. A frame that overlaps what was applied is applied whole:
-        its records change nothing a second time.
+        """Take a frame in; returns what can be applied now, in order. A frame that overlaps what was applied loses those records:
+        they could bring a deleted key back for a moment.
         """
         if frame.from_position == self.position < frame.to_position and not (self._pending or fetched):
             # As nearly always.
-            self.position = frame.to_position
+            self.position, self._seq = frame.to_position, frame.last_seq
             if self.head < self.position:
                 self.head = self.position
             return [frame]
@@ -68,12 +71,16 @@ class ShardFollower:
         if frame.from_position > self.position:
             self._set_aside(frame)
             return []
-        ready = [frame]
-        self.position = frame.to_position
+        ready = [self._continue_with(frame)]
         while (following := self._next_pending()) is not None:
-            ready.append(following)
-            self.position = following.to_position
+            ready.append(self._continue_with(following))
         return ready
+
+    def _continue_with(self, frame: Frame) -> Frame:
+        if frame.from_position < self.position:
+            frame = frame._replace(records=frame.records[bytes_up_to_seq(frame.records, self._seq) :] or frame.records)
+        self.position, self._seq = frame.to_position, frame.last_seq
+        return frame
 
     def drop(self, frame: Frame) -> None:
         """There is no room for the frame. It becomes a gap."""
@@ -98,7 +105,7 @@ class ShardFollower:
 
     def jump(self, position: int) -> None:
         """Go on from there: a full copy ended at this position."""
-        self.position = position
+        self.position, self._seq = position, 0
         self.head = max(self.head, position)
         self._asked_at = None
         self._forget_pending()

@@ -1,6 +1,6 @@
 """The calls that a link makes before it follows, and the choice between resuming and a sync."""
 
-from shmcache._engine import RECORDS_VERSION, EngineError
+from shmcache._engine import RECORDS_VERSION, EngineError, needs_of
 from shmcache.compat import previous
 from shmcache.errors import ReleaseMismatch
 from shmcache.limits import BACKLOG_ATTEMPTS_MAX, FETCH_RETRY_MS, LINK_SILENCE_MS_MAX
@@ -198,8 +198,11 @@ class Handshake:
         shards = [ShardLink(ShardFollower(at), at, ends[n]) for n, at in sorted(before.positions.items())]
         positions = Positions(before.history, shards, before.is_spread, is_open=False)
         try:
+            for _, missed in catch_up.missed:
+                needs_of(missed.records)
+            batch = node.applier.together([(number, missed.records) for number, missed in catch_up.missed])
             for number, missed in catch_up.missed:
-                positions.add(number, node.applier.records(missed.records), missed.position, 0)
+                positions.add(number, batch, missed.position, 0)
             node.context.log.info("caught up from the new primary's backlog", bytes=catch_up.size)
         except EngineError as error:
             node.context.log.error("the new primary's backlog is corrupt", reason=str(error))

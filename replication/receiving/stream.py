@@ -19,7 +19,7 @@ from .handshake import plan_sync
 from .patience import Questions
 from .positions import Positions, ShardLink
 from .sync import Sync
-from .together import Together
+from .together import RoundEnds, Together
 
 
 class Stream:
@@ -34,6 +34,8 @@ class Stream:
         self.positions = Positions(welcome.history, self.shards, welcome.is_spread)
         # The data of active-active peers are no consistent snapshot of one instance anyway.
         self._together = None if state.merges else Together(welcome.shards)
+        self._round_ends = RoundEnds(welcome.shards)
+        self._awaited_ends: list[int] | None = None
         self.sync = Sync(node, remote, welcome, self.positions, self._together)
         self.fsyncs = Fsyncs(node, self.positions)
         self._fetches = Questions()
@@ -133,7 +135,10 @@ class Stream:
             if shard.follower.has_gap and shard.phase in ("following", "sweeping"):
                 self._calm_until = 0.0
                 lost_s = self._fetches.lost_after_s(now)
-                if not self._applier.is_full and (position := shard.follower.wants(now, lost_s)) is not None:
+                has_room = not self._applier.is_full and (
+                    self._together is None or self._together.admits(number)
+                )
+                if has_room and (position := shard.follower.wants(now, lost_s)) is not None:
                     call = Fetch(number, position, shard.fetch_bytes, shard.fetched.size)
                     self._fetches.asked(self.remote.send(call), call.CALL, now, number)
                     # Until it is answered.
@@ -215,24 +220,24 @@ class Stream:
         follower, position = shard.follower, shard.follower.position
         if not records:
             shard.heartbeats.append((end, min(sent_ms, self._context.unix_ms), stamp))
+            if not is_fetched and (ends := self._round_ends.add(frame)):
+                self._awaited_ends = self._awaited_ends or ends
+                self.sync.note_round(ends)
         if shard.phase in ("marking", "copying") or (applier.is_held and applier.is_full):
             # Slices bring the log with them. What a held applier has no room for is fetched later.
             follower.head = max(follower.head, end)
             return
-        if (
-            (follower.head > position or applier.is_full)
-            and records
-            and not is_fetched
-            and self._is_flooded()
-        ):
+        is_flooded = (follower.head > position or applier.is_full) and self._is_flooded()
+        if records and not is_fetched and (is_flooded or not (together is None or together.admits(number))):
             self._calm_until = 0.0
             return follower.drop(frame)
+        # While shards are copied, readers of several keys get LOADING anyway.
+        is_atomic = together is not None and not (self.sync.copies and self.sync.is_copying)
         try:
             for ready in follower.offer(frame, fetched=is_fetched):
                 if together is None or together.passes(number, ready):
-                    self.positions.add(
-                        number, applier.records(ready.records), ready.to_position, ready.last_stamp
-                    )
+                    batch = applier.records(ready.records, number if is_atomic else None)
+                    self.positions.add(number, batch, ready.to_position, ready.last_stamp)
                     if together is not None:
                         together.noted(number, ready.last_stamp)
                 else:
@@ -242,15 +247,35 @@ class Stream:
                 position = ready.to_position
         except EngineError as error:
             self.last_error = f"shard {number}: fetching a corrupt frame again: {error}"
-            follower.position = position
+            follower.jump(position)
         if follower.head > position:
             self._calm_until = 0.0
         if not records:
             self._take_heartbeats(number, shard)
             if together is not None and position >= end:
                 together.heard(number, stamp)
-        for other, ready in together.release() if together is not None else ():
-            self.positions.add(other, applier.records(ready.records), ready.to_position, ready.last_stamp)
+            if together is not None and self._awaited_ends and number == len(self.shards) - 1:
+                self._close_round(together, self._awaited_ends)
+        if together is not None and (released := together.release()):
+            self._apply(released, is_atomic=is_atomic)
+
+    def _close_round(self, together: Together, ends: list[int]) -> None:
+        pairs = zip(self.shards, ends, strict=True)
+        if all(
+            shard.follower.position >= end or shard.phase in ("marking", "copying") for shard, end in pairs
+        ):
+            together.close(ends)
+            self._awaited_ends = None
+
+    def _apply(self, released: list[tuple[int, Frame]], *, is_atomic: bool) -> None:
+        batch = self._applier.together([(n, frame.records) for n, frame in released]) if is_atomic else None
+        for number, frame in released:
+            self.positions.add(
+                number, batch or self._applier.records(frame.records), frame.to_position, frame.last_stamp
+            )
+            if not frame.to_position:
+                shard = self.shards[number]
+                shard.exact_from = max(shard.exact_from, shard.follower.position)
 
     def _is_flooded(self) -> bool:
         pending = sum(shard.follower.pending_bytes for shard in self.shards)

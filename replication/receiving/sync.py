@@ -6,11 +6,13 @@ The mark flags the entries of its slots as stale, slices clear the flags, and th
 flagged. So reads meanwhile get old values, not misses. Active-active peers mark and delete nothing.
 
 A walk visits every entry, however few slots it is for. So one runs at a time, for all shards that wait for
-it, and the sweep waits until no shard is copying.
+it, and the sweep waits until no shard is copying. The copies end at different moments, so they may split a
+transaction. The sweep therefore also waits until the logs are applied up to the end of a later round.
 """
 
 from dataclasses import dataclass, field, replace
 from math import inf
+from operator import ge
 
 from shmcache.errors import ResponseError
 from shmcache.limits import SLICE_BYTES, SLICE_BYTES_MAX, SLICES_IN_FLIGHT, SLICES_UNAPPLIED_BYTES_MAX
@@ -55,6 +57,10 @@ class Sync:
         self.copies: dict[int, _Copy] = {}
         """By shard. Finished ones stay until the last has finished."""
         self._walk: tuple[Walk, Phase, list[int]] | None = None
+        self._round: list[int] = []
+        """The end of a round of the upstream's logs: the first that is not before `_received`, else the latest."""
+        self._received: list[int] = []
+        """How far the logs had arrived when the last copy ended."""
         self._began_at = 0.0
         self.finished = self.size = 0
         self.last_error = ""
@@ -62,6 +68,24 @@ class Sync:
     @property
     def is_long(self) -> bool:
         return any(copy.size and self._shards[n].phase == "copying" for n, copy in self.copies.items())
+
+    @property
+    def is_copying(self) -> bool:
+        return any(shard.phase in ("marking", "copying") for shard in self._shards)
+
+    def note_round(self, ends: list[int]) -> None:
+        if not self.copies or self.is_copying or not self._has_later_round():
+            self._round = ends
+
+    def _has_later_round(self) -> bool:
+        return bool(self._round) and all(map(ge, self._round, self._received))
+
+    def _splits_no_transaction(self) -> bool:
+        if self._together is None or len(self._shards) == 1:
+            return True
+        return self._has_later_round() and all(
+            map(ge, (shard.applied for shard in self._shards), self._round)
+        )
 
     @property
     def walk_steps(self) -> int:
@@ -146,6 +170,7 @@ class Sync:
             # A request for the slice after the last lets the upstream free those that it has kept.
             self._remote.send(replace(copy.call, number=copy.window.next, next=copy.window.next))
             shard.follower.jump(reply.position)
+            self._received = [one.follower.position for one in self._shards]
             shard.phase, shard.exact_from = "sweeping", inf if reply.head is None else reply.head
             if self._together is not None:
                 self._together.copying(number, False)
@@ -153,7 +178,9 @@ class Sync:
     def _begin_walk(self) -> None:
         phases, applier = {shard.phase for shard in self._shards}, self._node.applier
         phase: Phase = "marking" if "marking" in phases else "sweeping"
-        if phase not in phases or (phase == "sweeping" and "copying" in phases):
+        if phase not in phases or (
+            phase == "sweeping" and ("copying" in phases or not self._splits_no_transaction())
+        ):
             return
         numbers, mask = [n for n, shard in enumerate(self._shards) if shard.phase == phase], 0
         for n in numbers:

@@ -7,14 +7,16 @@ Each frame says up to which stamp it needs the other logs (`LogFrame.needs`). Wh
 of it. The upstream's relay publishes in rounds (shmcache/protocol/shm/rounds.py), so every few frames all of them are such a set.
 
 When the upstream dies in the middle of a round what is held is never applied: a promoted replica has nothing in part.
+A missing part is awaited: it is fetched, or its shard takes a full sync.
 """
 
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final
 
-from shmcache._engine import needs_of
-from shmcache.limits import TOGETHER_BEATS, TOGETHER_BYTES_MAX
+from shmcache._engine import bytes_up_to_stamp, needs_of
+from shmcache.limits import TOGETHER_BYTES_MAX
 
 from ..frames import Frame
 
@@ -28,8 +30,6 @@ class _Log:
     stamp: int = 0
     held: deque[tuple[Frame, list[tuple[int, int]]]] = field(default_factory=deque)
     """With what each needs."""
-    beats: int = 0
-    """Heartbeats since its last frame."""
 
 
 class Together:
@@ -38,8 +38,12 @@ class Together:
     def __init__(self, shards: int) -> None:
         self._logs = [_Log() for _ in range(shards)]
         self._bytes = 0
-        self.given_up = 0
-        """How often something was applied whose other parts did not come."""
+        self._lacking: set[int] = set()
+        """The shards whose logs the held frames wait for."""
+
+    def admits(self, shard: int) -> bool:
+        """Whether there is room for more of this log."""
+        return self._bytes <= TOGETHER_BYTES_MAX or shard in self._lacking
 
     def passes(self, shard: int, frame: Frame) -> bool:
         """Whether a frame has nothing to do with others: it can be applied at once, and then be `noted`."""
@@ -48,7 +52,6 @@ class Together:
     def noted(self, shard: int, stamp: int) -> None:
         """The log of a shard is applied up to this stamp."""
         log = self._logs[shard]
-        log.beats = 0
         if stamp > log.stamp:
             log.stamp = stamp
 
@@ -60,7 +63,6 @@ class Together:
     def heard(self, shard: int, stamp: int) -> None:
         """A heartbeat of a log of which nothing is missing: no part up to this stamp is still to come."""
         log = self._logs[shard]
-        log.beats += 1
         if log.held:
             frame, needs = log.held[-1]
             log.held[-1] = frame._replace(last_stamp=max(stamp, frame.last_stamp)), needs
@@ -70,51 +72,84 @@ class Together:
     def hold(self, shard: int, frame: Frame) -> None:
         """Raises EngineError if it is damaged."""
         log = self._logs[shard]
-        log.beats = 0
         log.held.append((frame, needs_of(frame.records)))
         self._bytes += len(frame.records)
 
+    def close(self, ends: list[int]) -> None:
+        """All logs have arrived up to the ends of one round. A part that its frames still lack was applied earlier, or was aborted."""
+        stamps = self._stamps([len(log.held) for log in self._logs])
+        for log, end in zip(self._logs, ends, strict=True):
+            for frame, needs in log.held:
+                if frame.to_position <= end:
+                    needs[:] = [need for need in needs if not _lacks(*need, stamps)]
+
     def release(self) -> list[tuple[int, Frame]]:
-        """(Shard, frame): in the order of each log."""
+        """(Shard, frame): in the order of each log. The first records of a frame that stays held have no `to_position`."""
         if not self._bytes:
             return []
         counts = [len(log.held) for log in self._logs]
-        if self._bytes > TOGETHER_BYTES_MAX:
-            self.given_up += 1
-        else:
+        stamps = self._stamps(counts)
+        self._lacking = {need[0] for log in self._logs for _, needs in log.held for need in needs if _lacks(*need, stamps)}
+        if self._lacking and self._bytes > TOGETHER_BYTES_MAX:
+            # Fetched frames do not end with a round, so under a flood each needs a later one of another log.
+            return self._release_up_to(min(stamps[shard] for shard in self._lacking))
+        if self._lacking:
             self._leave_out(counts)
+        return [(shard, self._pop(shard)) for shard, count in enumerate(counts) for _ in range(count)]
+
+    def _release_up_to(self, stamp: int) -> list[tuple[int, Frame]]:
         found = []
-        for shard, (log, count) in enumerate(zip(self._logs, counts, strict=True)):
-            for _ in range(count):
-                frame, _needs = log.held.popleft()
-                self._bytes -= len(frame.records)
-                log.stamp = max(log.stamp, frame.last_stamp)
-                found.append((shard, frame))
+        for shard, log in enumerate(self._logs):
+            while log.held and (size := bytes_up_to_stamp((frame := log.held[0][0]).records, stamp)):
+                if size == len(frame.records):
+                    found.append((shard, self._pop(shard)))
+                    continue
+                rest = frame.records[size:]
+                log.held[0] = frame._replace(records=rest), needs_of(rest)
+                self._bytes -= size
+                found.append((shard, frame._replace(records=frame.records[:size], to_position=0, last_stamp=0)))
         return found
+
+    def _pop(self, shard: int) -> Frame:
+        frame, _needs = self._logs[shard].held.popleft()
+        self._bytes -= len(frame.records)
+        self.noted(shard, frame.last_stamp)
+        return frame
 
     def _leave_out(self, counts: list[int]) -> None:
         """Take back from the counts of frames what lacks something, until nothing does."""
         is_changed = True
         while is_changed:
             is_changed = False
-            stamps = [self._stamp(log, count) for log, count in zip(self._logs, counts, strict=True)]
+            stamps = self._stamps(counts)
             for shard, log in enumerate(self._logs):
-                for number in range(counts[shard]):
-                    if any(self._lacks(other, stamp, stamps) for other, stamp in log.held[number][1]):
+                for number, (_, needs) in enumerate(islice(log.held, counts[shard])):
+                    if any(_lacks(*need, stamps) for need in needs):
                         counts[shard], is_changed = number, True
                         break
 
-    @staticmethod
-    def _stamp(log: _Log, count: int) -> int:
-        return max([log.stamp, *(log.held[number][0].last_stamp for number in range(count))])
+    def _stamps(self, counts: list[int]) -> list[int]:
+        """Up to which stamp each log is applied once so many of its held frames are."""
+        pairs = zip(self._logs, counts, strict=True)
+        return [max([log.stamp, *(frame.last_stamp for frame, _ in islice(log.held, count))]) for log, count in pairs]
 
-    def _lacks(self, shard: int, stamp: int, stamps: list[int]) -> bool:
-        if shard >= len(stamps) or stamps[shard] >= stamp:
-            return False
-        log = self._logs[shard]
-        if log.beats < TOGETHER_BEATS:
-            return True
-        # The upstream lives, and nothing is missing of this log: it was there before this replica began, or was given up.
-        self.given_up += 1
-        log.stamp = stamps[shard] = stamp
-        return False
+
+def _lacks(shard: int, stamp: int, stamps: list[int]) -> bool:
+    return shard < len(stamps) and stamps[shard] < stamp
+
+
+class RoundEnds:
+    """Collects the upstream's heartbeats. Unless they are marked, those of one moment name positions that split no transaction."""
+
+    def __init__(self, shards: int) -> None:
+        self._shards, self._sent_ms = shards, 0
+        self._ends: list[int] = []
+
+    def add(self, heartbeat: Frame) -> list[int] | None:
+        """Returns the positions of all shards after the last one's heartbeat."""
+        if heartbeat.shard == 0:
+            self._ends, self._sent_ms = [], heartbeat.sent_ms
+        if (heartbeat.shard, heartbeat.sent_ms) != (len(self._ends), self._sent_ms) or heartbeat.is_marked:
+            return None
+        self._ends.append(heartbeat.to_position)
+        return self._ends if len(self._ends) == self._shards else None

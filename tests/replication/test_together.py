@@ -6,10 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from shmcache import _engine
-from shmcache.limits import TOGETHER_BEATS
 from shmcache.replication.frames import Frame
-from shmcache.replication.receiving.together import Together
-from tests.engine.regions import regions
+from shmcache.replication.receiving import together as module
+from shmcache.replication.receiving.together import RoundEnds, Together
 from tests.support.disk_lives import Shards, span_key
 
 
@@ -97,16 +96,41 @@ def test_a_part_that_was_there_before_is_not_waited_for(logs: Logs) -> None:
     """A replica that comes back has one log further than the other."""
     moment = logs.transaction()
     frame = logs.frame(0)
-    for told in (moment, 0):
+    for is_told in (True, False):
         together = Together(2)
         together.hold(0, frame)
-        assert together.release() == []
-        # What the upstream knows of its log's end, or that nothing comes for long.
-        for _ in range(1 if told else TOGETHER_BEATS):
+        for _ in range(100):
+            together.heard(1, 0)
+            together.close([frame.from_position, 0])
             assert together.release() == []
-            together.heard(1, told)
+        # The other log's last stamp, or the end of a round.
+        together.heard(1, moment) if is_told else together.close([frame.to_position, 0])
         assert together.release() == [(0, frame)]
-        assert together.given_up == (0 if told else 1)
+
+
+def test_only_a_full_set_of_unmarked_heartbeats_ends_a_round():
+    def beat(shard, sent_ms, is_marked=False):
+        return ends.add(Frame(shard, 1, 1, 8 + shard, 8 + shard, 0, 0, 0, sent_ms, b"", is_marked))
+
+    ends = RoundEnds(2)
+    assert [beat(0, 1), beat(1, 2), beat(0, 3, True), beat(1, 3, True)] == [None] * 4
+    assert [beat(0, 4), beat(1, 4)] == [None, [8, 9]]
+
+
+def test_above_the_limit_only_whole_transactions_are_released(logs, monkeypatch):
+    monkeypatch.setattr(module, "TOGETHER_BYTES_MAX", 1)
+    together = Together(2)
+    first = logs.transaction()
+    together.hold(1, short := logs.frame(1))
+    logs.transaction()
+    together.hold(0, long := logs.frame(0))
+    (_, head), whole = together.release()
+    assert (whole, head.to_position, _engine.needs_of(head.records)) == ((1, short), 0, [(0, first), (1, first)])
+    assert together.release() == []
+    assert (together.admits(0), together.admits(1)) == (False, True)
+    together.hold(1, logs.frame(1))
+    (_, rest), _ = together.release()
+    assert rest._replace(records=head.records + rest.records) == long
 
 
 def test_nobody_waits_for_a_shard_that_is_copied(logs: Logs) -> None:
@@ -115,18 +139,3 @@ def test_nobody_waits_for_a_shard_that_is_copied(logs: Logs) -> None:
     logs.transaction()
     together.hold(0, frame := logs.frame(0))
     assert together.release() == [(0, frame)]
-
-
-def test_a_replicas_own_log_keeps_the_parts_together(logs: Logs) -> None:
-    """Its own disk, and who follows it, take them from there. Data that are read from a disk need none."""
-    moment = logs.transaction()
-    records = logs.frame(0).records
-    for options, needs in (({"replica": True}, [(0, moment), (1, moment)]), ({}, [])):
-        with regions() as made, contextlib.closing(made.create()) as owner:
-            owner.configure(**options)
-            owner.apply(records)
-            with contextlib.closing(_engine.LogTailer(made.log, "test", 0)) as tailer:
-                frame = tailer.poll_frame()
-            assert frame is not None
-            assert frame.needs == needs
-            assert owner.command("GET", span_key(0, 0, 2)) == b"%d" % moment

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ..._engine import LogFrame, LogTailer, Reader
-from ...limits import ROUND_LOOKS, ROUND_PAUSE_S, ROUND_REPLICA_S
+from ...limits import ROUND_LOOKS, ROUND_PAUSE_S
 
 EVERYTHING: Final = (1 << 64) - 1
 
@@ -31,12 +31,10 @@ class Rounds:
         self._reader, self._tailers, self._read = reader, tailers, read
         self._stamps = [0] * len(tailers)
         self.lacking: dict[int, int] = {}
-        self._since = 0.0
         if not is_whole:
             # A transaction may be there in part before these places: its other parts are needed, whichever it was.
             newest = max(stamp, *(int(reader.shard_info(shard)["last_stamp"]) for shard in range(len(tailers))))
             self.lacking = dict.fromkeys(range(len(tailers)), newest)
-            self._since = time.monotonic()
 
     def step(self, *, reads_on: bool = True) -> Frames:
         """What is new: a frame of each log at most, and then what these need. `reads_on`: False for nothing but that."""
@@ -65,8 +63,6 @@ class Rounds:
             stamps[shard] = frame.last_stamp
         for other, stamp in frame.needs:
             if other < len(stamps) and stamp > stamps[other] and stamp > lacking.get(other, 0):
-                if not lacking:
-                    self._since = time.monotonic()
                 lacking[other] = stamp
         if shard in lacking and lacking[shard] <= stamps[shard]:
             del lacking[shard]
@@ -77,13 +73,9 @@ class Rounds:
         is_prepared = self._reader.prepared(shard) != 0
         end = tailer.position + tailer.lag_bytes
         self._take(shard, stamp, found)
-        if shard in self.lacking and not is_prepared and tailer.position >= end and not self._may_be_on_its_way(shard):
+        if shard in self.lacking and not is_prepared and tailer.position >= end:
             # It was read before these tailers began, or given up.
             del self.lacking[shard]
-
-    def _may_be_on_its_way(self, shard: int) -> bool:
-        """A replica's workers are given their parts by another process."""
-        return time.monotonic() - self._since < ROUND_REPLICA_S and bool(self._reader.shard_info(shard)["is_replica"])
 
 
 class WholeRounds:

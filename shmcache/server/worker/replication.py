@@ -39,6 +39,7 @@ class Replicating:
         self._acks: _engine.Acks | None = None
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self.import_lock = ImportLock(owner)
+        self._pieces = bytearray()
         self.paused = False
         self._grace_until = 0.0
         """The end of the pause of a demoted worker whose instance forwards writes; 0: there is none."""
@@ -174,6 +175,12 @@ class Replicating:
                 effective = self._owner.apply(arguments["records"])
                 self.ring_tailers()
                 return {"effective": effective}
+            case "together":
+                is_applied = self._owner.apply_together([*map(tuple, arguments["parts"])], arguments["stamp"])
+                self.ring_tailers()
+                return {"effective": 0} if is_applied else {"done": False, "is_busy": is_applied is None}
+            case "piece":
+                return self._add_piece(arguments["at"], arguments["data"], arguments["size"])
             case "reserve":
                 return {"done": self._owner.reserve(arguments["keys"], MARK_SLICE_US)}
             case "mark":
@@ -207,6 +214,17 @@ class Replicating:
                 return {"position": self._owner.log_position}
         # "nothing" and "barrier": how far its log is; between two batches, so that all with such a stamp is in it.
         return {"shard": self._shard, "position": self._owner.log_position, "stamp": self._owner.last_stamp}
+
+    def _add_piece(self, at: int, data: bytes, size: int) -> Any:
+        """A call that exceeds the message size comes in pieces. The last one gets its result."""
+        if at not in (0, len(self._pieces)):
+            raise ValueError(f"a piece at byte {at} follows {len(self._pieces)} bytes")
+        self._pieces[at:] = data
+        if len(self._pieces) < size:
+            return {}
+        name, arguments = codec.decode_control(bytes(self._pieces))
+        self._pieces = bytearray()
+        return self.call(name, arguments)
 
     def _pause(self, *, is_paused: bool, is_replica: bool) -> None:
         """Writes that were on their way here during a demotion get UNAVAILABLE, not READONLY, if a retry will be forwarded."""

@@ -11,7 +11,7 @@ use shm::layout::SLOT_COUNT;
 use shm::log::mark::Needs;
 use shm::log::pacing::WatchedLog;
 use shm::log::record::{records, Effect, Record};
-use shm::log::{mark, moved, shipped, split, steps, LogTailer};
+use shm::log::{mark, merge, moved, shipped, split, steps, LogTailer};
 use std::io::Write;
 
 #[pyclass(name = "LogFrame", module = "shmcache._engine", frozen, get_all)]
@@ -101,6 +101,10 @@ impl PyLogTailer {
     #[getter]
     fn first_position(&mut self) -> PyResult<u64> {
         Ok(self.get()?.first_position())
+    }
+
+    fn keep_for_replicas(&mut self, position: Option<u64>) -> PyResult<()> {
+        self.get().map(|tailer| tailer.keep_for_replicas(position))
     }
 
     fn pace(&mut self, lag_bytes_max: u64) -> PyResult<()> {
@@ -223,6 +227,16 @@ fn slice_checksum(py: Python, data: PyBuffer<u8>) -> PyResult<u32> {
 }
 
 #[pyfunction]
+fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
+    merge::bytes_up_to_stamp(records, stamp)
+}
+
+#[pyfunction]
+fn bytes_up_to_seq(records: &[u8], seq: u64) -> usize {
+    merge::bytes_up_to_seq(records, seq)
+}
+
+#[pyfunction]
 fn dropped_slots<'py>(py: Python<'py>, records: &[u8]) -> Option<Bound<'py, PyBytes>> {
     moved::dropped_slots(records).map(|slots| PyBytes::new(py, &slots))
 }
@@ -307,6 +321,7 @@ fn unpack_acks(data: &[u8]) -> Option<(&str, Vec<(u16, u64)>)> {
 }
 
 /// Each step's shard and call, and the slots that the records drop.
+type MergedStep<'py> = (Option<u64>, Vec<(usize, Bound<'py, PyBytes>)>);
 type Steps<'py> = (Vec<(usize, Bound<'py, PyBytes>)>, Option<Bound<'py, PyBytes>>);
 
 /// Divides records among the shards of a slot table, which is read once: to read it takes as long as to divide a thousand records.
@@ -331,8 +346,23 @@ impl PyRecordSplitter {
         })
     }
 
+    fn merge<'py>(&self, py: Python<'py>, frames: Vec<(usize, Bound<'py, PyBytes>)>) -> PyResult<Vec<MergedStep<'py>>> {
+        let frames: Vec<_> = frames.iter().map(|(log, records)| (*log, records.as_bytes())).collect();
+        let steps = py.detach(|| merge::merge(&frames, &self.slots, self.shards)).map_err(damaged)?;
+        let convert = |step: merge::Step| {
+            let parts = step.parts.iter().enumerate().filter(|(_, part)| !part.is_empty());
+            (step.stamp, parts.map(|(shard, part)| (shard, PyBytes::new(py, part))).collect())
+        };
+        Ok(steps.into_iter().map(convert).collect())
+    }
+
     #[pyo3(signature = (records, drop_node = 0))]
     fn split<'py>(&self, py: Python<'py>, records: Bound<'py, PyBytes>, drop_node: u16) -> PyResult<Bound<'py, PyList>> {
+        self.split_noting(py, records, drop_node).map(|(parts, _)| parts)
+    }
+
+    #[pyo3(signature = (records, drop_node = 0))]
+    fn split_noting<'py>(&self, py: Python<'py>, records: Bound<'py, PyBytes>, drop_node: u16) -> PyResult<(Bound<'py, PyList>, bool)> {
         let data = records.as_bytes();
         let only = match (self.shards, drop_node) {
             (1, 0) => Some(0),
@@ -342,12 +372,12 @@ impl PyRecordSplitter {
         if let Some(only) = only {
             py.detach(|| split::check(data)).map_err(damaged)?;
             let empty = PyBytes::new(py, &[]);
-            return PyList::new(py, (0..self.shards).map(|shard| if shard == only { &records } else { &empty }));
+            return Ok((PyList::new(py, (0..self.shards).map(|shard| if shard == only { &records } else { &empty }))?, false));
         }
-        let parts = py
-            .detach(|| split::split(data, &self.slots, self.shards, drop_node))
+        let (parts, is_spread) = py
+            .detach(|| split::split_noting(data, &self.slots, self.shards, drop_node))
             .map_err(damaged)?;
-        PyList::new(py, parts.iter().map(|part| PyBytes::new(py, part)))
+        Ok((PyList::new(py, parts.iter().map(|part| PyBytes::new(py, part)))?, is_spread))
     }
 
     #[allow(unsafe_code)]
@@ -413,6 +443,8 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<PyWatchedLog>()?;
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;
+    module.add_function(wrap_pyfunction!(bytes_up_to_stamp, module)?)?;
+    module.add_function(wrap_pyfunction!(bytes_up_to_seq, module)?)?;
     module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;
     module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
     module.add_class::<PyRecordSplitter>()?;

@@ -169,6 +169,11 @@ impl ShardStream {
             // The worker is between a log record and its effect, or was killed there.
             return Err(Unread::Busy.into());
         }
+        if log.is_some_and(|tailer| tailer.is_sweeping()) {
+            // The sweep's record may have been given out already, and would not cover the keys of this part.
+            self.log_due = self.log_due.max(applied);
+            return Err(Unread::Busy.into());
+        }
         let start = out.len();
         let mut work = 0;
         if let Some(value) = self.large.last() {

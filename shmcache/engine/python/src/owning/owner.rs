@@ -529,6 +529,14 @@ impl PyOwner {
         py.detach(|| apply(owner, records)).map_err(errors::apply)
     }
 
+    fn apply_together(&mut self, py: Python<'_>, parts: Vec<(u16, Bound<'_, PyBytes>)>, stamp: u64) -> PyResult<Option<bool>> {
+        let (owner, parts): (_, Vec<_>) = (self.get()?, parts.iter().map(|(shard, part)| (*shard, part.as_bytes())).collect());
+        Ok(match py.detach(|| owner.apply_together(&parts, stamp)) {
+            Err(protocol::Refused::Unavailable) => None,
+            result => Some(result.is_ok()),
+        })
+    }
+
     #[pyo3(signature = (keys, budget_us = u64::MAX))]
     fn reserve(&mut self, py: Python<'_>, keys: u64, budget_us: u64) -> PyResult<bool> {
         let owner = self.get()?;

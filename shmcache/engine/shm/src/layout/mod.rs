@@ -487,6 +487,11 @@ pub mod log {
     pub const HEAD_STAMP: u64 = 80;
     /// The total size of the values and groups that records refer to, because the ring does not hold them.
     pub const OUTSIDE_BYTES: u64 = 88;
+    /// The stamp of the sweep (`log/sweep.rs`) that the owner is executing, 0 = none; and its action.
+    pub const SWEEP_STAMP: u64 = 96;
+    pub const SWEEP_ACTION: u64 = 104;
+    /// One more than the position from which a known replica may still fetch (`log/annex.rs`). 0: no relay has said so.
+    pub const REPLICAS_FROM: u64 = 112;
     /// Everything below has been, or is about to be, overwritten.
     pub const TAIL: u64 = 128;
     /// A bit for each tailer that sleeps until there is something to read (`log/waiting.rs`).

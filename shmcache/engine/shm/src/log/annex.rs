@@ -11,8 +11,10 @@ use std::os::unix::fs::FileExt;
 
 /// A larger group is refused.
 pub const MAX_GROUP_BYTES: u64 = 1 << 30;
-/// Groups that were read by all stay for so long, for those who come back.
-const KEPT_MS: u64 = 60_000;
+/// Groups that all tailers have read stay for so long, for replicas that come back.
+pub const KEPT_MS: u64 = 60_000;
+/// Groups that all replicas have too stay for so long, for a tailer that restarts. The next large group takes their place earlier.
+pub const SPARE_MS: u64 = 5_000;
 /// All but the newest group take at most so many times the ring's size.
 const RINGS_MAX: u64 = 8;
 
@@ -74,11 +76,10 @@ impl Annex {
         self.taken[..surplus].last().map(|taken| taken.end)
     }
 
-    /// Up to where the ring can be given up, because all of `readers` (their positions) have been there and nobody came back for long.
-    pub fn idle_end(&self, readers: &[u64]) -> Option<u64> {
-        let oldest = readers.iter().min();
+    /// Up to where the ring can be given up, for the groups before `position` that are at least so old.
+    pub fn idle_end(&self, position: u64, age_ms: u64) -> Option<u64> {
         let now = now_ms();
-        let is_idle = |taken: &&Taken| oldest.is_none_or(|&at| at >= taken.end && taken.written_ms + KEPT_MS <= now);
+        let is_idle = |taken: &&Taken| position >= taken.end && taken.written_ms + age_ms <= now;
         self.taken.iter().take_while(is_idle).last().map(|taken| taken.end)
     }
 

@@ -10,6 +10,7 @@
 //!   a receiver that had applied a frame with the gap and not yet the successor would have lost a value that its primary acknowledged,
 //!   and would, if promoted just then, lose it for good. So a frame with a gap goes on, beyond the size that was asked for, up to the
 //!   log's head as it was when the gap was seen: all successors lie below that. A gap in what is added moves that goal again.
+//! * The states between the gap and its successor are none that the shard had. So the rest of such a frame is one group.
 //!
 //! The successor may be a mere Deadline record, which changes the stamp and has no value. For a key whose value was dropped, such a
 //! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
@@ -18,6 +19,7 @@
 //! do not know patches. A frame for them (`whole`) has the whole value instead, once for all patches in it.
 
 use super::mark::{self, Needs};
+use super::merge::join;
 use super::record::{Effect, Record, Regrouped};
 use super::ring;
 use super::tailer::{read_groups_until, LogTailer, TailError};
@@ -126,6 +128,9 @@ impl LogTailer {
                 break;
             }
         }
+        if let Some(start) = gaps.first_group {
+            join(&mut frame.records[start..]);
+        }
         if frame.to == frame.from {
             return Ok(None);
         }
@@ -167,13 +172,15 @@ struct Gaps {
     /// Patches are left out like large values.
     whole: bool,
     keys: HashSet<Vec<u8>>,
+    /// Where in the frame the first group with a dropped record begins.
+    first_group: Option<usize>,
 }
 
 impl Gaps {
     /// Append the groups in `raw` to the frame, references replaced. True if a record was dropped.
     fn resolve(&mut self, reader: &ShardReader, raw: &[u8], frame: &mut Frame) -> Result<bool, FrameError> {
         let mut out = Regrouped::onto(std::mem::take(&mut frame.records));
-        let mut dropped = 0;
+        let (mut dropped, mut group_start) = (0, out.bytes.len());
         let mut at = 0;
         while at < raw.len() {
             let (record, length) = Record::decode(&raw[at..]).map_err(|what| TailError::Corrupt(frame.to, what))?;
@@ -194,9 +201,12 @@ impl Gaps {
             } else {
                 self.keys.insert(record.key.to_vec());
                 dropped += 1;
+                // Active-active peers have no common sequence of states.
+                self.first_group = self.first_group.or((record.node == 0).then_some(group_start));
             }
             if !record.more {
                 out.end_group();
+                group_start = out.bytes.len();
             }
             if out.bytes.len() > MAX_FRAME_BYTES {
                 return Err(FrameError::TooLarge);

@@ -301,6 +301,14 @@ impl Regrouped {
     }
 }
 
+/// Say in an encoded record that its group goes on.
+pub(super) fn continue_group(record: &mut [u8]) {
+    if record[FLAGS_AT] & FLAG_MORE == 0 {
+        record[FLAGS_AT] |= FLAG_MORE;
+        seal(record);
+    }
+}
+
 /// The records in `data`, with the byte position behind each; ends with an error at the first that is damaged.
 pub fn records(data: &[u8]) -> impl Iterator<Item = Result<(Record<'_>, usize), (usize, &'static str)>> {
     let mut at = 0;

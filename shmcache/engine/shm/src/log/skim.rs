@@ -1,6 +1,7 @@
 //! Reads the headers and keys of log records without verifying their checksums.
 
 use super::record::{record_bytes, Effect, FLAG_MORE, HEADER_BYTES};
+use crate::parts::{id_in, is_part_key, NAME_AT};
 
 pub struct Skimmed<'a> {
     /// The whole record.
@@ -14,6 +15,23 @@ impl Skimmed<'_> {
     #[inline]
     pub fn is(&self, effect: Effect) -> bool {
         self.effect == effect as u8
+    }
+
+    fn word(&self, number: usize) -> u64 {
+        u64::from_le_bytes(self.bytes[number * 8..][..8].try_into().expect("eight bytes"))
+    }
+
+    pub fn seq(&self) -> u64 {
+        self.word(1)
+    }
+
+    pub fn stamp(&self) -> u64 {
+        self.word(2)
+    }
+
+    /// Whether it cannot be replayed within a group: a flush, or the tombstone of a collection.
+    pub fn stands_alone(&self) -> bool {
+        self.is(Effect::Flush) || self.key.len() == NAME_AT + 8 && is_part_key(self.key) && id_in(self.key).id == 0
     }
 }
 

@@ -1,6 +1,6 @@
 //! A stream of log records divided among the shards of another host, whose number is its own affair.
 
-use super::record::{records, Effect, Record, Regrouped};
+use super::record::{records, Effect, Regrouped};
 use crate::layout::SLOT_COUNT;
 use crate::slots::slot_of;
 
@@ -22,20 +22,27 @@ pub fn check(data: &[u8]) -> Result<u64, Damage> {
 /// Give each record to the shard that owns its slot (`slots`: slot -> shard), but those of node `drop_node` (0: none such) to nobody. Order
 /// is kept within a shard. A group becomes a group in each shard that has a part of it.
 pub fn split(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Result<Vec<Vec<u8>>, Damage> {
+    split_noting(data, slots, shards, drop_node).map(|(parts, _)| parts)
+}
+
+/// As `split`, and whether a group has a part in several shards.
+pub fn split_noting(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Result<(Vec<Vec<u8>>, bool), Damage> {
     debug_assert!(slots.len() == SLOT_COUNT && slots.iter().all(|&shard| (shard as usize) < shards));
     let room = data.len() / shards / 8 * 9;
     let mut parts: Vec<Regrouped> = (0..shards).map(|_| Regrouped::onto(Vec::with_capacity(room))).collect();
     // Shards that have a part of the group under way, if that is of several records.
     let mut touched: Vec<usize> = Vec::new();
     let mut at = 0;
-    let mut open = false;
+    let (mut open, mut is_spread) = (false, false);
     for item in records(data) {
         let (record, end) = item?;
         let bytes = &data[at..end];
         // A mark names the shards of the other host.
         if !record.is_mark() && (drop_node == 0 || record.node != drop_node) {
-            if record.effect == Effect::Flush {
-                for shard in flushed_shards(&record, slots, shards).map_err(|what| (at, what))? {
+            if record.effect == Effect::Flush || record.is_sweep() {
+                let sweep = record.own_sweep();
+                let scope = sweep.as_ref().map_or(record.value, |sweep| sweep.scope());
+                for shard in shards_in(scope, slots, shards).map_err(|what| (at, what))? {
                     parts[shard].push(bytes);
                     touched.push(shard);
                 }
@@ -47,6 +54,7 @@ pub fn split(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Resul
         }
         open = record.more;
         if !open {
+            is_spread |= touched.iter().any(|&shard| shard != touched[0]);
             for shard in touched.drain(..) {
                 parts[shard].end_group();
             }
@@ -56,14 +64,14 @@ pub fn split(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Resul
     if open {
         return Err((at, "the records end within a group"));
     }
-    Ok(parts.into_iter().map(|part| part.bytes).collect())
+    Ok((parts.into_iter().map(|part| part.bytes).collect(), is_spread))
 }
 
-/// Shards that own one of the slots that a flush is about.
-fn flushed_shards(record: &Record, slots: &[u16], shards: usize) -> Result<Vec<usize>, &'static str> {
-    let named: Box<dyn Fn(usize) -> bool> = match record.value.len() {
+/// Shards that own one of the slots that a flush or a sweep is about.
+fn shards_in(scope: &[u8], slots: &[u16], shards: usize) -> Result<Vec<usize>, &'static str> {
+    let named: Box<dyn Fn(usize) -> bool> = match scope.len() {
         0 => Box::new(|_| true),
-        BITMAP_BYTES => Box::new(|slot| record.value[slot / 8] >> (slot % 8) & 1 == 1),
+        BITMAP_BYTES => Box::new(|slot| scope[slot / 8] >> (slot % 8) & 1 == 1),
         _ => return Err("a flush has neither all slots nor a bitmap of them"),
     };
     let mut owns = vec![false; shards];
@@ -77,6 +85,7 @@ fn flushed_shards(record: &Record, slots: &[u16], shards: usize) -> Result<Vec<u
 mod tests {
     use super::*;
     use crate::layout::Kind;
+    use crate::log::Record;
 
     fn record<'a>(key: &'a [u8], effect: Effect, value: &'a [u8], node: u16, more: bool) -> Record<'a> {
         Record {

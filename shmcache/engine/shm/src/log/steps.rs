@@ -3,10 +3,10 @@
 //! The caller has verified the slice's checksum, and each worker verifies the records that it applies. So a slice that
 //! belongs to one shard is only skimmed.
 
-use super::mark;
 use super::record::Effect;
 use super::skim::skim;
 use super::split::{split, Damage};
+use super::{mark, sweep};
 use crate::slots::slot_of;
 use std::borrow::Cow;
 
@@ -17,7 +17,8 @@ pub type Share<'a> = (usize, Cow<'a, [u8]>);
 pub fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
     let (mut only, mut is_open) = (None, false);
     while !data.is_empty() {
-        let record = skim(data).filter(|record| !record.is(Effect::Flush) && record.key != mark::KEY)?;
+        let record =
+            skim(data).filter(|record| !record.is(Effect::Flush) && record.key != mark::KEY && record.key != sweep::KEY)?;
         let shard = slots[slot_of(record.key) as usize] as usize;
         if *only.get_or_insert(shard) != shard {
             return None;
@@ -36,6 +37,20 @@ pub fn divide<'a>(data: &'a [u8], slots: &[u16], shards: usize) -> Result<Vec<Sh
             .map(Cow::Owned)
             .enumerate()
             .collect(),
+    })
+}
+
+/// Whole records, of `bytes` or a little more at a time.
+pub fn pieces(mut records: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let mut end = if records.len() <= bytes { records.len() } else { 0 };
+        while end < bytes.min(records.len()) {
+            // The receiver reports a corrupt record.
+            end = skim(&records[end..]).map_or(records.len(), |record| end + record.bytes.len());
+        }
+        let piece;
+        (piece, records) = records.split_at(end);
+        (end > 0).then_some(piece)
     })
 }
 

@@ -193,6 +193,16 @@ impl LogTailer {
         self.map.load(pacing::word_at(self.place)) as u32 != 0
     }
 
+    /// Whether the owner has logged a sweep, and not yet all of its effects.
+    pub fn is_sweeping(&self) -> bool {
+        self.map.word(log::SWEEP_STAMP).load(Ordering::Acquire) != 0
+    }
+
+    /// For the relay: no known replica needs the log before this position. None: there is no replica.
+    pub fn keep_for_replicas(&self, position: Option<u64>) {
+        self.map.store(log::REPLICAS_FROM, position.map_or(u64::MAX, |position| position + 1));
+    }
+
     /// Oldest position that can still be read.
     pub fn first_position(&self) -> u64 {
         self.map.load(log::TAIL)

@@ -1,6 +1,6 @@
 //! The owner's end of the log: appends whole groups, publishes each at once.
 
-use super::annex::{Annex, MAX_GROUP_BYTES};
+use super::annex::{Annex, KEPT_MS, MAX_GROUP_BYTES, SPARE_MS};
 use super::pacing::Pacer;
 use super::record::{Effect, Record, FILLER};
 use super::ring;
@@ -185,7 +185,7 @@ impl LogWriter {
         if bytes > MAX_GROUP_BYTES {
             return None;
         }
-        if let Some(end) = self.annex.surplus_end(&self.map, bytes) {
+        if let Some(end) = self.annex.surplus_end(&self.map, bytes).max(self.unneeded_end(0)) {
             self.give_up(end);
         }
         Some(self.annex.reserve(&self.map, bytes))
@@ -196,11 +196,21 @@ impl LogWriter {
         if self.annex.is_empty() {
             return;
         }
-        let readers: Vec<u64> = tailers(&self.map).into_iter().map(|tailer| tailer.2).collect();
-        match self.annex.idle_end(&readers) {
-            Some(end) => self.give_up(end),
-            None => self.annex.forget(&self.map, self.tail),
+        self.give_up(self.unneeded_end(SPARE_MS).unwrap_or(0));
+    }
+
+    /// The end of the large groups that all tailers have read, and that replicas have had for `age_ms`, or have not fetched for long.
+    fn unneeded_end(&self, age_ms: u64) -> Option<u64> {
+        let (all, replicas_from) = (tailers(&self.map), self.map.load(log::REPLICAS_FROM).checked_sub(1));
+        if all.is_empty() && replicas_from.is_none() {
+            return self.annex.idle_end(u64::MAX, 0);
         }
+        // The relay reads for its replicas, and not at all while it has none.
+        let (relays, others): (Vec<_>, Vec<_>) = all.iter().partition(|tailer| tailer.0 == "relay");
+        let read = others.iter().map(|tailer| tailer.2).min().unwrap_or(u64::MAX);
+        // A relay of the previous release does not say what its replicas need.
+        let fetched = replicas_from.unwrap_or(if relays.is_empty() { u64::MAX } else { 0 });
+        self.annex.idle_end(read.min(fetched), age_ms).max(self.annex.idle_end(read, KEPT_MS))
     }
 
     /// Move the tail to this position, which is a record's end.

@@ -22,7 +22,6 @@ pub(crate) mod streams;
 pub mod strings;
 mod subcommand;
 pub mod suspended;
-pub mod sweep;
 pub mod timing;
 pub mod view;
 mod write;

@@ -2,7 +2,6 @@
 
 use super::names::{copy, move_to, rename};
 use super::strings::{assign, bitfield, bits, conditions, hyperloglog, increx};
-use super::sweep::Sweep;
 use crate::owner::{Entry, Owner};
 use protocol::number::{float_arg, format_float, int_arg, Decimal};
 use protocol::reply::Sink;
@@ -10,6 +9,7 @@ use protocol::table::Command;
 use protocol::{Args, Fail};
 use reads::view::expect_string;
 use shm::layout::{Kind, MAX_VALUE_BYTES};
+use shm::log::sweep::Action;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -121,7 +121,12 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
             owner.check_sweep()?;
             match args {
                 [_] => {}
-                [_, b"SWEEP", numbers @ ..] => return owner.sweep(Sweep::parse(command, numbers)?).map(|()| out.ok()),
+                [_, b"SWEEP", numbers @ ..] if !owner.in_group() => {
+                    let numbers: Option<Vec<u8>> = numbers.iter().map(|text| int_arg(text).ok()?.try_into().ok()).collect();
+                    let numbers = numbers.filter(|numbers| numbers.is_empty() == (command == Command::Flushall));
+                    let action = numbers.and_then(|numbers| Action::of(&numbers)).ok_or_else(Fail::syntax)?;
+                    return owner.sweep(action).map(|()| out.ok());
+                }
                 [_, mode] if mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync") => {}
                 _ => return Err(Fail::syntax()),
             }

@@ -1,6 +1,6 @@
 //! The other side of `peers`: a worker that is held by another one's transaction.
 
-use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RUN, SWEEP};
+use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RECORDS, RUN, SWEEP, SWEEP_PART};
 use crate::commands::batch::has_write;
 use crate::owner::Owner;
 use protocol::decode::Unfit;
@@ -81,6 +81,10 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
                     reply(line, owner, &message, refused.number() + 1, &[])?;
                 }
             },
+            RECORDS | SWEEP_PART => {
+                let done = owner.add_part(message.kind, &payload).map_or_else(|refused| refused.number() + 1, |()| DONE);
+                reply(line, owner, &message, done, &[])?;
+            }
             CLOSE if owner.is_replica() => reply(line, owner, &message, Refused::Unavailable.number() + 1, &[])?,
             CLOSE => {
                 owner.abandon_group();
@@ -97,7 +101,8 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
                 owner.serve_ready();
                 // Whoever hears of it may count the keys.
                 owner.publish_gauges();
-                return reply(line, owner, &message, DONE, &[]);
+                let done = owner.sweep_failure.take().map_or(DONE, |refused| refused.number() + 1);
+                return reply(line, owner, &message, done, &[]);
             }
             _ => {
                 give_up(owner);
@@ -161,7 +166,7 @@ fn give_up(owner: &mut Owner) {
 fn reply(line: &mut Line, owner: &Owner, to: &Message, what: u8, payload: &[u8]) -> Result<(), Gone> {
     let message = Message {
         kind: what,
-        event: 0,
+        event: 1,
         reserve: Default::default(),
         flushes_scripts: false,
         may_wait: false,

@@ -13,9 +13,12 @@ pub const COMMIT: u8 = 3;
 pub const DROP: u8 = 4;
 /// Both at once: the last request before the decision.
 pub const ASK_AND_PREPARE: u8 = 5;
-/// The two steps of a sweep (`sweep.rs`).
+/// The two steps of the previous release's sweep (`previous.rs`).
 pub const CLOSE: u8 = 6;
 pub const SWEEP: u8 = 7;
+/// What a locked shard adds to its group (`parted.rs`).
+pub const RECORDS: u8 = 8;
+pub const SWEEP_PART: u8 = 9;
 
 /// The answers' second byte: done, or the number of what refuses it plus one.
 pub const DONE: u8 = 0;
@@ -32,7 +35,7 @@ const MAY_WAIT: u8 = 0x40;
 /// Fields of a frame between workers.
 pub struct Message {
     pub kind: u8,
-    /// Of an ASK: what its changes are called, 0 if their own commands say it.
+    /// Of an ASK: what its changes are called, 0 if their own commands say it. Of an answer: 0 if its worker is of the previous release.
     pub event: u8,
     /// Of an ASK: how far its commands may exceed the memory limit.
     pub reserve: Reserve,

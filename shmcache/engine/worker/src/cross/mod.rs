@@ -15,11 +15,12 @@ mod gather;
 mod history;
 mod message;
 mod outbox;
+mod parted;
 mod parts;
 pub mod peers;
+mod previous;
 pub(crate) mod round;
 mod split;
-mod sweep;
 mod workers;
 
 pub use answer::{failure_in, Answer};
@@ -309,7 +310,7 @@ impl Owner {
         let peers = self.peers();
         self.counters.cross_commands += if peers.holds_any() { peers.commands.max(1) } else { 0 };
         let peers = self.peers();
-        let (written, token, own) = (peers.written(), peers.token(), peers.own());
+        let written = peers.written();
         if written.is_empty() {
             self.drop_others();
             return self.commit_group();
@@ -332,14 +333,21 @@ impl Owner {
             self.abandon_group();
             return Err(Refused::Unavailable);
         }
+        self.decide_for_others(mark, false)
+    }
+
+    /// All other parts are prepared. `keeps_claim`: the shards stay busy after the decision, so other coordinators must go on waiting.
+    fn decide_for_others(&mut self, mark: Option<Mark>, keeps_claim: bool) -> Result<(), Refused> {
         let peers = self.peers();
+        let (written, token, own) = (peers.written(), peers.token(), peers.own());
         peers.last_stamp = peers.last_stamp.max(mark.as_ref().map_or(0, |mark| mark.stamp));
         self.prepare_group(token, own as u64, mark)?;
         self.decide(&written, |owner| {
             pass(FailPoint::DecidedForOthers);
-            owner.peers().tell_decision();
+            owner.peers().tell_decision(keeps_claim);
         });
-        let last = self.peers().await_commits();
+        let (last, failure) = self.peers().await_commits();
+        self.sweep_failure = self.sweep_failure.or(failure);
         self.note_stamp(last);
         Ok(())
     }

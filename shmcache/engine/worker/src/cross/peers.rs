@@ -99,6 +99,12 @@ pub struct Peers {
     pub may_wait: bool,
     /// By the transaction under way, in ascending order.
     held: Vec<Held>,
+    /// The same once it is decided.
+    told: Vec<Held>,
+    /// A worker of the previous release has answered.
+    pub(super) has_previous: bool,
+    /// The place of `apply_together` among the coordinators that wait for a claim.
+    pub(super) applies_since: u64,
     /// Of the transaction under way, or the last one.
     token: u64,
     /// The own region says that it is not decided yet.
@@ -140,6 +146,9 @@ impl Peers {
             flushes_scripts: false,
             may_wait: false,
             held: Vec::new(),
+            told: Vec::new(),
+            has_previous: false,
+            applies_since: 0,
             token: own as u64,
             is_announced: false,
             now_us: 0,
@@ -456,6 +465,7 @@ impl Peers {
             // Others belong to what was given up.
             if message.token == self.token {
                 self.last_stamp = self.last_stamp.max(message.moment);
+                self.has_previous |= message.event == 0;
                 let payload = payload.to_vec();
                 line.release_frames();
                 return Ok(Some((message.kind, message.moment, payload)));

@@ -2,13 +2,14 @@
 //! and in this shard's own log. A group takes effect as a group.
 
 use super::budget::admission::Reserve;
+use super::budget::room::LARGE_COMMAND_BYTES;
 use super::collections::collection_tombstones::deleted_collection;
 use super::{Entry, Owner};
 use crate::index::{Found, EXPECTED};
 use protocol::Refused;
 use shm::layout::*;
-use shm::log::mark::Mark;
-use shm::log::record::{Effect, Record, HEADER_BYTES};
+use shm::log::record::{record_bytes, records, Effect, Record, HEADER_BYTES};
+use shm::log::sweep::Sweep;
 use std::collections::VecDeque;
 
 /// Fewer bytes of records may leave most of a new slab empty.
@@ -144,7 +145,7 @@ impl Owner {
     }
 
     pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        if self.is_dropped_root(record) {
+        if self.is_dropped_root(record) || record.is_sweep() {
             return Ok(self.replay_group(&[*record])? > 0);
         }
         let result = self.replay_alone(record);
@@ -161,10 +162,6 @@ impl Owner {
             return Ok(self.replay_flush(record, newest));
         }
         if record.is_mark() {
-            // A part that changed nothing.
-            self.open_group();
-            self.replay_mark(record);
-            self.commit_group()?;
             return Ok(false);
         }
         let origin = record.origin();
@@ -308,46 +305,64 @@ impl Owner {
 
     // ------------------------------------------------------------ groups
 
-    /// Replay a group whole, in one group of the own log; record by record if that log is too small for it.
-    fn replay_group(&mut self, group: &[Record]) -> Result<u64, ApplyError> {
+    /// Replay a group whole, in one group of the own log; record by record if that log or /dev/shm is too small for it.
+    pub(super) fn replay_group(&mut self, group: &[Record]) -> Result<u64, ApplyError> {
         group.iter().for_each(|record| self.prepare_for_root(record));
-        self.open_group();
-        let mut effective = 0;
-        for record in group {
-            match self.replay_in_group(record) {
-                Ok(done) => effective += done as u64,
-                Err(error) => {
-                    self.abandon_group();
-                    return Err(error);
-                }
+        let bytes: u64 = group.iter().map(|record| record_bytes(record.key.len(), record.value.len())).sum();
+        // Its writer may have had credit for what it replaces. A smaller group fits into the reserve.
+        let is_large = bytes > LARGE_COMMAND_BYTES;
+        let credit = if is_large && self.is_within_reserve() { 2 * bytes } else { 0 };
+        let result = self.with_credit(credit, |owner| {
+            owner.open_group();
+            let effective = owner.replay_into_group(group, false).inspect_err(|_| owner.abandon_group())?;
+            Ok(owner.commit_group().map(|()| effective)?)
+        });
+        match result {
+            Err(ApplyError::Refused(Refused::GroupTooLarge | Refused::NoSpace)) if is_large => {
+                self.together(group.iter().map(|record| record.key), |owner| {
+                    group.iter().try_fold(0, |sum, record| Ok(sum + owner.replay(record)? as u64))
+                })
             }
-            self.adopt_announced(record);
-        }
-        match self.commit_group() {
-            Ok(()) => Ok(effective),
-            Err(Refused::GroupTooLarge) => self.together(group.iter().map(|record| record.key), |owner| {
-                group.iter().try_fold(0, |sum, record| Ok(sum + owner.replay(record)? as u64))
-            }),
-            Err(refused) => Err(refused.into()),
+            result => result,
         }
     }
 
-    /// Who takes the log of a replica keeps the parts together as it does with the primary's.
-    fn replay_mark(&mut self, record: &Record) {
-        if let (true, Some(group)) = (self.is_replica(), &mut self.group) {
-            group.mark = Some(Mark {
-                stamp: record.stamp,
-                node: record.node,
-                value: record.value.to_vec(),
-            });
+    /// Add records to the open group, which is this shard's part of a replica's transaction.
+    pub(crate) fn replay_part(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
+        let decoded = records(data).map(|item| item.map(|(record, _)| record));
+        let group: Vec<Record> = decoded.collect::<Result<_, _>>().map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
+        for record in &group {
+            check(record, 0, false)?;
+            self.prepare_for_root(record);
         }
+        let result = self.replay_into_group(&group, true);
+        self.set_event(0);
+        result
+    }
+
+    /// `is_complete`: as in `Sweep`.
+    fn replay_into_group(&mut self, group: &[Record], is_complete: bool) -> Result<u64, ApplyError> {
+        let mut effective = 0;
+        for coming in group.chunks(EXPECTED) {
+            if coming.len() > 2 {
+                self.expect(coming.iter().map(|record| self.index.hash(record.key)).collect());
+            }
+            for record in coming {
+                if let Some(sweep) = record.sweep() {
+                    self.add_sweep(Sweep { is_complete, ..sweep })?;
+                }
+                effective += self.replay_in_group(record)? as u64;
+                self.adopt_announced(record);
+            }
+        }
+        Ok(effective)
     }
 
     fn replay_in_group(&mut self, record: &Record) -> Result<bool, ApplyError> {
         self.set_event(record.event);
         self.see_stamp(record.stamp);
-        if record.is_mark() {
-            self.replay_mark(record);
+        // A replica's transactions have marks of their own.
+        if record.is_mark() || record.is_sweep() {
             return Ok(false);
         }
         let origin = record.origin();

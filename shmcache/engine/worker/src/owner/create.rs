@@ -202,6 +202,7 @@ impl Owner {
             work: Work::begin(),
             recovery,
             resolved: None,
+            sweep_failure: None,
             map,
         };
         owner.flush_marks.dropped = owner.counters.flush_marks_dropped;

@@ -8,6 +8,7 @@ mod notices;
 
 use super::budget::admission::GroupAdmission;
 use super::collections::rooted_at;
+use super::budget::credit::MANY_WRITES;
 use super::overlay::{Overlay, Pending};
 use super::patch::drafts::Drafts;
 use super::prepared::Written;
@@ -19,16 +20,15 @@ use shm::databases;
 use shm::failpoint::{pass, FailPoint};
 use shm::intents::Intents;
 use shm::layout::*;
+use shm::log::annex::MAX_GROUP_BYTES;
 use shm::log::mark::Mark;
 use shm::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
+use shm::log::sweep::Sweep;
 use shm::log::{mark, Effect, Record};
 use shm::memory::OwnerMap;
 use shm::parts::is_part_key;
 use smallvec::SmallVec;
 use std::collections::HashSet;
-
-/// Writes of one command above this are not made one group.
-pub(super) const MANY: usize = 1000;
 
 /// A later unit of the group replaces the record of a larger value, instead of adding one.
 const KEPT_VALUE_BYTES_MAX: u64 = 16 << 10;
@@ -72,6 +72,8 @@ pub struct Group {
     listed: Vec<usize>,
     /// If it is a part of a transaction over several shards.
     pub(super) mark: Option<Mark>,
+    /// It runs after the group's writes are linked.
+    pub(super) sweep: Option<Box<Sweep>>,
     /// Its records lie behind the log's head (`prepared.rs`).
     pub(super) written: Option<Written>,
     pub(super) admission: GroupAdmission,
@@ -85,6 +87,9 @@ impl Group {
     }
 
     pub(super) fn intents(&self) -> Intents {
+        if self.sweep.is_some() {
+            return Intents::ALL;
+        }
         let mut intents = Intents::default();
         let of_keys = self.listed.iter().filter(|&&at| !is_part_key(self.overlay.key(at)));
         of_keys.for_each(|&at| intents.add(self.overlay.writes[at].hash));
@@ -161,9 +166,10 @@ impl Owner {
         }
     }
 
-    /// Run `count` writes to the collection at `key`, atomically for its readers. `writes` may be run twice.
+    /// Run `count` writes to the collection at `key` as one group.
     ///
-    /// Up to `MANY` are one group, if the log has room for it. Otherwise a kill may leave some of them.
+    /// If the group is too large for the log or for /dev/shm, `writes` runs a second time, record by record. Only this shard's readers
+    /// then find it atomic.
     pub fn several<T, E: From<Refused>>(
         &mut self,
         key: &[u8],
@@ -176,23 +182,25 @@ impl Owner {
         if count <= 1 {
             return writes(self);
         }
-        let intent = |owner: &Owner| owner.intents_of(std::iter::once(key));
-        if count > MANY {
-            self.must_complete();
-            return self.with_intents(intent(self), writes);
-        }
+        let is_long = count > MANY_WRITES;
+        let outer = is_long.then(|| self.begin_long_write());
         self.open_group();
-        match writes(self) {
-            Err(error) => {
-                self.abandon_group();
-                Err(error)
-            }
+        let result = match writes(self) {
+            Ok(_) if is_long && self.exceeds_frame() => None,
             Ok(value) => match self.commit_group() {
-                Ok(()) => Ok(value),
-                Err(Refused::GroupTooLarge) => self.with_intents(intent(self), writes),
-                Err(refused) => Err(refused.into()),
+                Ok(()) => Some(Ok(value)),
+                Err(Refused::GroupTooLarge) => None,
+                Err(Refused::NoSpace) if is_long => None,
+                Err(refused) => Some(Err(refused.into())),
             },
+            Err(_) if is_long && self.has_lacked_space() => None,
+            Err(error) => Some(Err(error)),
+        };
+        if self.in_group() {
+            self.abandon_group();
         }
+        outer.into_iter().for_each(|outer| self.end_credit(outer));
+        result.unwrap_or_else(|| self.with_intents(self.intents_of(std::iter::once(key)), writes))
     }
 
     /// `writes` that are no group by themselves: in an open group all of them are done or none.
@@ -302,13 +310,17 @@ impl Owner {
         Ok(())
     }
 
-    /// Delete keys, as one group if the log has room for it; how many there were.
+    /// Delete keys, as one group unless there is no memory for its records; how many there were.
     pub fn remove_all(&mut self, keys: &[&[u8]]) -> usize {
         let bytes: u64 = keys.iter().map(|key| record_bytes(key.len(), 0)).sum();
-        if keys.len() == 1 || self.in_group() || self.buries() || bytes > self.log.max_group_bytes() {
-            return self.together(keys.iter().copied(), |owner| {
-                keys.iter().filter(|key| owner.remove(key)).count()
-            });
+        let remove = |owner: &mut Owner| keys.iter().filter(|key| owner.remove(key)).count();
+        if keys.len() == 1 || self.in_group() {
+            return remove(self);
+        }
+        if self.buries() || bytes > self.log.max_group_bytes() {
+            // A deletion is never refused for memory.
+            let removed = self.grouped(|owner| Ok::<_, Refused>(remove(owner)));
+            return removed.unwrap_or_else(|_| self.together(keys.iter().copied(), remove));
         }
         let mut named = HashSet::with_capacity(keys.len());
         let mut writes: Vec<(&[u8], Pending)> = Vec::with_capacity(keys.len());
@@ -486,10 +498,17 @@ impl Owner {
         if self.stage_group(&mut group) {
             self.log.commit();
             pass(FailPoint::GroupLogged);
+            self.note_sweep(group.sweep.as_deref());
             self.link_writes(group.listed(), Some(&group));
         }
         self.close_group(group);
         Ok(())
+    }
+
+    /// As `commit_group`, for a group with a mark and without other shards.
+    pub(crate) fn commit_marked(&mut self, mark: Option<Mark>) -> Result<(), Refused> {
+        self.group.get_or_insert_default().mark = mark;
+        self.commit_group()
     }
 
     /// The end of a committed group: free the entries that it has not linked.
@@ -500,6 +519,9 @@ impl Owner {
         group.listed.iter().for_each(|&at| group.overlay.writes[at].pending.offset = None);
         group.overlay.writes.iter().for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = group.overlay.recycled();
+        if let Some(sweep) = group.sweep {
+            self.run_sweep(&sweep);
+        }
     }
 
     fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
@@ -552,9 +574,10 @@ impl Owner {
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
         let unlisted = self.unlisted_notices(group);
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
-        self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
+        self.stage_mark(group.mark.as_ref(), group.sweep.is_some() || !group.listed.is_empty());
+        self.stage_sweep(group.sweep.as_deref(), !group.listed.is_empty());
         self.stage_writes(group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
-        group.mark.is_some() || !group.listed.is_empty()
+        group.mark.is_some() || group.sweep.is_some() || !group.listed.is_empty()
     }
 
     /// The first record of a group that has one.
@@ -603,6 +626,9 @@ impl Owner {
 
     /// Link what the log has.
     fn link_writes<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>> + Clone, group: Option<&Group>) {
+        if group.is_some_and(|group| group.sweep.is_some()) {
+            self.set_intents(Intents::ALL);
+        }
         self.together(writes.clone().map(|(key, _)| key), |owner| {
             group.into_iter().for_each(|group| owner.link_drafts(group));
             owner.link_all(writes);
@@ -659,6 +685,14 @@ impl Owner {
         }
     }
 
+    /// Whether the open group, with all of its values, is larger than a frame for replicas may be.
+    fn exceeds_frame(&self) -> bool {
+        let writes = self.group.iter().flat_map(|group| &group.overlay.writes);
+        let value_bytes = |offset: Offset| self.map.meta(offset).value_bytes() as usize;
+        let bytes = writes.map(|write| record_bytes(write.key_bytes as usize, write.pending.own_entry().map_or(0, value_bytes)));
+        bytes.sum::<u64>() > MAX_GROUP_BYTES
+    }
+
     /// What the open group takes in the log.
     fn group_bytes(&self) -> u64 {
         let Some(group) = &self.group else { return 0 };
@@ -670,6 +704,7 @@ impl Owner {
         writes
             .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
             .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
+            .chain(group.sweep.iter().map(|_| Sweep::RECORD_BYTES_MAX))
             .chain([group.notices.bytes])
             .sum()
     }

@@ -34,6 +34,7 @@ pub mod role;
 mod sampling;
 pub(crate) mod slots;
 mod stats;
+mod sweep;
 mod tally;
 #[cfg(test)]
 pub mod testing;
@@ -160,6 +161,8 @@ pub struct Owner {
     pub recovery: Recovery,
     /// What a former owner had prepared: its token, and whether it was committed.
     pub resolved: Option<(u64, bool)>,
+    /// Why the last sweep has left keys in their database. Whoever answers for the sweep takes it.
+    pub(crate) sweep_failure: Option<protocol::Refused>,
 }
 
 impl Owner {

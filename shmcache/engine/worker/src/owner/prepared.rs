@@ -85,7 +85,7 @@ impl Owner {
         let stamp = mark.as_ref().map(|mark| mark.stamp);
         group.mark = mark;
         self.reserve_for_group()?;
-        if stamp.is_some_and(|stamp| stamp <= self.last_stamp) {
+        if stamp.is_some_and(|stamp| stamp <= self.last_stamp) && !self.is_replica() {
             // To make room took more deletions than there are stamps for.
             return Err(Refused::Unavailable);
         }
@@ -146,6 +146,7 @@ impl Owner {
         self.map.publish(header::PREPARED_TOKEN, 0);
         tell(self);
         if end.is_some() {
+            self.note_sweep(group.sweep.as_deref());
             self.link_drafts(&group);
             self.link_all(group.listed());
             self.applied();

@@ -42,32 +42,49 @@ impl Peers {
         written
             .iter()
             .for_each(|&shard| self.send_marked(shard, PREPARE, mark.len(), &mark));
-        self.counts.round_trips += 1;
-        // Every answer is taken, also after a refusal.
-        written.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
+        self.confirm_all(&written)
     }
 
-    /// Tell all that it is decided.
-    pub fn tell_decision(&mut self) {
+    /// Send a locked shard its part, and have it prepare that. Returns the shard once for each answer that is due.
+    pub fn send_part(&mut self, shard: u16, kind: u8, messages: &[&[u8]], mark: Option<&Mark>) -> Vec<u16> {
+        self.held.iter_mut().for_each(|held| held.writes |= held.shard == shard);
+        messages.iter().for_each(|message| self.send(shard, kind, message));
+        let mark = told(mark);
+        self.send_marked(shard, PREPARE, mark.len(), &mark);
+        vec![shard; messages.len() + 1]
+    }
+
+    /// Await an answer for each of these. Every answer is taken, also after a refusal.
+    pub fn confirm_all(&mut self, shards: &[u16]) -> Result<(), Refused> {
+        self.counts.round_trips += 1;
+        shards.iter().map(|&shard| self.confirmed(shard)).fold(Ok(()), Result::and)
+    }
+
+    /// Tell all that it is decided. Groups that this worker commits before `await_commits` do not concern them.
+    pub fn tell_decision(&mut self, keeps_claim: bool) {
         self.is_announced = false;
         for at in 0..self.held.len() {
             self.send(self.held[at].shard, if self.held[at].writes { COMMIT } else { DROP }, &[]);
             pass(FailPoint::SomeOthersTold);
         }
         self.counts.round_trips += 1;
-        self.release_at_decision();
+        self.told = std::mem::take(&mut self.held);
+        if !keeps_claim {
+            self.release_at_decision();
+        }
     }
 
-    /// Await the commits; the largest stamp of theirs. A worker that is gone meanwhile has a successor, which finds the decision.
-    pub fn await_commits(&mut self) -> u64 {
-        let held = std::mem::take(&mut self.held);
-        self.drop_all();
-        let (mut last, mut gone) = (0, Vec::new());
+    /// Await the commits; the largest stamp of theirs, and the failure of a sweep. A worker that is gone meanwhile has a successor, which finds the decision.
+    pub fn await_commits(&mut self) -> (u64, Option<Refused>) {
+        let held = std::mem::take(&mut self.told);
+        let (mut last, mut gone, mut failure) = (0, Vec::new(), None);
         for held in held.iter().filter(|held| held.writes) {
             let answer = self.answer(held.shard, ANSWER_TIME);
             self.is_unconfirmed[held.shard as usize] = !matches!(answer, Ok(Some(_)));
             match answer {
-                Ok(Some((_, stamp, _))) => last = last.max(stamp),
+                Ok(Some((done, stamp, _))) => {
+                    (last, failure) = (last.max(stamp), failure.or(done.checked_sub(1).map(Refused::from_number)))
+                }
                 // Its part is prepared, and intents keep readers off its keys until it continues and commits.
                 Ok(None) if self.workers.is_stopped(held.shard) => {
                     self.mark_unresponsive(held.shard);
@@ -79,11 +96,12 @@ impl Peers {
                 self.rests.push(held.shard);
             }
         }
+        self.drop_all();
         // After all others have answered: this is another transaction.
         for shard in gone {
             self.wait_for_successor(shard);
         }
-        last
+        (last, failure)
     }
 
     /// Have each held shard take a step.

@@ -123,7 +123,7 @@ impl Owner {
         self.budget.admission.reserve
     }
 
-    /// The running command can no longer be undone, so the limit must not stop it half way.
+    /// The running command was admitted as a whole, so the limit must not stop it half way.
     pub(in crate::owner) fn must_complete(&mut self) {
         self.budget.admission.reserve = Reserve::All;
     }
@@ -138,7 +138,7 @@ impl Owner {
 
     /// Bytes that entries and index may take with this reserve.
     pub(super) fn limit_with(&self, reserve: Reserve) -> u64 {
-        let base = self.budget.admission.base_bytes;
+        let base = self.budget.admission.base_bytes + self.budget.credit.bytes;
         match reserve {
             Reserve::None => self.memory_limit(),
             Reserve::Growth => self.memory_bytes().max(growth_limit(base)),

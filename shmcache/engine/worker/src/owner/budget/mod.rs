@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod clearance;
+pub(super) mod credit;
 mod drawing;
 mod huge_pages;
 pub mod limit;
@@ -15,7 +16,6 @@ mod release_tests;
 pub(super) mod room;
 pub mod shortage;
 
-use super::create::page_limit;
 use super::Owner;
 use shm::memory::OwnerMap;
 
@@ -33,6 +33,7 @@ pub(super) struct Budget {
     /// After the limit was lowered: what may be taken until housekeeping has evicted the rest. See `room.rs`.
     ceiling_bytes: u64,
     admission: admission::Admission,
+    credit: credit::Credit,
     shortages: shortage::Shortages,
     release: release::Release,
     /// See `private_memory.rs`.
@@ -83,18 +84,15 @@ impl Owner {
         if self.is_replica() {
             u64::MAX
         } else {
-            self.ceiling_bytes().max(self.budget.admission.raised_limit)
+            let limit = self.ceiling_bytes().saturating_add(self.budget.credit.bytes);
+            limit.max(self.budget.admission.raised_limit)
         }
     }
 
     pub(super) fn limit_pages(&mut self) {
         self.place_reserve();
         self.heap.page_bound = self.page_bound(0);
-        self.heap.page_limit = if self.is_replica() {
-            u64::MAX
-        } else {
-            page_limit(self.budget.admission.base_bytes)
-        };
+        self.heap.page_limit = self.page_limit();
     }
 
     /// One slice of eviction down to a lowered limit. False if there is nothing to do.

@@ -1,16 +1,16 @@
 //! Making room: within the memory limit by evicting, side by side in the heap by moving.
 //!
 //! Nothing goes in vain. Before a large entry costs others their place, a look at the index tells whether that can make enough room. And the old value
-//! counts as room for the new one. Where both fit, beside each other, the old one goes last, as always. Else it goes first, when the new one can no longer fail:
-//! its deletion is logged, and its bucket stays closed to readers until the new value is there. After a kill in between the key is missing.
+//! counts as room for the new one. It still goes last (`credit.rs`). Only if /dev/shm or the region cannot hold both does it go first, when the new one
+//! can no longer fail. Its deletion is then logged by itself, so a replica, or a successor after a kill, may find the key missing.
 
 use super::admission::Reserve;
+use super::credit::MANY_WRITES;
 use super::shortage::{Shape, AT_ONCE_BYTES_MAX};
 use crate::heap::Full;
 use crate::index::{Found, BUCKET_SHARE_BYTES, FIRST_LEVEL};
 use crate::owner::collections::large::{Large, PART_BYTES};
 use crate::owner::collections::rooted_at;
-use crate::owner::group::MANY;
 use crate::owner::Owner;
 use protocol::Refused;
 use shm::events::is_move;
@@ -18,11 +18,12 @@ use shm::failpoint::{pass, FailPoint};
 use shm::layout::classes::{entry_footprint, COLLECTION_BYTES, ITEM_BYTES};
 use shm::layout::policy::Policy;
 use shm::layout::*;
+use shm::log::annex::MAX_GROUP_BYTES;
 use shm::log::Effect;
 use smallvec::SmallVec;
 
 /// Below this a command that adds to a collection is not looked at as a whole: what it may cost others in vain is not worth it.
-const LARGE_COMMAND_BYTES: u64 = 1 << 20;
+pub(in crate::owner) const LARGE_COMMAND_BYTES: u64 = 1 << 20;
 
 /// What a part with so many bytes of name and value takes.
 pub(super) fn part_footprint(bytes: usize) -> u64 {
@@ -73,10 +74,12 @@ impl Owner {
     /// Evict first; the command's reserve is the last resort.
     #[cold]
     fn allocate_at_limit(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
-        match self.allocate_in_full(bytes, replaced) {
+        self.credit_overwritten();
+        let result = match self.allocate_in_full(bytes, replaced) {
             Err(Refused::OutOfMemory | Refused::LargerThanMemory) if self.open_reserve() => self.allocate_in_full(bytes, replaced),
             result => result,
-        }
+        };
+        result.inspect_err(|&refused| self.note_lack(refused, bytes))
     }
 
     fn allocate_in_full(&mut self, bytes: u64, replaced: Option<Replaced>) -> Result<Offset, Refused> {
@@ -157,8 +160,7 @@ impl Owner {
     pub fn expect_parts<'a>(&mut self, large: &Large, parts: impl Iterator<Item = (&'a [u8], usize)> + Clone) -> Result<(), Refused> {
         let sizes = parts.clone().map(|(name, length)| name.len() + length);
         let (count, bytes) = sizes.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes as u64));
-        // Up to MANY parts are one group, which a refusal undoes.
-        if count <= MANY && bytes <= LARGE_COMMAND_BYTES {
+        if count <= MANY_WRITES && bytes <= LARGE_COMMAND_BYTES {
             return Ok(());
         }
         // Rounding adds a quarter at most.
@@ -178,12 +180,13 @@ impl Owner {
         self.expect_entries(growth)
     }
 
-    /// As `expect_room`, of a collection that the key gets in place of what it has. If both do not fit beside each other the old one goes first.
-    pub(in crate::owner) fn make_room_for(&mut self, key: &[u8], bytes: u64) -> Result<(), Refused> {
+    /// As `expect_room`, of a collection that the key gets in place of what it has. Returns the credit that it needs, with which it
+    /// must be one group, so that whoever replays the log gives it credit too.
+    pub(in crate::owner) fn make_room_for(&mut self, key: &[u8], bytes: u64) -> Result<u64, Refused> {
         self.keep(key);
         self.draw(bytes)?;
         if bytes <= MAX_SLAB_ENTRY_BYTES || self.used_bytes().saturating_add(bytes) <= self.memory_limit() {
-            return Ok(());
+            return Ok(0);
         }
         let old = self
             .index
@@ -200,13 +203,18 @@ impl Owner {
             }
             return Err(self.lack(bytes));
         }
-        if let Some(old) = old.filter(|_| old_bytes > MAX_SLAB_ENTRY_BYTES) {
+        let Some(old) = old.filter(|_| old_bytes > MAX_SLAB_ENTRY_BYTES) else { return Ok(0) };
+        self.must_complete();
+        // A record takes up to twice the bytes of its subkey.
+        if bytes <= MAX_GROUP_BYTES / 2 && self.has_space_for_group(bytes) {
+            return Ok(old_bytes);
+        }
+        if !self.can_make_room(bytes, self.memory_limit()) {
             // Its elements have been copied, or are not wanted.
             self.unpin_collections();
             self.erase(&old, Effect::Delete);
-            self.must_complete();
         }
-        Ok(())
+        Ok(0)
     }
 
     pub(super) fn evict_until(&mut self, needed: u64, limit: u64) -> Result<(), Refused> {
@@ -257,6 +265,12 @@ impl Owner {
             };
             if full == Full::Limit && self.used_bytes() + needed <= self.memory_limit() && self.draw_pages(needed)? {
                 continue;
+            }
+            let credit = self.old_value(replaced).map_or(0, |old| self.bytes_of(&old));
+            if full == Full::Limit && credit > 0 {
+                if let Ok(offset) = self.with_credit(credit, |owner| owner.allocate_beside(bytes)) {
+                    return Ok(offset);
+                }
             }
             // The key has one old value, so this succeeds once at most.
             if self.give_up_old_value(bytes, replaced) {

@@ -441,10 +441,15 @@ impl Owner {
         write: impl FnOnce(&mut Owner, &Large) -> Result<(), E>,
     ) -> Result<Large, E> {
         self.expire_if_due(key);
-        self.make_room_for(key, bytes)?;
+        let credit = self.make_room_for(key, bytes)?;
         let large = self.new_large(key, kind, deadline);
         let could_repeat = self.can_repeat();
-        if let Err(error) = self.within(|owner| write(owner, &large)) {
+        // Subkeys are invisible until their root is written, so they need no group for atomicity.
+        let written = match credit {
+            0 => self.within(|owner| write(owner, &large)),
+            _ => self.with_credit(credit, |owner| owner.grouped(|owner| write(owner, &large))),
+        };
+        if let Err(error) = written {
             self.disregard_records(could_repeat);
             self.collections.condemn(large.collection());
             return Err(error);

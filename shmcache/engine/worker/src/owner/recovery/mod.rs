@@ -111,7 +111,7 @@ impl Owner {
         owner.limit_pages();
         owner.note_attached();
         owner.applied();
-        owner.set_intents(Intents::default());
+        owner.set_intents(owner.unfinished_sweep().map_or_else(Intents::default, |_| Intents::ALL));
         owner.publish_gauges();
         owner.recovery.keys = owner.tally.keys;
         owner.recovery.duration_us = begun.elapsed().as_micros() as u64;

@@ -13,6 +13,12 @@ impl Owner {
         if record.is_mark() || record.replaced_write().is_some() || record.event == shm::events::DROPPING {
             return Ok(());
         }
+        if let Some(mut sweep) = record.own_sweep() {
+            // `finish_sweep` runs it.
+            sweep.is_complete = true;
+            self.note_sweep(Some(&sweep));
+            return Ok(());
+        }
         let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
         let origin = record.origin();
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);

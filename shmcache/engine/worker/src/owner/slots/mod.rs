@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Default)]
 pub(super) struct Slots {
     /// The slots of this shard; None = all.
-    owned: Option<SlotSet>,
+    pub(super) owned: Option<SlotSet>,
     cluster: Option<Box<serving::Cluster>>,
     /// The slots that the node serves, as of the running unit; None unless it is sharded.
     served: Option<SlotSet>,

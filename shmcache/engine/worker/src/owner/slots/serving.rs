@@ -56,6 +56,7 @@ impl Owner {
         }
         self.lease_epoch();
         self.refresh_served();
+        self.finish_sweep();
         if self.slots.served.is_none() {
             self.publish_databases(self.has_databases());
             self.map.publish(header::STATE, STATE_SERVING);

@@ -130,7 +130,7 @@ impl Owner {
                     }
                     record.value = scope.bytes();
                 }
-                _ if record.is_mark() || !slots.has(slot) => return Ok(()),
+                _ if record.is_mark() || record.is_sweep() || !slots.has(slot) => return Ok(()),
                 _ if !own.has(slot) => return Err(ApplyError::Corrupt(at, "its key belongs to another shard")),
                 // The source has counted them.
                 Effect::Expired | Effect::Evicted => record.effect = Effect::Delete,

@@ -1,0 +1,132 @@
+//! The logs of an upstream's shards, merged into the steps in which a replica applies them.
+//!
+//! Groups are ordered by the largest stamp that their log has had so far. That keeps each log's order, and makes the parts of a
+//! transaction neighbours (`mark.rs`). A run of groups without a cross-shard write is a plain step, whose parts the workers apply
+//! independently. Any other step is one transaction at the replica, and takes the writes between its cross-shard writes along.
+
+use super::record::continue_group;
+use super::skim::{skim, skim_all};
+use super::split::{split, Damage};
+use super::{mark, sweep};
+use crate::slots::slot_of;
+use std::collections::HashMap;
+
+/// An atomic step ends after so many bytes, because its shards serve nobody meanwhile.
+const STEP_BYTES: usize = 256 << 10;
+/// It also ends after 20 ms of stamps, because point-in-time recovery cannot split it.
+const STEP_STAMPS: u64 = 20 << 16;
+
+pub struct Step {
+    /// For an atomic step, its largest stamp.
+    pub stamp: Option<u64>,
+    /// By the replica's shard.
+    pub parts: Vec<Vec<u8>>,
+}
+
+#[derive(Default)]
+struct Group<'a> {
+    bytes: &'a [u8],
+    /// The largest stamp of its log so far, and how many groups have followed the one with that stamp.
+    order: (u64, u64),
+    /// The stamps of its marks. A group that `join` has made can have several.
+    marks: Vec<u64>,
+    is_cross_shard: bool,
+    has_sweep: bool,
+    stands_alone: bool,
+}
+
+/// `frames`: the number of a log and checked records of it, in that log's order. They must have all parts of their transactions.
+pub fn merge(frames: &[(usize, &[u8])], slots: &[u16], shards: usize) -> Result<Vec<Step>, Damage> {
+    let (mut groups, mut orders) = (Vec::new(), HashMap::new());
+    for &(log, records) in frames {
+        add_groups(records, slots, orders.entry(log).or_default(), &mut groups);
+    }
+    groups.sort_by_key(|group| group.order);
+    let marks = groups.iter().enumerate().flat_map(|(at, group)| group.marks.iter().map(move |&stamp| (stamp, at)));
+    let last_parts: HashMap<u64, usize> = marks.collect();
+    let (mut steps, mut start) = (Vec::new(), 0);
+    while start < groups.len() {
+        let is_atomic = groups[start].is_cross_shard;
+        let end = match is_atomic {
+            true => atomic_end(&groups, start, &last_parts),
+            false => start + groups[start..].iter().take_while(|group| !group.is_cross_shard).count(),
+        };
+        let records: Vec<&[u8]> = groups[start..end].iter().map(|group| group.bytes).collect();
+        steps.push(Step {
+            stamp: is_atomic.then_some(groups[end - 1].order.0),
+            parts: split(&records.concat(), slots, shards, 0)?,
+        });
+        start = end;
+    }
+    Ok(steps)
+}
+
+fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), groups: &mut Vec<Group<'a>>) {
+    let (mut group, mut bytes, mut first_shard) = (Group::default(), 0, None);
+    while let Some(record) = skim(&records[bytes..]) {
+        bytes += record.bytes.len();
+        *order = (*order).max((record.stamp(), 0));
+        if record.key == mark::KEY {
+            group.marks.push(record.stamp());
+        } else if record.has_more || first_shard.is_some() {
+            let shard = slots[slot_of(record.key) as usize];
+            group.is_cross_shard |= *first_shard.get_or_insert(shard) != shard;
+        }
+        group.has_sweep |= record.key == sweep::KEY;
+        group.stands_alone |= record.stands_alone();
+        if !record.has_more {
+            (group.bytes, records) = records.split_at(bytes);
+            group.is_cross_shard |= !group.marks.is_empty();
+            group.order = *order;
+            groups.push(std::mem::take(&mut group));
+            (bytes, first_shard, order.1) = (0, None, order.1 + 1);
+        }
+    }
+}
+
+/// The position after the last group of the atomic step that begins at `start`. A sweep runs after its step's other writes.
+fn atomic_end(groups: &[Group], start: usize, last_parts: &HashMap<u64, usize>) -> usize {
+    let (mut end, mut last_part, mut bytes, mut has_sweep) = (start + 1, start, 0, false);
+    for (at, group) in groups.iter().enumerate().skip(start) {
+        let is_full = has_sweep || bytes >= STEP_BYTES || group.order.0 - groups[start].order.0 > STEP_STAMPS;
+        if group.stands_alone || is_full && at > last_part {
+            break;
+        }
+        last_part = group.marks.iter().map(|stamp| last_parts[stamp]).fold(last_part, usize::max);
+        (bytes, has_sweep) = (bytes + group.bytes.len(), has_sweep || group.has_sweep);
+        if group.is_cross_shard {
+            end = at + 1;
+        }
+    }
+    end
+}
+
+/// Make one group of these whole groups, so that no state between them is seen. A sweep and what stands alone end a group all the same.
+pub fn join(records: &mut [u8]) {
+    let (mut at, mut previous, mut has_sweep) = (0, None, false);
+    while let Some(record) = skim(&records[at..]) {
+        let (end, stands_alone, has_more) = (at + record.bytes.len(), record.stands_alone(), record.has_more);
+        has_sweep |= record.key == sweep::KEY;
+        if let Some(start) = previous.filter(|_| !stands_alone) {
+            continue_group(&mut records[start..at]);
+        }
+        let is_last = stands_alone || !has_more && std::mem::take(&mut has_sweep);
+        (previous, at) = ((!is_last).then_some(at), end);
+    }
+}
+
+/// The bytes of the first groups, up to one with a larger stamp.
+pub fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
+    let (mut at, mut end) = (0, 0);
+    for record in skim_all(records).take_while(|record| record.stamp() <= stamp) {
+        at += record.bytes.len();
+        end = if record.has_more { end } else { at };
+    }
+    end
+}
+
+/// The bytes of the first records, up to one with a larger sequence number.
+pub fn bytes_up_to_seq(records: &[u8], seq: u64) -> usize {
+    let earlier = skim_all(records).take_while(|record| record.seq() <= seq);
+    earlier.map(|record| record.bytes.len()).sum()
+}

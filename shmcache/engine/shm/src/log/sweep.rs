@@ -1,0 +1,110 @@
+//! Sweeps: FLUSHALL, FLUSHDB and SWAPDB as one log record, which is the whole command for one shard.
+//!
+//! Whoever has the record executes it on all keys that are older, so no kill, snapshot or replica splits the command. The shard then
+//! also logs the effect on each key. Those records serve everything that reads keys from the log, and earlier releases, for which a
+//! sweep deletes a subkey that never exists:
+//! ```text
+//! key     | PREFIX | slot 0 | collection id 0 | f1 |
+//! value   | number of databases | first | second | the scope, as in a flush |
+//! ```
+
+use super::record::{Effect, Record, HEADER_BYTES};
+use crate::databases;
+use crate::parts::{NAME_AT, PREFIX};
+use crate::slots::SlotSet;
+
+pub const KEY: [u8; NAME_AT + 1] = {
+    let [a, b, c, d] = PREFIX;
+    [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xf1]
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    FlushAll,
+    Flush(u8),
+    /// The lower database comes first.
+    Swap(u8, u8),
+}
+
+impl Action {
+    /// The reverse of `databases`.
+    pub fn of(numbers: &[u8]) -> Option<Action> {
+        match *numbers {
+            _ if numbers.iter().any(|&number| number >= databases::COUNT) => None,
+            [] => Some(Action::FlushAll),
+            [database] => Some(Action::Flush(database)),
+            [first, second] if first != second => Some(Action::Swap(first.min(second), first.max(second))),
+            _ => None,
+        }
+    }
+
+    pub fn databases(self) -> Vec<u8> {
+        match self {
+            Action::FlushAll => vec![],
+            Action::Flush(database) => vec![database],
+            Action::Swap(first, second) => vec![first, second],
+        }
+    }
+
+    pub fn encode(self) -> [u8; 3] {
+        match self {
+            Action::FlushAll => [0, 0, 0],
+            Action::Flush(database) => [1, database, 0],
+            Action::Swap(first, second) => [2, first, second],
+        }
+    }
+
+    pub fn decode([count, numbers @ ..]: [u8; 3]) -> Option<Action> {
+        Action::of(numbers.get(..count as usize)?)
+    }
+}
+
+#[derive(Clone)]
+pub struct Sweep {
+    pub action: Action,
+    /// It concerns the keys with a smaller stamp.
+    pub stamp: u64,
+    /// None: all slots.
+    pub slots: Option<SlotSet>,
+    /// Not logged: the shard has all earlier writes of all of its slots, so a successor may finish the sweep without knowing `slots`.
+    pub is_complete: bool,
+}
+
+impl Sweep {
+    pub const RECORD_BYTES_MAX: u64 = HEADER_BYTES + 32 + SlotSet::BYTES as u64;
+
+    pub fn scope(&self) -> &[u8] {
+        self.slots.as_ref().map_or(&[], SlotSet::bytes)
+    }
+
+    pub fn value(&self) -> Vec<u8> {
+        [&self.action.encode(), self.scope()].concat()
+    }
+}
+
+impl Record<'_> {
+    #[inline]
+    pub fn is_sweep(&self) -> bool {
+        self.effect == Effect::Delete && self.key == KEY
+    }
+
+    /// None if it is no sweep, or an active-active peer's. Those are replayed key by key, because each key has its own conflicts.
+    pub fn sweep(&self) -> Option<Sweep> {
+        self.own_sweep().filter(|_| self.node == 0)
+    }
+
+    /// As `sweep`, for the shard that has logged it.
+    pub fn own_sweep(&self) -> Option<Sweep> {
+        let (action, scope) = self.value.split_first_chunk().filter(|_| self.is_sweep())?;
+        let slots = match scope {
+            [] => None,
+            bitmap => Some(SlotSet::of(bitmap.try_into().ok()?)),
+        };
+        Some(Sweep {
+            action: Action::decode(*action)?,
+            stamp: self.stamp,
+            slots,
+            is_complete: false,
+        })
+    }
+}
