@@ -1,0 +1,103 @@
+"""A primary, its replica and that replica's replica, and the faults that strike them."""
+
+import contextlib
+import os
+import signal
+import tempfile
+from pathlib import Path
+
+from shmcache import _engine
+from tests.atomicity.clients import Port, Refused
+from tests.atomicity.workloads import HASH_TAG
+from tests.chaos.fail_points import FailPoints
+from tests.replication import pairs
+from tests.support.instance import wait_until
+from tests.support.ports import free_port
+
+NODES = ("primary", "replica", "second replica")
+LOG_MB = 8
+MEMORY_MB = 256
+_RARE_POINTS = ("Slab", "Heap", "Index", "Overflow", "Chain", "Split", "Merge", "Tombstone", "Pins", "Hole")
+POINTS = [point for point in _engine.FAIL_POINTS if not point.startswith(_RARE_POINTS)]
+POINT_S_MAX = 0.3
+
+
+class Chain:
+    def __init__(self, stack, workers, chance):
+        self.nodes, self._points, self._chance = [], [], chance
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shmc-oracle-")))
+        self.data_dir = self.folder / "data"
+        for count in workers:
+            hooks = Path(tempfile.mkdtemp(dir=self.folder))
+            self._points.append(FailPoints(hooks, POINTS))
+            options = {
+                "workers": count,
+                "memory": f"{MEMORY_MB}MB",
+                "log_size": f"{LOG_MB}MB",
+                "resp": f"127.0.0.1:{free_port()}",
+                "relay_listen": "tcp://127.0.0.1:0",
+                "ephemeral": True,
+                "stay_awake": "off",
+                "log_level": "info",
+                "environment": {"PYTHONPATH": str(hooks)},
+            }
+            if self.nodes:
+                node = pairs.replica(self.nodes[-1], **options)
+            else:
+                node = pairs.primary(**options, data_dir=self.data_dir, aof="everysec", snapshot_keep=1)
+            self.nodes.append(stack.enter_context(node))
+        self.primary = self.nodes[0]
+
+    def wait_equal(self):
+        for replica in self.nodes[1:]:
+            pairs.wait_caught_up(replica)
+        pairs.wait_equal(*self.nodes, seconds=20)
+
+    def sync_marks(self):
+        """For each replica, its relay's pid and the number of shards that this relay has synced."""
+        found = [pairs.status(replica) for replica in self.nodes[1:]]
+        return [(one["process"]["pid"], one["links"][0]["copies"]) for one in found]
+
+    def syncs_since(self, marks):
+        """For each replica, whether it has had a full sync."""
+        return [new != old and new[1] > 0 for old, new in zip(marks, self.sync_marks(), strict=True)]
+
+    def deaths_at_points(self):
+        return sum(points.died_at().total() for points in self._points)
+
+    def kill(self, wait_for_write):
+        """Kill a worker or a relay, and wait for its successor. Returns the victim and the number of kills."""
+        number = self._chance.choice((0, 0, 1, 2))
+        node, victim = self.nodes[number], self._chance.choice(("worker", "worker", "fail point", "relay"))
+        table = node.snapshot().table
+        key = self._chance.choice((HASH_TAG, HASH_TAG, str(self._chance.random())))
+        shard = table.shard_of(_engine.key_slot(key))
+        relay = pairs.relay_pid(node)
+        wait_for_write()
+        if victim == "worker":
+            node.wait_healed(shard, node.kill_worker(shard))
+        elif victim == "fail point":
+            self._points[number].strike(node, shard, POINT_S_MAX)
+        else:
+            os.kill(relay, signal.SIGKILL)
+            wait_until(
+                lambda: node.child_pid("relay") not in (0, relay) and pairs.role(node), what="new relay"
+            )
+        return f"{victim} of the {NODES[number]}", 2 if victim == "fail point" else 1
+
+    def sync(self):
+        """Restart a replica, either empty or with old data after a log overrun in one or more shards."""
+        number, is_empty = self._chance.choice((1, 2)), self._chance.random() < 0.3
+        node = self.nodes[number]
+        if is_empty:
+            node.stop()
+        else:
+            node.kill()
+            with contextlib.closing(Port(self.primary.resp_port)) as port, contextlib.suppress(Refused):
+                key = self._chance.choice((f"{HASH_TAG}overrun", "overrun"))
+                for _ in range(LOG_MB * 3):
+                    # In a transaction, a full cache neither keeps the value nor evicts much for it.
+                    port.transaction([["SET", key, self._chance.randbytes(64) * 8192], ["DEL", key]])
+        node.start()
+        pairs.wait_caught_up(node)
+        return f"sync of the {'empty ' * is_empty}{NODES[number]}"

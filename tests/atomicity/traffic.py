@@ -1,0 +1,146 @@
+"""The writer and the observers that run, each in a thread, during one workload."""
+
+import contextlib
+import itertools
+import threading
+import time
+
+from tests.atomicity.chain import MEMORY_MB, NODES
+from tests.atomicity.clients import Error, Port, Python, Refused, pack, words
+from tests.atomicity.judge import TRANSACTION, Witness
+from tests.atomicity.workloads import VERSION
+
+FULL_MB = 8
+PAUSE_S = 0.001
+"""After each round of an observer's reads, so that the servers get their share of the cores."""
+_versions = itertools.count(int(VERSION))
+
+
+class Writer:
+    def __init__(self, primary, chance, events):
+        self.port, self._chance, self._events = Port(primary.resp_port), chance, events
+        self._is_writing, self._write_s = threading.Event(), 0.0
+
+    def prepare(self, workload):
+        """Create the workload's keys, and leave them as a cycle does."""
+        self._workload, self._requests, self.cycles = workload, [], 0
+        for step in workload.steps:
+            commands = step.split(";") if isinstance(step, str) else [step]
+            self._requests.append((words(commands[0])[0], *pack(commands, len(commands) > 1)))
+        defaults = f"maxmemory {MEMORY_MB}mb maxmemory-policy noeviction appendfsync everysec"
+        config = [f"CONFIG SET {pairs}" for pairs in (defaults, workload.config) if pairs]
+        replies = self.port.pipeline([*config, *workload.setup])
+        assert not any(isinstance(reply, Error) for reply in replies), workload.name
+        self.rehearse(lambda: None)
+
+    def rehearse(self, after_step):
+        for request in self._cycle():
+            reply = self.port.send(*request[1:])[-1]
+            assert not isinstance(reply, Error), (self._workload.name, request[0], reply)
+            after_step()
+
+    def fill(self):
+        """Fill the memory. Under `noeviction`, leave less room than a second copy of a value needs."""
+        self.port.call(f"CONFIG SET maxmemory {FULL_MB}mb")
+        keys = [f"filler{number}" for number in range(FULL_MB * 150)]
+        self.port.pipeline([["SET", key, bytes(8000), "EX", "999"] for key in keys])
+        self.port.call(["DEL", *keys[:12]])
+
+    def run(self, stop, witness):
+        while not stop.is_set():
+            try:
+                self._write_cycle()
+            except Refused:
+                self._events["writes with an unknown outcome"] += 1
+                self._observe_outcome(stop, witness)
+
+    def wait_for_write(self):
+        """Return at a random moment of a step, probably of the cycle's last."""
+        self._is_writing.wait(1)
+        time.sleep(self._chance.uniform(0, self._write_s))
+
+    def _cycle(self):
+        version = b"%d" % next(_versions)
+        return [
+            (name, data.replace(VERSION.encode(), version), count) for name, data, count in self._requests
+        ]
+
+    def _write_cycle(self):
+        requests = self._cycle()
+        for request in requests:
+            if request is requests[-1]:
+                self._is_writing.set()
+            began = time.monotonic()
+            try:
+                reply = self.port.send(*request[1:])[-1]
+            finally:
+                self._is_writing.clear()
+            if request[0] == "WAIT" and not reply:
+                return
+            self._events["refused writes" if isinstance(reply, Error) else "writes"] += 1
+        self._write_s = min(time.monotonic() - began, 0.1)
+        self.cycles += 1
+        if self._workload.is_full and "noeviction" not in self._workload.config:
+            fillers = [f"filler{self._chance.random()}" for _ in range(60)]
+            self.port.pipeline([["SET", key, bytes(8000), "EX", "999"] for key in fillers])
+        # A writer that outran the replicas would keep them in a full sync.
+        self.port.call("WAIT 1 20")
+
+    def _observe_outcome(self, stop, witness):
+        """Before the next write repairs a write that was left half done."""
+        while not stop.wait(0.005):
+            with contextlib.suppress(Refused):
+                return witness.observe(self.port, TRANSACTION)
+
+
+class Observer:
+    """One connection to one node."""
+
+    def __init__(self, name, node, client, is_pipeline=False):
+        self.name, self.node, self.client, self._is_pipeline = name, node, client, is_pipeline
+
+    def run(self, stop, witness):
+        states = witness.states
+        views = states.views[1:-1] if states.workload.needs_wait and self.node == 2 else states.views
+        # A transaction waits for the worker, so most rounds leave it out and read during the write.
+        rounds = itertools.cycle([views, *[[view for view in views if view != TRANSACTION]] * 7])
+        while not stop.wait(PAUSE_S):
+            try:
+                if self._is_pipeline:
+                    replies = self.client.pipeline([["INCR", "hits"], *states.reads])
+                    for view, reply in enumerate(replies[1:]):
+                        witness.judge(view, reply)
+                else:
+                    for view in next(rounds):
+                        witness.observe(self.client, view)
+            except Refused as error:
+                witness.refusals[str(error)] += 1
+                time.sleep(0.005)
+
+
+def observers(chain):
+    primary = chain.primary
+    yield Observer("port pipeline", 0, Port(primary.resp_port), is_pipeline=True)
+    yield Observer("shm pipeline", 0, Python(primary.url), is_pipeline=True)
+    yield Observer("tcp pipeline", 0, Python(primary.tcp), is_pipeline=True)
+    for number, node in enumerate(chain.nodes):
+        yield Observer(f"{NODES[number]} shm", number, Python(node.url))
+        yield Observer(f"{NODES[number]} port", number, Port(node.resp_port))
+
+
+@contextlib.contextmanager
+def running(pool, writer, observers, states):
+    """Yields the witnesses with the numbers of their nodes."""
+    stop = threading.Event()
+    witnesses = [
+        (Witness("writer", states), 0),
+        *((Witness(one.name, states), one.node) for one in observers),
+    ]
+    clients = zip([writer, *observers], witnesses, strict=True)
+    futures = [pool.submit(client.run, stop, witness) for client, (witness, _) in clients]
+    try:
+        yield witnesses
+    finally:
+        stop.set()
+        for future in futures:
+            future.result()
