@@ -35,7 +35,7 @@ class Chain:
                 "memory": f"{MEMORY_MB}MB",
                 "log_size": f"{LOG_MB}MB",
                 "resp": f"127.0.0.1:{free_port()}",
-                "relay_listen": "tcp://127.0.0.1:0",
+                "relay_listen": f"tcp://127.0.0.1:{_free_port_pair()}",
                 "ephemeral": True,
                 "stay_awake": "off",
                 "log_level": "info",
@@ -66,7 +66,7 @@ class Chain:
         return sum(points.died_at().total() for points in self._points)
 
     def kill(self, wait_for_write):
-        """Kill a worker or a relay, and wait for its successor. Returns the victim and the number of kills."""
+        """Kill a worker or a relay, and wait for its successor. Returns the victim and the kills."""
         number = self._chance.choice((0, 0, 1, 2))
         node, victim = self.nodes[number], self._chance.choice(("worker", "worker", "fail point", "relay"))
         table = node.snapshot().table
@@ -101,3 +101,8 @@ class Chain:
         node.start()
         pairs.wait_caught_up(node)
         return f"sync of the {'empty ' * is_empty}{NODES[number]}"
+
+
+def _free_port_pair():
+    """The first of two, so that a restarted relay keeps its address."""
+    return next(first for first in iter(free_port, None) if free_port() == first + 1)

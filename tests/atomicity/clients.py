@@ -1,4 +1,4 @@
-"""The oracle's connections. Both kinds return an error reply as `Error`, and raise `Refused` if unavailable."""
+"""The oracle's connections. They return an error reply as `Error`, and raise `Refused` if unavailable."""
 
 import socket
 from typing import NamedTuple

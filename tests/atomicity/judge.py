@@ -22,6 +22,10 @@ def shape(reply):
     return (int(version[0]), text.replace(version[0], "VERSION")) if version else (0, text)
 
 
+def _is_empty(reply):
+    return all(map(_is_empty, reply)) if isinstance(reply, list) else not reply or reply == -2
+
+
 class States:
     """For each view of a workload, the replies that the primary gives between two commands."""
 
@@ -88,9 +92,9 @@ class Witness:
         self._count += 1
         version, text = shape(reply)
         if text not in self.states.shapes[view]:
-            self._wrong.append(("wrong", view, reply is None or reply == 0, text))
+            self._wrong.append(("missing" if _is_empty(reply) else "torn", view, text))
         elif version and version < self._newest:
-            self._wrong.append(("earlier", view, True, f"version {version} after {self._newest}"))
+            self._wrong.append(("earlier", view, f"version {version} after {self._newest}"))
         elif version:
             self._newest = version
 
@@ -98,8 +102,8 @@ class Witness:
         """During a full sync, a single string may be missing or stale."""
         tally.observations[self.name] += self._count
         tally.refusals += self.refusals
-        for kind, view, is_missing_or_stale, text in self._wrong:
+        for kind, view, text in self._wrong:
             read = [TRANSACTION] if view == TRANSACTION else self.states.reads[view]
-            if not (has_synced and is_missing_or_stale and read[0] in ("GET", "STRLEN")):
+            if not (has_synced and kind != "torn" and read[0] in ("GET", "STRLEN")):
                 example = f"{' '.join(read)[:40]} -> {text[:200]} ({fault})"
                 tally.add_finding(self.states.workload.name, self.name, f"{kind} ({fault})", example)

@@ -71,8 +71,9 @@ class Oracle:
         with traffic.running(self._pool, writer, self._observers, states) as witnesses:
             label = self._strike(fault)
             cycles = writer.cycles
+            writer.speed_up()
             time.sleep(TURN_S_MIN)
-            wait_until(lambda: writer.cycles > cycles, 60, f"{workload.name} continues after: {label}")
+            wait_until(lambda: writer.cycles >= cycles + 2, 60, f"{workload.name} continues after: {label}")
         try:
             chain.wait_equal()
         except CheckFailed as error:

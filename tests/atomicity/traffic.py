@@ -11,7 +11,8 @@ from tests.atomicity.judge import TRANSACTION, Witness
 from tests.atomicity.workloads import VERSION
 
 FULL_MB = 8
-PAUSE_S = 0.001
+FULL_SPEED_S = 1.0
+PAUSE_S = 0.002
 """After each round of an observer's reads, so that the servers get their share of the cores."""
 _versions = itertools.count(int(VERSION))
 
@@ -23,7 +24,7 @@ class Writer:
 
     def prepare(self, workload):
         """Create the workload's keys, and leave them as a cycle does."""
-        self._workload, self._requests, self.cycles = workload, [], 0
+        self._workload, self._requests, self._fillers, self.cycles = workload, [], [], 0
         for step in workload.steps:
             commands = step.split(";") if isinstance(step, str) else [step]
             self._requests.append((words(commands[0])[0], *pack(commands, len(commands) > 1)))
@@ -40,19 +41,21 @@ class Writer:
             after_step()
 
     def fill(self):
-        """Fill the memory. Under `noeviction`, leave less room than a second copy of a value needs."""
         self.port.call(f"CONFIG SET maxmemory {FULL_MB}mb")
-        keys = [f"filler{number}" for number in range(FULL_MB * 150)]
-        self.port.pipeline([["SET", key, bytes(8000), "EX", "999"] for key in keys])
-        self.port.call(["DEL", *keys[:12]])
+        self._add_fillers(FULL_MB * 140)
 
     def run(self, stop, witness):
-        while not stop.is_set():
+        self.speed_up()
+        # On a busy machine, a sync would never catch up with a writer at full speed.
+        while not stop.wait(max(0, time.monotonic() - self._slows_at) / 5):
             try:
                 self._write_cycle()
             except Refused:
                 self._events["writes with an unknown outcome"] += 1
                 self._observe_outcome(stop, witness)
+
+    def speed_up(self):
+        self._slows_at = time.monotonic() + FULL_SPEED_S
 
     def wait_for_write(self):
         """Return at a random moment of a step, probably of the cycle's last."""
@@ -66,7 +69,7 @@ class Writer:
         ]
 
     def _write_cycle(self):
-        requests = self._cycle()
+        requests, is_accepted = self._cycle(), True
         for request in requests:
             if request is requests[-1]:
                 self._is_writing.set()
@@ -75,16 +78,26 @@ class Writer:
                 reply = self.port.send(*request[1:])[-1]
             finally:
                 self._is_writing.clear()
-            if request[0] == "WAIT" and not reply:
+            if request[0] == "WAIT" and reply != 1:
                 return
+            is_accepted &= not isinstance(reply, Error)
             self._events["refused writes" if isinstance(reply, Error) else "writes"] += 1
         self._write_s = min(time.monotonic() - began, 0.1)
-        self.cycles += 1
-        if self._workload.is_full and "noeviction" not in self._workload.config:
-            fillers = [f"filler{self._chance.random()}" for _ in range(60)]
-            self.port.pipeline([["SET", key, bytes(8000), "EX", "999"] for key in fillers])
-        # A writer that outran the replicas would keep them in a full sync.
-        self.port.call("WAIT 1 20")
+        self.cycles += is_accepted
+        if self._workload.is_full and not is_accepted:
+            # Approach the least room with which the write succeeds.
+            self.port.call(["DEL", "filler", *self._fillers[:8]])
+            del self._fillers[:8]
+        elif self._workload.is_full and "noeviction" not in self._workload.config:
+            self._add_fillers(60)
+        else:
+            # Keep the replica's lag short.
+            self.port.call("WAIT 1 20")
+
+    def _add_fillers(self, count):
+        keys = [f"filler{self._chance.random()}" for _ in range(count)]
+        self._fillers += keys
+        self.port.pipeline([["SET", key, bytes(8000), "EX", "999"] for key in keys])
 
     def _observe_outcome(self, stop, witness):
         """Before the next write repairs a write that was left half done."""
@@ -102,8 +115,9 @@ class Observer:
     def run(self, stop, witness):
         states = witness.states
         views = states.views[1:-1] if states.workload.needs_wait and self.node == 2 else states.views
-        # A transaction waits for the worker, so most rounds leave it out and read during the write.
-        rounds = itertools.cycle([views, *[[view for view in views if view != TRANSACTION]] * 7])
+        # A transaction waits for the workers, so most rounds leave it out. Shared memory is cheap to read.
+        single = [view for view in views if view != TRANSACTION] * (8 if self.name.endswith("shm") else 1)
+        rounds = itertools.cycle([views, single, single, single])
         while not stop.wait(PAUSE_S):
             try:
                 if self._is_pipeline:

@@ -91,6 +91,7 @@ MSET = "MSET " + each(f"key# {VERSION}", CHANGED)
 READ_KEYS = [f"MGET {PROBED_KEYS}", f"EXISTS {PROBED_KEYS}"]
 FEW_KEYS = each("key#", PROBES[:6]).split()
 READ_FEW = [*(f"GET {key}" for key in FEW_KEYS), f"MGET {' '.join(FEW_KEYS)}"]
+PUSHES = ("LPUSH", "LPUSHX", "RPUSH", "RPUSHX")
 SCRIPT = "for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1]) end"
 PAIRS = each(f"m# {VERSION}", ALL)
 
@@ -134,7 +135,7 @@ WORKLOADS = [
              "ZPOPMIN {k} 1500", "ZPOPMAX {k} 1500", "ZMPOP 1 {k} MIN COUNT 1500",
              "BZMPOP 1 1 {k} MAX COUNT 1500"),
     *changes(["ZADD {k}a " + each("0 m#", ALL)], READ_ZSET, "ZREMRANGEBYLEX {k} - [m01500"),
-    *changes(LIST, READ_LIST, *(f"{push} {{k}} {ELEMENTS}" for push in ("LPUSH", "LPUSHX", "RPUSH", "RPUSHX")),
+    *changes(LIST, READ_LIST, *(f"{push} {{k}} {ELEMENTS}" for push in PUSHES),
              "LPOP {k} 24000", "RPOP {k} 24000", "LMPOP 1 {k} LEFT COUNT 24000",
              "BLMPOP 1 1 {k} RIGHT COUNT 24000"),
     *changes([*LIST, *LIST, *LIST], READ_LIST, "LTRIM {k} 24000 -1"),
