@@ -1542,6 +1542,9 @@ class Summaries:
 def bytes_up_to_stamp(records: bytes, stamp: int) -> int:
     """The length of the first groups, up to one with a larger stamp."""
 
+def join_groups(records: bytes) -> bytes:
+    """These checked records as one group. A flush or a sweep still ends a group."""
+
 def bytes_up_to_seq(records: bytes, seq: int) -> int:
     """The length of the first records, up to one with a larger sequence number."""
 
@@ -1616,10 +1619,11 @@ class RecordSplitter:
         group. Without a node, records that all belong to one shard are returned as they are, checked. Other threads run meanwhile."""
     def split_noting(self, records: bytes, drop_node: int = 0) -> tuple[list[bytes], bool]:
         """As `split`, and whether a group has a part in several shards."""
-    def merge(self, frames: list[tuple[int, bytes]]) -> list[tuple[int | None, list[tuple[int, bytes]]]]:
+    def merge(self, frames: list[tuple[int, bytes]], repeated: int) -> list[tuple[int | None, list[tuple[int, bytes]]]]:
         """The steps in which a replica applies these pairs of a log's number and its checked records (engine/shm/src/log/merge.rs).
 
-        A step has pairs of a shard and its records. It begins with its largest stamp if it must be atomic, else with None."""
+        A step has pairs of a shard and its records. It begins with its largest stamp if it must be atomic, else with None. Records up to the
+        stamp `repeated` become one step."""
     def steps(self, records: bytes | memoryview, head: bytes, max_bytes: int) -> tuple[list[tuple[int, bytes]], bytes | None]:
         """As `split`, as calls for the workers: pairs of a shard and of `head` followed by a msgpack `bin` of records. Also `dropped_slots`.
 

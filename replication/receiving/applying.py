@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from itertools import compress, count
 from typing import Final, Literal, NamedTuple
 
-from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots, needs_of
+from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots, join_groups, needs_of
 from shmcache.limits import (
     APPLY_BYTES_IN_FLIGHT_MAX,
     APPLY_PARTS_IN_FLIGHT,
@@ -126,6 +126,22 @@ class _Lane:
         """What comes after them."""
 
 
+def _join_records(sent: deque[_Part]) -> None:
+    """A dead worker may have applied any of these records. As one group, they bring no deleted key back for a moment."""
+    parts = [sent.popleft() for _ in range(len(sent))]
+    for part in parts:
+        if part.records and sent and (last := sent[-1]).records:
+            last.records += part.records
+            last.batches += part.batches
+            # The reply to an earlier copy of the first part must not count for both.
+            last.size, last.number = last.size + part.size, part.number
+        else:
+            sent.append(part)
+    for part in sent:
+        if part.records:
+            part.records = [join_groups(b"".join(part.records))]
+
+
 class ApplyFailed(Exception):
     """A worker cannot apply: `reason` says why (no memory, damage)."""
 
@@ -156,6 +172,8 @@ class Applier:
         """In a cluster: the mask of the slots that held records are about to empty."""
         self.is_held = False
         """The workers get nothing until `release`."""
+        self.repeated = 0
+        """Records up to this stamp may have been applied before the link resumed."""
         self._barriers = 0
         self._gathered: list[tuple[int, bytes]] = []
         """The frames behind the barriers: the upstream's shard and the records."""
@@ -217,7 +235,7 @@ class Applier:
             return
         gathered, batch, self._gathered, self._gathered_batch = self._gathered, self._gathered_batch, [], Batch(1)
         self.bytes_in_flight -= sum(len(records) for _, records in gathered)
-        for stamp, parts in self._splitter.merge(gathered):
+        for stamp, parts in self._splitter.merge(gathered, self.repeated):
             if stamp is None:
                 batch.parts_left += len(parts)
                 for shard, records in parts:
@@ -367,6 +385,8 @@ class Applier:
         """Give everything that is not answered to the shard's new worker, in order."""
         lane = self._lanes[shard]
         if lane.up:
+            if not self._own_node:
+                _join_records(lane.sent)
             for part in lane.sent:
                 self._send(shard, part)
         self._pump(shard)

@@ -33,7 +33,9 @@ class Stream:
         self.shards = [ShardLink(ShardFollower(start, head), start, head) for start, head in starts]
         self.positions = Positions(welcome.history, self.shards, welcome.is_spread)
         # The data of active-active peers are no consistent snapshot of one instance anyway.
-        self._together = None if state.merges else Together(welcome.shards)
+        repeated = node.applier.repeated = 0 if syncs else max(node.logs.figures("last_stamp"))
+        heads = [head for _, head in starts]
+        self._together = None if state.merges else Together(welcome.shards, repeated, heads)
         self._round_ends = RoundEnds(welcome.shards)
         self._awaited_ends: list[int] | None = None
         self.sync = Sync(node, remote, welcome, self.positions, self._together)

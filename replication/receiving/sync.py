@@ -58,7 +58,7 @@ class Sync:
         """By shard. Finished ones stay until the last has finished."""
         self._walk: tuple[Walk, Phase, list[int]] | None = None
         self._round: list[int] = []
-        """The end of a round of the upstream's logs: the first that is not before `_received`, else the latest."""
+        """The end of the upstream's first round that is not before `_received`, else of its latest."""
         self._received: list[int] = []
         """How far the logs had arrived when the last copy ended."""
         self._began_at = 0.0

@@ -11,6 +11,7 @@ A missing part is awaited: it is fetched, or its shard takes a full sync.
 """
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -35,8 +36,10 @@ class _Log:
 class Together:
     """Of one upstream."""
 
-    def __init__(self, shards: int) -> None:
+    def __init__(self, shards: int, repeated: int = 0, heads: Sequence[int] = ()) -> None:
+        """Before `heads`, records up to the stamp `repeated` may have been applied already. They are released all at once."""
         self._logs = [_Log() for _ in range(shards)]
+        self._repeated, self._heads = repeated, heads
         self._bytes = 0
         self._lacking: set[int] = set()
         """The shards whose logs the held frames wait for."""
@@ -47,7 +50,10 @@ class Together:
 
     def passes(self, shard: int, frame: Frame) -> bool:
         """Whether a frame has nothing to do with others: it can be applied at once, and then be `noted`."""
-        return not frame.is_marked and not self._logs[shard].held
+        return not (frame.is_marked or self._logs[shard].held or (self._repeated and self._may_repeat(shard, frame)))
+
+    def _may_repeat(self, shard: int, frame: Frame) -> bool:
+        return frame.from_position < self._heads[shard] and bytes_up_to_stamp(frame.records, self._repeated) > 0
 
     def noted(self, shard: int, stamp: int) -> None:
         """The log of a shard is applied up to this stamp."""
@@ -72,7 +78,10 @@ class Together:
     def hold(self, shard: int, frame: Frame) -> None:
         """Raises EngineError if it is damaged."""
         log = self._logs[shard]
-        log.held.append((frame, needs_of(frame.records)))
+        needs = needs_of(frame.records)
+        if self._repeated and self._may_repeat(shard, frame):
+            needs += [(other, self._repeated) for other in range(len(self._logs))]
+        log.held.append((frame, needs))
         self._bytes += len(frame.records)
 
     def close(self, ends: list[int]) -> None:

@@ -232,6 +232,15 @@ fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
 }
 
 #[pyfunction]
+fn join_groups<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
+    PyBytes::new_with(py, records.len(), |joined| {
+        joined.copy_from_slice(records);
+        merge::join(joined);
+        Ok(())
+    })
+}
+
+#[pyfunction]
 fn bytes_up_to_seq(records: &[u8], seq: u64) -> usize {
     merge::bytes_up_to_seq(records, seq)
 }
@@ -346,9 +355,9 @@ impl PyRecordSplitter {
         })
     }
 
-    fn merge<'py>(&self, py: Python<'py>, frames: Vec<(usize, Bound<'py, PyBytes>)>) -> PyResult<Vec<MergedStep<'py>>> {
+    fn merge<'py>(&self, py: Python<'py>, frames: Vec<(usize, Bound<'py, PyBytes>)>, repeated: u64) -> PyResult<Vec<MergedStep<'py>>> {
         let frames: Vec<_> = frames.iter().map(|(log, records)| (*log, records.as_bytes())).collect();
-        let steps = py.detach(|| merge::merge(&frames, &self.slots, self.shards)).map_err(damaged)?;
+        let steps = py.detach(|| merge::merge(&frames, repeated, &self.slots, self.shards)).map_err(damaged)?;
         let convert = |step: merge::Step| {
             let parts = step.parts.iter().enumerate().filter(|(_, part)| !part.is_empty());
             (step.stamp, parts.map(|(shard, part)| (shard, PyBytes::new(py, part))).collect())
@@ -443,6 +452,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<PyWatchedLog>()?;
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;
+    module.add_function(wrap_pyfunction!(join_groups, module)?)?;
     module.add_function(wrap_pyfunction!(bytes_up_to_stamp, module)?)?;
     module.add_function(wrap_pyfunction!(bytes_up_to_seq, module)?)?;
     module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;

@@ -30,26 +30,37 @@ struct Group<'a> {
     order: (u64, u64),
     /// The stamps of its marks. A group that `join` has made can have several.
     marks: Vec<u64>,
-    is_cross_shard: bool,
+    /// It needs an atomic step.
+    is_atomic: bool,
+    is_repeated: bool,
     has_sweep: bool,
     stands_alone: bool,
 }
 
 /// `frames`: the number of a log and checked records of it, in that log's order. They must have all parts of their transactions.
-pub fn merge(frames: &[(usize, &[u8])], slots: &[u16], shards: usize) -> Result<Vec<Step>, Damage> {
+///
+/// Groups up to the stamp `repeated` may have been applied before. They become one step, because a repeated write brings its key back
+/// until the later deletion is repeated too.
+pub fn merge(frames: &[(usize, &[u8])], repeated: u64, slots: &[u16], shards: usize) -> Result<Vec<Step>, Damage> {
     let (mut groups, mut orders) = (Vec::new(), HashMap::new());
     for &(log, records) in frames {
         add_groups(records, slots, orders.entry(log).or_default(), &mut groups);
     }
     groups.sort_by_key(|group| group.order);
-    let marks = groups.iter().enumerate().flat_map(|(at, group)| group.marks.iter().map(move |&stamp| (stamp, at)));
+    for group in groups.iter_mut().take_while(|group| group.order.0 <= repeated) {
+        (group.is_repeated, group.is_atomic) = (true, !group.stands_alone);
+    }
+    let marks = groups
+        .iter()
+        .enumerate()
+        .flat_map(|(at, group)| group.marks.iter().map(move |&stamp| (stamp, at)));
     let last_parts: HashMap<u64, usize> = marks.collect();
     let (mut steps, mut start) = (Vec::new(), 0);
     while start < groups.len() {
-        let is_atomic = groups[start].is_cross_shard;
+        let is_atomic = groups[start].is_atomic;
         let end = match is_atomic {
             true => atomic_end(&groups, start, &last_parts),
-            false => start + groups[start..].iter().take_while(|group| !group.is_cross_shard).count(),
+            false => start + groups[start..].iter().take_while(|group| !group.is_atomic).count(),
         };
         let records: Vec<&[u8]> = groups[start..end].iter().map(|group| group.bytes).collect();
         steps.push(Step {
@@ -70,13 +81,13 @@ fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), 
             group.marks.push(record.stamp());
         } else if record.has_more || first_shard.is_some() {
             let shard = slots[slot_of(record.key) as usize];
-            group.is_cross_shard |= *first_shard.get_or_insert(shard) != shard;
+            group.is_atomic |= *first_shard.get_or_insert(shard) != shard;
         }
         group.has_sweep |= record.key == sweep::KEY;
         group.stands_alone |= record.stands_alone();
         if !record.has_more {
             (group.bytes, records) = records.split_at(bytes);
-            group.is_cross_shard |= !group.marks.is_empty();
+            group.is_atomic |= !group.marks.is_empty();
             group.order = *order;
             groups.push(std::mem::take(&mut group));
             (bytes, first_shard, order.1) = (0, None, order.1 + 1);
@@ -88,13 +99,13 @@ fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), 
 fn atomic_end(groups: &[Group], start: usize, last_parts: &HashMap<u64, usize>) -> usize {
     let (mut end, mut last_part, mut bytes, mut has_sweep) = (start + 1, start, 0, false);
     for (at, group) in groups.iter().enumerate().skip(start) {
-        let is_full = has_sweep || bytes >= STEP_BYTES || group.order.0 - groups[start].order.0 > STEP_STAMPS;
-        if group.stands_alone || is_full && at > last_part {
+        let is_full = bytes >= STEP_BYTES || group.order.0 - groups[start].order.0 > STEP_STAMPS;
+        if group.stands_alone || (has_sweep || is_full && !group.is_repeated) && at > last_part {
             break;
         }
         last_part = group.marks.iter().map(|stamp| last_parts[stamp]).fold(last_part, usize::max);
         (bytes, has_sweep) = (bytes + group.bytes.len(), has_sweep || group.has_sweep);
-        if group.is_cross_shard {
+        if group.is_atomic {
             end = at + 1;
         }
     }
