@@ -108,6 +108,8 @@ class Relay:
             self._stored, effects = store, self._context.effects
             # Only the former identity shows which writes were lost, so those are saved first.
             effects.insert(int(bool(effects) and isinstance(effects[0], SaveLost)), store)
+        is_down = not state.is_primary and (state.is_syncing or self.roles.stream is None)
+        self.node.region.store(Word.LINK_DOWN, is_down)
         self.node.role_file.update()
 
     def _link(self, peer: Peer) -> Link | None:

@@ -41,6 +41,7 @@ ShmcacheError
     ├── NotReached
     ├── ReadOnly
     │   └── Unblocked
+    ├── Loading
     ├── StalePlan
     ├── ScriptLacksReplicas (also NotEnoughReplicas)
     ├── ScriptNotDurable (also NotDurable)
@@ -303,6 +304,12 @@ class Unblocked(ReadOnly):
         return cls(cls.default_code, "force unblock from blocking operation, instance state changed (master -> replica?)")
 
 
+class Loading(ResponseError):
+    """LOADING: a replica is in a sync and cannot answer this read, or an import refuses this write."""
+
+    default_code = "LOADING"
+
+
 class StalePlan(ResponseError):
     """REPLAN: the request used an outdated slot map and was not executed. The client handles this itself."""
 
@@ -336,7 +343,7 @@ class OverLimit(ResponseError, LimitExceeded):
 _BY_CODE: dict[str, type[ResponseError]] = {
     cls.default_code: cls
     for cls in (CommandFailed, WrongType, OutOfMemory, CrossSlot, Moved, Wider, NotReached, ReadOnly, ShardFull, OverLimit)
-} | {cls.default_code: cls for cls in (WrongSet, StalePlan, ScriptLacksReplicas, ScriptNotDurable)}
+} | {cls.default_code: cls for cls in (WrongSet, Loading, StalePlan, ScriptLacksReplicas, ScriptNotDurable)}
 _REFUSALS: dict[str, type[ShmcacheError]] = {
     "PROTOCOL": ProtocolError,
     "LIMIT": LimitExceeded,

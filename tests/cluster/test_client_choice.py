@@ -2,6 +2,7 @@
 
 import time
 
+import msgpack
 import pytest
 
 from shmcache._engine import plan_refusal
@@ -12,9 +13,9 @@ from shmcache.client.routing.endpoints import PROBE, unmarked
 from shmcache.client.routing.exchange import Deadline, Reply, Send, refusal_of
 from shmcache.client.routing.nodes import Nodes
 from shmcache.client.routing.routes import RouterRoute
-from shmcache.errors import OutcomeUnknown, ReadOnly, ResponseError
+from shmcache.errors import Loading, OutcomeUnknown, ReadOnly, ResponseError
 from shmcache.protocol.wire import control, frames
-from shmcache.protocol.wire.codec import encode_results
+from shmcache.protocol.wire.codec import encode_error, encode_results
 
 A, B, C = ADDRESSES = [f"tcp://127.0.0.1:{port}" for port in (1, 2, 3)]
 
@@ -190,6 +191,17 @@ def test_readonly_is_retried_only_if_a_replica_said_it():
     assert network.command("INCR", "a") == 1
     with pytest.raises(ReadOnly):
         network.command("EVAL", "", 0)
+
+
+def test_a_read_that_a_sync_refuses_goes_to_another_node():
+    loading = [msgpack.unpackb(encode_error("LOADING", "in a sync", {"reason": "replica"}))]
+    network = Network(lambda address, _: loading if address == A else [7])
+    replica = topology("replica") | {"write_coordinates": True}
+    network.topologies = {A: replica}
+    with pytest.raises(Loading):
+        network.command("SCARD", "a", timeout=0.6)
+    network.topologies[B] = replica
+    assert network.command("SCARD", "a", timeout=10) == 7
 
 
 def test_a_single_address_keeps_working_when_its_instance_leaves_the_cluster():

@@ -18,6 +18,7 @@ from ...protocol.commands import (
     unpack_cursor,
 )
 from ...protocol.numbers import integer
+from ...protocol.shm.replication import Word
 from ..routing.exchange import Deadline, Receive, Step
 from ..routing.routes import Attachment, LocalRoute, pause
 from .options import NO_OPTIONS, RequestOptions
@@ -87,7 +88,7 @@ def read_steps(
             yield from pause(attempt, deadline, route.given_up(error))
         except EngineError:
             looks += 1
-            if looks > _LOOKS or not _is_spread(args, attachment.slots):
+            if looks > _LOOKS or route.word(Word.FULL_SYNCS) % 2 or not _is_spread(args, attachment.slots):
                 return (yield from command_steps(route, args, deadline, options))
             until = time.monotonic() + READ_AGAIN_MS / 1000
             if until >= deadline.at:

@@ -17,6 +17,7 @@ from ...errors import (
     REPLICA,
     CacheTimeout,
     LimitExceeded,
+    Loading,
     NotAuthorized,
     OutcomeUnknown,
     ProtocolError,
@@ -116,6 +117,7 @@ class Probes(Protocol):
     def departure(self) -> ShmcacheError | None: ...
     def has_moved(self) -> bool: ...
     def has_lost(self, node: "Node") -> bool: ...
+    def avoid(self, node: "Node") -> bool: ...
     def close(self) -> None: ...
 
 
@@ -340,6 +342,14 @@ def met_a_replica(route: Route, request: Request, reply: Reply) -> bool:
     return bool(writes) and all(isinstance(result, ReadOnly) and result.reason == REPLICA for result in writes)
 
 
+def _met_a_sync(reply: Reply) -> Loading | None:
+    """The refusal of a read by a replica in a sync. A replica has executed no write of that request."""
+    if reply.header[1] & frames.ERROR or b"LOADING" not in reply.payload:
+        return None
+    results = decode_results(reply.payload)
+    return next((one for one in results if isinstance(one, Loading) and one.reason == REPLICA), None)
+
+
 def exchange(
     route: Route, requests: Sequence[Request], deadline: Deadline, reply: Reply | None = None, *, until_first: bool = False
 ) -> Generator[Step, Any, None]:
@@ -370,7 +380,7 @@ def exchange(
                 if search is not None and (error := search.departure()):
                     _abandon(route, error, waiting, idle, deadline)
             elif (request := waiting.get(frames.request_id_of(reply.header))) is not None:
-                _take(route, waiting.pop(request.number), reply, idle, deadline)
+                _take(route, search, waiting.pop(request.number), reply, idle, deadline)
             if until_first and any(request.outcome is not None for request in requests):
                 break
             if search is not None and idle and search.has_moved():
@@ -485,7 +495,9 @@ def _postpone(request: Request, idle: list[Request]) -> None:
     idle.append(request)
 
 
-def _take(route: Route, request: Request, reply: Reply, idle: list[Request], deadline: Deadline) -> None:
+def _take(
+    route: Route, search: Probes | None, request: Request, reply: Reply, idle: list[Request], deadline: Deadline
+) -> None:
     target = request.sent_to
     assert target is not None
     if not reply.header[1] & frames.ERROR and met_a_replica(route, request, reply):
@@ -494,6 +506,10 @@ def _take(route: Route, request: Request, reply: Reply, idle: list[Request], dea
         return _take_refusal(route, request, decode_error(reply.payload), idle, deadline)
     if target.node:
         target.node.heard()
+        if search is not None and (refusal := _met_a_sync(reply)) and search.avoid(target.node):
+            request.refusal = refusal
+            route.forget()
+            return _postpone(request, idle)
     request.stamp = frames.stamp_of(reply.header)
     request.forwarded = bool(reply.header[1] & frames.FORWARDED)
     if request.may_write:

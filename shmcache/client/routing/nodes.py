@@ -17,6 +17,7 @@ from ...limits import (
     CLIENT_LOST_TIMEOUTS,
     CLIENT_NODES_MAX,
     CLIENT_PRIMARY_WAIT_MS,
+    CLIENT_REPLICA_REST_S,
 )
 from ...protocol.connections.curve import is_loopback
 from ...protocol.wire.topology import check_topology
@@ -87,6 +88,8 @@ class Node:
     asked_at: float = -math.inf
     silent_since: float = math.inf
     """When the first of the unanswered probes was sent."""
+    avoided_until: float = -math.inf
+    """It was in a sync, so any other node is preferred."""
 
     def asked(self, now: float) -> None:
         # A silence counts only while the client listens.
@@ -218,6 +221,11 @@ class Nodes:
         self.current, self.is_held = choice, False
         self.confirmations += 1
 
+    def avoid(self, node: Node, now: float) -> bool:
+        """After LOADING. Returns whether the client may use another node."""
+        node.avoided_until = now + CLIENT_REPLICA_REST_S
+        return not self._is_direct
+
     def has_lost(self, node: Node, now: float) -> bool:
         """Whether to expect no more replies from a node that was used before a failover."""
         return self._is_gone(node, now, CLIENT_LOST_TIMEOUTS)
@@ -238,6 +246,7 @@ class Nodes:
         if epoch != self._newest[0]:
             self._newest = epoch, now
         found = [one for one in found if one[1].epoch == epoch and one[1].role in _PREFERENCE]
+        found = [one for one in found if one[1].takes_writes or one[0].avoided_until <= now] or found
         node = self.current and self.current[0]
         best = min(
             found,
@@ -249,7 +258,7 @@ class Nodes:
         if self.current is not None and self.current[1].epoch == epoch:
             # A failover is likelier than a broken path to the primary, and a forwarded write could be lost.
             may_leave = self.current[0].error or self._is_gone(self.current[0], now, CLIENT_DETOUR_TIMEOUTS)
-            return best if best[0] is node or may_leave else None
+            return best if best[0] is node or may_leave or now < self.current[0].avoided_until else None
         return best if now - self._newest[1] >= CLIENT_PRIMARY_WAIT_MS / 1000 else None
 
     def _of_one_cluster(self, found: list[Choice], now: float) -> list[Choice]:

@@ -320,6 +320,10 @@ class LocalRoute:
             return error
         return Unavailable(f"{self.where} stopped and did not come back in time: {error}")
 
+    def word(self, word: Word) -> int:
+        """Of the replication region; 0 without one."""
+        return 0 if (region := self._replication_region()) is None else region.word(word)
+
     def replica_age(self) -> float | None:
         """Seconds that this replica is behind its primary; None if it is no replica.
 

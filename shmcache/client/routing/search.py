@@ -97,6 +97,9 @@ class Search:
     def has_lost(self, node: Node) -> bool:
         return self._nodes.has_lost(node, time.monotonic())
 
+    def avoid(self, node: Node) -> bool:
+        return self._nodes.avoid(node, time.monotonic())
+
     def close(self) -> None:
         if self._nodes.searcher[0] is self:
             self._nodes.searcher = None, 0.0

@@ -101,6 +101,10 @@ class Word(IntEnum):
     """The history that a replica follows or syncs from. Stored after FULL_SYNCS, and before the data change."""
     CONTAINED_HISTORY = 27
     """The previous UPSTREAM_HISTORY, if the current one has all its writes that arrived here; else 0. Stored before that."""
+    LINK_DOWN = 28
+    """1 at a replica that does not follow its upstream, or is in a sync. Relays of earlier releases leave it alone."""
+    REFUSES_STALE = 29
+    """1 with `replica-serve-stale-data no`. A gateway stores it."""
 
 
 class Completeness(Enum):

@@ -11,6 +11,7 @@ from ...protocol.databases import OF_ALL_KEYS
 from ...protocol.subcommands import full_name
 from ...protocol.waits import wait_ms
 from . import busy, databases, leasing, monitoring, pausing
+from .administration import stale_data
 from .connection import Connection
 from .replies import NO_REPLY, encode, error_line
 from .rows import Row, find
@@ -43,6 +44,8 @@ async def check(client: Connection, args: list[bytes]) -> bytes | None:
     if client.is_closing and not client.is_in_exec:
         return None  # the port begins no further command
     error = busy.refusal(gateway, row, args) or gateway.guard.refusal(client, row, args)
+    if error is None and gateway.route.refuses_stale:
+        error = stale_data.refusal(pausing.commands_of(client, row, args))
     if error is not None and row.name == "EXEC":
         gateway.refuses(row, args, error)
         return client.encode(busy.discarded(error_line(error)))

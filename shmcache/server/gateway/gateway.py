@@ -153,6 +153,9 @@ class Gateway:
         """Tell the port of any change that concerns all connections."""
         checks_all = bool(self.monitors) or self.pause.is_on or self.slowlog.threshold_us == 0 or self.busy.is_on
         checks_all |= self.node is not None and self.node.checks_all
+        self.attachment()
+        self.route.look_at_link()
+        checks_all |= self.route.refuses_stale
         most = self.settings.output_bytes
         limits = (self.unsent_limits[kind] for kind in ("normal", "pubsub"))
         output = [(min(hard or most, most), soft, seconds) for hard, soft, seconds in limits]

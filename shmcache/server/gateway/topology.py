@@ -1,6 +1,7 @@
 """Keeps the port's view current: shared memory, role, write logs, and a channel to each worker."""
 
 import contextlib
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ..._engine import EngineError, Pages
@@ -22,6 +23,17 @@ Guard = tuple[Pages, int, int]
 
 
 class GatewayRoute(LocalRoute):
+    refuses_stale = False
+    """Whether commands get MASTERDOWN, while the guards hold."""
+    _stale_guards: Sequence[Guard] = ()
+
+    def look_at_link(self) -> None:
+        if (region := self._replication_region()) is not None:
+            guards = region.guards(Word.REFUSES_STALE, Word.LINK_DOWN, Word.FULL_SYNCS)
+            refuses, is_down, syncs = (guard[2] for guard in guards)
+            self.refuses_stale = bool(refuses and (is_down or syncs % 2))
+            self._stale_guards = guards if refuses else guards[:1]
+
     @property
     def has_relay(self) -> bool:
         return self._replication_region() is not None
@@ -31,6 +43,7 @@ class GatewayRoute(LocalRoute):
         guards = [attachment.directory.guard(attachment.version)]
         if (region := self._replication_region()) is not None:
             guards += region.guards(Word.IS_REPLICA, Word.FORWARD_WRITES)
+            guards += self._stale_guards
         return guards, not self._forwards(attachment)
 
 

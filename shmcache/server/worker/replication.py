@@ -81,6 +81,7 @@ class Replicating:
                 return
             self._acks = self._region.acks(is_in_cluster=self._settings.in_cluster)
             self._doors.lines.set_acks(self._acks, self._shard)
+            self._owner.follow_syncs(self._acks)
 
     # --- before a batch -----------------------------------------------------------------------------
     def refuse(self, flags: int, slot: int, options: dict[str, Any]) -> Refusal | None:

@@ -41,6 +41,7 @@ pub fn look_for<V: View, T>(
             Root::Large(id) => id,
         };
         let slot = slot_of(key);
+        let before = view.syncs(slot);
         let mut found = Vec::with_capacity(names.len());
         for name in names {
             found.push(if name.len() > MAX_NAME_BYTES {
@@ -50,6 +51,9 @@ pub fn look_for<V: View, T>(
                     seen.map(|seen| seen.value.to_vec())
                 })?
             });
+        }
+        if !view.syncs(slot).is_idle_since(before) {
+            break;
         }
         // The parts are of the collection that the key has only if it still has it.
         if !V::CONCURRENT || view.look_again(key, |seen| seen.and_then(|seen| root_id(seen.value)))? == Some(id) {

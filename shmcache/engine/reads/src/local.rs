@@ -11,6 +11,7 @@ use shm::clock::now_ms;
 use shm::layout::{header, IndexState, STATE_SHARDED};
 use shm::memory::ReaderMap;
 use shm::reader::moment::{Moment, LOOKS};
+use shm::reader::syncs::Syncs;
 use shm::reader::walk::{KeyBuffer, Sight, Visitor};
 use shm::reader::{Glimpse, ShardReader, Unread};
 use std::convert::Infallible;
@@ -49,6 +50,10 @@ impl View for Local<'_> {
 
     fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
         self.look_at::<AGAIN>(key, Part::All).map(visit)
+    }
+
+    fn syncs(&self, slot: u16) -> Syncs {
+        self.reader.shards[self.reader.slots[slot as usize] as usize].syncs()
     }
 
     fn draw(&mut self) -> u64 {

@@ -6,6 +6,7 @@ use crate::zset_view::Scored;
 use protocol::{Fail, ASK_OWNER};
 use shm::layout::Kind;
 use shm::parts::CollectionId;
+use shm::reader::syncs::Syncs;
 use std::convert::Infallible;
 use std::iter::empty;
 use std::ops::Range;
@@ -92,6 +93,11 @@ pub trait View {
     /// The value of a large collection's part whose name is longer than `MAX_NAME_BYTES`. A reader answers `Busy`.
     fn long_part(&mut self, _collection: CollectionId, _name: &[u8]) -> Result<Option<Vec<u8>>, Busy> {
         Err(Busy)
+    }
+
+    /// For a reader: those of the slot's shard. The owner checks for a sync before it runs a command.
+    fn syncs(&self, _slot: u16) -> Syncs {
+        Syncs::default()
     }
 
     /// Something random.

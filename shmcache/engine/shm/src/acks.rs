@@ -11,6 +11,7 @@
 //! ```
 
 use crate::memory::Pages;
+use crate::reader::syncs::Syncs;
 use crate::sync::{fence, Ordering};
 use std::io;
 use std::sync::Arc;
@@ -83,6 +84,11 @@ impl Acks {
 
     pub fn is_replica(&self) -> bool {
         self.word(IS_REPLICA) != 0
+    }
+
+    #[inline]
+    pub fn syncs(&self) -> Syncs {
+        Syncs(self.word(FULL_SYNCS) as u32)
     }
 
     /// How many full or partial syncs this instance has begun. Only these discard writes that it has applied.

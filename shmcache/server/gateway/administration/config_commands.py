@@ -20,7 +20,7 @@ from ..commands.acl_commands import set_user
 from ..connection import Connection
 from ..diagnostics.info_commands import shown_percentile
 from ..rows import answers
-from . import needed_replicas
+from . import needed_replicas, stale_data
 from .redis_options import ACCEPTED, FIXED, HIDDEN
 
 _PERCENTILES: Final = "latency-tracking-info-percentiles"
@@ -77,6 +77,7 @@ async def _live(client: Connection) -> dict[str, str]:
         _PERCENTILES: " ".join(map(shown_percentile, gateway.calls.percentiles)),
         "tracking-table-max-keys": str(gateway.tracked_keys_max),
         **needed_replicas.current(gateway),
+        **stale_data.current(gateway),
     }
 
 
@@ -115,6 +116,7 @@ _SETTABLE: Final[dict[str, live_options.Check]] = {
     _PERCENTILES: _percentiles,
     "tracking-table-max-keys": _tracked_keys,
     **dict.fromkeys(needed_replicas.OPTIONS, number(0, 2**31 - 1)),
+    **dict.fromkeys(stale_data.OPTIONS, yes_or_no),
 }
 
 
@@ -184,6 +186,8 @@ async def _apply(client: Connection, wanted: dict[str, Any]) -> None:
                 gateway.unsent_limits = gateway.unsent_limits | value
             case _ if name in busy.OPTIONS:
                 gateway.busy.threshold_ms = value
+            case _ if name in stale_data.OPTIONS:
+                await stale_data.change(gateway, value)
             case "latency-tracking":
                 gateway.calls.is_shown = value == "yes"
             case _ if name == _PERCENTILES:

@@ -86,7 +86,6 @@ ACCEPTED: Final = _table("""
     replica-lazy-flush no
     replica-priority 100
     replica-read-only yes
-    replica-serve-stale-data yes
     sanitize-dump-payload no
     set-max-intset-entries 512
     set-proc-title yes
@@ -99,7 +98,6 @@ ACCEPTED: Final = _table("""
     slave-lazy-flush no
     slave-priority 100
     slave-read-only yes
-    slave-serve-stale-data yes
     stop-writes-on-bgsave-error yes
     stream-node-max-bytes 4096
 """)

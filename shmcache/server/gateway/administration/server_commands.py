@@ -44,7 +44,7 @@ async def _relay_state(gateway: Any) -> dict[str, Any]:
             "is_replica": True,
             "host": host.strip("[]"),
             "port": int(port or 0),
-            "is_up": any(link["state"] in ("following", "copying") for link in links),
+            "is_up": any(link["state"] == "following" for link in links),
             "is_copying": any(link["state"] == "copying" for link in links),
             "sync": _sync_fields(found),
             "offset": sum(link["applied_bytes"] for link in links),
@@ -87,7 +87,7 @@ async def role(client: Connection, args: list[bytes]) -> Any:
     state = await replication_state(client)
     if state["is_replica"]:
         link = b"sync" if state["is_copying"] else b"connected" if state["is_up"] else b"connect"
-        return [b"slave", state["host"].encode(), state["port"], link, state["offset"]]
+        return [b"slave", state["host"].encode(), state["port"], link, state["offset"] if state["is_up"] else -1]
     replicas = [[r["host"].encode(), b"%d" % r["port"], b"%d" % r["offset"]] for r in state["replicas"] if r["is_connected"]]
     return [b"master", state["offset"], replicas]
 

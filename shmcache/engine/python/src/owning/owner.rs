@@ -490,6 +490,11 @@ impl PyOwner {
         Ok(())
     }
 
+    fn follow_syncs(&mut self, region: &crate::acks::PyAcks) -> PyResult<()> {
+        self.get()?.follow_syncs(region.0.clone());
+        Ok(())
+    }
+
     fn raise_stamp(&mut self, stamp: u64) -> PyResult<()> {
         self.get()?.note_stamp(stamp);
         Ok(())

@@ -58,7 +58,11 @@ fn find(shard: Route, key: &[u8], kind: Kind, name: &[u8], copy: &mut Copy) -> R
             break;
         }
         let part = part_key(shard.slot.unwrap_or_else(|| slot_of(key)), id, name);
+        let before = shard.syncs();
         let there = shard.read(&part, copy_into(copy))?.is_some();
+        if !shard.syncs().is_idle_since(before) {
+            break;
+        }
         // The part is of the collection that the key has only if it still has it.
         let mut root = Copy::new();
         shard.reread(hash, key, copy_into(&mut root))?;

@@ -29,7 +29,7 @@ pub const HEAP_COMMITTED: u64 = 144;
 pub const MARK_MODE: u64 = 152;
 pub const MARK_CLOCK: u64 = 160;
 pub const LFU_LOG_FACTOR: u64 = 168;
-/// What a lookup has to mind besides, a bit each; 0: nothing. Bit 0: keys have intents.
+/// What a lookup has to mind besides, a bit each; 0: nothing. Bit 0: keys have intents. Bits 32 to 63: `reader/syncs.rs`.
 pub const READER_FLAGS: u64 = 176;
 /// Which accesses are noted for observers (`samples.rs`); 0: none.
 pub const SAMPLE_RATES: u64 = 184;

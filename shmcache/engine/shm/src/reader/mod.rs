@@ -12,6 +12,7 @@ pub mod prefetch;
 pub mod route;
 pub mod survey;
 mod sampling;
+pub mod syncs;
 pub mod walk;
 
 use crate::clock::now_ms;
@@ -189,6 +190,7 @@ impl ShardReader {
     }
 
     /// As `header`; what the owner wrote before this field is seen afterwards.
+    #[inline]
     pub fn header_acquire(&self, field: u64) -> u64 {
         self.map.word(field).load(Ordering::Acquire)
     }

@@ -70,6 +70,9 @@ impl<'a> Moment<'a> {
             if look.shard.has_intents() {
                 look.shard.await_intent(look.hash)?;
             }
+            if look.shard.syncs().is_running() && self.looks.len() > 1 {
+                return Err(Unread::Busy);
+            }
         }
         // Only now: see `intents.rs`.
         for (number, look) in self.looks.iter().enumerate() {

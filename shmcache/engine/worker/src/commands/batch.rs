@@ -356,10 +356,17 @@ impl Owner {
             }
             if !entry.runs_script() {
                 self.note_effects();
+            } else if let Err(fail) = self.check_complete() {
+                return self.refuse(fail, out);
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
             let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false, may_push: true };
             let ended = self.run_scripting(&mut request, watch.latencies, out);
+            // A sync may have reached another shard before the script locked it.
+            if let (true, Err(fail)) = (entry.runs_script(), self.check_complete()) {
+                out.truncate(before);
+                out.fail(&fail);
+            }
             *stopped = if request.was_stopped { Some(number) } else { *stopped };
             *is_confined &= request.is_confined;
             *may_push |= request.may_push;

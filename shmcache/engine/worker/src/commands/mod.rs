@@ -77,7 +77,11 @@ impl Owner {
         match self.try_run(spec, args, out) {
             Err(fail) if fail.code == "MOVED" && self.reaches() => {
                 out.rewind(mark);
-                cross::run(self, spec, args, out)
+                let result = cross::run(self, spec, args, out);
+                if self.is_syncing() {
+                    self.check_one_entry(spec, args)?;
+                }
+                result
             }
             result => result,
         }
@@ -117,6 +121,9 @@ impl Owner {
     #[inline]
     pub(crate) fn try_run(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         self.admit(spec, args)?;
+        if self.is_syncing() {
+            self.check_one_entry(spec, args)?;
+        }
         self.note_operands(spec, args);
         let result = self.run_admitted(spec, args, out).inspect_err(|fail| self.note_shortage(fail));
         self.sample_command(spec, args);
