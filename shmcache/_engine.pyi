@@ -1073,6 +1073,8 @@ class Owner:
         """The token of the import that has locked the shard; 0: none."""
     def set_import_lock(self, token: int) -> None:
         """While the token is not 0, the shard neither expires nor evicts. It is kept in the region."""
+    def follow_syncs(self, region: Acks) -> None:
+        """While the replication region says that a sync runs, reads of several entries get LOADING."""
     def raise_stamp(self, stamp: int) -> None:
         """Give only larger stamps from now on."""
     def set_primary(self, address: str) -> None:

@@ -235,7 +235,14 @@ impl Owner {
         if round.units.len() > 1 {
             self.peek_for_scripts(jobs, round);
         }
-        let ran = self.run_units(jobs, round, watch);
+        let mut ran = self.run_units(jobs, round, watch);
+        // Afterwards, because a sync may have reached another shard before that was locked.
+        if ran.is_ok() && self.is_syncing() {
+            ran = round
+                .units
+                .iter()
+                .try_for_each(|(job, unit, _)| self.check_one_read(&jobs[*job], unit));
+        }
         if ran.is_err() {
             self.abandon_group();
         }

@@ -45,6 +45,7 @@ impl Owner {
     pub fn apply(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
         self.set_time();
         self.refresh_served();
+        self.publish_syncs();
         // The records were admitted where they were written, perhaps into the reserve.
         let outer = self.grant_reserve(Reserve::All);
         self.begin_loading();

@@ -13,6 +13,7 @@ impl Owner {
         self.set_time();
         self.refresh_served();
         self.map.store(header::HEARTBEAT_MS, self.now_ms);
+        self.publish_syncs();
         self.review_pins();
         self.expire_spared();
         self.review_sampling(begun);

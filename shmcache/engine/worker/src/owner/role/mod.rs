@@ -5,6 +5,7 @@ mod fencing;
 mod import_lock;
 mod replica;
 pub(super) mod stale;
+mod syncing;
 
 use super::Owner;
 use shm::layout::{header, MAX_NODE};
@@ -28,6 +29,8 @@ pub(super) struct Role {
     is_unmarked: bool,
     /// None unless a full sync of a replica has marked entries.
     displacing: Option<displacing::Displacing>,
+    /// The replication region: see `syncing.rs`.
+    region: Option<shm::acks::Acks>,
 }
 
 impl Role {

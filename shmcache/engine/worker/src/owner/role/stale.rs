@@ -30,6 +30,7 @@ fn simplified(scope: &[u8]) -> &[u8] {
 impl Owner {
     /// Mark the entries of these slots (empty: all) from bucket `cursor` on. The next cursor, 0 when all is done.
     pub fn mark_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> u64 {
+        self.publish_syncs();
         if cursor == 0 || self.role.stale_to == 0 {
             // What is written while the marking is under way is not older than the sync. A successor of the owner that began it does not know when
             // that was, and takes all that is there by now: on a replica nothing is written into the slots of the sync meanwhile.
