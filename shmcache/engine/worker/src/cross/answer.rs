@@ -24,6 +24,7 @@ const CODES: &[&str] = &[
     "BUSYKEY",
     "INVALIDOBJ",
     "LIMIT",
+    "LOADING",
     "MOVED",
     "NOGROUP",
     "NOSPACE",

@@ -66,7 +66,7 @@ pub(crate) struct Round {
     settled: usize,
     /// The time spent on the deferred steps.
     deferred_ns: u64,
-    /// Its only unit is too large, or has a key that the node does not serve. It has no steps.
+    /// Its only unit is too large, has a key that the node does not serve, or meets a sync. It has no steps.
     refusal: Option<Fail>,
 }
 
@@ -236,7 +236,7 @@ impl Owner {
             self.peek_for_scripts(jobs, round);
         }
         let mut ran = self.run_units(jobs, round, watch);
-        // Afterwards, because a sync may have reached another shard before that was locked.
+        // Again, because a sync may have reached another shard before that was locked.
         if ran.is_ok() && self.is_syncing() {
             ran = round
                 .units

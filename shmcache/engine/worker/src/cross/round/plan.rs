@@ -70,6 +70,13 @@ impl Round {
         } else {
             Ok(())
         };
+        let served = served.and_then(|()| {
+            if owner.is_syncing() {
+                owner.check_one_read(job, &unit)
+            } else {
+                Ok(())
+            }
+        });
         if let Err(fail) = served.and_then(|()| if is_large { check_size(owner, job, &unit) } else { Ok(()) }) {
             // Behind other units it ends the round, and begins the next one.
             self.refusal = self.units.is_empty().then_some(fail);
