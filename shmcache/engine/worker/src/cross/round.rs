@@ -66,7 +66,7 @@ pub(crate) struct Round {
     settled: usize,
     /// The time spent on the deferred steps.
     deferred_ns: u64,
-    /// Its only unit is too large, or has a key that the node does not serve. It has no steps.
+    /// Its only unit is too large, has a key that the node does not serve, or meets a sync. It has no steps.
     refusal: Option<Fail>,
 }
 
@@ -235,7 +235,14 @@ impl Owner {
         if round.units.len() > 1 {
             self.peek_for_scripts(jobs, round);
         }
-        let ran = self.run_units(jobs, round, watch);
+        let mut ran = self.run_units(jobs, round, watch);
+        // Again, because a sync may have reached another shard before that was locked.
+        if ran.is_ok() && self.is_syncing() {
+            ran = round
+                .units
+                .iter()
+                .try_for_each(|(job, unit, _)| self.check_one_read(&jobs[*job], unit));
+        }
         if ran.is_err() {
             self.abandon_group();
         }
