@@ -19,6 +19,7 @@
 //! stream therefore reads no more log than entries until its walk ends. Several parts in a row are one larger part to the rules above.
 
 use crate::layout::{header, SLOT_COUNT};
+use crate::log::libraries::{self, Files};
 use crate::log::moved::count_keys;
 use crate::log::{split, FrameError, LogTailer, TailError};
 use crate::reader::copy::{LargeValue, Scope};
@@ -45,6 +46,8 @@ pub struct ShardStream {
     /// Slot -> 1 if the log's records of that slot are kept, else 0. Empty: all are.
     log_filter: Vec<u16>,
     owes_flushes: bool,
+    /// If set, the stream begins with the function libraries of these files.
+    pub libraries: Option<Files>,
     /// Where the walk of the index goes on; None at its end.
     cursor: Option<u64>,
     /// Large values of the buckets that were read. Each becomes a part of its own.
@@ -69,6 +72,7 @@ impl ShardStream {
             log_filter: (0..slots).map(|slot| in_scope(&scope.slots, slot) as u16).collect(),
             scope,
             owes_flushes: flushes,
+            libraries: None,
             cursor: Some(0),
             large: Vec::new(),
             log_due: 0,
@@ -168,6 +172,15 @@ impl ShardStream {
         if log.is_some_and(|tailer| applied < tailer.position) {
             // The worker is between a log record and its effect, or was killed there.
             return Err(Unread::Busy.into());
+        }
+        if let Some(files) = &self.libraries {
+            // Like a part, they are no older than `applied`. They are a step of their own, so a busy bucket cannot lose them.
+            let packed = files
+                .read(reader.header_acquire(header::LIBRARIES))
+                .map_err(|_| Unread::Busy)?;
+            out.extend(libraries::statement(packed.as_deref().unwrap_or(libraries::NONE)));
+            self.libraries = None;
+            return Ok(out.len());
         }
         let start = out.len();
         let mut work = 0;

@@ -17,6 +17,8 @@ pub const STAMP_BASE: u64 = 80;
 pub const FIXED_MS: u64 = 88;
 /// The token of the import that has locked this shard; 0 = none (`owner/role/import_lock.rs`).
 pub const IMPORT_LOCK: u64 = 96;
+/// The digest of the function libraries that were logged last; 0 = none were (`log/libraries.rs`).
+pub const LIBRARIES: u64 = 104;
 /// 1: the instance gives neighbouring slots to different shards (`protocol/shm/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 

@@ -3,6 +3,7 @@
 pub mod annex;
 pub mod block;
 pub mod frame;
+pub mod libraries;
 pub mod mark;
 pub mod moved;
 pub mod notice;

@@ -144,7 +144,7 @@ impl Owner {
     }
 
     pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        if self.is_dropped_root(record) {
+        if self.is_dropped_root(record) || record.libraries().is_some() {
             return Ok(self.replay_group(&[*record])? > 0);
         }
         let result = self.replay_alone(record);
@@ -349,6 +349,9 @@ impl Owner {
         if record.is_mark() {
             self.replay_mark(record);
             return Ok(false);
+        }
+        if record.libraries().is_some() {
+            return Ok(self.replay_libraries(record).map(|()| false)?);
         }
         let origin = record.origin();
         if self.comes_too_late(record) {

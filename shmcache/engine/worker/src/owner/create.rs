@@ -202,6 +202,7 @@ impl Owner {
             work: Work::begin(),
             recovery,
             resolved: None,
+            libraries: Default::default(),
             map,
         };
         owner.flush_marks.dropped = owner.counters.flush_marks_dropped;

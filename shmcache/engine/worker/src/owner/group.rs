@@ -99,7 +99,7 @@ impl Owner {
 
     /// Whether the open group has done anything.
     pub fn has_writes(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty())
+        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty()) || self.libraries.is_changed()
     }
 
     pub fn open_group(&mut self) {
@@ -486,6 +486,7 @@ impl Owner {
         if self.stage_group(&mut group) {
             self.log.commit();
             pass(FailPoint::GroupLogged);
+            self.publish_libraries();
             self.link_writes(group.listed(), Some(&group));
         }
         self.close_group(group);
@@ -523,7 +524,7 @@ impl Owner {
         self.settle_drafts()?;
         // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
         let writes = self.group.as_ref().map_or(&[][..], |group| &group.overlay.writes);
-        if writes.is_empty() {
+        if !self.has_writes() {
             return Ok(());
         }
         self.reserve(writes.iter().filter(|write| write.pending.own_entry().is_some()).count(), Owner::group_bytes)
@@ -552,9 +553,11 @@ impl Owner {
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
         let unlisted = self.unlisted_notices(group);
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
-        self.stage_mark(group.mark.as_ref(), !group.listed.is_empty());
+        let has_records = !group.listed.is_empty() || self.libraries.is_changed();
+        self.stage_mark(group.mark.as_ref(), has_records);
+        self.stage_libraries(!group.listed.is_empty());
         self.stage_writes(group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
-        group.mark.is_some() || !group.listed.is_empty()
+        group.mark.is_some() || has_records
     }
 
     /// The first record of a group that has one.
@@ -670,7 +673,7 @@ impl Owner {
         writes
             .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
             .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
-            .chain([group.notices.bytes])
+            .chain([group.notices.bytes, self.libraries.bytes()])
             .sum()
     }
 

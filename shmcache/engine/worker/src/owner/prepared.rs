@@ -144,6 +144,7 @@ impl Owner {
             pass(FailPoint::PreparedPublished);
         }
         self.map.publish(header::PREPARED_TOKEN, 0);
+        self.publish_libraries();
         tell(self);
         if end.is_some() {
             self.link_drafts(&group);

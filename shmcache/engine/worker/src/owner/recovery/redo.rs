@@ -13,6 +13,10 @@ impl Owner {
         if record.is_mark() || record.replaced_write().is_some() || record.event == shm::events::DROPPING {
             return Ok(());
         }
+        if let Some(packed) = record.libraries() {
+            self.note_libraries(packed);
+            return Ok(());
+        }
         let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
         let origin = record.origin();
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
