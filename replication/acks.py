@@ -35,7 +35,7 @@ class Follower:
     is_recalled: bool = False
     """It counts, although this relay has not had its handshake."""
     libraries: str | None = None
-    """The digest of its function libraries, outside a cluster. None if it has not asked for them, as peers never do."""
+    """The digest with which it last asked for the function libraries (`previous.lacks_libraries`)."""
 
     def resembles(self, name: str, router: str, host: str) -> bool:
         """Whether it would introduce itself like this after a cold start."""
@@ -90,7 +90,7 @@ class Acknowledgements:
             follower = self.followers[replica_id] = Follower(free, replica_id, name, router, route)
         # What it acknowledged before it went away is still true only if it says so again.
         self._region.clear_row(follower.row)
-        follower.positions, follower.syncing = {}, set()
+        follower.positions, follower.syncing, follower.libraries = {}, set(), None
         follower.name, follower.router, follower.route = name, router, route
         follower.heard_at, follower.host, follower.is_recalled = now, host, False
         follower.log, follower.is_read_replica = log, is_read_replica

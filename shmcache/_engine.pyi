@@ -65,7 +65,6 @@ FLAG_SCRIPTS: Final[int]
 """Batch flag: it may have script commands."""
 SCRIPT_NOTICE_S: Final[float]
 """A script that runs for longer can be found, and ended, by SCRIPT KILL."""
-LIBRARIES_MAX: Final[int]
 LIBRARIES_BYTES_MAX: Final[int]
 """Texts of all function libraries together."""
 FLAG_READ_ONLY: Final[int]
@@ -202,6 +201,18 @@ def key_slots(keys: Sequence[bytes | str | int]) -> list[int]: ...
 def crc32c(data: bytes, so_far: int = 0) -> int:
     """CRC-32C (Castagnoli) of the data, behind what has the checksum `so_far`."""
 
+def set_library_files(owner: Owner, paths: tuple[Path, Path], gid: int) -> None:
+    """The current file and its spare copy (`engine/shm/src/log/libraries.rs`). Without them an owner ignores libraries in records."""
+
+def settle_libraries(owner: Owner, is_new: bool) -> None:
+    """At shard 0: complete a killed owner's change, and log what has reached the file in another way, unless the shard `is_new`. Raises OSError."""
+
+def libraries_record(packed: bytes) -> bytes:
+    """The log record that gives a replica these function libraries."""
+
+def libraries_in(data: bytes) -> bytes | None:
+    """The last function libraries in these log records."""
+
 def library_name(text: bytes) -> str:
     """The name in a function library's `#!` line. Raises `CommandError`."""
 
@@ -215,7 +226,6 @@ class Scripts:
         *,
         folder: str,
         instance: str,
-        gid: int,
         time_limit_ms: int,
         redis_version: str,
         run_id: str,
@@ -820,9 +830,6 @@ class Lines:
     held: int
     """Replies that wait for replicas or the disk."""
 
-    need_libraries: bool
-    """Whether one of them waits for the standby to get the function libraries."""
-
     durable: int | None
     """Write-only. The log's position on the disk; None if no reply waits for the disk."""
 
@@ -861,7 +868,7 @@ class Lines:
 
     def set_disk_path(self, path: str) -> None:
         """Of the persistence region, which need not exist yet."""
-    def limit_held(self, timeouts_ms: tuple[int, int, int], limits: tuple[int, int]) -> None:
+    def limit_held(self, timeouts_ms: tuple[int, int], limit: int) -> None:
         """See `Progress` in engine/worker/src/serving/held.rs."""
 
     def set_acks(self, acks: Acks, shard: int) -> None:
@@ -870,7 +877,7 @@ class Lines:
     def set_doorbell(self, fd: int) -> None:
         """The worker's doorbell, which is in the epoll of `serve`. Until then, `serve` returns when it begins to hold replies.
 
-        `serve` reports a ring only while replies may wait for the disk or the libraries.
+        `serve` reports a ring only while replies may wait for the disk.
         """
 
     def set_claim_bell(self, fd: int) -> None:
@@ -881,7 +888,7 @@ class Lines:
     def wake_tailers(self, owner: Owner) -> None:
         """After a write outside of `serve`."""
 
-    def release(self, owner: Owner, disk_trouble: str, has_libraries: bool) -> None:
+    def release(self, owner: Owner, disk_trouble: str) -> None:
         """Answer the held replies that are due. See `Progress` in engine/worker/src/serving/held.rs."""
 
     def take_outbox(self) -> list[list[bytes]]:
@@ -1571,10 +1578,12 @@ class ShardStream:
         filters_log: bool = False,
         flushes: bool = False,
         within: tuple[int, int] | None = None,
+        libraries: tuple[Path, Path] | None = None,
     ) -> ShardStream:
         """Without a `tailer` there are only entries: each that exists throughout, at least once.
 
         `slots`: a bitmap that selects the entries, and with `filters_log` the log's records too.
+        `libraries`: shard 0 begins with the function libraries of these files, as in `set_library_files`.
         `flushes`: begin with the flushes that a shard with several writers remembers.
         `within`: of a region that is no longer written to, retired or not, the entries that begin between two places of its heap."""
     def read(self, max_bytes: int, whole: bool = False) -> StreamFrame:

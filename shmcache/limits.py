@@ -810,6 +810,8 @@ KEEPER_STATUS_S_MAX: Final = 1.0
 KEEPER_STATUS_S_MIN: Final = 0.1
 INFO_STALL_S: Final = 2.0
 """INFO reports an error while a turn of the keeper, or an fsync, has lasted this long."""
+KEEPER_IDLE_MS: Final = 100
+"""How long the keeper sleeps while nothing is written."""
 KEEPER_POLL_MS: Final = 20
 """Longest sleep of a keeper that has something to do at a time."""
 SYNC_MS: Final = 1_000
@@ -915,14 +917,8 @@ MIGRATE_TRIES_MAX: Final = 10
 # --- scripts ----------------------------------------------------------------------------------------
 SCRIPT_HUB_START_S: Final = 1.0
 """How long a script's PUBLISH waits for the supervisor to start the hub."""
-LIBRARIES_LOOK_MS: Final = 100
-"""How often the keeper looks whether they have changed."""
-LIBRARY_ACK_S_MAX: Final = 4.0
-"""In a cluster, a FUNCTION change without an `ack_timeout` of its own waits so long for the standby."""
-LIBRARY_WAITS_MAX: Final = 1_024
-"""Replies that wait for this at one worker."""
 LIBRARIES_ASK_MS: Final = 1_000
-"""How often a replica asks its primary the same."""
+"""How often a replica asks a primary of the previous release for its function libraries."""
 
 # --- moving data in and out -------------------------------------------------------------------------
 MOVED_RECORD_BYTES_MAX: Final = 1 << 30

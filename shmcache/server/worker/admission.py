@@ -4,21 +4,13 @@ This module decides nothing. It supplies what the engine cannot see: a request's
 and how far the disk is.
 """
 
-import contextlib
 from functools import partial
 from typing import Any, Final
 
 from ... import _engine
-from ...limits import (
-    DURABLE_WAIT_S_MAX,
-    HELD_QUEUES_MAX,
-    HELD_REPLIES_MAX,
-    LIBRARY_ACK_S_MAX,
-    LIBRARY_WAITS_MAX,
-)
+from ...limits import DURABLE_WAIT_S_MAX, HELD_QUEUES_MAX, HELD_REPLIES_MAX
 from ...protocol.wire import frames
 from ...protocol.wire.needs import ack_level
-from ..common.function_libraries import LibrariesFile, Watched
 from ..common.settings import WorkerSettings
 from .listener import Doors, Message
 from .replication import Replicating, split_options
@@ -39,11 +31,10 @@ class Admission:
     ) -> None:
         self._owner, self._doors, self._lines = owner, doors, doors.lines
         self._replicating, self._waiters = replicating, waiters
-        self._libraries = Watched(LibrariesFile(settings.folder, settings.instance, settings.gid))
-        self._in_cluster, ack_ms = settings.in_cluster, min(settings.ack_timeout_ms, _TIMEOUT_MS_MAX)
+        ack_ms = min(settings.ack_timeout_ms, _TIMEOUT_MS_MAX)
         self._learned: set[bytes] = set()
-        timeouts_ms = ack_ms, int(DURABLE_WAIT_S_MAX * 1000), int(LIBRARY_ACK_S_MAX * 1000)
-        self._lines.limit_held(timeouts_ms, (HELD_REPLIES_MAX, LIBRARY_WAITS_MAX))
+        timeouts_ms = ack_ms, int(DURABLE_WAIT_S_MAX * 1000)
+        self._lines.limit_held(timeouts_ms, HELD_REPLIES_MAX)
         self._lines.set_disk_path(replicating.disk.path)
 
     def submit(self, message: Message, header: frames.Header, ticket: int) -> _engine.Suspended | None:
@@ -100,18 +91,8 @@ class Admission:
         if not lines.held:
             return
         lines.durable = replicating.disk.position()
-        has_libraries = lines.need_libraries and self._has_libraries()
-        lines.release(self._owner, replicating.disk.trouble(), has_libraries)
+        lines.release(self._owner, replicating.disk.trouble())
         self._doors.flush()
         if lines.held and replicating.hear():
             # An acknowledgement may have arrived before there was a socket to announce it.
             self.review()
-
-    def _has_libraries(self) -> bool:
-        """Whether the standby has the present function libraries, if there is one."""
-        if not self._in_cluster:
-            return True
-        with contextlib.suppress(OSError):
-            self._libraries.look()
-            return self._replicating.standby_has_libraries(self._libraries.digest)
-        return False

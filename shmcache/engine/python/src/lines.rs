@@ -341,8 +341,8 @@ impl PyLines {
     /// `others`: descriptors that are none of a line.
     #[cfg(target_os = "linux")]
     fn hear(&mut self, fd: i32, events: u32, others: &mut Vec<i32>) {
-        // Only the caller knows how far the disk and the standby's libraries are.
-        let is_of_acks = self.lines.rule.durable.is_none() && !self.lines.held.need_libraries();
+        // Only the caller knows how far the disk is.
+        let is_of_acks = self.lines.rule.durable.is_none();
         if let Some((_, doorbell)) = self.doorbell.iter().filter(|_| is_of_acks).chain(&self.claim_bell).find(|(own, _)| *own == fd) {
             return drop(protocol::sockets::receive(doorbell, &mut [0]));
         }
@@ -424,11 +424,6 @@ impl PyLines {
         self.lines.rule.durable = durable;
     }
 
-    #[getter]
-    fn need_libraries(&self) -> bool {
-        self.lines.held.need_libraries()
-    }
-
     fn admit_call(&mut self, owner: &mut PyOwner, message: &Bound<PyList>) -> PyResult<bool> {
         let (route, header) = addressed(message)?;
         Ok(self.lines.admit_call(route, &header, owner.parts()?.0))
@@ -466,8 +461,8 @@ impl PyLines {
         self.lines.other_logs.disk_path = path.into();
     }
 
-    fn limit_held(&mut self, timeouts_ms: [u32; 3], limits: [usize; 2]) {
-        (self.lines.rule.held_timeouts_ms, self.lines.rule.held_limits) = (timeouts_ms, limits);
+    fn limit_held(&mut self, timeouts_ms: [u32; 2], limit: usize) {
+        (self.lines.rule.held_timeouts_ms, self.lines.rule.held_limit) = (timeouts_ms, limit);
     }
 
     fn set_acks(&mut self, acks: &PyAcks, shard: u64) -> PyResult<()> {
@@ -494,9 +489,9 @@ impl PyLines {
         Ok(())
     }
 
-    fn release(&mut self, owner: &mut PyOwner, disk_trouble: String, has_libraries: bool) -> PyResult<()> {
+    fn release(&mut self, owner: &mut PyOwner, disk_trouble: String) -> PyResult<()> {
         self.lines.rule.disk_trouble = disk_trouble;
-        owner.parts().map(|(owner, _)| self.lines.release_due(has_libraries, owner))
+        owner.parts().map(|(owner, _)| self.lines.release_due(owner))
     }
 
     fn take_outbox(&mut self) -> Vec<Vec<Vec<u8>>> {
@@ -545,7 +540,7 @@ impl PyLines {
             }
             let has_woken = self.lines.tailers.wake(owner);
             if may_tick {
-                self.lines.release_due(false, owner);
+                self.lines.release_due(owner);
             }
             if self.lines.held.count() > 0 {
                 *until = (*until).min(began + BUSY);
@@ -591,7 +586,7 @@ impl PyLines {
                 // A tick may have written, and the doorbell may have rung.
                 self.lines.tailers.wake(owner);
                 if may_tick {
-                    self.lines.release_due(false, owner);
+                    self.lines.release_due(owner);
                 }
                 let passed = turn.passed.into_iter().map(|frame| passed(py, frame));
                 return Ok((passed.collect::<PyResult<_>>()?, served, others));

@@ -11,6 +11,8 @@ pub struct Ack {
 }
 
 impl Ack {
+    pub const STANDBY: i8 = !2;
+
     /// Of the control call `["wait", {"replicas": n, "timeout_ms": ms}]` as clients encode it. The worker's Python decodes other forms.
     pub fn of_wait_call(call: &[u8]) -> Option<Ack> {
         let (&replicas, rest) = call.strip_prefix(b"\x92\xa4wait\x82\xa8replicas")?.split_first()?;

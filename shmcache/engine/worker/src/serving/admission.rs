@@ -51,7 +51,6 @@ pub struct Admitted {
     pub(super) before: u64,
     /// Its reply's answer to ASKS_CONFINED.
     pub(super) script_flags: u8,
-    pub(super) changes_libraries: bool,
 }
 
 impl Admitted {
@@ -64,7 +63,6 @@ impl Admitted {
             lease,
             before,
             script_flags: 0,
-            changes_libraries: false,
         }
     }
 
@@ -119,7 +117,7 @@ pub(super) fn conclude(
     // its key gone, and the first DEL must not be lost after that reply. A refusal promises nothing.
     let waits_for_log =
         may_wait && (frame.ack.level != 0 || Some(position) > rule.durable) && (position != frame.before || !is_refused(&reply));
-    if !waits_for_log && shards.is_empty() && !frame.changes_libraries {
+    if !waits_for_log && shards.is_empty() {
         return Some((header, reply));
     }
     let reply = Held {
@@ -129,7 +127,6 @@ pub(super) fn conclude(
         ack: frame.ack,
         needs_disk: rule.durable.is_some(),
         shards: shards.to_vec(),
-        needs_libraries: frame.changes_libraries,
     };
     held.push(reply, position, monotonic_us());
     None
@@ -164,7 +161,6 @@ pub(super) fn held_call(route: Route, request: &Header, body: Body, ack: Ack, ne
         ack,
         needs_disk: needs_disk && rule.durable.is_some(),
         shards: Vec::new(),
-        needs_libraries: false,
     }
 }
 
@@ -175,8 +171,8 @@ impl Lines {
         self.held.push(held, owner.log_position(), monotonic_us());
     }
 
-    /// `release` with the present acknowledgements. `has_libraries`: as in `Progress`.
-    pub fn release_due(&mut self, has_libraries: bool, owner: &mut Owner) {
+    /// `release` with the present acknowledgements.
+    pub fn release_due(&mut self, owner: &mut Owner) {
         if self.held.count() == 0 {
             return;
         }
@@ -184,9 +180,8 @@ impl Lines {
             // If the disk is no longer waited for, every reply has what it needs of it.
             durable: self.rule.durable.unwrap_or(u64::MAX),
             disk_trouble: self.rule.disk_trouble.clone(),
-            has_libraries,
             timeouts_ms: self.rule.held_timeouts_ms,
-            limits: self.rule.held_limits,
+            limit: self.rule.held_limit,
             ..Progress::default()
         };
         if let Some((acks, shard)) = &self.acks {
@@ -197,8 +192,8 @@ impl Lines {
         let now_us = monotonic_us();
         self.settle_parts(&progress, now_us, owner);
         self.release(&progress, owner);
-        // The standby's libraries may have raised questions, and fencing may have ended all replies.
-        if !self.held.questions.is_empty() || self.held.count() == 0 {
+        // Fencing may have ended all replies.
+        if self.held.count() == 0 {
             self.settle_parts(&progress, now_us, owner);
         }
         if let Some((acks, shard)) = self.acks.as_ref().filter(|_| self.held.count() == 0) {

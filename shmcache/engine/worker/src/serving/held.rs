@@ -1,4 +1,4 @@
-//! The one store of replies that wait for replicas, the disk, other shards' logs or the standby's function libraries.
+//! The one store of replies that wait for replicas, the disk or other shards' logs.
 //!
 //! The store does no I/O and reads no clock. `Lines` supplies the `Progress` of this shard's log, and `other_logs.rs` answers a
 //! `Question` about the logs of other shards. An acknowledgement costs time only for the replies that it concerns.
@@ -22,12 +22,10 @@ pub struct Progress {
     pub durable: u64,
     /// Why that position does not advance; empty if it does.
     pub disk_trouble: String,
-    /// The standby has the present function libraries, or there is no standby.
-    pub has_libraries: bool,
-    /// How long a reply waits for replicas, for the disk and for the libraries.
-    pub timeouts_ms: [u32; 3],
-    /// How many replies may wait in all, and for the libraries. Later ones are due at once.
-    pub limits: [usize; 2],
+    /// How long a reply waits for replicas, and for the disk.
+    pub timeouts_ms: [u32; 2],
+    /// How many replies may wait. Later ones are due at once.
+    pub limit: usize,
 }
 
 impl Progress {
@@ -79,8 +77,6 @@ pub struct Held {
     pub needs_disk: bool,
     /// Other shards whose logs have a part of the write.
     pub shards: Vec<u16>,
-    /// The standby must have the function libraries first. The timeouts for the logs begin after that.
-    pub needs_libraries: bool,
 }
 
 /// The end of the log when a reply was made, and a serial number. Both only grow.
@@ -100,16 +96,13 @@ struct Entry {
 
 impl Entry {
     fn ask(&mut self) -> Option<Question> {
-        let shards = (!self.held.needs_libraries).then(|| std::mem::take(&mut self.held.shards))?;
+        let shards = std::mem::take(&mut self.held.shards);
         self.missing = shards.len();
         (self.missing > 0).then_some((self.id, self.held.ack, shards))
     }
 
     /// In this shard's log.
     fn verdict(&self, progress: &Progress) -> Verdict {
-        if self.held.needs_libraries {
-            return Verdict { acknowledged: 0, needed: 1, is_durable: true };
-        }
         let acknowledged = match self.id.0 {
             // Every replica has an empty log, also one that has never acknowledged anything.
             0 => progress.replicas,
@@ -122,11 +115,10 @@ impl Entry {
     /// When it is due, unless the replicas or the disk advance.
     fn due_at_us(&self, progress: &Progress) -> u64 {
         let after = |ms: u32| self.since_us + u64::from(ms) * 1000;
-        let ([ack_ms, disk_ms, libraries_ms], verdict) = (progress.timeouts_ms, self.verdict(progress));
+        let ([ack_ms, disk_ms], verdict) = (progress.timeouts_ms, self.verdict(progress));
         let may_wait = progress.has_relay || self.held.needs_disk || matches!(self.held.body, Body::Count);
         match () {
             _ if self.missing > 0 => u64::MAX,
-            _ if self.held.needs_libraries => after(self.held.ack.timeout_ms.unwrap_or(libraries_ms)),
             _ if verdict.acknowledged < verdict.needed => match may_wait {
                 true => after(self.held.ack.timeout_ms.unwrap_or(ack_ms)),
                 false => 0,
@@ -151,7 +143,6 @@ pub struct HeldReplies {
     /// No entry that has been seen times out before then.
     scan_at_us: u64,
     scanned_us: u64,
-    library_waits: usize,
     pub questions: Vec<Question>,
 }
 
@@ -160,13 +151,8 @@ impl HeldReplies {
         self.entries.len()
     }
 
-    pub fn need_libraries(&self) -> bool {
-        self.library_waits > 0
-    }
-
     pub fn push(&mut self, held: Held, position: u64, now_us: u64) {
         self.last_number += 1;
-        self.library_waits += usize::from(held.needs_libraries);
         let id = (position, self.last_number);
         let mut entry = Entry { id, held, since_us: now_us, missing: 0, worst: None };
         self.questions.extend(entry.ask());
@@ -186,7 +172,7 @@ impl HeldReplies {
     fn candidates(&mut self, progress: &Progress, now_us: u64, is_forced: bool) -> Vec<Id> {
         let mut ids = std::mem::take(&mut self.touched);
         let is_time = now_us >= self.scan_at_us.max(self.scanned_us + self.count() as u64 / SCANNED_PER_US);
-        if is_forced || is_time || self.need_libraries() || self.count() > progress.limits[0] || !progress.has_terms_of(&self.seen) {
+        if is_forced || is_time || self.count() > progress.limit || !progress.has_terms_of(&self.seen) {
             (self.scan_at_us, self.scanned_us) = (u64::MAX, now_us);
             return self.entries.keys().copied().collect();
         }
@@ -200,23 +186,16 @@ impl HeldReplies {
 
     /// Remove the replies that have what they need or have timed out, oldest first; all replies if `is_forced`.
     pub fn take_due(&mut self, progress: &Progress, now_us: u64, is_forced: bool) -> Vec<(Verdict, Held)> {
-        let (mut due, mut kept) = (Vec::new(), [0, 0]);
+        let (mut due, mut kept) = (Vec::new(), 0);
         for id in self.candidates(progress, now_us, is_forced) {
             let entry = self.entries.get_mut(&id).expect("only this function removes entries");
-            if progress.has_libraries && std::mem::take(&mut entry.held.needs_libraries) {
-                (entry.since_us, self.library_waits) = (now_us, self.library_waits - 1);
-                self.questions.extend(entry.ask());
-            }
-            let is_over_limit = kept[0] >= progress.limits[0] || entry.held.needs_libraries && kept[1] >= progress.limits[1];
             let due_at_us = entry.due_at_us(progress);
-            if is_forced || now_us >= due_at_us || is_over_limit && entry.missing == 0 {
+            if is_forced || now_us >= due_at_us || kept >= progress.limit && entry.missing == 0 {
                 let entry = self.entries.remove(&id).expect("it was just found");
-                self.library_waits -= usize::from(entry.held.needs_libraries);
                 due.push((entry.verdict(progress).or_worse(entry.worst), entry.held));
             } else {
                 self.scan_at_us = self.scan_at_us.min(due_at_us);
-                kept[0] += 1;
-                kept[1] += usize::from(entry.held.needs_libraries);
+                kept += 1;
             }
         }
         self.seen = progress.clone();

@@ -71,8 +71,8 @@ pub struct Rule {
     pub durable: Option<u64>,
     /// These three are as in `held::Progress`.
     pub disk_trouble: String,
-    pub held_timeouts_ms: [u32; 3],
-    pub held_limits: [usize; 2],
+    pub held_timeouts_ms: [u32; 2],
+    pub held_limit: usize,
 }
 
 /// Where a reply goes.

@@ -32,7 +32,6 @@ impl Lines {
                     ack,
                     needs_disk,
                     shards: Vec::new(),
-                    needs_libraries: false,
                 };
                 others
                     .parts

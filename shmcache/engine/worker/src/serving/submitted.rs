@@ -45,8 +45,11 @@ fn library_changes(owner: &Owner) -> Option<u64> {
 }
 
 impl Admitted {
+    /// In a cluster, a change of the libraries always waits for the standby.
     fn note_library_changes(&mut self, before: Option<u64>, owner: &Owner) {
-        self.changes_libraries |= self.lease.is_some() && self.line != OWN_LINE && library_changes(owner) != before;
+        if self.ack.level == 0 && self.lease.is_some() && self.line != OWN_LINE && library_changes(owner) != before {
+            self.ack.level = Ack::STANDBY;
+        }
     }
 }
 

@@ -21,9 +21,8 @@ fn progress(positions: &[u64], durable: u64) -> Progress {
         has_relay: true,
         durable,
         disk_trouble: String::new(),
-        has_libraries: false,
-        timeouts_ms: [60_000; 3],
-        limits: [100, 2],
+        timeouts_ms: [60_000; 2],
+        limit: 100,
     }
 }
 
@@ -59,7 +58,7 @@ fn replies_to_writes_wait_for_the_disk() {
     assert_eq!(client.frame(place).0[8], 1);
     lines.release(
         &Progress {
-            timeouts_ms: [60_000, 0, 60_000],
+            timeouts_ms: [60_000, 0],
             ..progress(&[], second - 1)
         },
         &mut owner,
@@ -204,7 +203,6 @@ fn held(number: u64, level: i8, timeout_ms: u32) -> Held {
         },
         needs_disk: false,
         shards: Vec::new(),
-        needs_libraries: false,
     }
 }
 
@@ -305,34 +303,4 @@ fn a_reply_gets_the_worst_verdict_of_its_shards() {
     assert_eq!(due(&mut store, &progress(&[100, 100], 0), 20), []);
     store.settle(id, verdict(2, 2, false));
     assert_eq!(due(&mut store, &progress(&[100, 100], 0), 20), [(1, verdict(1, 2, false))]);
-}
-
-#[test]
-fn a_library_change_waits_for_the_standby_and_then_for_the_logs() {
-    let mut store = HeldReplies::default();
-    for (number, timeout_ms) in [(1, 10), (2, 30), (3, 30)] {
-        store.push(
-            Held {
-                needs_libraries: true,
-                ..held(number, 2, timeout_ms)
-            },
-            100,
-            0,
-        );
-    }
-    let acknowledged = progress(&[100, 100], 0);
-    assert_eq!(
-        due(&mut store, &acknowledged, 0),
-        [(3, verdict(0, 1, true))],
-        "over the limit"
-    );
-    assert_eq!(due(&mut store, &acknowledged, 10), [(1, verdict(0, 1, true))]);
-    assert!(store.need_libraries());
-    let arrived = Progress {
-        has_libraries: true,
-        ..progress(&[], 0)
-    };
-    assert_eq!(due(&mut store, &arrived, 20), []);
-    assert_eq!(due(&mut store, &arrived, 49), []);
-    assert_eq!(due(&mut store, &arrived, 50), [(2, verdict(0, 2, true))]);
 }
