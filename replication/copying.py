@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import zstandard
@@ -48,8 +49,10 @@ def _attempt(job: Callable[[], object]) -> object:
 class CopyPool:
     """What the copies of one relay share: threads, and COPIES_BYTES_MAX of memory."""
 
-    def __init__(self, context: Context, *, compress: bool = False) -> None:
-        self.context, self.compress = context, compress
+    def __init__(
+        self, context: Context, *, compress: bool = False, libraries: tuple[Path, Path] | None = None
+    ) -> None:
+        self.context, self.compress, self.libraries = context, compress, libraries
         self.jobs: dict[Copy, tuple[Future[object], Caller | None]] = {}
         self._held: dict[Copy, int] = {}
         self._lock = threading.Lock()
@@ -96,6 +99,7 @@ class Copy:
         """A partial sync has the entries of some slots, and the log of all slots from an earlier position."""
         self._logs, self._pool, self.shard = logs, pool, shard
         self._options: dict[str, Any] = {"flushes": call.flushes, "slots": call.slots} if call else {}
+        self._options["libraries"] = pool.libraries
         self._start, self.history = (call.position, call.history) if call else (None, None)
         self._run = secrets.randbits(48)
         """In each slice, so that the receiver never mixes those of two copies."""

@@ -94,8 +94,11 @@ class Followers:
         raise ResponseError("FENCED", text)
 
     def has_everything(self, follower: Follower) -> bool:
-        node = self._node
-        return follower.has(node.heads()) and follower.libraries in (None, node.libraries.digest())
+        return self.has(follower, self._node.heads())
+
+    def has(self, follower: Follower, ends: dict[int, int]) -> bool:
+        digest = self._node.libraries.digest()
+        return follower.has(ends) and not previous.lacks_libraries(follower.libraries, digest)
 
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> None:
         if (acks := unpack_acks(data)) is None:

@@ -1,17 +1,22 @@
-"""Libraries of functions: a replica has its primary's. It asks for them when it begins to follow, and then every second whether they are still the same.
+"""The relay's part in function libraries, which otherwise travel in the log.
 
-Nothing is told by itself: what is asked for again can get lost. Two-way peers keep their own, as nothing says whose are the newer ones. A chain works as for
-data: a replica answers as its primary does.
+Slot moves compare their digests. Servers of the previous release ask for them, and have to be asked.
 """
 
-from typing import Any, Protocol
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
 
-from shmcache.errors import ResponseError, ShmcacheError
-from shmcache.limits import LIBRARIES_ASK_MS
+from shmcache._engine import libraries_record
+from shmcache.compat import previous
+from shmcache.errors import ResponseError
 
-from .context import Remote
 from .effects import Future
 from .messages import GetLibraries, LibraryData
+from .receiving.applying import Applier, Batch
+
+if TYPE_CHECKING:
+    from .receiving.stream import Stream
 
 
 class Store(Protocol):
@@ -19,49 +24,17 @@ class Store(Protocol):
 
     data: bytes
     digest: str
+    paths: tuple[Path, Path]
 
     def look(self) -> bool:
         """Bring `data` and `digest` up to date. Raises OSError."""
 
-    def keep(self, data: Any) -> int:
-        """Put these in their place; how many there are. Raises ShmcacheError, OSError."""
-
 
 class Libraries:
-    """The relay's part."""
-
-    def __init__(self, store: Store, replica_id: str, log: Any) -> None:
-        self._store, self._replica_id, self._log = store, replica_id, log
-        self._due = 0.0
-        self._last_error, self._asked = "", Future(LibraryData)
-
-    def answer(self, known: str) -> LibraryData:
-        """To a replica that has those with the digest `known`. Raises ResponseError."""
-        try:
-            self._store.look()
-        except OSError as error:
-            raise ResponseError("ERR", f"the function libraries cannot be read: {error.strerror}") from None
-        return LibraryData(self._store.digest, None if known == self._store.digest else self._store.data)
-
-    def tick(self, upstream: Remote | None, now: float) -> None:
-        """`upstream`: of a replica that follows it."""
-        if (reply := self._asked.result) is not None:
-            self._asked = Future(LibraryData)
-            self._take(reply)
-        if upstream is None:
-            self._due = 0.0
-        elif now >= self._due:
-            self.request(upstream)
-
-    def request(self, upstream: Remote) -> Future[LibraryData]:
-        """`tick` stores the reply."""
-        self._due = upstream.context.now + LIBRARIES_ASK_MS / 1000
-        self._asked = upstream.request(GetLibraries(self.digest() or "", self._replica_id), LibraryData)
-        return self._asked
-
-    def ask_soon(self) -> None:
-        """The next `tick` asks."""
-        self._due = 0.0
+    def __init__(self, store: Store, replica_id: str, applier: Applier, log: Any) -> None:
+        self._store, self._replica_id, self._applier, self._log = store, replica_id, applier, log
+        self._stream: Stream | None = None
+        self.poller: previous.LibraryPoller | None = None
 
     def digest(self) -> str | None:
         """None if the libraries cannot be read."""
@@ -71,19 +44,23 @@ class Libraries:
             return None
         return self._store.digest
 
-    def _take(self, result: LibraryData | Exception) -> None:
-        if isinstance(result, Exception):
-            return self._failed(result)
-        try:
-            if result.data is not None:
-                self._log.info("function libraries copied from the primary", count=self._store.keep(result.data))
-                # The next question acknowledges them.
-                self._due = 0.0 if self.digest() == result.digest else self._due
-        except (ShmcacheError, OSError) as error:
-            return self._failed(error)
-        self._last_error = ""
+    def answer(self, known: str) -> LibraryData:
+        """To a replica that has those with the digest `known`. Raises ResponseError."""
+        if (digest := self.digest()) is None:
+            raise ResponseError("ERR", "the function libraries cannot be read")
+        return LibraryData(digest, None if known == digest else self._store.data)
 
-    def _failed(self, error: Exception) -> None:
-        if str(error) != self._last_error:
-            self._last_error = str(error)
-            self._log.warning("cannot copy the function libraries from the primary", reason=self._last_error)
+    def tick(self, stream: "Stream | None", now: float) -> None:
+        """`stream`: of a replica that follows its upstream."""
+        if stream is not self._stream:
+            self._stream, self.poller = stream, None
+            if stream is not None and previous.withholds_libraries(stream.welcome.release):
+                self.poller = previous.LibraryPoller(partial(self._ask, stream), self._apply, self._log)
+        if self.poller is not None:
+            self.poller.tick(now)
+
+    def _ask(self, stream: "Stream") -> Future[LibraryData]:
+        return stream.remote.request(GetLibraries(self.digest() or "", self._replica_id), LibraryData)
+
+    def _apply(self, data: bytes) -> Batch:
+        return self._applier.records(libraries_record(data))

@@ -39,13 +39,13 @@ class Node:
         self.acks = Acknowledgements(
             region, logs.shards, settings.replicas, settings.lag_bytes_max, recalls=recalls
         )
-        self.libraries = Libraries(store, self.state.replica_id, context.log)
+        self.libraries = Libraries(store, self.state.replica_id, self.applier, context.log)
         self.arrivals = Arrivals(region, context)
         self.splits, self.conflicts = Splits(context, self.state), Conflicts(context)
         at_start = unpack(Stored, settings.ancestry.encode())
         self.state.ancestry = self._first_ancestry(at_start)
         self.role_file = RoleFile(context, self.state, at_start)
-        self.pool = CopyPool(context, compress=settings.compress)
+        self.pool = CopyPool(context, compress=settings.compress, libraries=store.paths)
         self.backlog = Backlog() if settings.in_cluster else None
         self.memory = logs.cluster.memory() if logs.cluster else Memory()
         """In a cluster: the agent's, with its orders."""

@@ -149,7 +149,7 @@ class Relay:
         node, stream = self.node, self.roles.stream
         self._stream = stream
         node.pool.advance(self._state.history)
-        node.libraries.tick(stream.remote if stream else None, now)
+        node.libraries.tick(stream, now)
         self._report_readiness(now)
         self.roles.tick(now)
         self._lineage.tick()
@@ -230,8 +230,8 @@ class Relay:
     def _on_notice(self, link: Link, call: messages.Message) -> None:
         if isinstance(call, messages.Goodbye) and self.steering:
             link.fail(f"the relay of {link.remote.address} is stopping")
-        elif isinstance(call, messages.LibrariesChanged):
-            self.node.libraries.ask_soon()
+        elif isinstance(call, messages.LibrariesChanged) and (poller := self.node.libraries.poller):
+            poller.ask()
         elif isinstance(call, messages.Promote) and not self.steering:
             self.roles.on_handover(call)
 
@@ -265,12 +265,12 @@ class Relay:
                 node.acks.forget(replica)
                 node.splits.add(instance, "replica")
                 return {}
-            case _ if self.steering is not None:
-                return self.steering.on_call(caller, call)
             case messages.GetLibraries(known, replica):
                 if follower := node.acks.followers.get(replica):
                     follower.libraries = known
                 return node.libraries.answer(known)
+            case _ if self.steering is not None:
+                return self.steering.on_call(caller, call)
             case messages.Replicate(primary):
                 roles.demote(caller, primary)
             case messages.Promote():

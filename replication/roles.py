@@ -19,7 +19,7 @@ from shmcache.protocol.wire.membership import Orders
 from . import lineage
 from .effects import Answer, Caller, Future, Ready
 from .greeting import Cycle, TooOld, Vacancy
-from .messages import Ancestors, Confirm, Confirmed, Detach, LibraryData, Promote, Promoted
+from .messages import Ancestors, Confirm, Confirmed, Detach, Promote, Promoted
 from .node import Node
 from .receiving.applying import Batch
 from .receiving.link import Link
@@ -50,7 +50,7 @@ class Roles:
         self._replies: list[tuple[Caller | str, Batch, float]] = []
         """They wait for the workers and the disk, but only until then: neither may prevent a change."""
         self.switchovers = Switchovers(node)
-        self._handover: tuple[int, Future[LibraryData], Future[Confirmed]] | None = None
+        self._handover: tuple[int, Future[Confirmed]] | None = None
         self.announcer = Announcer(node, self._yield_to)
 
     @property
@@ -349,16 +349,17 @@ class Roles:
         node.splits.add(state.upstream, "primary")
 
     def on_handover(self, call: Promote) -> None:
-        """The primary's request in a switchover, which it repeats. Its function libraries come first."""
+        """The primary's request in a switchover, which it repeats."""
         if (stream := self.stream) is not None:
-            libraries = self._node.libraries.request(stream.remote)
+            if poller := self._node.libraries.poller:
+                poller.ask()
             confirm = Confirm(self._state.replica_id, call.epoch, stream.positions.followed())
-            self._handover = call.epoch, libraries, stream.remote.request(confirm, Confirmed)
+            self._handover = call.epoch, stream.remote.request(confirm, Confirmed)
 
-    def _continue_handover(
-        self, epoch: int, libraries: Future[LibraryData], reply: Future[Confirmed]
-    ) -> None:
-        if isinstance(result := reply.result, Confirmed) and result.is_valid and libraries.is_done:
+    def _continue_handover(self, epoch: int, reply: Future[Confirmed]) -> None:
+        if (poller := self._node.libraries.poller) and poller.is_asking:
+            return
+        if isinstance(result := reply.result, Confirmed) and result.is_valid:
             self.promote(self._state.upstream, Promote(epoch=epoch), result.term)
             name = self._state.terms[-1].name
             self._node.acks.expect(result.replica, name, self._state.upstream, self._context.now)

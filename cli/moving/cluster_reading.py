@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from shmcache._engine import ANY_OTHER_DATABASE, read_dump, split_dump
+from shmcache._engine import ANY_OTHER_DATABASE, LIBRARIES_BYTES_MAX, read_dump, read_libraries, split_dump
 from shmcache.errors import Unavailable, WrongSet
 from shmcache.limits import (
     EXPORT_BATCH_BYTES,
@@ -16,7 +16,7 @@ from shmcache.limits import (
 from ..common.connection import open_client, router_shards
 from ..common.sets import Node, Primary, Sets, naming_set
 from .reading import LiveSource, SlotsMoved
-from .records import Record, grouped
+from .records import LIBRARY, Record, grouped, library_records
 
 _STRING_DUMP = b"\0"
 """The first byte of a string's DUMP payload."""
@@ -33,6 +33,16 @@ class ClusterSource:
         self.keys = sum(keys for _, keys in found.values())
 
     def __iter__(self) -> Iterator[Record]:
+        """A library that several sets have comes once."""
+        libraries: set[Record] = set()
+        for record in self._records():
+            if record.type != LIBRARY:
+                yield record
+            elif record not in libraries:
+                libraries.add(record)
+                yield record
+
+    def _records(self) -> Iterator[Record]:
         """Each set must serve the same slots throughout its turn as when the export began."""
         for name, slots in self._slots.items():
             primary = self._sets.primary(name)
@@ -59,6 +69,7 @@ def _key_count(primary: Primary) -> int:
 
 def _scanned(node: Node) -> Iterator[Record]:
     with open_client(node.url, max(node.timeout, EXPORT_TIMEOUT_S)) as client:
+        yield from library_records(read_libraries(client.function_dump(), LIBRARIES_BYTES_MAX))
         for pattern in (b"*", ANY_OTHER_DATABASE + b"*"):
             cursor = None
             while cursor != 0:

@@ -44,7 +44,7 @@ def export(
     as_json: Json = False,
     timeout: Timeout = 10.0,
 ) -> None:
-    """Export all keys of an instance, a cluster or one node's data directory to a portable file."""
+    """Export all keys and function libraries of an instance, a cluster or one node's data directory to a portable file."""
     from ..common.progress import progress_bar
     from .cluster_reading import ClusterSource
     from .file_names import format_of

@@ -12,6 +12,7 @@ from shmcache.errors import ConfigError, DamagedFile, InstanceNotFound, Shmcache
 from shmcache.limits import EXPORT_FRAME_BYTES, EXPORT_TIMEOUT_S
 from shmcache.persistence.blocks import Cipher
 from shmcache.persistence.files import held_open
+from shmcache.persistence.libraries import of_manifest, on_disk
 from shmcache.persistence.locking import holder_of
 from shmcache.persistence.recovery import Restore, find_restore, load, read_consistently
 from shmcache.persistence.segments import open_segment, scan, segment_path
@@ -22,9 +23,11 @@ from shmcache.protocol.shm.cluster import ClusterRegion
 from shmcache.protocol.shm.directory import Directory, even_slots
 from shmcache.protocol.shm.full_syncs import without_full_sync
 from shmcache.protocol.wire.slot_owners import ALL_SLOTS, Served
+from shmcache.server.common.function_libraries import NONE, LibrariesFile, texts_of
+from shmcache.server.common.paths import socket_folder
 
 from ..common.sets import note_one_node
-from .records import COLLECTIONS, Record, pages
+from .records import COLLECTIONS, Record, library_records, pages
 
 _BUSY_PAUSE_S = 0.001
 _BUSY_S_MAX = 10.0
@@ -78,11 +81,14 @@ class LiveSource:
         self._reader, self._shards = open_reader(snapshot), len(snapshot.shards)
         self._name, self._client = name, Client(f"shm://{name}")
         self.about = f"instance {name}"
+        # Not FUNCTION DUMP: a replica may forward that to a primary that is down.
+        self._libraries = LibrariesFile(socket_folder(snapshot), name, -1)
         self.keys = sum(self._reader.shard_info(shard)["keys"] for shard in range(self._shards))
 
     def __iter__(self) -> Iterator[Record]:
         served = _served_slots(self._name)
         with without_full_sync(self._name):
+            yield from library_records(texts_of(self._libraries.read()))
             for shard in range(self._shards):
                 yield from entries(self._reader, shard, lambda key: self._client.dump(key, timeout=EXPORT_TIMEOUT_S), served.mask)
         if _served_slots(self._name) != served:
@@ -119,6 +125,7 @@ class FolderSource:
         if restore is None:
             raise ConfigError(f"no snapshot or AOF in {folder}")
         self._restore, self._cipher = restore, cipher
+        self._libraries = (of_manifest(restore.snapshot, cipher) if number and restore.snapshot else on_disk(restore, cipher)) or NONE
         snapshot = restore.snapshot
         if snapshot is not None:
             self._shards, self.keys = len(snapshot.shards), snapshot.keys
@@ -153,10 +160,15 @@ class FolderSource:
                 # A replica neither expires nor evicts, and may take more than it was given.
                 owner.configure(replica=True)
                 try:
-                    load(self._restore, shard, self._shards, slots, owner.apply, self._cipher)
+                    load(self._restore, shard, self._shards, slots, functools.partial(self._apply, owner), self._cipher)
                 except _engine.EngineError as error:
                     raise DamagedFile(str(self._restore.folder), 0, f"shard {shard} cannot be read: {error}") from None
                 yield from entries(reader, 0, functools.partial(owner.command, "DUMP"))
+        yield from library_records(texts_of(self._libraries))
+
+    def _apply(self, owner: _engine.Owner, records: bytes) -> int:
+        self._libraries = _engine.libraries_in(records) or self._libraries
+        return owner.apply(records)
 
 
 @contextlib.contextmanager

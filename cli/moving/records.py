@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from shmcache._engine import DATABASE_PREFIXES, PART_PREFIX, split_dump
+from shmcache._engine import DATABASE_PREFIXES, PART_PREFIX, library_name, split_dump
 from shmcache.limits import MOVED_PAGE_BYTES, MOVED_PAGE_ELEMENTS
 
 COLLECTIONS: Final = frozenset(("hash", "list", "set", "zset", "stream"))
@@ -24,6 +24,10 @@ class Record(NamedTuple):
     expires_ms: int
     append: bool = False
     """These elements follow those of the record before, which is of the same key."""
+
+
+def library_records(texts: Iterable[bytes]) -> Iterator[Record]:
+    return (Record(library_name(text).encode(), LIBRARY, text, 0) for text in texts)
 
 
 def stored_key(database: int, key: bytes) -> bytes | None:

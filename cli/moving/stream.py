@@ -17,7 +17,7 @@ from shmcache.errors import ShmcacheError
 from shmcache.limits import MOVED_READ_BYTES, MOVED_RECORD_BYTES_MAX
 
 from ..common.files import UNREADABLE
-from .records import COLLECTIONS, Record, stored_key
+from .records import COLLECTIONS, LIBRARY, Record, stored_key
 
 VERSION: Final = 2
 _VERSIONS: Final = (1, VERSION)
@@ -73,7 +73,7 @@ class StreamWriter:
             item["expires_ms"] = record.expires_ms
         self._put(item)
         self.records += 1
-        self.keys += not record.append
+        self.keys += not record.append and record.type != LIBRARY
 
     def _put_bytes(self, item: dict[str, Any], name: str, data: bytes) -> None:
         if not self._is_json:
@@ -207,7 +207,7 @@ def _record(item: dict[str, Any], name: str, line: int) -> Record:
     if stored is None:
         return Record(key, f"{kind} of database {database}", None, 0)
     known, append = kind.strip().lower(), bool(item.get("append"))
-    if known == "string":
+    if known in ("string", LIBRARY):
         return Record(stored, known, _data(item, "value", name, line), expires_ms)
     if known not in COLLECTIONS:
         return Record(stored, kind, None, expires_ms)

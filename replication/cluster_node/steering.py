@@ -25,7 +25,6 @@ from ..roles import Roles
 from ..slot_moves.move_durability import Disk
 from ..slot_moves.moving import Mover
 from .disk_watch import DiskWatch
-from .library_acks import LibraryAcks
 from .memory_watch import MemoryWatch
 from .whole_slots import WholeSlots
 
@@ -48,7 +47,7 @@ class Steering:
     ) -> None:
         self._node, self._roles, self._followers, self._region = node, roles, followers, region
         self.mover = Mover(node, disk)
-        self._whole_slots, self._library_acks = WholeSlots(node, region), LibraryAcks(node)
+        self._whole_slots = WholeSlots(node, region)
         self._disk_watch, self._memory_watch = DiskWatch(node.name), MemoryWatch(node.name)
         self._progress = _Progress(Orders(serial=-1))
         self._body = self._obeyed = self._stamp = -1
@@ -64,7 +63,6 @@ class Steering:
         if orders.serial != before.serial:
             self._progress = _Progress(orders)
             standbys = [replica_id_of(one) for one in orders.standbys]
-            self._library_acks.require(standbys, is_new_epoch=before.epoch != orders.epoch)
             self._node.acks.require(standbys, len(orders.members))
             self._roles.obey(
                 orders, reconnects=(before.primary, before.epoch) != (orders.primary, orders.epoch)
@@ -77,8 +75,6 @@ class Steering:
             progress.ends = self._node.applier.everywhere("nothing")
         elif progress.ends and progress.ends.is_done and self._obeyed != progress.orders.serial:
             self._obeyed, progress.siblings_until = progress.orders.serial, now + SWITCHOVER_SIBLINGS_S
-        if progress.orders.role == "primary":
-            self._library_acks.announce(now)
         self.mover.tick(now)
         self._whole_slots.tick(self._roles.stream, now)
 
@@ -89,8 +85,6 @@ class Steering:
                 self.read_orders()
                 self.tick(now := self._node.context.now)
                 return self._report(now, wants_stamp=wants_stamp)
-            case messages.GetLibraries(known, replica):
-                return self._library_acks.answer(replica, known)
             case messages.GetBacklog() if self._node.backlog is not None:
                 return self._node.backlog.answer(call.history, call.shard, call.start, call.end)
             case messages.GetServed():
@@ -163,6 +157,4 @@ class Steering:
 
     def _has(self, node_id: str, ends: dict[int, int]) -> bool:
         follower = self._node.acks.followers.get(replica_id_of(node_id))
-        if follower is None or not self._library_acks.is_current(follower.replica_id):
-            return False
-        return follower.has(ends)
+        return follower is not None and self._followers.has(follower, ends)

@@ -4,9 +4,10 @@ The previous release, commit e86580b9, sends no release number. It is recognised
 releases before it lack.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from ..limits import LIBRARIES_ASK_MS
 from ..protocol.releases import OLDER, OLDEST_PEER, check_release
 
 # --- what its servers expect from ours --------------------------------------------------------------
@@ -51,3 +52,45 @@ def check_primary(replica_release: int, coordinates: object) -> None:
     """
     if replica_release == OLDEST_PEER:
         check_release(release_if(coordinates), "the primary to which this replica forwards writes")
+
+
+# --- function libraries, which its log does not carry -----------------------------------------------
+def withholds_libraries(upstream_release: int) -> bool:
+    """Only its relay sends no number. A rolling restart replaces the workers before the relay."""
+    return not upstream_release
+
+
+def lacks_libraries(asked_with: str | None, digest: str | None) -> bool:
+    """Its replicas acknowledge libraries by the digest with which they ask for them. Ours do not ask."""
+    return asked_with not in (None, digest)
+
+
+class LibraryPoller:
+    """Copies the libraries of its primary, for as long as one link lasts."""
+
+    def __init__(self, ask: Callable[[], Any], apply: Callable[[bytes], Any], log: Any) -> None:
+        """`ask` returns the future of a `LibraryData`, and `apply` the workers' `Batch`."""
+        self._ask, self._apply, self._log = ask, apply, log
+        self._due, self._last_error = 0.0, ""
+        self._asked: Any = None
+        self._applying: Any = None
+
+    @property
+    def is_asking(self) -> bool:
+        return self._asked is not None
+
+    def ask(self) -> None:
+        self._asked = self._ask()
+
+    def tick(self, now: float) -> None:
+        if self._asked is not None and (reply := self._asked.result) is not None:
+            self._asked, error = None, str(reply) if isinstance(reply, Exception) else ""
+            if error and error != self._last_error:
+                self._log.warning("cannot copy the function libraries from the primary", reason=error)
+            if not error and reply.data:
+                # The next question acknowledges them.
+                self._applying, self._due = self._apply(reply.data), 0.0
+            self._last_error = error
+        if now >= self._due and (self._applying is None or self._applying.is_done):
+            self._due = now + LIBRARIES_ASK_MS / 1000
+            self.ask()

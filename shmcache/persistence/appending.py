@@ -19,7 +19,6 @@ from ..protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
 from ..protocol.shm.rounds import Frames
 from .blocks import BlockWriter, Cipher
 from .files import Files
-from .libraries import log_change
 from .recovery import NOWHERE, Restore, close_open_segments, find_restore, sync_names
 from .segments import Scan, SegmentMeta, SegmentWriter, is_suspect, mark_suspect, segment_numbers
 from .snapshots import read_manifest, snapshot_folder, snapshot_numbers
@@ -66,7 +65,7 @@ class Appender:
         """Whether what is written leads from something on the disk; if not, nothing is durable."""
         self._next: tuple[int, dict[int, int], str] | None = None
         """Number, positions and predecessor of the segment that is to be begun when there is space again."""
-        self._libraries_segment = self._last_number = self._base_number = 0
+        self._last_number = self._base_number = 0
         self._dirty = False
         self._due = self._retry_at = self._sync_began = 0.0
         self._syncing: Future[tuple[int, dict[int, int]]] | None = None
@@ -206,14 +205,7 @@ class Appender:
     @property
     def has_records(self) -> bool:
         """Whether anything was written to the segment."""
-        return self._writer is not None and (self._writer.frames > 0 or self._libraries_segment == self.segment)
-
-    def append_libraries(self, data: bytes) -> None:
-        """Raises OSError. Without a base, the snapshot that becomes it has them."""
-        if segment := self._next[0] if self._next else self.segment:
-            log_change(self._files, self._folder, segment, time.time_ns() // 1_000_000, data, self._cipher)
-            self._libraries_segment = segment
-            self.file_bytes += len(data)
+        return self._writer is not None and self._writer.frames > 0
 
     def append(self, frames: Frames) -> None:
         """Write a round. What the disk does not take for want of space is kept. While `takes`."""

@@ -97,7 +97,7 @@ class Manifest:
     key: str = ""
     """Which key it is encrypted with."""
     libraries: str = ""
-    """Libraries of functions (libraries.py); empty: there were none."""
+    """The function libraries, in a snapshot of an earlier release (libraries.py)."""
     is_spread: bool = False
     """Of the slot table that the shards had."""
     purpose: Purpose = Purpose.BACKUP

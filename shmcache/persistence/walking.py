@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 from .._engine import Busy, LogFrame, LogTailer, Overtaken, Reader, ShardStream, StreamFrame
@@ -45,10 +46,14 @@ class Walk:
         shards: int,
         open_tailer: Callable[[int], LogTailer],
         fields: dict[str, Any],
+        libraries: tuple[Path, Path] | None = None,
     ) -> None:
-        """`open_tailer` starts at the end of a shard's log. `fields` go into the manifest."""
+        """`open_tailer` starts at the end of a shard's log. `fields` go into the manifest.
+
+        `libraries`: as for `ShardStream`.
+        """
         self._snapshot, self._reader, self._open_tailer, self._fields = snapshot, reader, open_tailer, fields
-        self.shards, self.number = shards, snapshot.number
+        self.shards, self.number, self._libraries = shards, snapshot.number, libraries
         self.purpose = Purpose.BACKUP
         """It may change until `publish`."""
         self._shards: list[_Shard | None] = [None] * shards
@@ -64,7 +69,7 @@ class Walk:
         """Walk one shard, a block at a time. Several shards may be copied at once."""
         with contextlib.ExitStack() as failed:
             tailer = failed.enter_context(contextlib.closing(self._open_tailer(number)))
-            stream = ShardStream(self._reader, number, tailer, flushes=True)
+            stream = ShardStream(self._reader, number, tailer, flushes=True, libraries=self._libraries)
             shard = self._shards[number] = _Shard(number, tailer, stream, self._snapshot.shard(number))
             failed.pop_all()
         while shard.permille < 1000:

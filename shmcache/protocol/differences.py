@@ -209,8 +209,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "FUNCTION LOAD",
-        "While a library loads, it sees every Lua module that its functions see, but cannot call commands. "
-        "Libraries are [replicated and saved](../guides/scripting.md#storage) separately from the data.",
+        "While a library loads, it sees every Lua module that its functions see, but cannot call commands.",
     ),
     ("FUNCTION STATS", "It shows the name of the running command in lower case."),
     # Pub/sub

@@ -272,9 +272,6 @@ class Lifecycle(BaseLifecycle):
     @event
     def promotion(self) -> None:
         self._check()
-        # Function libraries reach a replica up to a second after the data.
-        with connected(self.replica) as client:
-            wait_until(lambda: client.ask(["FUNCTION", "LIST"]) != [["*"]], SETTLE_S, "the library")
         self._kill(self.primary)
         relay_call(self.replica.name, "promote", timeout=SETTLE_S)
         self._swap()

@@ -15,6 +15,8 @@ import redis
 import shmcache
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
+from tests.replication.test_libraries import text as library
+from tests.replication.test_libraries import wait_names
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
 from tests.support.releases import LATEST, cases, output, release_python, served_by
 from tests.support.wheels import BUILD_S_MAX
@@ -133,9 +135,12 @@ def test_replication_between_the_releases(previous: str, old_is_primary: bool):
         with shmcache.connect(one.url) as client:
             for key, value in bulk.items():
                 client.set(key, value)
+            client.function_load(library("early", 1))
         with replica(one, workers=3, prefix=second) as two, shmcache.connect(two.url) as copy:
             with shmcache.connect(one.url) as client:
+                client.function_load(library("late", 2))
                 client.hset("h", "late", 1)
+            wait_names(two, b"early", b"late")
             wait_until(lambda: copy.hget("h", "late"), 60, "the last write")
             assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26 + len(bulk), 2001, b"2")
             assert copy.mget(list(bulk)) == list(bulk.values())

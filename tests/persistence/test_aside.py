@@ -12,7 +12,6 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.persistence import libraries
 from shmcache.server.supervisor.regions import list_objects
 from tests.persistence.calls import begin_cold, execute, keeper_call
 from tests.procedures.data import WAIT_S, fill, fill_all, state
@@ -53,11 +52,6 @@ def wait_saved(instance):
 
     wait_until(is_saved, WAIT_S, "the AOF has a base")
     keeper_call(instance, "sync")
-
-
-def saved_libraries(directory):
-    found = libraries.load(directory, None)
-    return found[0] if found else b""
 
 
 def power_off(instance):
@@ -156,9 +150,7 @@ def test_a_primary_that_returns_empty_leaves_the_replicas_files_aside(tmp_path, 
     with pair(durable(tmp_path / "a"), durable(tmp_path / "b", aof=aof)) as (a, b):
         execute(a, "FUNCTION", "LOAD", LIBRARY)
         expected = fill_all(a, b)
-        wait_until(lambda: execute(b, "FUNCTION", "LIST"))
         keeper_call(b, "save") if aof == "off" else wait_saved(b)
-        wait_until(lambda: b"answer" in saved_libraries(tmp_path / "b"), what="the library is saved")
         lose_disk(a)
         if replica == "reboots":
             power_off(b)

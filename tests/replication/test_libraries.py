@@ -9,7 +9,7 @@ import pytest
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ReadOnly
-from tests.replication.pairs import pair, primary, relay_pid, replica, role, wait_caught_up
+from tests.replication.pairs import pair, primary, relay_pid, replica, wait_caught_up
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import RunningInstance, wait_until
 
@@ -43,7 +43,7 @@ def test_at_the_greeting_and_later():
                     copy.execute_command("FUNCTION", *words)
             cache.execute_command("FUNCTION", "DELETE", "early")
             wait_names(two, b"late")
-            # A relay that was killed goes on asking.
+            # A relay that was killed misses nothing.
             os.kill(relay_pid(two), signal.SIGKILL)
             cache.execute_command("FUNCTION", "FLUSH")
             wait_names(two)
@@ -53,23 +53,17 @@ def test_at_the_greeting_and_later():
 def test_a_replica_gives_up_its_own():
     """What it had before it was a replica belongs to data that are gone, too."""
     with primary() as one, primary() as two, shmcache.connect(one.url) as cache, shmcache.connect(two.url) as other:
-        cache.function_load(text("theirs", 1))
         other.function_load(text("own", 2))
         relay_call(two.name, "replicate", {"primary": one.tcp})
-        wait_names(two, b"theirs")
-        assert names(cache) == [b"theirs"]
+        wait_names(two)
+        assert names(cache) == []
 
 
-@pytest.mark.slow
-def test_changes_of_role():
+def test_an_acknowledged_change_is_at_the_replica():
     with pair({"workers": 2}) as (one, two), shmcache.connect(one.url) as cache, shmcache.connect(two.url) as copy:
-        cache.function_load(text("kept", 1))
-        wait_names(two, b"kept")
-        relay_call(one.name, "switchover", {"to": two.name}, 10)
-        wait_until(lambda: role(one) == "replica" and role(two) == "primary", 20, "the switch-over")
-        wait_until(lambda: two.snapshot().shards[0].state == "serving", 5)
-        copy.function_load(text("new", 2))
-        wait_names(one, b"kept", b"new")
+        for number in range(5):
+            cache.with_options(ack=1, ack_timeout=30).function_load(text("f", number), replace=True)
+            assert copy.fcall_ro("f", 0) == number
 
 
 @pytest.mark.slow

@@ -30,7 +30,7 @@ from tests.simulation.network import STEP, Connection, Violation
 UNIX_MS = 1_600_000_000_000
 LOG_BYTES = 64 << 10
 IDLE_TICK_MS = 100
-NO_LIBRARIES = SimpleNamespace(data=b"", digest="0", look=bool)
+NO_LIBRARIES = SimpleNamespace(data=b"", digest="0", look=bool, paths=None)
 NO_DOORS = SimpleNamespace(lines=SimpleNamespace(set_acks=lambda *_: None, wake_tailers=id))
 IS_VERBOSE = "HISTORY_LOG" in os.environ
 

@@ -1,9 +1,8 @@
 """Which replicas `ack="all"` counts after a role change, and which ones a stop waits for."""
 
-from types import SimpleNamespace
-
-from shmcache.limits import LIBRARIES_ASK_MS, LINK_SILENCE_MS_MAX
+from shmcache.limits import LINK_SILENCE_MS_MAX
 from shmcache.protocol.shm.replication import Word
+from tests.simulation.instance import NO_LIBRARIES
 from tests.simulation.test_role_changes import world as world
 
 
@@ -27,15 +26,9 @@ def test_a_promoted_instance_does_not_count_the_replicas_of_its_earlier_term(wor
     assert b.replica_id not in a.relay.node.acks.followers
 
 
-def test_a_replica_is_behind_until_it_has_the_function_libraries(world):
+def test_a_replica_of_the_previous_release_is_behind_until_it_asks_with_the_current_libraries(world):
     a, b, _ = world.nodes.values()
-    world.run(LIBRARIES_ASK_MS)
-    node = a.relay.node
-    follower = node.acks.followers[b.replica_id]
-    assert a.relay.followers.has_everything(follower)
-    changed = node.libraries._store = SimpleNamespace(look=bool, keep=len, digest="new", data=b"")
-    assert not a.relay.followers.has_everything(follower)
-    for one in world.nodes.values():
-        one.relay.node.libraries._store = changed
-    world.run(2 * LIBRARIES_ASK_MS)
-    assert a.relay.followers.has_everything(follower)
+    follower = a.relay.node.acks.followers[b.replica_id]
+    for known, has_everything in (None, True), ("other", False), (NO_LIBRARIES.digest, True):
+        follower.libraries = known
+        assert a.relay.followers.has_everything(follower) == has_everything

@@ -87,8 +87,7 @@ class Word(IntEnum):
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
     UPSTREAM_COORDINATES = 12
     """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
-    STANDBY_LIBRARIES = 13
-    """Of a cluster's primary: `digest_word` of the function libraries that all its standbys have; 0: not known."""
+    # The previous release uses word 13.
     UPSTREAM_IS_SPREAD = 20
     """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
     FULL_SYNCS = ACKS_LAYOUT["FULL_SYNCS"]
@@ -118,11 +117,6 @@ FSYNCS_AT: Final = ACKS_LAYOUT["FSYNCS_AT"]
 IN_CLUSTER: Final = 1 << 62
 STANDBY_ABSENT: Final = ACKS_LAYOUT["STANDBY_ABSENT"]
 """A standby has no row: nothing counts as acknowledged."""
-
-
-def digest_word(digest: str) -> int:
-    """The start of a hexadecimal digest; 0 for an empty one."""
-    return int(digest[:16] or "0", 16)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,17 +1,15 @@
 """The libraries of functions of an instance: one file beside its sockets, in which all its processes look.
 
-Shard 0 writes it, on a replica the relay, each time as a whole and by rename; a start from disk writes it before any of them is there. Workers look before
-each call whether it is another one, the keeper and relays of replicas do so now and then.
+Shard 0 changes it through its log (engine/shm/src/log/libraries.rs). A start may write it first, from the files of earlier releases.
 """
 
 import hashlib
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 
-from ..._engine import LIBRARIES_BYTES_MAX, LIBRARIES_MAX
-from ...errors import ConfigError
+from ...protocol.shm.names import libraries_name
 from .paths import replace_file
 
 NONE: Final[bytes] = msgpack.packb([])
@@ -19,16 +17,8 @@ NONE: Final[bytes] = msgpack.packb([])
 Version = tuple[int, ...]
 
 
-def check(data: bytes) -> list[bytes]:
-    """The libraries' texts. Raises ValueError if these bytes are none."""
-    try:
-        texts = msgpack.unpackb(data)
-    except Exception as error:
-        raise ValueError(f"not libraries: {error!r}") from None
-    if type(texts) is not list or len(texts) > LIBRARIES_MAX or not all(type(text) is bytes for text in texts):
-        raise ValueError("not a list of libraries")
-    if sum(map(len, texts)) > LIBRARIES_BYTES_MAX:
-        raise ValueError(f"the function libraries are over the limit of {LIBRARIES_BYTES_MAX} bytes")
+def texts_of(data: bytes) -> list[bytes]:
+    texts: list[bytes] = msgpack.unpackb(data)
     return texts
 
 
@@ -37,7 +27,8 @@ class LibrariesFile:
 
     def __init__(self, folder: Path | str, instance: str, gid: int) -> None:
         self.path = Path(folder, f"{instance}.functions")
-        self._gid = gid
+        self.spare = Path(f"/dev/shm{libraries_name(instance)}")
+        self.paths, self._gid = (self.path, self.spare), gid
 
     def version(self) -> Version | None:
         try:
@@ -65,7 +56,7 @@ class Watched:
     """The file as one process has seen it last."""
 
     def __init__(self, file: LibrariesFile) -> None:
-        self.file = file
+        self.file, self.paths = file, file.paths
         self._seen: Version | None = ()
         self.data = NONE
         self.digest = ""
@@ -81,15 +72,6 @@ class Watched:
             return False
         self.data, self.digest = data, digest_of(data)
         return True
-
-    def keep(self, data: Any) -> int:
-        """Take what another instance has sent; how many libraries. Raises ConfigError, OSError."""
-        try:
-            count = len(check(data))
-        except (ValueError, TypeError) as error:
-            raise ConfigError(f"malformed function libraries: {error}") from None
-        self.file.write(data)
-        return count
 
 
 def digest_of(data: bytes) -> str:

@@ -9,7 +9,8 @@ from functools import partial
 from typing import Any
 
 from ...errors import ShmcacheError
-from ...limits import KEEPER_POLL_MS, LIBRARIES_LOOK_MS, PERSISTENCE_RETRY_MS
+from ...limits import KEEPER_IDLE_MS, KEEPER_POLL_MS, PERSISTENCE_RETRY_MS
+from ...persistence import libraries
 from ...persistence.appending import Appender
 from ...persistence.lifecycle import keeper_steps as steps
 from ...persistence.lifecycle import messages
@@ -41,7 +42,7 @@ class KeeperExecutor:
 
     def start(self, on_durable: Callable[[], None] = lambda: None) -> None:
         """Take up what is on disk, once every worker has served. Raises DamagedFile, OSError."""
-        self._step(self.storage.open(self.directory.snapshot(), on_durable, self._log_libraries))
+        self._step(self.storage.open(self.directory.snapshot(), on_durable))
 
     def turn(self) -> bool:
         """Do all that is due. True if it has read records."""
@@ -52,7 +53,6 @@ class KeeperExecutor:
         # With `always`, each turn ends with an fsync.
         busy = self._drain() if storage.gathering is None and not self._is_throttling else self._catch_up()
         records = storage.snapshots.times.records - before
-        storage.libraries.step(now)
         if now >= self._epoch_due:
             self._keep_epoch(now)
         if now >= self._core.checks_at:
@@ -79,7 +79,7 @@ class KeeperExecutor:
         if not tailers.prepare_wait():
             return 0
         polls = self.storage.snapshots.job or tailers.held_bytes or (aof is not None and aof.is_syncing)
-        return KEEPER_POLL_MS if polls else LIBRARIES_LOOK_MS
+        return KEEPER_POLL_MS if polls else KEEPER_IDLE_MS
 
     def call(self, name: str, arguments: dict[str, Any], reply: steps.Caller) -> None:
         """`reply` gets the result or an error, now or in a later turn."""
@@ -100,14 +100,11 @@ class KeeperExecutor:
             self._finish(wait)
         if storage.aof is not None and storage.aof.takes:
             self._catch_up()
-        storage.libraries.keep(self._host.clock())
         self._keep_epoch(self._host.clock())
         if storage.aof is not None:
             storage.aof.end()
         storage.snapshots.times.note(self._host.clock())
         cause = self._core.unsaved() if is_last else ""
-        if is_last and not cause and storage.libraries.last_error:
-            cause = f"the function libraries were not saved ({storage.libraries.last_error})"
         if cause:
             storage.region.store_unsaved(cause)
         if storage.archive is not None:
@@ -117,7 +114,6 @@ class KeeperExecutor:
     def _finish(self, wait: Callable[[float], object]) -> None:
         storage = self.storage
         self._follow_syncs()
-        storage.libraries.keep(self._host.clock())
         self._check_files()
         has_all = storage.aof is None and storage.snapshots.has_all(storage.log_ends())
         self._step(steps.Stopping(has_all, HELD.has_lost_any()))
@@ -162,13 +158,6 @@ class KeeperExecutor:
         if self.storage.syncs.poll():
             self._step(On.FULL_SYNC)
         self.storage.guard.check(self.storage.syncs, will_write=will_write)
-
-    def _log_libraries(self, data: bytes) -> None:
-        # They may have come with a sync that began after this turn's check.
-        self._follow_syncs(will_write=False)
-        self.storage.snapshots.times.records += 1
-        if self.storage.aof is not None:
-            self.storage.aof.append_libraries(data)
 
     # --- effects ------------------------------------------------------------------------------------
     def _step(self, event: steps.Event, now: float | None = None) -> None:
@@ -279,7 +268,6 @@ class KeeperExecutor:
         fields = {
             "first_segment": storage.aof.segment if storage.aof else 0,
             "replication": self._replication(),
-            "libraries": storage.libraries.for_manifest(),
         }
         storage.snapshots.compaction.written_at_snapshot = storage.aof.file_bytes if storage.aof else 0
         on_finished = partial(self._on_snapshot, is_base=effect.is_base)
@@ -292,6 +280,9 @@ class KeeperExecutor:
     def _on_snapshot(self, *, is_base: bool) -> None:
         aof, snapshots = self.storage.aof, self.storage.snapshots
         self.storage.guard.settle()
+        with contextlib.suppress(OSError):
+            # The snapshot supersedes this file of earlier releases.
+            (self.storage.folder / libraries.NAME).unlink()
         if aof is not None:
             snapshots.compaction.note_snapshot(
                 snapshots.last, aof.file_bytes, self.storage.total("used_bytes")

@@ -28,6 +28,7 @@ from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.persistence import PersistenceRegion, Text, Word
 from ...protocol.shm.progress import pack_progress
 from ...protocol.shm.streams import stream_threads
+from ..common.function_libraries import LibrariesFile
 from ..common.progress import LoggedProgress
 from ..common.settings import KeeperSettings
 from ..common.versions import OWN_VERSION
@@ -153,7 +154,8 @@ class Snapshots:
             self.on_disk_error(error)
             return self.failed(str(error))
         logs = [record.log_name for record in directory.shards]
-        walk = Walk(writer, reader, len(logs), lambda shard: _pacing_tailer(logs[shard]), fields)
+        libraries = LibrariesFile(self._settings.folder, self._settings.instance, self._settings.gid).paths
+        walk = Walk(writer, reader, len(logs), lambda shard: _pacing_tailer(logs[shard]), fields, libraries)
         threads = min(stream_threads(len(logs)), writer.threads_max)
         self.job = SnapshotJob(walk, threads, self._host.start_thread)
         self._on_finished = on_finished

@@ -19,7 +19,6 @@ from ...protocol.wire.moves import SaveReport
 from ..common.settings import KeeperSettings
 from ..common.stats import process_stats
 from .host import Host
-from .libraries import KeptLibraries
 from .pruning import Pruner
 from .replacement import ReplacementGuard
 from .snapshots import Snapshots
@@ -44,14 +43,11 @@ class Storage:
         self.snapshots = Snapshots(settings, self.region, self._cipher, log, self.host, self._pruner)
         self.snapshots.on_disk_error = lambda why: self.aof.note_failed_snapshot(why) if self.aof else None
 
-    def open(
-        self, layout: DirectorySnapshot, on_durable: Callable[[], None], on_libraries: Callable[[bytes], None]
-    ) -> Started:
+    def open(self, layout: DirectorySnapshot, on_durable: Callable[[], None]) -> Started:
         """Raises DamagedFile, OSError."""
         self.layout, self.reader, self._on_durable = layout, open_reader(layout), on_durable
         prepare_folder(self.folder, self.host.files)
         self.snapshots.open()
-        self.libraries = KeptLibraries(self._settings, self.host.files, self._cipher, self._log, on_libraries)
         self.set_policy(self._settings.aof)
         starts = self.aof.begin() if self.aof else {}
         if self._settings.archive:
@@ -139,7 +135,7 @@ class Storage:
             segment_bytes_max=self._settings.aof_segment_bytes,
             archive=self.archive.status() if self.archive is not None else None,
             overtaken=overruns,
-            last_error=self.snapshots.last_error or self.libraries.last_error,
+            last_error=self.snapshots.last_error,
             process=process_stats(),
         )
         return {**status, **self.snapshots.status(self.total("used_bytes")), **self.guard.status()}

@@ -21,6 +21,7 @@ from .limit import Limit
 from .loop import Service
 from .peers import PeerLines
 from .restore import begin_restoring, prepare_for_peers, restore_shard
+from .scripts import log_libraries, open_libraries
 from .time_slice import take_short_turns
 
 
@@ -42,7 +43,9 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
             # Before the relay says so: what is read from disk is a state of the primary, and must stay one.
             owner.configure(replica=True)
             owner.set_primary(settings.replica_of)
+        open_libraries(owner, settings)
         loaded = restore_shard(owner, settings, slots, log)
+        log_libraries(owner, log, is_new=settings.create)
         if settings.pools_memory:
             owner.join_pool(peers)
         prepare_for_peers(owner, settings)

@@ -9,7 +9,7 @@ from ...errors import InstanceNotFound, LayoutMismatch, ProtocolError
 from ...limits import DROP_SLICE_US, FORWARD_GRACE_S, MARK_SLICE_US
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.shm.cluster import ClusterRegion
-from ...protocol.shm.replication import FSYNCS_AT, ReplicationRegion, Word, digest_word
+from ...protocol.shm.replication import FSYNCS_AT, ReplicationRegion, Word
 from ...protocol.wire import codec, frames
 from ...protocol.wire.needs import Ack, parse_ack
 from ..common.paths import bell_path
@@ -17,6 +17,7 @@ from ..common.settings import WorkerSettings
 from .durability import Disk
 from .import_lock import ImportLock
 from .listener import Doors
+from .scripts import log_libraries
 
 _NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp"})
 """Options that are whole numbers: checked before anything is executed."""
@@ -146,13 +147,6 @@ class Replicating:
         self._bell.silence()
         self.is_rung = True
 
-    def standby_has_libraries(self, digest: str) -> bool:
-        """True also if there is no standby."""
-        region, acks = self._region, self._acks
-        if region is None or acks is None or acks.standby_position(self._shard) is None:
-            return True
-        return region.word(Word.STANDBY_LIBRARIES) == digest_word(digest)
-
     def fsyncs(self, mark: list[int] | None) -> dict[str, Any]:
         """Which disks have the log up to the `mark` of an earlier answer, or else up to its end."""
         self.look()
@@ -203,6 +197,8 @@ class Replicating:
                     self.import_lock.release()
                 self._owner.raise_stamp(int(arguments.get("stamp", 0)))
                 self._owner.set_primary(str(arguments["primary"]))
+                # This relay may have replaced one of the previous release, which wrote the file itself.
+                log_libraries(self._owner, self._log)
                 self._log.info("role", **arguments)
                 return {"position": self._owner.log_position}
         # "nothing" and "barrier": how far its log is; between two batches, so that all with such a stamp is in it.

@@ -144,7 +144,6 @@ impl PyEmbedded {
             instance: String::new(),
             shard: 0,
             shards: 1,
-            gid: None,
             time_limit: Duration::from_millis(script_time_ms),
             redis_version,
             run_id: "0".repeat(40),
@@ -153,7 +152,8 @@ impl PyEmbedded {
                 hub,
             }),
         };
-        owner.try_borrow_mut()?.parts()?.0.scripts = Some(Box::new(Scripts::new(settings)));
+        let scripts = Scripts::new(settings, owner.try_borrow_mut()?.parts()?.0);
+        owner.try_borrow_mut()?.parts()?.0.scripts = Some(Box::new(scripts));
         let (engine, receivers) = Default::default();
         Ok(PyEmbedded {
             owner: owner.unbind(),

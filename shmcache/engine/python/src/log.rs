@@ -169,7 +169,7 @@ fn decode_records<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, P
     let list = PyList::empty(py);
     for item in self::records(records) {
         let (record, _) = item.map_err(damaged)?;
-        if record.replaced_write().is_some() {
+        if record.replaced_write().is_some() || record.libraries().is_some() {
             continue;
         }
         let (at, value) = match record.effect {

@@ -10,10 +10,9 @@ from typing import Any, assert_never
 from ....config import Config
 from ....errors import ConfigError, LayoutMismatch, NoSpace
 from ....persistence.aside.saving import save_aside
-from ....persistence.blocks import Cipher, open_cipher
+from ....persistence.blocks import open_cipher
 from ....persistence.files import OS_FILES
-from ....persistence.libraries import load as load_libraries
-from ....persistence.libraries import logged_changes, of_manifest, unpack
+from ....persistence.libraries import on_disk
 from ....persistence.lifecycle import markers
 from ....persistence.lifecycle.facts import Disk, Facts, Memory, survey_disk, survey_files, survey_memory
 from ....persistence.lifecycle.start import Fetch, Options, ReadFiles, Refusal, Start, Step, decide
@@ -181,8 +180,9 @@ class _Executor:
                     note(checked, len(self._shards))
                     refuse_foreign_keys(plan.instance, item.shard, self._forbidden, "/dev/shm")
             case Step.READ_LIBRARIES:
-                if not start.warm or self._libraries_file.version() is None:
-                    self._libraries = _libraries_on_disk(self._folder, start.restore, self._cipher)
+                if not (start.warm and any(path.exists() for path in self._libraries_file.paths)):
+                    restore = start.restore or Restore(self._folder, None, ())
+                    self._libraries = on_disk(restore, self._cipher) or NONE
             case Step.SAVE_FILES:
                 _save_files(self._folder, log)
             case Step.REMOVE_REGIONS:
@@ -258,19 +258,6 @@ def _fetch(config: Config, folder: Path, log: Any, steps: Steps) -> bool:
             restore=url,
         )
     return False
-
-
-def _libraries_on_disk(folder: Path, restore: Restore | None, cipher: Cipher | None) -> bytes | None:
-    """None if the disk knows of none."""
-    restore = restore or Restore(folder, None, ())
-    # An earlier release's append-only file without a snapshot has only the newest.
-    goes_back = bool(restore.until_ms and (restore.snapshot or logged_changes(folder, restore.segments)))
-    if not goes_back and (found := load_libraries(folder, cipher)) is not None:
-        return found[0]
-    for name in logged_changes(folder, restore.segments, restore.until_ms)[-1:]:
-        return unpack((folder / name).read_bytes(), str(folder / name), cipher)[0]
-    data = of_manifest(restore.snapshot, cipher) if restore.snapshot else None
-    return data or (NONE if goes_back or markers.is_restored(folder) else None)
 
 
 def _region_of_warm_data(plan: Plan, folder: Path) -> PersistenceRegion:

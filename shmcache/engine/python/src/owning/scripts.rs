@@ -3,6 +3,9 @@
 use super::owner::PyOwner;
 use crate::errors::{self, EngineError};
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use shm::log::libraries::{self, Files};
+use shm::log::record::records;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,13 +44,12 @@ impl PyScripts {
 #[pymethods]
 impl PyScripts {
     #[new]
-    #[pyo3(signature = (owner, *, folder, instance, gid, time_limit_ms, redis_version, run_id, log, start_hub))]
+    #[pyo3(signature = (owner, *, folder, instance, time_limit_ms, redis_version, run_id, log, start_hub))]
     #[allow(clippy::too_many_arguments)]
     fn new(
         owner: Bound<PyOwner>,
         folder: PathBuf,
         instance: String,
-        gid: i64,
         time_limit_ms: u64,
         redis_version: String,
         run_id: String,
@@ -55,11 +57,11 @@ impl PyScripts {
         start_hub: Py<PyAny>,
     ) -> PyResult<PyScripts> {
         let (scripts, host) = (PyScripts(owner.clone().unbind()), Box::new(PyHost { log, start_hub }));
-        let (gid, time_limit) = (gid.try_into().ok(), Duration::from_millis(time_limit_ms));
+        let time_limit = Duration::from_millis(time_limit_ms);
         scripts.with_owner(owner.py(), |owner| {
             let (shard, shards) = (owner.shard().0 as u16, owner.shard().1 as u16);
-            let settings = Settings { folder: Some(folder), instance, shard, shards, gid, time_limit, redis_version, run_id, host };
-            owner.scripts = Some(Box::new(Scripts::new(settings)));
+            let settings = Settings { folder: Some(folder), instance, shard, shards, time_limit, redis_version, run_id, host };
+            owner.scripts = Some(Box::new(Scripts::new(settings, owner)));
         })?;
         Ok(scripts)
     }
@@ -87,11 +89,36 @@ fn library_name(py: Python, text: &[u8]) -> PyResult<String> {
     shebang::of_library(text).map(|(name, _)| name).map_err(|fail| errors::fail(py, fail))
 }
 
+#[pyfunction]
+fn set_library_files(owner: &mut PyOwner, paths: (PathBuf, PathBuf), gid: i64) -> PyResult<()> {
+    let files = Files { current: paths.0, spare: paths.1, gid: gid.try_into().ok() };
+    owner.parts().map(|(owner, _)| owner.set_library_files(files))
+}
+
+#[pyfunction]
+fn settle_libraries(owner: &mut PyOwner, is_new: bool) -> PyResult<()> {
+    Ok(owner.parts()?.0.settle_libraries(is_new)?)
+}
+
+#[pyfunction]
+fn libraries_record<'py>(py: Python<'py>, packed: &[u8]) -> Bound<'py, PyBytes> {
+    PyBytes::new(py, &libraries::statement(packed))
+}
+
+#[pyfunction]
+fn libraries_in<'py>(py: Python<'py>, data: &[u8]) -> Option<Bound<'py, PyBytes>> {
+    let found = records(data).map_while(Result::ok).filter_map(|(record, _)| record.libraries());
+    found.last().map(|packed| PyBytes::new(py, packed))
+}
+
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("SCRIPT_NOTICE_S", limits::NOTICE.as_secs_f64())?;
-    module.add("LIBRARIES_MAX", limits::LIBRARIES_MAX)?;
     module.add("LIBRARIES_BYTES_MAX", limits::LIBRARIES_BYTES_MAX)?;
     module.add("FLAG_SCRIPTS", worker::commands::batch::FLAG_SCRIPTS)?;
     module.add_function(wrap_pyfunction!(library_name, module)?)?;
+    module.add_function(wrap_pyfunction!(set_library_files, module)?)?;
+    module.add_function(wrap_pyfunction!(settle_libraries, module)?)?;
+    module.add_function(wrap_pyfunction!(libraries_record, module)?)?;
+    module.add_function(wrap_pyfunction!(libraries_in, module)?)?;
     module.add_class::<PyScripts>()
 }

@@ -6,8 +6,10 @@ use crate::errors;
 use crate::log::PyLogTailer;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use shm::log::libraries::Files;
 use shm::reader::copy::Scope;
 use shm::stream::ShardStream;
+use std::path::PathBuf;
 
 #[pyclass(name = "StreamFrame", module = "shmcache._engine", frozen, get_all)]
 struct PyStreamFrame {
@@ -66,7 +68,8 @@ impl PyShardStream {
 #[pymethods]
 impl PyShardStream {
     #[new]
-    #[pyo3(signature = (reader, shard, tailer = None, *, slots = None, filters_log = false, flushes = false, within = None))]
+    #[pyo3(signature = (reader, shard, tailer = None, *, slots = None, filters_log = false, flushes = false, within = None, libraries = None))]
+    #[allow(clippy::too_many_arguments)]
     fn new(
         reader: Py<PyReader>,
         shard: usize,
@@ -75,17 +78,24 @@ impl PyShardStream {
         filters_log: bool,
         flushes: bool,
         within: Option<(u64, u64)>,
+        libraries: Option<(PathBuf, PathBuf)>,
     ) -> PyResult<PyShardStream> {
         reader.get().shard(shard)?;
         let slots = slots
             .map(slot_bitmap)
             .transpose()?
             .map_or(Vec::new(), |bitmap| bitmap.to_vec());
+        let mut stream = ShardStream::new(Scope { slots, within }, filters_log, flushes);
+        stream.libraries = libraries.filter(|_| shard == 0).map(|(current, spare)| Files {
+            current,
+            spare,
+            gid: None,
+        });
         Ok(PyShardStream {
             reader,
             shard,
             tailer,
-            stream: ShardStream::new(Scope { slots, within }, filters_log, flushes),
+            stream,
             buffer: Vec::new(),
         })
     }

@@ -185,3 +185,9 @@ pub fn free_bytes(fd: BorrowedFd) -> Option<u64> {
     #[allow(clippy::useless_conversion)] // The counts have 32 bits on macOS.
     (found.f_blocks > 0).then(|| u64::from(found.f_bavail).saturating_mul(found.f_frsize))
 }
+
+/// The effective user of this process.
+pub fn user_id() -> u32 {
+    // SAFETY: it has no arguments, and cannot fail.
+    unsafe { libc::geteuid() }
+}

@@ -1,23 +1,23 @@
 //! Function libraries, and the FUNCTION command.
 //!
-//! One file holds the libraries of all shards (`server/common/function_libraries.py`). Shard 0 replaces it by rename, and every
-//! worker checks before each call whether it has changed.
+//! One file holds the libraries of all shards. Shard 0 changes it through its log (`owner/libraries.rs`), and every worker
+//! checks before each call whether it has changed.
 
 use super::library::Function;
 use super::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, TEXT_BYTES_MAX};
 use super::runtime::{Program, Runtime};
 use super::sandbox::Slot;
 use super::stdlib::cmsgpack::{read, write_map, Item};
-use super::{is, library, lossy, shebang, values, Failure, Settings};
+use super::{is, library, lossy, shebang, values, Failure};
 use crate::owner::Owner;
 use crate::rdb;
 use hashlink::LinkedHashMap;
 use protocol::reply::Sink;
 use protocol::table::OTHERS;
-use protocol::{Args, Fail, Reason};
+use protocol::{Args, Fail, Reason, Refused};
 use shm::glob;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::sync::Arc;
+use shm::log::libraries::Files;
+use std::os::unix::fs::MetadataExt;
 use std::{fs, io};
 
 /// The start of a FUNCTION DUMP of the first releases.
@@ -31,18 +31,18 @@ struct Library {
 /// Inode, modification time and size of the file; None if it is missing.
 type Version = Option<(u64, i64, i64, u64)>;
 
+#[derive(Default)]
 pub struct Functions {
-    settings: Arc<Settings>,
     /// None without a server: then `kept` stands for the file, with the number of its writes.
-    path: Option<std::path::PathBuf>,
+    files: Option<Files>,
     kept: Option<(u64, Vec<u8>)>,
     /// The file's version and the Lua state's generation that the libraries belong to.
     loaded: Option<(Version, u64)>,
     libraries: LinkedHashMap<String, Library>,
     /// By the name in lower case.
     programs: LinkedHashMap<Vec<u8>, Program>,
-    /// The file before its first change in the open group.
-    before: Option<Vec<u8>>,
+    /// What the file will have if the open group commits.
+    uncommitted: Option<Vec<u8>>,
     pub changes: u64,
 }
 
@@ -77,6 +77,10 @@ fn undump(payload: &[u8]) -> Result<Vec<Vec<u8>>, Fail> {
         .map_or_else(|| rdb::libraries(payload, LIBRARIES_BYTES_MAX), Ok)
 }
 
+fn unstored(error: io::Error) -> Fail {
+    Fail::err(format!("the function libraries cannot be stored: {error}"))
+}
+
 /// The `engines` of FUNCTION STATS.
 pub fn write_engines(out: &mut Vec<u8>, (libraries, functions): (usize, usize)) {
     write_map(out, 1);
@@ -89,17 +93,10 @@ pub fn write_engines(out: &mut Vec<u8>, (libraries, functions): (usize, usize)) 
 }
 
 impl Functions {
-    pub fn new(settings: Arc<Settings>) -> Functions {
-        let (path, libraries, programs) = (settings.path("functions"), LinkedHashMap::new(), LinkedHashMap::new());
+    pub fn new(files: Option<Files>) -> Functions {
         Functions {
-            settings,
-            path,
-            kept: None,
-            loaded: None,
-            libraries,
-            programs,
-            before: None,
-            changes: 0,
+            files,
+            ..Functions::default()
         }
     }
 
@@ -117,10 +114,10 @@ impl Functions {
     }
 
     fn version(&self) -> Version {
-        let Some(path) = &self.path else {
+        let Some(files) = &self.files else {
             return self.kept.as_ref().map(|(writes, _)| (*writes, 0, 0, 0));
         };
-        fs::metadata(path)
+        fs::metadata(&files.current)
             .ok()
             .map(|file| (file.ino(), file.mtime(), file.mtime_nsec(), file.size()))
     }
@@ -133,38 +130,30 @@ impl Functions {
     }
 
     fn read(&self) -> Option<Vec<u8>> {
-        match &self.path {
-            Some(path) => fs::read(path).ok(),
+        match &self.files {
+            Some(files) => fs::read(&files.current).ok(),
             None => self.kept.as_ref().map(|(_, data)| data.clone()),
         }
     }
 
-    fn write(&mut self, data: &[u8]) -> io::Result<()> {
-        let fresh = self.settings.path(&format!("functions.{}", std::process::id()));
-        let Some((path, fresh)) = self.path.as_ref().zip(fresh) else {
-            self.kept = Some((self.kept.as_ref().map_or(0, |(writes, _)| writes + 1), data.to_vec()));
-            return Ok(());
-        };
-        let mode = if self.settings.gid.is_some() { 0o640 } else { 0o600 };
-        fs::write(&fresh, data)
-            .and_then(|()| std::os::unix::fs::chown(&fresh, None, self.settings.gid))
-            .and_then(|()| fs::set_permissions(&fresh, fs::Permissions::from_mode(mode)))
-            .and_then(|()| fs::rename(&fresh, path))
-            .inspect_err(|_| drop(fs::remove_file(&fresh)))
+    /// Has the open group commit the libraries that are loaded.
+    fn save(&mut self, owner: &mut Owner) -> Result<(), Fail> {
+        let packed = self.packed();
+        owner.change_libraries(&packed).map_err(unstored)?;
+        self.uncommitted = Some(packed);
+        Ok(())
     }
 
-    fn save(&mut self) -> Result<(), Fail> {
-        self.write(&self.packed())
-            .map_err(|error| Fail::err(format!("the function libraries cannot be stored: {error}")))
-    }
-
-    /// Restores the file if the group that changed it is abandoned.
     #[inline]
     pub fn end_group(&mut self, is_committed: bool) {
-        if let Some(before) = self.before.take().filter(|_| !is_committed) {
-            let _ = self.write(&before);
-            self.loaded = None;
+        let Some(packed) = self.uncommitted.take() else { return };
+        if is_committed && self.files.is_none() {
+            self.kept = Some((self.kept.as_ref().map_or(0, |(writes, _)| writes + 1), packed));
         }
+        self.loaded = self
+            .loaded
+            .filter(|_| is_committed)
+            .map(|(_, generation)| (self.version(), generation));
     }
 
     /// Loads the libraries again if the file has changed or the Lua state was replaced.
@@ -173,15 +162,15 @@ impl Functions {
         if self.loaded == Some((version, runtime.generation)) {
             return Ok(());
         }
-        if version.is_none() && self.loaded.is_some() && !self.libraries.is_empty() {
-            // Only a cleaner of temporary files removes it.
-            self.save()?;
+        let is_lost = version.is_none() && self.loaded.is_some() && !self.libraries.is_empty() && self.uncommitted.is_none();
+        if let Some(files) = self.files.as_ref().filter(|_| is_lost) {
+            files.restore(&self.packed()).map_err(unstored)?;
             version = self.version();
         }
-        let texts = if version.is_some() {
-            self.read().and_then(|data| unpack(&data))
-        } else {
-            Some(Vec::new())
+        let texts = match &self.uncommitted {
+            Some(packed) => unpack(packed),
+            None if version.is_some() => self.read().and_then(|data| unpack(&data)),
+            None => Some(Vec::new()),
         };
         let texts = texts.ok_or(Fail::err("the function libraries cannot be read"))?;
         self.loaded = None;
@@ -264,17 +253,22 @@ impl Functions {
         if owner.is_replica() {
             return Err(Fail::new("READONLY", owner.refusal()).because(Reason::Replica).into());
         }
+        if owner.shard().0 != 0 {
+            return Err(Failure::Abort(Refused::Wider.into()));
+        }
         if owner.in_group() && owner.reaches() {
             // No shard may call a function of a transaction that can still be abandoned.
             owner.hold_all().map_err(|refused| Failure::Abort(refused.into()))?;
         }
         self.changes += 1;
         self.refresh(runtime)?;
-        if owner.in_group() && self.before.is_none() {
-            self.before = Some(self.packed());
+        let is_alone = !owner.in_group();
+        let changed = owner.grouped(|owner| self.change(runtime, &name, args, out).and_then(|()| self.save(owner)));
+        self.loaded = self.loaded.filter(|_| changed.is_ok());
+        if is_alone {
+            // The owner cannot reach its scripts while one of their commands runs.
+            self.end_group(changed.is_ok());
         }
-        let changed = self.change(runtime, &name, args, out).and_then(|()| self.save());
-        self.loaded = changed.is_ok().then(|| (self.version(), runtime.generation));
         Ok(changed?)
     }
 

@@ -66,8 +66,6 @@ pub struct Settings {
     pub instance: String,
     pub shard: u16,
     pub shards: u16,
-    /// The group that may read the libraries' file.
-    pub gid: Option<u32>,
     pub time_limit: Duration,
     pub redis_version: String,
     pub run_id: String,
@@ -191,13 +189,13 @@ struct Attempt {
 }
 
 impl Scripts {
-    pub fn new(settings: Settings) -> Scripts {
+    pub fn new(settings: Settings, owner: &Owner) -> Scripts {
         // A marker of the previous worker describes no running script.
         let _ = settings.worker_path(settings.shard, "script").map(std::fs::remove_file);
         let settings = Arc::new(settings);
         Scripts {
             cache: Cache::new(&settings),
-            functions: Functions::new(settings.clone()),
+            functions: Functions::new(owner.library_files().cloned()),
             publisher: Publisher::new(settings.clone()),
             runtime: Runtime::new(settings),
             rights: None,
@@ -468,6 +466,7 @@ impl Owner {
     /// Settles what scripts did outside the shard, when their group is committed or abandoned.
     #[inline]
     pub(crate) fn end_script_effects(&mut self, is_committed: bool) {
+        self.drop_libraries();
         if let Some(scripts) = &mut self.scripts {
             scripts.publisher.end_group(is_committed);
             scripts.functions.end_group(is_committed);
