@@ -4,6 +4,7 @@
 //! but no index word points at them. Commit publishes all records in one store and then links; a kill before that leaves nothing, a kill
 //! after it is redone from the log.
 
+pub(super) mod libraries;
 mod notices;
 
 use super::budget::admission::GroupAdmission;

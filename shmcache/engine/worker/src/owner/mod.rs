@@ -23,7 +23,6 @@ mod head;
 mod housekeeping;
 pub mod lease_table;
 mod leases;
-mod libraries;
 mod loading;
 pub mod marks;
 mod overlay;
@@ -126,7 +125,7 @@ pub struct Owner {
     pub script_flushes: u64,
     /// None outside workers, and while a script runs.
     pub scripts: Option<Box<crate::scripting::Scripts>>,
-    libraries: libraries::Libraries,
+    libraries: group::libraries::Libraries,
     /// The walk of the index after an attach; None when it is through. `tally` and the heap's used bytes are estimates until then.
     walk: Option<Walk>,
     clock: Clock,

@@ -1,6 +1,6 @@
 //! Function libraries, and the FUNCTION command.
 //!
-//! One file holds the libraries of all shards. Shard 0 changes it through its log (`owner/libraries.rs`), and every worker
+//! One file holds the libraries of all shards. Shard 0 changes it through its log (`owner/group/libraries.rs`), and every worker
 //! checks before each call whether it has changed.
 
 use super::library::Function;

@@ -1,6 +1,6 @@
 //! The owner's part in a change of the function libraries (`shm::log::libraries`): it commits with the open group.
 
-use super::Owner;
+use crate::owner::Owner;
 use protocol::Refused;
 use shm::layout::{header, Origin};
 use shm::log::libraries::{self, digest, Files, KEY, NONE};
@@ -25,12 +25,12 @@ pub struct Libraries {
 
 impl Libraries {
     #[inline]
-    pub(super) fn is_changed(&self) -> bool {
+    pub(in crate::owner) fn is_changed(&self) -> bool {
         self.change.is_some()
     }
 
     /// What the open group's change takes in the log.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::owner) fn bytes(&self) -> u64 {
         self.change.as_ref().map_or(0, |change| libraries::bytes(&change.packed))
     }
 }
@@ -49,7 +49,9 @@ impl Owner {
     /// `is_new`: the shard was just created, so the disk has what the file has, and replicas take a full sync.
     pub fn settle_libraries(&mut self, is_new: bool) -> io::Result<()> {
         let is_free = self.shard().0 == 0 && !self.in_group();
-        let Some(files) = self.libraries.files.clone().filter(|_| is_free) else { return Ok(()) };
+        let Some(files) = self.libraries.files.clone().filter(|_| is_free) else {
+            return Ok(());
+        };
         let logged = self.map.load(header::LIBRARIES);
         let Some(packed) = files.read(logged)? else { return Ok(()) };
         if is_new || digest(&packed) == logged {
@@ -57,10 +59,14 @@ impl Owner {
             return files.prepare(&packed).map(|()| files.publish(&packed));
         }
         // A new stamp would make these data look newer than those of other nodes.
-        let origin = Origin { stamp: self.last_stamp, node: self.node() };
+        let origin = Origin {
+            stamp: self.last_stamp,
+            node: self.node(),
+        };
         self.prepare_libraries(&packed, origin, true)?;
         self.open_group();
-        self.commit_group().map_err(|refused| io::Error::other(format!("{refused:?}")))
+        self.commit_group()
+            .map_err(|refused| io::Error::other(format!("{refused:?}")))
     }
 
     /// Have these libraries when the open group commits.
@@ -72,20 +78,28 @@ impl Owner {
     fn prepare_libraries(&mut self, packed: &[u8], origin: Origin, is_statement: bool) -> io::Result<()> {
         if let Some(files) = &self.libraries.files {
             files.prepare(packed)?;
-            self.libraries.change = Some(Change { packed: packed.to_vec(), origin, is_statement });
+            self.libraries.change = Some(Change {
+                packed: packed.to_vec(),
+                origin,
+                is_statement,
+            });
         }
         Ok(())
     }
 
     /// A primary takes no libraries from its active-active peers, or from the source of a slot move.
     #[cold]
-    pub(super) fn replay_libraries(&mut self, record: &Record) -> Result<(), Refused> {
+    pub(in crate::owner) fn replay_libraries(&mut self, record: &Record) -> Result<(), Refused> {
         let is_wanted = (self.is_replica() || self.is_loading()) && !record.is_move();
-        let Some(files) = self.libraries.files.as_ref().filter(|_| is_wanted) else { return Ok(()) };
+        let Some(files) = self.libraries.files.as_ref().filter(|_| is_wanted) else {
+            return Ok(());
+        };
         let (epoch, stamp) = self.libraries.newest;
         let is_known = if record.created {
             self.libraries.newest = (0, 0);
-            files.read(self.map.load(header::LIBRARIES)).is_ok_and(|own| own.as_deref().unwrap_or(NONE) == record.value)
+            files
+                .read(self.map.load(header::LIBRARIES))
+                .is_ok_and(|own| own.as_deref().unwrap_or(NONE) == record.value)
         } else {
             epoch == self.epoch() && record.stamp <= stamp
         };
@@ -94,22 +108,38 @@ impl Owner {
         }
         // Point-in-time recovery must not take a statement for older than the records before it.
         let stamp = if record.created { self.last_stamp } else { record.stamp };
-        self.prepare_libraries(record.value, Origin { stamp, node: record.node }, record.created).map_err(|_| Refused::NoSpace)
+        self.prepare_libraries(
+            record.value,
+            Origin {
+                stamp,
+                node: record.node,
+            },
+            record.created,
+        )
+        .map_err(|_| Refused::NoSpace)
     }
 
     /// Encode the open group's change, if it has one.
     #[inline]
-    pub(super) fn stage_libraries(&mut self, more: bool) {
+    pub(in crate::owner) fn stage_libraries(&mut self, more: bool) {
         if let Some(change) = &self.libraries.change {
             let record = self.record(Effect::Delete, change.origin, &KEY);
-            self.log.stage(Record { event: 0, more, created: change.is_statement, value: &change.packed, ..record });
+            self.log.stage(Record {
+                event: 0,
+                more,
+                created: change.is_statement,
+                value: &change.packed,
+                ..record
+            });
         }
     }
 
     /// After the log has the group, and before APPLIED_POSITION passes it.
     #[inline]
-    pub(super) fn publish_libraries(&mut self) {
-        let Some((files, change)) = self.libraries.files.as_ref().zip(self.libraries.change.take()) else { return };
+    pub(in crate::owner) fn publish_libraries(&mut self) {
+        let Some((files, change)) = self.libraries.files.as_ref().zip(self.libraries.change.take()) else {
+            return;
+        };
         self.map.publish(header::LIBRARIES, digest(&change.packed));
         files.publish(&change.packed);
         if !change.is_statement {
@@ -118,7 +148,7 @@ impl Owner {
     }
 
     /// After a redo, `settle_libraries` renames the file.
-    pub(super) fn note_libraries(&mut self, packed: &[u8]) {
+    pub(in crate::owner) fn note_libraries(&mut self, packed: &[u8]) {
         self.map.publish(header::LIBRARIES, digest(packed));
     }
 
