@@ -64,6 +64,10 @@ def test_an_acknowledged_change_is_at_the_replica():
         for number in range(5):
             cache.with_options(ack=1, ack_timeout=30).function_load(text("f", number), replace=True)
             assert copy.fcall_ro("f", 0) == number
+        # A worker of the previous release changes only the file. Its successor logs that.
+        (one.folder / f"{one.name}.functions").write_bytes(b"\x90")
+        one.wait_healed(0, one.kill_worker(0), 60)
+        wait_names(two)
 
 
 @pytest.mark.slow
