@@ -138,8 +138,8 @@ def test_a_frame_with_a_gap_holds_the_successor(shard: Shard):
     assert replica_of(found[0].records)[b"large"] == b"2" * LARGE
 
 
-def test_a_gap_at_the_end_of_a_group_ends_the_group_before(shard: Shard):
-    """What is left of a group is a whole group."""
+def test_a_gap_joins_its_group_and_its_successor(shard: Shard):
+    """The shard never had `a` without `large` before the deletion."""
     made, owner, tailer = shard
     execute(owner, [(b"SET", b"a", b"1"), (b"SET", b"large", b"1" * LARGE)], _engine.FLAG_TRANSACTION)
     owner.command("DEL", "large")
@@ -147,7 +147,7 @@ def test_a_gap_at_the_end_of_a_group_ends_the_group_before(shard: Shard):
     assert frame is not None
     records = _engine.decode_records(frame.records)
     assert [(record.key, record.kind, record.more) for record in records] == [
-        (b"a", "set", False),
+        (b"a", "set", True),
         (b"large", "delete", False),
     ]
 

@@ -87,7 +87,7 @@ class Following:
         node.state = State(stored, has_peers=False)
         node.name, node.arrivals.is_chained = "no-such-instance", False
         node.copy.return_value = Copy((), 0, is_empty=True, is_forced=False, has_files=False)
-        node.persistence.return_value = None
+        node.persistence.return_value, node.logs.figures.return_value = None, [0]
         self.link = Link(node, UPSTREAM, Batch())
         self.tick()
         self.answer("replication", {"relay": UPSTREAM, "log": UPSTREAM})
@@ -121,12 +121,15 @@ class Following:
     def answer(self, name, result):
         self.reply(self.asked(name)[-1][0], result)
 
-    def slice(self, stamp, *, done=False, position=640, **more):
+    def slice(self, stamp, *, done=False, position=640, ends_round=True, **more):
         """Answer the next slice of the copy."""
         self.tick()
         request = next(number for number, fields in self.asked("slice") if fields["number"] == self.sliced)
         self.reply(request, {"records": b"", "done": done, "position": position, "last_stamp": stamp} | more)
         self.sliced += 1
+        if done and ends_round:
+            self.sync.note_round([shard.follower.position for shard in self.stream.shards])
+            self.tick()
 
     def stamps(self):
         return [shard.applied_stamp for shard in self.stream.shards]

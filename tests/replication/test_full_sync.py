@@ -50,6 +50,18 @@ def test_every_worker_visits_each_of_its_buckets_once():
     assert not following.positions.is_copying
 
 
+def test_a_sync_is_not_complete_while_it_may_split_a_transaction():
+    following = Following({1: 640})
+    following.slice(1, done=True, ends_round=False)
+    for shard, position in enumerate((640, 704)):
+        following.heartbeat(shard, position, 1)
+    following.tick()
+    assert following.positions.is_copying
+    following.stream.shards[1].applied = 704
+    following.tick()
+    assert not following.positions.is_copying
+
+
 def test_the_sweep_of_an_earlier_sync_does_not_complete_a_later_one():
     workers = SlowWorkers()
     following = Following({1: 640}, workers=workers)

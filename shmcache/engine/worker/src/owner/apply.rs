@@ -146,7 +146,7 @@ impl Owner {
     }
 
     pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        if self.is_dropped_root(record) || record.is_sweep() {
+        if self.is_dropped_root(record) || record.is_sweep() || record.libraries().is_some() {
             return Ok(self.replay_group(&[*record])? > 0);
         }
         let result = self.replay_alone(record);
@@ -330,6 +330,7 @@ impl Owner {
 
     /// Add records to the open group, which is this shard's part of a replica's transaction.
     pub(crate) fn replay_part(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
+        self.publish_syncs();
         let decoded = records(data).map(|item| item.map(|(record, _)| record));
         let group: Vec<Record> = decoded.collect::<Result<_, _>>().map_err(|(at, what)| ApplyError::Corrupt(at, what))?;
         for record in &group {
@@ -365,6 +366,9 @@ impl Owner {
         // A replica's transactions have marks of their own.
         if record.is_mark() || record.is_sweep() {
             return Ok(false);
+        }
+        if record.libraries().is_some() {
+            return Ok(self.replay_libraries(record).map(|()| false)?);
         }
         let origin = record.origin();
         if self.comes_too_late(record) {

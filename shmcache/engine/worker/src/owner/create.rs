@@ -203,6 +203,7 @@ impl Owner {
             recovery,
             resolved: None,
             sweep_failure: None,
+            libraries: Default::default(),
             map,
         };
         owner.flush_marks.dropped = owner.counters.flush_marks_dropped;

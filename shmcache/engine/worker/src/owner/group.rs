@@ -4,7 +4,9 @@
 //! but no index word points at them. Commit publishes all records in one store and then links; a kill before that leaves nothing, a kill
 //! after it is redone from the log.
 
+pub(super) mod libraries;
 mod notices;
+mod sweep;
 
 use super::budget::admission::GroupAdmission;
 use super::collections::rooted_at;
@@ -104,7 +106,7 @@ impl Owner {
 
     /// Whether the open group has done anything.
     pub fn has_writes(&self) -> bool {
-        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty())
+        self.group.as_ref().is_some_and(|group| !group.overlay.writes.is_empty()) || self.libraries.is_changed()
     }
 
     pub fn open_group(&mut self) {
@@ -499,6 +501,7 @@ impl Owner {
             self.log.commit();
             pass(FailPoint::GroupLogged);
             self.note_sweep(group.sweep.as_deref());
+            self.publish_libraries();
             self.link_writes(group.listed(), Some(&group));
         }
         self.close_group(group);
@@ -545,7 +548,7 @@ impl Owner {
         self.settle_drafts()?;
         // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
         let writes = self.group.as_ref().map_or(&[][..], |group| &group.overlay.writes);
-        if writes.is_empty() {
+        if !self.has_writes() {
             return Ok(());
         }
         self.reserve(writes.iter().filter(|write| write.pending.own_entry().is_some()).count(), Owner::group_bytes)
@@ -574,10 +577,12 @@ impl Owner {
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
         let unlisted = self.unlisted_notices(group);
         group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
-        self.stage_mark(group.mark.as_ref(), group.sweep.is_some() || !group.listed.is_empty());
-        self.stage_sweep(group.sweep.as_deref(), !group.listed.is_empty());
+        let has_changes = !group.listed.is_empty() || self.libraries.is_changed();
+        self.stage_mark(group.mark.as_ref(), has_changes || group.sweep.is_some());
+        self.stage_sweep(group.sweep.as_deref(), has_changes);
+        self.stage_libraries(!group.listed.is_empty());
         self.stage_writes(group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
-        group.mark.is_some() || group.sweep.is_some() || !group.listed.is_empty()
+        group.mark.is_some() || group.sweep.is_some() || has_changes
     }
 
     /// The first record of a group that has one.
@@ -705,7 +710,7 @@ impl Owner {
             .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
             .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
             .chain(group.sweep.iter().map(|_| Sweep::RECORD_BYTES_MAX))
-            .chain([group.notices.bytes])
+            .chain([group.notices.bytes, self.libraries.bytes()])
             .sum()
     }
 

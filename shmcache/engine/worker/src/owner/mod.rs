@@ -34,7 +34,6 @@ pub mod role;
 mod sampling;
 pub(crate) mod slots;
 mod stats;
-mod sweep;
 mod tally;
 #[cfg(test)]
 pub mod testing;
@@ -126,6 +125,7 @@ pub struct Owner {
     pub script_flushes: u64,
     /// None outside workers, and while a script runs.
     pub scripts: Option<Box<crate::scripting::Scripts>>,
+    libraries: group::libraries::Libraries,
     /// The walk of the index after an attach; None when it is through. `tally` and the heap's used bytes are estimates until then.
     walk: Option<Walk>,
     clock: Clock,

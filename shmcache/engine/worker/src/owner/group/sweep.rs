@@ -6,8 +6,8 @@
 //! A replica, or a start that loads the AOF, gives its results the sweep's stamp. The primary's records of the same keys are newer
 //! and follow in the log, so they decide if a key has expired or could not be moved.
 
-use super::budget::admission::Reserve;
-use super::{ApplyError, Entry, Owner};
+use crate::owner::budget::admission::Reserve;
+use crate::owner::{ApplyError, Entry, Owner};
 use crate::commands::names::rename;
 use crate::index::Found;
 use protocol::{table, Fail, Refused};
@@ -73,7 +73,7 @@ impl Owner {
         self.is_replica() || !sweep.is_complete
     }
 
-    pub(super) fn stage_sweep(&mut self, sweep: Option<&Sweep>, more: bool) {
+    pub(in crate::owner) fn stage_sweep(&mut self, sweep: Option<&Sweep>, more: bool) {
         let Some(sweep) = sweep else { return };
         self.note_stamp(sweep.stamp);
         self.log.stage(Record {
@@ -93,7 +93,7 @@ impl Owner {
 
     /// After the sweep's record is published, and before it counts as applied.
     #[inline]
-    pub(super) fn note_sweep(&mut self, sweep: Option<&Sweep>) {
+    pub(in crate::owner) fn note_sweep(&mut self, sweep: Option<&Sweep>) {
         if let Some(sweep) = sweep.filter(|sweep| sweep.is_complete) {
             let [count, first, second] = sweep.action.encode();
             let header = self.log.map();
@@ -103,7 +103,7 @@ impl Owner {
     }
 
     /// The sweep that a killed owner has left.
-    pub(super) fn unfinished_sweep(&self) -> Option<Sweep> {
+    pub(in crate::owner) fn unfinished_sweep(&self) -> Option<Sweep> {
         let [count, first, second, ..] = self.log.map().load(log::SWEEP_ACTION).to_le_bytes();
         Some(Sweep {
             action: Action::decode([count, first, second])?,
@@ -123,7 +123,7 @@ impl Owner {
     }
 
     /// Execute a committed sweep. It fails only on a full /dev/shm, and leaves the reason in `sweep_failure`.
-    pub(super) fn run_sweep(&mut self, sweep: &Sweep) {
+    pub(in crate::owner) fn run_sweep(&mut self, sweep: &Sweep) {
         self.set_intents(Intents::ALL);
         let outer = self.grant_reserve(Reserve::All);
         // Keys with a prefix may need a larger size class.
@@ -294,5 +294,64 @@ fn exchange(owner: &mut Owner, one: &[u8], other: &[u8]) -> Result<(), Fail> {
                 give(owner, &spare, other)
             })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::owner::testing::{run, Regions};
+    use crate::owner::Owner;
+    use shm::databases::prefix;
+    use shm::failpoint::{arm, FailPoint};
+    use shm::layout::policy::Policy;
+    use shm::reader::Unread;
+    use std::panic::{catch_unwind, AssertUnwindSafe};
+
+    /// The keys `a`, `b` and `c` of databases 0 and 1.
+    fn names() -> Vec<Vec<u8>> {
+        let of = |database| [b"a", b"b", b"c"].map(|key| [&prefix(database), &key[..]].concat());
+        [of(0), of(1)].concat()
+    }
+
+    fn state(owner: &mut Owner) -> String {
+        let first = |name: &Vec<u8>| owner.lookup(name).map_or('-', |entry| owner.value(&entry)[0] as char);
+        names().iter().map(first).collect()
+    }
+
+    #[test]
+    fn a_killed_sweep_is_finished_or_has_not_begun() {
+        const BEFORE: &str = "12--34";
+        let sweeps: [(&[&[u8]], &str); 3] = [
+            (&[b"FLUSHALL", b"SWEEP"], "------"),
+            (&[b"FLUSHDB", b"SWEEP", b"1"], "12----"),
+            (&[b"FLUSHDB", b"SWEEP", b"0", b"1"], "-3412-"),
+        ];
+        use FailPoint::*;
+        let points = [LogWritten, GroupLogged, LogPublished, IntentsSet, WordSwung, GroupHalfApplied, FlushEpoch, Applied];
+        let mut finished = 0;
+        for (command, after) in sweeps {
+            for (point, passages) in points.into_iter().flat_map(|point| (0..4).map(move |passages| (point, passages))) {
+                let regions = Regions::new();
+                let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
+                for (name, value) in names().iter().zip(BEFORE.bytes()).filter(|pair| pair.1 != b'-') {
+                    run(&mut owner, &[b"SET", name, &vec![value; if value == b'4' { 40_000 } else { 1 }]]);
+                }
+                arm(Some(point), passages);
+                let _ = catch_unwind(AssertUnwindSafe(|| run(&mut owner, command)));
+                arm(None, 0);
+                drop(owner);
+                let mut owner = regions.attach().unwrap();
+                if owner.unfinished_sweep().is_some() {
+                    assert_eq!(regions.reader().read(b"a", |_, _| ()), Err(Unread::Busy));
+                    finished += 1;
+                }
+                owner.set_cluster(None);
+                let found = state(&mut owner);
+                assert!(found == BEFORE || found == after, "{command:?} {point:?} {passages}: {found}");
+                assert!(regions.reader().read(b"a", |_, _| ()).is_ok());
+                owner.verify().unwrap();
+            }
+        }
+        assert!(finished > 20, "successors have finished {finished} sweeps");
     }
 }
