@@ -1,10 +1,13 @@
 """Writes that belong together and are larger than the write log: whole on the disk, on replicas, and after a kill."""
 
+import contextlib
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import shmcache
+from shmcache.replication.shipping import OwnLogs
 from tests.persistence.calls import begin_cold
 from tests.replication.pairs import pair, wait_caught_up, wait_equal
 
@@ -38,3 +41,19 @@ def test_groups_larger_than_the_log(tmp_path: Path) -> None:
             assert client.mget(list(longer)) == list(longer.values())
             assert client.mget(list(values)) == [None] * 2000 + list(values.values())[2000:]
             assert client.dbsize() == 3000 + 40 + 20_000
+
+
+@pytest.mark.slow
+def test_a_replica_with_other_workers_and_small_messages_logs_each_write_as_one_transaction():
+    with (
+        pair({"workers": 2}, {"workers": 3, "message_size": "1MB"}) as (one, two),
+        shmcache.connect(one.url) as client,
+        contextlib.ExitStack() as stack,
+    ):
+        logs = OwnLogs(two.snapshot())
+        tailers = [stack.enter_context(contextlib.closing(logs.tailer(n, "test", None))) for n in range(3)]
+        for write in (partial(client.mset, {f"k{n}": b"v" * 900 for n in range(3000)}), client.flushall):
+            write()
+            wait_equal(one, two)
+            needs = [logs.frame(tailer, n, 1).needs for n, tailer in enumerate(tailers)]
+            assert needs == [[(n, needs[0][0][1]) for n in range(3)]] * 3
