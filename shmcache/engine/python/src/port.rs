@@ -516,6 +516,10 @@ impl PyPort {
             .collect()
     }
 
+    fn expect_acks(&self, py: Python) {
+        self.each(py, false, |io| io.cx.has_ack = true);
+    }
+
     fn drain(&self, py: Python) -> bool {
         let are_busy = self.each(py, true, |io| {
             io.cx.is_draining = true;

@@ -317,7 +317,7 @@ impl Connection {
         if self.is_in_exec {
             return self.go_on_with_exec(cx);
         }
-        if self.input.rest().is_empty() || self.closing >= Closing::AfterReply || self.is_stalled() {
+        if self.input.rest().is_empty() || self.closing >= Closing::AfterReply || self.is_stalled() || cx.is_draining {
             return false;
         }
         let (mut input, mut parser) = (std::mem::take(&mut self.input), std::mem::take(&mut self.parser));

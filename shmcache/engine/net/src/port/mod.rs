@@ -208,10 +208,12 @@ impl Shared {
 
 /// Everything of one thread but its connections.
 pub struct Context {
-    /// The gateway is about to stop, so no blocking command is sent.
+    /// The gateway is about to stop, so no command begins, and no blocking one is sent.
     pub is_draining: bool,
     /// At the last tick, a tailer could make writes wait.
     has_paced_log: bool,
+    /// The instance has `--ack`.
+    pub has_ack: bool,
     shared: Arc<Shared>,
     topology: Option<Arc<Topology>>,
     pub options: Options,

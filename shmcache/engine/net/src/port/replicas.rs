@@ -138,6 +138,10 @@ impl Waits {
         self.acks.as_ref().map_or(0, Acks::syncs_begun)
     }
 
+    pub(super) fn disk_holds_replies(&self) -> bool {
+        self.disk.as_ref().is_some_and(Disk::holds_replies)
+    }
+
     fn is_replica(&self) -> bool {
         self.acks.as_ref().is_some_and(Acks::is_replica)
     }

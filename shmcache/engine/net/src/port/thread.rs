@@ -76,6 +76,7 @@ impl Thread {
         let mut cx = Context {
             is_draining: false,
             has_paced_log: false,
+            has_ack: false,
             shared,
             topology: None,
             options: Default::default(),

@@ -161,10 +161,13 @@ impl Connection {
             _ => {}
         }
         let units = &queue.units;
-        if cx.is_draining && wave.iter().any(|&at| units[at].kind == Kind::Blocking) {
-            // It stays unsent until the connection ends with the process.
-            self.wait = Wait::Units(wave.len());
-            return;
+        if cx.is_draining {
+            // A blocking command stays unsent until the connection ends with the process.
+            wave.truncate(wave.iter().take_while(|&&at| units[at].kind != Kind::Blocking).count());
+            if wave.is_empty() {
+                self.wait = Wait::Units(1);
+                return;
+            }
         }
         if wave.iter().any(|&at| units[at].writes) {
             self.syncs_at_write = Some(cx.waits.syncs_begun());
@@ -197,7 +200,11 @@ impl Connection {
         if first.kind == Kind::Blocking && self.parks_at_once {
             return self.park(cx, wave[0]);
         }
-        let lane = match (plan.joined, cx.has_paced_log && wave.iter().all(|&at| !units[at].writes)) {
+        // A worker holds the reply to a whole frame, so reads share none with writes. Scripts may be either.
+        let holds_replies = cx.has_ack || cx.waits.disk_holds_replies();
+        let is_alone = holds_replies && wave.iter().any(|&at| units[at].scripts != 0 && units[at].writes);
+        let only_reads = (cx.has_paced_log || holds_replies) && wave.iter().all(|&at| !units[at].writes);
+        let lane = match (plan.joined, only_reads) {
             _ if is_parallel && count > 1 => Lane::ParallelReads,
             (None, false) => Lane::Single,
             (Some(_), false) => Lane::Joined,
@@ -211,7 +218,7 @@ impl Connection {
         } else {
             count.min(cx.shards.count())
         };
-        let is_large = bytes >= LARGE_BYTES.0 * shards && bytes >= LARGE_BYTES.1 * count;
+        let is_large = is_alone || bytes >= LARGE_BYTES.0 * shards && bytes >= LARGE_BYTES.1 * count;
         for &at in &wave {
             let unit = &mut self.queue.units[at];
             let number = shard_of(unit);
@@ -219,6 +226,7 @@ impl Connection {
             if !begun.contains(&number) {
                 begun.push(number);
                 shard.make_room(lane, bytes);
+                is_alone.then(|| shard.send(lane));
             }
             let item = Item {
                 connection: self.id,
@@ -309,15 +317,14 @@ impl Connection {
         true
     }
 
-    /// The gateway is about to stop. Returns whether a blocking command may still take an element for this connection.
+    /// The gateway is about to stop. Returns whether a command that has begun still lacks its reply.
     pub fn drain(&mut self, cx: &mut Context) -> bool {
         if matches!(self.wait, Wait::Parked(..)) && self.verdict.is_none() {
             self.unpark(cx, Verdict::Recalled);
         }
-        self.queue
-            .units
-            .iter()
-            .any(|unit| unit.kind == Kind::Blocking && matches!(unit.state, State::Sent))
+        self.flush(cx, true);
+        let is_due = self.wait == Wait::Nothing && !self.is_idle() && !self.is_stalled();
+        is_due || self.queue.units.iter().any(|unit| matches!(unit.state, State::Sent))
     }
 
     fn hand_over(&mut self, cx: &mut Context, wave: &[usize]) {
