@@ -96,12 +96,27 @@ class Started(NamedTuple):
     log_endpoint: str
 
 
+class Restarting(NamedTuple):
+    is_absent: bool
+    """A worker or this relay is about to stop, or a worker has not returned yet."""
+    pauses_writes: bool = False
+    """This relay is about to stop, and its successor will have to meet the replicas again."""
+
+
 class Stopping(NamedTuple):
     is_drained: bool
 
 
 PeerEvent = Replied | Corrupted | Unreachable
 ControlEvent = (
-    PeerEvent | WorkerConnected | WorkersChanged | Called | Completed | Notified | Started | Stopping
+    PeerEvent
+    | WorkerConnected
+    | WorkersChanged
+    | Called
+    | Completed
+    | Notified
+    | Started
+    | Restarting
+    | Stopping
 )
 Event = Tick | Written | Published | Acknowledged | WorkerReplied | ControlEvent

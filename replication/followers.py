@@ -46,6 +46,7 @@ class Followers:
             *names, route, now, hello.log, is_read_replica=hello.read_replica, host=hello.host or ""
         ):
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
+        self._acks.followers[hello.replica].await_return(node.heads())
         node.splits.remove(hello.router or hello.name)
         node.conflicts.remove(hello.router or hello.name)
         node.state.ancestry = node.state.ancestry.with_members(hello.router)

@@ -364,6 +364,13 @@ class GetReport(Message, call="cluster"):
 class LibrariesChanged(Message, call="libraries_changed"): ...
 
 
+class Absence(Message, call="absence"):
+    """To an upstream, around a planned restart. The first is answered when no write awaits the sender."""
+
+    replica: Text
+    is_over: bool
+
+
 class Goodbye(Message, call="stopping"): ...
 
 

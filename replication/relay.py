@@ -34,6 +34,7 @@ from .node import Node
 from .receiving.applying import ApplyFailed
 from .receiving.link import Link
 from .receiving.stream import Stream
+from .restarts import Restarts
 from .roles import Roles
 from .slot_moves.move_durability import Disk
 
@@ -42,6 +43,7 @@ class Relay:
     def __init__(self, node: Node, disk: Disk) -> None:
         self.node, self._context, self._state = node, node.context, node.state
         self.roles, self.followers = Roles(node), Followers(node)
+        self.restarts = Restarts(node)
         cluster = node.logs.cluster
         self.steering = Steering(node, self.roles, self.followers, cluster, disk) if cluster else None
         self._lineage = Lineage(node)
@@ -153,6 +155,8 @@ class Relay:
         self._report_readiness(now)
         self.roles.tick(now)
         self._lineage.tick()
+        if self.steering is None:
+            self.restarts.tick([link.stream for link in self.roles.links.values() if link.stream], now)
         if now >= self._review_at:
             self._review_at = now + REVIEW_MS / 1000
             self.followers.review(now)
@@ -216,6 +220,8 @@ class Relay:
             case events.Started():
                 self._state.endpoints, self._ready_by = event, self._context.now + READY_PATIENCE_S
                 self.roles.start()
+            case events.Restarting():
+                self.restarts.on_restart(event)
             case events.Stopping(is_drained):
                 # With the links closed, the positions are exact once the workers have answered.
                 self.roles.close_links()
@@ -271,6 +277,8 @@ class Relay:
                 if follower := node.acks.followers.get(replica):
                     follower.libraries = known
                 return node.libraries.answer(known)
+            case messages.Absence():
+                return self.restarts.on_absence(caller, call)
             case messages.Replicate(primary):
                 roles.demote(caller, primary)
             case messages.Promote():

@@ -324,8 +324,10 @@ class Port:
     def finish(self, id: int, outcomes: list[tuple[bool, bytes]]) -> None:
         """For each unit that was handed over: True and its msgpack results, or False and its RESP reply."""
     def push(self, id: int, data: bytes) -> None: ...
+    def expect_acks(self) -> None:
+        """The workers hold the replies to writes for replicas."""
     def drain(self) -> bool:
-        """Before `stop`: withdraw the blocking commands, and send no new ones. True while one may still be served."""
+        """Before `stop`: withdraw the blocking commands, and begin no command. True while one lacks its reply."""
     def unpark(self, id: int, with_error: bool | None) -> bool:
         """End a parked command's wait; with None, Python is handed it. Returns whether there is one."""
     def close(self, id: int, urgency: int) -> None:
@@ -819,6 +821,9 @@ class Lines:
 
     held: int
     """Replies that wait for replicas or the disk."""
+
+    has_unacknowledged: bool
+    """Whether one of them answers a write that asks for replicas."""
 
     need_libraries: bool
     """Whether one of them waits for the standby to get the function libraries."""

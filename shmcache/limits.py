@@ -247,10 +247,12 @@ ROUTER_SPARE_BYTES: Final = 32 * 1024 * 1024
 ROUTER_OBSERVERS_MAX: Final = 32
 """Calls `overview` and `clients` that wait for their answers."""
 ROUTER_CLIENTS_LISTED_MAX: Final = 10_000
-ROUTER_DRAIN_S_MAX: Final = 0.5
+ROUTER_DRAIN_S_MAX: Final = 2.0
 """How long a stopping router waits for replies."""
 WORKER_DRAIN_S_MAX: Final = 2.0
 """How long a stopping worker answers what still comes, and waits for disk and replicas to release replies."""
+WORKER_ACKS_DRAIN_S_MAX: Final = 10.0
+"""The same while a write waits for replicas, or a primary waits for this replica."""
 WORKER_DRAIN_QUIET_MS: Final = 50
 """It ends when for so long nothing came: who read the directory before it said so has sent by then."""
 ADMINISTRATION_CALLS_MAX: Final = 16
@@ -266,6 +268,7 @@ PREFORK_S_MAX: Final = 30.0
 PREDECESSOR_WAIT_S: Final = 5.0
 """How long a new worker or supervisor waits for dying processes to give up its region."""
 ROUTER_STOP_S_MAX: Final = 3.0
+GATEWAY_STOP_S_MAX: Final = 8.0
 WORKER_STOP_S_MAX: Final = 30.0
 """Afterwards the process is killed."""
 WORKER_TIMEOUT_S: Final = 10
@@ -477,6 +480,12 @@ REPLICAS_STOP_SILENCE_MS_MAX: Final = 60_000
 """A graceful stop does not wait for a replica that has been silent for longer. As Redis' `repl-timeout`."""
 REPLICAS_STOP_S_MAX: Final = 10.0
 """How long a graceful stop waits for replicas."""
+LEAVING_S_MAX: Final = 5.0
+"""How long a planned restart waits for the acknowledgement of the writes before it."""
+LEAVING_SILENCE_S_MAX: Final = 1.0
+"""It does not wait for a primary, or for its own relay, that has been silent for longer."""
+PAUSE_S_MAX: Final = RESTART_STEP_S_MAX
+"""How long writes that need acknowledgements are delayed for a planned restart. A longer absence counts as a failure."""
 TOGETHER_BEATS: Final = 20
 """Heartbeats of a log in which a part of a transaction over several shards does not come before a replica applies the others without it: two seconds."""
 TOGETHER_BYTES_MAX: Final = 64 << 20
@@ -859,8 +868,8 @@ RESP_CLIENTS_MAX: Final = 100_000
 RESP_DESCRIPTORS_KEPT: Final = 128
 """Of a gateway, for everything but its clients."""
 RESP_WORKERS_PER_THREAD: Final = 2
-RESP_DRAIN_S_MAX: Final = 0.5
-"""How long a stopping gateway waits for the replies to blocking commands."""
+RESP_DRAIN_S_MAX: Final = 5.5
+"""How long a stopping gateway waits for the replies to commands that have begun. Above RESP_TIMEOUT_S."""
 RESP_THREADS_MAX: Final = 24
 """I/O threads of the gateways: one for so many workers, and at most so many, because a write log has 32 places for tailers."""
 RESP_INLINE_BYTES_MAX: Final = 64 * 1024

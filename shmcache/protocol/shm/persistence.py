@@ -62,7 +62,7 @@ class Word(IntEnum):
     CONTINUES = 1
     """Segment of the append-only file that the data were read up to at a cold start, and after which it goes on; 0: none."""
     STATE = DISK_LAYOUT["STATE"]
-    ALWAYS = 3
+    ALWAYS = DISK_LAYOUT["ALWAYS"]
     """1: a reply to a write waits until it is on the disk (`aof always`)."""
     REFUSES = 4
     """1: writes are refused while the state is FULL or FAILED (`aof_on_error refuse`)."""

@@ -30,7 +30,7 @@ import secrets
 import struct
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
-from typing import Any, Final, Literal, Self
+from typing import Any, Final, Literal, NamedTuple, Self
 
 from ..._engine import ACKS_LAYOUT, Acks, Pages
 from ...errors import InstanceNotFound
@@ -101,6 +101,19 @@ class Word(IntEnum):
     """The history that a replica follows or syncs from. Stored after FULL_SYNCS, and before the data change."""
     CONTAINED_HISTORY = 27
     """The previous UPSTREAM_HISTORY, if the current one has all its writes that arrived here; else 0. Stored before that."""
+    PAUSE = ACKS_LAYOUT["PAUSE"]
+    """A `Pause`: its end in ms (48 bits), the expected replicas (8), and the available ones (8). 0: none."""
+    WORKERS_NEEDED_UNTIL_MS = 23
+    """Until then, on the monotonic clock, a stopping worker keeps applying records. The relay renews it."""
+
+
+class Pause(NamedTuple):
+    """During a planned restart, writes are delayed if they need more replicas than are available."""
+
+    until: float = 0.0
+    """On the monotonic clock."""
+    expected: int = 0
+    """It ends when so many are available. It does not concern writes that need more."""
 
 
 class Completeness(Enum):
@@ -269,6 +282,13 @@ class ReplicationRegion:
         """How many must be good for a write to be taken, and after which silence in ms one is not; None if no relay has said so."""
         count = self.word(Word.REPLICAS_NEEDED)
         return (count - 1, self.word(Word.REPLICAS_SILENCE_MS)) if count else None
+
+    def pause(self) -> Pause:
+        word = self.word(Word.PAUSE)
+        return Pause((word >> 16) / 1000, word >> 8 & 0xFF)
+
+    def store_pause(self, pause: Pause, available: int) -> None:
+        self.store(Word.PAUSE, pause.expected and int(pause.until * 1000) << 16 | pause.expected << 8 | available)
 
     def guards(self, *words: Word) -> list[tuple[Pages, int, int]]:
         """Where a client's view of the region has these words, for `_engine.Dispatcher`, and what they are."""

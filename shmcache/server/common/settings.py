@@ -302,6 +302,7 @@ class GatewaySettings(Settings):
     emulates_cluster: bool = True
     forward_writes: bool = False
     """As the operator gave it. In a cluster the replication region always says yes, for native clients."""
+    ack: str = "0"
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:

@@ -14,6 +14,10 @@ from ...limits import RESP_ROLE_POLL_MS
 from .connection import Connection
 
 
+class Withdrawn(ShmcacheError):
+    """The gateway stops. The command has taken nothing, and gets no reply, so that its client reconnects."""
+
+
 async def wait(client: Connection, args: list[Any], *, was_recalled: bool) -> Any:
     """The command's result. `was_recalled`: it was parked when the role changed. Raises ShmcacheError."""
     gateway = client.gateway
@@ -75,9 +79,11 @@ async def _tries(client: Connection, args: tuple[Any, ...]) -> Any:
             gateway.blocked[client.id] = ended.set_result
             task = gateway.loop.create_task(gateway.run(step))
             try:
-                await asyncio.wait((task, ended), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((task, ended, gateway.stopping), return_when=asyncio.FIRST_COMPLETED)
             finally:
                 task.cancel()
+            if gateway.stopping.done():
+                raise Withdrawn("the server is stopping")
             if ended.done():
                 break
             result = task.result()

@@ -26,6 +26,7 @@ from ...limits import (
 from ...protocol.commands import SlotMap
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.subcommands import full_name
+from ...protocol.wire.needs import parse_ack
 from ...protocol.wire.streams import stream_path
 from ..common.ack_waiters import doorbell_name, first_waiter, port_threads
 from ..common.logs import say_unaccepted
@@ -78,6 +79,7 @@ class Gateway:
         self.monitors: set[Connection] = set()
         self.blocked: dict[int, Callable[[bool], object]] = {}
         """How to wake the clients that wait in Python, by their ids; the argument asks for an error."""
+        self.stopping: asyncio.Future[None] = loop.create_future()
         self.pause, self.busy = Pause(self), Busy(self)
         self.shard_stats = ShardStats(self)
         self.clients_possible = max(1, raise_descriptor_limit() - RESP_DESCRIPTORS_KEPT)
@@ -126,6 +128,8 @@ class Gateway:
         doorbells = [(name, bell.fileno()) for name, bell in zip(names, self._doorbells, strict=True)]
         permits = self._permits.enter_context(new_permits(settings, self.log))
         self.port = Port(settings.number, doorbells, hub, permits)
+        if parse_ack(settings.ack):
+            self.port.expect_acks()
         self.loop.add_reader(self.port.fileno(), self.hear)
         self.figures.look()
         self.refresh()

@@ -18,6 +18,7 @@ from . import catalogue  # noqa: F401 (registers the commands)
 from .gateway import Gateway
 
 _RETRY_S = 0.02
+_DRAIN_POLL_S = 0.005
 _CHANNELS_S_MAX = 0.5
 
 
@@ -90,10 +91,11 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
     gateway.start(gateway.housekeeping())
     report(settings, ready=True, port=settings.port)
     await stop.wait()
-    # A worker would give elements to blocked clients whose connections are about to end.
+    # A pop would lose its element if its connection ended before the reply.
+    gateway.stopping.set_result(None)
     until = loop.time() + RESP_DRAIN_S_MAX
     while gateway.port.drain() and loop.time() < until:
-        await asyncio.sleep(RESP_DRAIN_S_MAX / 100)
+        await asyncio.sleep(_DRAIN_POLL_S)
     gateway.close()
     return exit_codes.STOPPED
 

@@ -147,6 +147,8 @@ async def _attempt(client: Connection, unit: Unit) -> Any:
 
 def _outcome(client: Connection, unit: Unit) -> tuple[bool, bytes]:
     result = unit.result
+    if isinstance(result, blocking.Withdrawn):
+        return False, b""
     if unit.is_lost and unit.writes and (_is_refusal(result) or isinstance(result, ReadOnly)):
         result = refusal_error(result, may_have_happened=True)
     if isinstance(result, Exception) or unit.is_publish:

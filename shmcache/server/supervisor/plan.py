@@ -342,6 +342,7 @@ def gateway_settings(config: Config, plan: Plan) -> list[GatewaySettings]:
         resp_cluster=options.resp_cluster,
         emulates_cluster=options.resp_cluster_emulation,
         forward_writes=config.replication.forward_writes,
+        ack=config.replication.ack,
     )
     return [replace(first, number=number) for number in range(options.resp_processes)]
 

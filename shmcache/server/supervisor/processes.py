@@ -4,7 +4,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ...config import Config
-from ...limits import AGENT_STOP_S_MAX, READERS_STOP_S_MAX, ROUTER_STOP_S_MAX, WORKER_STOP_S_MAX
+from ...limits import (
+    AGENT_STOP_S_MAX,
+    GATEWAY_STOP_S_MAX,
+    READERS_STOP_S_MAX,
+    ROUTER_STOP_S_MAX,
+    WORKER_STOP_S_MAX,
+)
 from ..common.settings import Settings
 from .joining import agent_settings
 from .plan import (
@@ -63,7 +69,7 @@ KEEPER = Kind(
     settings=lambda config, plan: [keeper_settings(config, plan)], begins=needs_keeper,
 )  # fmt: skip
 GATEWAY = Kind(
-    role="gateway", module="shmcache.server.gateway.process", is_numbered=True, stop_turn=0, stop_s_max=ROUTER_STOP_S_MAX, settings=gateway_settings
+    role="gateway", module="shmcache.server.gateway.process", is_numbered=True, stop_turn=0, stop_s_max=GATEWAY_STOP_S_MAX, settings=gateway_settings
 )
 METRICS = Kind(role="metrics", module="shmcache.server.metrics", stop_turn=0, stop_s_max=ROUTER_STOP_S_MAX, settings=metrics_settings)
 

@@ -73,6 +73,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
         ("REPLICAS_KNOWN", acks::REPLICAS_KNOWN),
         ("STANDBY_ROWS", acks::STANDBY_ROWS),
         ("FULL_SYNCS", acks::FULL_SYNCS),
+        ("PAUSE", acks::PAUSE),
         ("OFFLINE_ROWS", acks::OFFLINE_ROWS),
         ("STANDBY_ABSENT", acks::STANDBY_ABSENT),
         ("ROWS_AT", acks::ROWS_AT),
@@ -83,6 +84,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("ACKS_LAYOUT", layout)?;
     let layout = [
         ("STATE", disk::STATE),
+        ("ALWAYS", disk::ALWAYS),
         ("WAITING", disk::WAITING),
         ("ROWS_AT", disk::ROWS_AT),
         ("ROW_BYTES", disk::ROW_BYTES),

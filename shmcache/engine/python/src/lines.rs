@@ -407,6 +407,11 @@ impl PyLines {
     }
 
     #[getter]
+    fn has_unacknowledged(&self) -> bool {
+        self.lines.held.has_unacknowledged()
+    }
+
+    #[getter]
     fn fenced_writes(&self) -> u64 {
         self.lines.fenced_writes
     }

@@ -10,6 +10,7 @@
 //! enough positions? else sleep        take the bits, ring their waiters
 //! ```
 
+use crate::clock::is_to_come;
 use crate::memory::Pages;
 use crate::sync::{fence, Ordering};
 use std::io;
@@ -21,6 +22,7 @@ pub const IS_REPLICA: u64 = 1;
 pub const REPLICAS_KNOWN: u64 = 6;
 pub const STANDBY_ROWS: u64 = 11;
 pub const FULL_SYNCS: u64 = 21;
+pub const PAUSE: u64 = 22;
 pub const OFFLINE_ROWS: u64 = 31;
 /// The first of the words with a bit for each waiter.
 const WAITING: u64 = 32;
@@ -94,6 +96,13 @@ impl Acks {
     /// How many replicas count for "quorum" and "all".
     pub fn replicas(&self) -> u32 {
         self.word(REPLICAS_KNOWN) as u32
+    }
+
+    /// During a planned restart: how many replicas can acknowledge now, and how many will after it.
+    #[inline]
+    pub fn pause(&self) -> Option<(u8, u8)> {
+        let word = self.word(PAUSE);
+        (word != 0 && is_to_come((word >> 16) * 1000)).then_some((word as u8, (word >> 8) as u8))
     }
 
     /// Up to where all standbys have a shard's log; None if there is no standby.

@@ -9,6 +9,8 @@ use std::path::Path;
 const WORDS_AT: u64 = 64;
 /// The number of the word with the state of the append-only file; 0 if there is none.
 pub const STATE: u64 = 2;
+/// The number of the word that is 1 while replies wait for the disk.
+pub const ALWAYS: u64 = 3;
 /// A row for each shard. It begins with the log position up to which everything is on disk.
 pub const ROWS_AT: u64 = 576;
 pub const ROW_BYTES: u64 = 64;
@@ -49,6 +51,10 @@ impl Disk {
 
     pub fn has_aof(&self) -> bool {
         self.0.word(WORDS_AT + 8 * STATE) != 0
+    }
+
+    pub fn holds_replies(&self) -> bool {
+        self.0.word(WORDS_AT + 8 * ALWAYS) != 0
     }
 
     /// Whether the append-only file has every shard's log up to its end in `ends`.

@@ -48,6 +48,8 @@ pub struct Job<'a> {
     pub is_confined: bool,
     /// One of those scripts could push.
     pub may_push: bool,
+    /// A script has called a write command.
+    has_script_written: bool,
     /// The first command that has no result yet.
     pub(crate) next: usize,
     /// Units from these commands on may wait for room (`suspended.rs`).
@@ -89,6 +91,7 @@ impl<'a> Job<'a> {
             stopped: None,
             is_confined: true,
             may_push: false,
+            has_script_written: false,
             next: 0,
             defers_from: usize::MAX,
             borrows_from: usize::MAX,
@@ -114,6 +117,11 @@ impl<'a> Job<'a> {
     /// Whether it may change the function libraries.
     pub fn has_function_command(&self) -> bool {
         self.flags & FLAG_SCRIPTS != 0 && (0..self.batch.count()).any(|number| self.batch.arg(number, 0).eq_ignore_ascii_case(b"FUNCTION"))
+    }
+
+    /// Whether it has no write command, and its scripts have called none so far.
+    pub fn has_only_read(&self) -> bool {
+        !self.has_script_written && may_only_read(&self.batch)
     }
 
     /// Whether it may have to wait for a lease.
@@ -166,6 +174,19 @@ pub fn has_write(payload: &[u8]) -> bool {
     Batch::parse(payload, true).is_ok_and(|batch| {
         let mut specs = (0..batch.count()).filter_map(|number| table::find(batch.arg(number, 0)));
         specs.any(|spec| spec.flags & table::WRITE != 0)
+    })
+}
+
+/// Whether a batch can write only through its scripts.
+pub(crate) fn may_only_read(batch: &Batch) -> bool {
+    let is_any = |word: &[u8], names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+    (0..batch.count()).all(|number| match table::find(batch.arg(number, 0)) {
+        Some(spec) => spec.flags & table::WRITE == 0,
+        None => match Entry::of(batch.arg(number, 0)) {
+            Some(Entry::Function) => is_any(batch.arg(number, 1), &["LIST", "DUMP", "STATS", "HELP", "KILL"]),
+            Some(entry) => entry != Entry::Keyspace,
+            None => is_any(batch.arg(number, 0), &["MULTI"]),
+        },
     })
 }
 
@@ -335,7 +356,7 @@ impl Owner {
     /// The one place where a command of a batch runs, in a group or not. Similar commands that follow it before `end` may run with it (`runs.rs`).
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
-        let Job { batch, flags, next, out, stopped, is_confined, may_push, .. } = job;
+        let Job { batch, flags, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -358,11 +379,12 @@ impl Owner {
                 self.note_effects();
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
-            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false, may_push: true };
+            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false, may_push: true, has_written: false };
             let ended = self.run_scripting(&mut request, watch.latencies, out);
             *stopped = if request.was_stopped { Some(number) } else { *stopped };
             *is_confined &= request.is_confined;
             *may_push |= request.may_push;
+            *has_script_written |= request.has_written;
             return watch.skip_to(ended);
         }
         let resolved = match requester {

@@ -40,7 +40,7 @@ pub struct Lack {
 }
 
 pub struct Suspended {
-    job: Job<'static>,
+    pub(crate) job: Job<'static>,
     /// Other shards that it has written in.
     pub rests: Vec<u16>,
 }
@@ -184,12 +184,25 @@ impl Owner {
         flags: u32,
         latencies: &mut Latencies,
     ) -> Result<Outcome, Unfit> {
+        self.execute_noting(caller, payload, flags, latencies, |_| {})
+    }
+
+    /// The same. `note` sees the job after it has run.
+    pub(crate) fn execute_noting(
+        &mut self,
+        caller: Caller,
+        payload: &[u8],
+        flags: u32,
+        latencies: &mut Latencies,
+        note: impl FnOnce(&Job),
+    ) -> Result<Outcome, Unfit> {
         let mut job = Job::new(payload, flags)?;
         (job.caller, job.may_await_claim) = (caller, self.can_borrow().is_some());
         if !job.has_function_command() {
             job.allow_waits(self);
         }
         self.run_job(&mut job, latencies)?;
+        note(&job);
         Ok(match job.is_done() {
             true => Outcome::Reply(job.out),
             false => Outcome::Suspended(Suspended::new(job.into_owned(), self.take_rests())),

@@ -96,7 +96,7 @@ impl Owner {
         while let Some((origin, command)) = self.parked.unclaimed.pop_front() {
             let (others, may_write) = (self.parked.unclaimed.len(), origin.header[1] & header::READ_ONLY == 0);
             let lease = (may_write && !self.is_replica()).then(|| self.recent_lease_epoch());
-            if lease == Some(0) {
+            if lease == Some(0) || lease.is_some() && self.parked.pause.delays(origin.ack) {
                 self.answer_unclaimed(origin, &encoded(&unavailable("this node takes no writes at present")));
             } else if let Some(payload) = self.park(origin, &command, latencies).expect("it was parsed before") {
                 let rests = self.take_rests();
@@ -306,7 +306,7 @@ impl Owner {
     /// False if it keeps waiting.
     fn serve_waiter(&mut self, id: u64, waiter: &Waiter, topic: &Topic, is_local: bool) -> bool {
         let lease = waiter.request.writes.then(|| self.recent_lease_epoch());
-        if lease == Some(0) || lease.is_some() && self.is_replica() {
+        if lease == Some(0) || lease.is_some() && (self.is_replica() || self.parked.pause.delays(waiter.origin.ack)) {
             self.parked
                 .answer(id, &encoded(&unavailable("this node takes no writes at present")));
             return true;

@@ -3,7 +3,7 @@
 use super::request::{Request, Want};
 use super::watches::Watches;
 use super::{encoded, reply_with, NIL};
-use crate::ack::Ack;
+use crate::ack::{Ack, Pause};
 use crate::commands::latencies::Latencies;
 use crate::owner::lease_table::OWN_LINE;
 use protocol::lines::Header;
@@ -102,6 +102,8 @@ pub struct Parked {
     pub(super) uncounted: Option<Box<Latencies>>,
     pub(super) is_serving: bool,
     pub(crate) is_draining: bool,
+    /// `Lines::note_pause` keeps it current.
+    pub(crate) pause: Pause,
     /// PARK frames, with their commands, whose first attempt waits for a claim.
     pub(super) unclaimed: VecDeque<(Origin, Vec<u8>)>,
     /// Since when these, or the deferred queues, wait for one; else 0.

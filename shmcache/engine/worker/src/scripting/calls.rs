@@ -39,6 +39,7 @@ pub struct Session<'a> {
     pub is_resp3: bool,
     /// Set when a shard cannot be locked: the script must stop.
     pub abort: Option<Fail>,
+    pub has_written: bool,
 }
 
 /// The calls of a script, for MONITOR and client-side caching.
@@ -170,6 +171,7 @@ impl Session<'_> {
             self.check_may_write()?;
             self.write_error
                 .map_or(Ok(()), |fail| Err(Fail::new(fail.code, fail.message.clone())))?;
+            self.has_written = true;
         }
         if changes_leases(spec) {
             self.owner.confirm_guesses()?;

@@ -60,6 +60,7 @@ pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), 
         return session.run(args, out);
     }
     session.check_may_write()?;
+    session.has_written = true;
     // This refusal undoes what the script or transaction has written so far.
     session.owner.check_sweep().map_err(|_| Refused::Unavailable)?;
     match args[1..] {

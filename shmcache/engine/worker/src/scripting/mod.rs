@@ -180,6 +180,8 @@ pub struct Request<'a> {
     /// Set if it is a script that can only touch its declared keys.
     pub is_confined: bool,
     pub may_push: bool,
+    /// Set if it is a script that has called a write command.
+    pub has_written: bool,
 }
 
 /// One run of a script.
@@ -324,6 +326,7 @@ impl Scripts {
             write_error: self.write_error.as_ref(),
             is_resp3: false,
             abort: None,
+            has_written: false,
         };
         let Some(program) = program else {
             return Ok(keyspaces::run(&mut session, args, out)?);
@@ -339,6 +342,7 @@ impl Scripts {
                 .begin_guessing(xxhash_rust::xxh3::xxh3_64(program.name.as_bytes()), attempt.may_guess);
         }
         let result = self.runtime.run(&program, &mut session, attempt.now, out);
+        request.has_written |= session.has_written;
         owner.end_script();
         result
     }
