@@ -3,9 +3,16 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from shmcache.limits import LINK_SILENCE_MS_MAX, REPLICAS_MAX
+from shmcache.limits import LINK_SILENCE_MS_MAX, PAUSE_S_MAX, REPLICAS_MAX
 from shmcache.protocol.connections.curve import is_loopback
-from shmcache.protocol.shm.replication import FSYNCS_AT, IN_CLUSTER, STANDBY_ABSENT, ReplicationRegion, Word
+from shmcache.protocol.shm.replication import (
+    FSYNCS_AT,
+    IN_CLUSTER,
+    STANDBY_ABSENT,
+    Pause,
+    ReplicationRegion,
+    Word,
+)
 
 from .frames import FSYNCED
 from .timeline import Timeline
@@ -36,6 +43,11 @@ class Follower:
     """It counts, although this relay has not had its handshake."""
     libraries: str | None = None
     """The digest of its function libraries, outside a cluster. None if it has not asked for them, as peers never do."""
+    backlog_ends: dict[int, int] | None = field(default_factory=dict)
+    """It is back from a planned restart once it has the logs up to there. None while it is absent."""
+
+    def await_return(self, heads: dict[int, int]) -> None:
+        self.backlog_ends = heads
 
     def resembles(self, name: str, router: str, host: str) -> bool:
         """Whether it would introduce itself like this after a cold start."""
@@ -64,6 +76,7 @@ class Acknowledgements:
         self._standbys: list[str] | None = None
         """None outside of a cluster, and until its orders are read."""
         self._members = self._offline_rows = 0
+        self._pause, self._is_closed = region.pause(), False
         for row in range(REPLICAS_MAX):
             region.clear_row(row)
         self._replaced_at: dict[str, float] = {}
@@ -112,6 +125,36 @@ class Acknowledgements:
             if not follower.is_connected(now):
                 self.forget(follower.replica_id)
 
+    def leave(self, follower: Follower, now: float) -> bool:
+        """Before its planned restart: pause the writes that need it. False if none can."""
+        online = self._online(now)
+        follower.backlog_ends = None
+        if follower in online:
+            self._begin_pause(len(online), now)
+        return follower in online
+
+    def close(self, now: float) -> list[Follower]:
+        """Before this relay stops: pause the writes that need any replica. Returns the online replicas."""
+        self._is_closed = True
+        if online := self._online(now):
+            self._begin_pause(len(online), now)
+        return online
+
+    def _begin_pause(self, online: int, now: float) -> None:
+        self._pause = Pause(now + PAUSE_S_MAX, max(online, self._pause.expected))
+        self._publish_pause({}, now)
+
+    def _publish_pause(self, heads: dict[int, int], now: float) -> None:
+        """It counts replicas and names none, because one may return with a new id."""
+        # After a warm restart in another time namespace, the stored end means nothing.
+        until, expected = min(self._pause.until, now + PAUSE_S_MAX), min(self._pause.expected, len(self._counted()))
+        available = sum(
+            one.backlog_ends is not None and one.has(one.backlog_ends) and self.is_close(one, heads)
+            for one in (() if self._is_closed else self._online(now))
+        )
+        self._pause = Pause(until, expected) if now < until and available < expected else Pause()
+        self._region.store_pause(self._pause, available)
+
     def _drop_predecessor(self, replica_id: str, name: str, router: str, host: str, now: float) -> None:
         """A new id replaces one follower that it resembles, except in a cluster, which names its members.
 
@@ -155,9 +198,11 @@ class Acknowledgements:
         seen = REPLICAS_MAX - self._offline_rows.bit_count() if self._expected else len(self._counted())
         self._region.store(Word.REPLICAS_KNOWN, max(self._expected, self._members, seen))
 
+    def _online(self, now: float) -> list[Follower]:
+        return [one for one in self._counted() if one.is_connected(now) and not one.syncing and not one.may_be_replaced]
+
     def _publish_offline(self, now: float) -> None:
-        online = (follower for follower in self._counted() if follower.is_connected(now) and not follower.syncing and not follower.may_be_replaced)
-        self._offline_rows = (1 << REPLICAS_MAX) - 1 - sum(1 << follower.row for follower in online)
+        self._offline_rows = (1 << REPLICAS_MAX) - 1 - sum(1 << follower.row for follower in self._online(now))
         self._region.store(Word.OFFLINE_ROWS, self._offline_rows)
         self._publish_known()
 
@@ -207,6 +252,8 @@ class Acknowledgements:
         good = sum(follower.is_connected(now, self.silence_ms_max) and self.is_close(follower, heads) for follower in self._counted())
         self._region.store(Word.REPLICAS_GOOD, good)
         self._publish_offline(now)
+        if now and self._pause.expected:
+            self._publish_pause(heads, now)
 
     def table(self, heads: dict[int, int], now: float, timelines: list[Timeline]) -> list[dict[str, Any]]:
         """For people and metrics: one row per follower."""

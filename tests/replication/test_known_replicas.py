@@ -9,7 +9,7 @@ import redis
 
 import shmcache
 from shmcache.errors import NotReplicated
-from shmcache.limits import RELAY_TEXT_CHARS_MAX, REPLICAS_MAX
+from shmcache.limits import PAUSE_S_MAX, RELAY_TEXT_CHARS_MAX, REPLICAS_MAX
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from shmcache.replication.acks import Acknowledgements
 from tests.replication.pairs import relay_pid, relay_pid_or_none, replica, status
@@ -31,6 +31,8 @@ def test_a_replica_counts_once_from_its_first_connection_until_it_is_forgotten()
             two.stop()
             rebooted = status(two.start())["replica_id"]
             assert client.set("k", "v")
+            # After a graceful stop, writes would wait for its return.
+            two.kill()
         old = relay_pid(one)
         os.kill(old, signal.SIGKILL)
         wait_until(lambda: relay_pid_or_none(one) not in (None, old), 60, "a new relay")
@@ -144,3 +146,21 @@ def test_recalled_replicas_are_known_but_not_current_whatever_their_names(table)
     table.restart(recalls=False)
     table.restart()
     assert table.known == 0
+
+
+@pytest.mark.parametrize("end", ["return", "forget", "timeout"])
+def test_a_pause_outlives_the_relay_until_the_replica_has_caught_up_or_is_given_up(table, end):
+    table.join("a", "h")
+    assert table.acks.leave(table.acks.followers["a"], table.now)
+    table.ack("a")
+    table.restart()
+    table.acks.hello("rebooted", "default", "", [b"route"], table.now, host="h")
+    table.acks.followers["rebooted"].await_return({0: 8})
+    table.wait(1)
+    assert table.region.pause().expected == 1
+    if end == "return":
+        table.ack("rebooted")
+    elif end == "forget":
+        table.acks.forget("rebooted")
+    table.wait(PAUSE_S_MAX if end == "timeout" else 0.001)
+    assert not table.region.word(Word.PAUSE)

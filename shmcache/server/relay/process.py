@@ -130,7 +130,7 @@ class RelayProcess:
         self._look_at = 0.0
         self._ringer = Ringer()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, "relay"), settings.gid)
-        self._version, self._is_stopping = -1, False
+        self._version, self._is_stopping, self._is_absent = (-1, False), False, False
         self._hub: tuple[str, int] = ("", 0)
         self._hub_connection: Connection | None = None
         self._told_hub: Any = None
@@ -189,19 +189,29 @@ class RelayProcess:
         """Serve until the stop flag is set."""
         self.selector.wake_on_signals()
         while not self._stop.set:
-            due_at = min(self.relay.due_at, self._look_at) if self.questions or self._to_open else self.relay.due_at
-            self.selector.run(max(0, due_at - time.monotonic()) * 1000)
-            if (now := time.monotonic()) >= self._look_at:
-                self._look_around(now)
-            if now >= self.relay.due_at:
-                self._step(events.Tick(time.time(), self._cluster.lease_age_us() if self._cluster else 0))
-                for sockets in self._links.values():
-                    sockets.look()
+            self._turn()
+        outlives_workers = self._settings.outlives_workers and self._directory.snapshot().state == "stopping"
+        if self._cluster is None:
+            self._step(events.Restarting(is_absent=True, pauses_writes=not outlives_workers))
+            while not self.relay.restarts.is_drained:
+                self._turn()
         self._step(events.Stopping(is_drained=False))
         if self._cluster is not None:
             self._drain()
-        elif self._settings.outlives_workers and self._directory.snapshot().state == "stopping":
+        elif outlives_workers:
             self._await_replicas()
+            # For the next start. Earlier, it would have delayed the commands that the gateways still had.
+            self._step(events.Restarting(is_absent=True, pauses_writes=True))
+
+    def _turn(self) -> None:
+        due_at = min(self.relay.due_at, self._look_at) if self.questions or self._to_open else self.relay.due_at
+        self.selector.run(max(0, due_at - time.monotonic()) * 1000)
+        if (now := time.monotonic()) >= self._look_at:
+            self._look_around(now)
+        if now >= self.relay.due_at:
+            self._step(events.Tick(time.time(), self._cluster.lease_age_us() if self._cluster else 0))
+            for sockets in self._links.values():
+                sockets.look()
 
     def _await_replicas(self) -> None:
         """Serve the connected replicas until the workers have ended, and the replicas have all their writes."""
@@ -252,7 +262,7 @@ class RelayProcess:
         self._look_at = now + LINK_LOOK_MS / 1000
         for unfinished in self._unfinished:
             unfinished.look()
-        if self._directory.version != self._version:
+        if (self._directory.version, self.relay.restarts.needs_workers) != self._version:
             self._follow_directory()
         if self._to_open:
             self._open_lines()
@@ -372,8 +382,14 @@ class RelayProcess:
 
     # --- in -----------------------------------------------------------------------------------------
     def _follow_directory(self) -> None:
-        self._version = self._directory.version
+        self._version = self._directory.version, self.relay.restarts.needs_workers
         snapshot = self._directory.snapshot()
+        states = {record.state for record in snapshot.shards}
+        self._is_absent = self._stop.set or "draining" in states or (self._is_absent and states != {"serving"})
+        self._step(events.Restarting(self._is_absent))
+        if self.relay.restarts.needs_workers:
+            shards = (replace(one, state="serving") if one.state == "draining" else one for one in snapshot.shards)
+            snapshot = replace(snapshot, shards=tuple(shards))
         self._is_stopping = snapshot.state == "stopping"
         self._hub = (snapshot.hub_endpoints[0] if snapshot.hub_endpoints else "", snapshot.hub_generation)
         for shard, record in enumerate(snapshot.shards):

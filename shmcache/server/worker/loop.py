@@ -15,6 +15,7 @@ from ...limits import (
     TICK_MS_BUSY,
     TICK_MS_MAX,
     TICK_MS_QUIET,
+    WORKER_ACKS_DRAIN_S_MAX,
     WORKER_DRAIN_QUIET_MS,
     WORKER_DRAIN_S_MAX,
 )
@@ -134,13 +135,19 @@ class Service:
         """Whether replies wait for replicas or the disk."""
         return self._doors.lines.held > 0
 
+    @property
+    def _owes_acks(self) -> bool:
+        """Whether a write, here or at an upstream, would lose its reply if this worker ended."""
+        return self._doors.lines.has_unacknowledged or self._replicating.is_needed
+
     def _drain(self) -> None:
         """Answer what was sent before the directory said that this worker ends, and let held replies go."""
         _engine.drain_parked(self._owner)
         self._room.end_all("the worker is stopping")
         now = time.monotonic()
         until, quiet_until = now + WORKER_DRAIN_S_MAX, now + WORKER_DRAIN_QUIET_MS / 1000
-        while now < until and (now < quiet_until or self._holds):
+        acks_until = now + WORKER_ACKS_DRAIN_S_MAX
+        while (now < until and (now < quiet_until or self._holds)) or (now < acks_until and self._owes_acks):
             served = self._doors.served
             message = self._next(WORKER_DRAIN_QUIET_MS)
             if message is not None:

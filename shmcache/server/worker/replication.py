@@ -146,6 +146,11 @@ class Replicating:
         self._bell.silence()
         self.is_rung = True
 
+    @property
+    def is_needed(self) -> bool:
+        """Whether an upstream may wait for records that this worker has yet to apply."""
+        return self._region is not None and time.monotonic() * 1000 < self._region.word(Word.WORKERS_NEEDED_UNTIL_MS)
+
     def standby_has_libraries(self, digest: str) -> bool:
         """True also if there is no standby."""
         region, acks = self._region, self._acks

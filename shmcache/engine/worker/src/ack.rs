@@ -10,6 +10,28 @@ pub struct Ack {
     pub timeout_ms: Option<u32>,
 }
 
+/// Delays the writes whose acknowledgements cannot come until a planned restart is over. The default delays none.
+#[derive(Clone, Copy, Default)]
+pub struct Pause {
+    /// The replicas that can acknowledge now, and after the restart.
+    pub available: u8,
+    pub expected: u8,
+    /// As for `Ack::needed`.
+    pub replicas: u32,
+    pub has_standby: bool,
+}
+
+impl Pause {
+    #[inline]
+    pub fn delays(self, ack: Ack) -> bool {
+        let needed = || ack.needed(self.replicas, self.has_standby);
+        self.expected != 0 && (u32::from(self.available) + 1..=self.expected.into()).contains(&needed())
+    }
+}
+
+/// Why a delayed write was refused.
+pub const PAUSED: &str = "the write needs acknowledgements, which a planned restart has interrupted; not executed";
+
 impl Ack {
     /// Of the control call `["wait", {"replicas": n, "timeout_ms": ms}]` as clients encode it. The worker's Python decodes other forms.
     pub fn of_wait_call(call: &[u8]) -> Option<Ack> {

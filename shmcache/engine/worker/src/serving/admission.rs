@@ -2,7 +2,8 @@
 
 use super::held::{Body, Held, HeldReplies, Progress};
 use super::{Lines, Route, Rule};
-use crate::ack::Ack;
+use crate::ack::{Ack, Pause, PAUSED};
+use crate::commands::batch::Job;
 use crate::owner::Owner;
 use protocol::lines::{header, Header};
 use protocol::reply::{is_refused, write_error, Sink};
@@ -27,6 +28,7 @@ pub(super) const HAS_WRITTEN: u64 = u64::MAX;
 pub(super) enum Denied {
     Late,
     NoLease,
+    Paused,
 }
 
 impl Denied {
@@ -34,6 +36,7 @@ impl Denied {
         match self {
             Denied::Late => ("DEADLINE", "the request timed out before execution"),
             Denied::NoLease => ("UNAVAILABLE", "this node has no primary lease; not executed"),
+            Denied::Paused => ("UNAVAILABLE", PAUSED),
         }
     }
 }
@@ -52,6 +55,8 @@ pub struct Admitted {
     /// Its reply's answer to ASKS_CONFINED.
     pub(super) script_flags: u8,
     pub(super) changes_libraries: bool,
+    /// It is known to have executed no write command.
+    pub(super) has_only_read: bool,
 }
 
 impl Admitted {
@@ -65,6 +70,28 @@ impl Admitted {
             before,
             script_flags: 0,
             changes_libraries: false,
+            has_only_read: false,
+        }
+    }
+
+    /// Whether its reply waits if it has written.
+    #[inline]
+    fn may_wait(&self, rule: &Rule) -> bool {
+        self.header[1] & header::READ_ONLY == 0 && (self.ack.level != 0 || rule.durable.is_some())
+    }
+
+    /// To be called when its job is done.
+    #[inline]
+    pub(super) fn note_writes(&mut self, job: &Job, rule: &Rule) {
+        self.has_only_read = self.may_wait(rule) && job.has_only_read();
+    }
+
+    /// Why it may not continue after a wait.
+    pub(super) fn denial(&self, owner: &mut Owner) -> Option<Denied> {
+        match () {
+            _ if self.has_lost_lease(owner) => Some(Denied::NoLease),
+            _ if is_late(&self.header) => Some(Denied::Late),
+            _ => (self.lease.is_some() && owner.parked.pause.delays(self.ack)).then_some(Denied::Paused),
         }
     }
 
@@ -89,6 +116,7 @@ pub(super) fn admit(line: u64, header: &Header, ack: Ack, owner: &mut Owner) -> 
     let may_write = header[1] & (header::READ_ONLY | header::CONTROL) == 0 && !owner.is_replica();
     match may_write.then(|| owner.recent_lease_epoch()) {
         Some(0) => Err(Denied::NoLease),
+        Some(_) if owner.parked.pause.delays(ack) => Err(Denied::Paused),
         lease => Ok(Admitted::new(line, header, ack, lease, owner.log_position())),
     }
 }
@@ -110,9 +138,7 @@ pub(super) fn conclude(
     }
     header[1] = frame.script_flags;
     // A frame that began and ended at a replica has written nothing, whatever its flags say.
-    let may_wait = frame.header[1] & header::READ_ONLY == 0
-        && (frame.ack.level != 0 || rule.durable.is_some())
-        && (frame.lease.is_some() || !owner.is_replica());
+    let may_wait = frame.may_wait(rule) && !frame.has_only_read && (frame.lease.is_some() || !owner.is_replica());
     let shards = if may_wait { shards } else { &[] };
     let position = owner.log_position();
     // A write that changed nothing waits too: the reason may be an earlier write that is not safe yet. A repeated DEL finds
@@ -169,6 +195,24 @@ pub(super) fn held_call(route: Route, request: &Header, body: Body, ack: Ack, ne
 }
 
 impl Lines {
+    /// Read the relay's pause before frames run. A stopping worker pauses too, so that its held replies drain.
+    #[inline]
+    pub(super) fn note_pause(&self, owner: &mut Owner) {
+        let counts = match owner.parked.is_draining {
+            true => Some((0, u8::MAX)),
+            false => self.acks.as_ref().and_then(|(acks, _)| acks.pause()),
+        };
+        owner.parked.pause = match (counts, &self.acks) {
+            (Some((available, expected)), Some((acks, shard))) => Pause {
+                available,
+                expected,
+                replicas: acks.replicas(),
+                has_standby: acks.standby_position(*shard).is_some(),
+            },
+            _ => Pause::default(),
+        };
+    }
+
     /// Have `release` answer a control call when the replicas, and the disk if `needs_disk`, have the whole log.
     pub fn hold(&mut self, route: Route, request: &Header, body: Body, ack: Ack, needs_disk: bool, owner: &Owner) {
         let held = held_call(route, request, body, ack, needs_disk, &self.rule);

@@ -160,6 +160,11 @@ impl HeldReplies {
         self.entries.len()
     }
 
+    /// Whether the reply to a write waits for replicas.
+    pub fn has_unacknowledged(&self) -> bool {
+        self.entries.values().any(|entry| entry.held.ack.level != 0 && matches!(entry.held.body, Body::Payload(_)))
+    }
+
     pub fn need_libraries(&self) -> bool {
         self.library_waits > 0
     }

@@ -309,6 +309,7 @@ impl Lines {
         let mut spin = self.patience.begin_for(owner.awake_time());
         latencies.begun = None;
         owner.lease_epoch();
+        self.note_pause(owner);
         self.serve_parked(owner, latencies, &mut turn);
         if self.awake.is_empty() && !self.queue.jobs.is_empty() {
             self.run_queue(owner, latencies, &mut turn);
@@ -435,6 +436,7 @@ fn answer(
                     if job.is_confined && header[1] & header::ASKS_CONFINED != 0 {
                         frame.script_flags = header::SCRIPTS | if job.may_push { 0 } else { header::NO_PUSHES };
                     }
+                    frame.note_writes(job, rule);
                     Some(std::mem::take(&mut job.out))
                 }
                 Ok((Ok(false), stopped)) if stopped.lack.is_some() => {

@@ -3,7 +3,7 @@
 //! They run together at the end of a pass over the lines. While their shards are claimed, they stay here, and the worker
 //! serves other senders and coordinators. A long or unusual wait moves a sender's frames to the worker's Python.
 
-use super::admission::{is_late, Admitted};
+use super::admission::Admitted;
 use super::senders::Sender;
 use super::{respond, Lines, Mode, Turn};
 use crate::commands::batch::Job;
@@ -70,14 +70,15 @@ impl Lines {
         if waits_since.is_some_and(|since| !owner.may_claim(since)) {
             return;
         }
-        let is_denied = |frame: &&Admitted| is_late(&frame.header) || frame.has_lost_lease(owner);
+        let is_denied = |frame: &&Admitted| frame.denial(owner).is_some();
         let denied: Vec<Sender> = self.queue.frames.iter().filter(is_denied).map(Admitted::sender).collect();
         self.pass_on(|sender| denied.contains(&sender), turn);
         while !self.queue.jobs.is_empty() {
             let mut queue = std::mem::take(&mut self.queue);
             let done = owner.resume(&mut queue.jobs, latencies);
             queue.rest_on(owner);
-            for (frame, job) in queue.frames.drain(..done).zip(queue.jobs.drain(..done)) {
+            for (mut frame, job) in queue.frames.drain(..done).zip(queue.jobs.drain(..done)) {
+                frame.note_writes(&job, &self.rule);
                 self.answer_queued(&frame, job.out, &queue.rests, owner, turn);
             }
             self.queue = queue;

@@ -1,19 +1,19 @@
 //! Batches that the worker hands to the engine: those of its ZeroMQ socket, and those that `Lines::turn` has passed on.
 
-use super::admission::{admit, conclude, is_late, refused, reply_header, Admitted, Denied, Refusal, HAS_WRITTEN};
+use super::admission::{admit, conclude, refused, reply_header, Admitted, Denied, Refusal, HAS_WRITTEN};
 use super::{job_flags, request_id, Lines, Route};
 use crate::ack::Ack;
-use crate::commands::batch::{FLAG_READ_ONLY, FLAG_SCRIPTS};
+use crate::commands::batch::{may_only_read, Job, FLAG_READ_ONLY, FLAG_SCRIPTS};
 use crate::commands::latencies::Latencies;
 use crate::commands::suspended::{Outcome, Suspended};
 use crate::owner::lease_table::{Caller, OWN_LINE};
 use crate::owner::Owner;
 use crate::parked;
-use crate::scripting::{Entry, Scripts};
+use crate::scripting::Scripts;
 use protocol::decode::{Batch, Decoder, Unfit};
 use protocol::lines::Header;
 use protocol::results::error_code;
-use protocol::{table, Fail};
+use protocol::Fail;
 
 pub struct Request<'a> {
     pub route: Route,
@@ -57,7 +57,10 @@ impl Lines {
         latencies.slow.request = request_id(&header);
         // Makes the check in `admit` exact.
         owner.lease_epoch();
-        let mut frame = match (admit(line, &header, ack, owner), request.refusal) {
+        self.note_pause(owner);
+        let admitted = admit(line, &header, ack, owner);
+        let paused = matches!(admitted, Err(Denied::Paused)).then(|| Denied::Paused.refusal());
+        let mut frame = match (admitted, request.refusal.or(paused)) {
             (Ok(frame), None) => frame,
             (Err(denied), None) | (Err(denied @ Denied::Late), _) => {
                 self.deny(route, &header, denied, owner);
@@ -76,7 +79,10 @@ impl Lines {
             let reply = owner.park(parked::Origin { line, header, ack }, command, latencies);
             reply.map(|reply| reply.map(Outcome::Reply))
         } else {
-            owner.execute_for(Caller { line, ticket }, batch, flags, latencies).map(Some)
+            let note = |job: &Job| frame.note_writes(job, &self.rule);
+            owner
+                .execute_noting(Caller { line, ticket }, batch, flags, latencies, note)
+                .map(Some)
         };
         frame.note_library_changes(changes_before, owner);
         match outcome {
@@ -110,9 +116,8 @@ impl Lines {
         latencies: &mut Latencies,
     ) -> bool {
         let Waiting { job, frame } = waiting;
-        let denied = frame.has_lost_lease(owner).then_some(Denied::NoLease);
-        let denied = denied.or(is_late(&frame.header).then_some(Denied::Late));
-        if let Some(refusal) = denied.map(Denied::refusal).or(refusal) {
+        self.note_pause(owner);
+        if let Some(refusal) = frame.denial(owner).map(Denied::refusal).or(refusal) {
             self.abandon(route, waiting, refusal, owner);
             return true;
         }
@@ -128,6 +133,7 @@ impl Lines {
         let Some(reply) = reply else {
             return false;
         };
+        frame.note_writes(&job.job, &self.rule);
         self.finish(frame, route, reply, &job.rests, owner);
         true
     }
@@ -138,6 +144,7 @@ impl Lines {
             return self.refuse(route, &frame.header, refusal, owner);
         }
         frame.before = HAS_WRITTEN;
+        frame.note_writes(&job.job, &self.rule);
         let reply = job.abandon(owner, &Fail::new("UNAVAILABLE", refusal.1.to_owned()));
         self.finish(frame, route, reply, &job.rests, owner);
     }
@@ -158,23 +165,21 @@ impl Lines {
     }
 }
 
-/// The reply to a batch that turns out to only read, while too few replicas, a failing disk or an import forbid writes. It waits for nothing.
+/// The reply to a batch that turns out to only read, while too few replicas, a restart, a failing disk or an import forbid writes.
 ///
 /// Clients cannot know whether a script writes, and the gateway does not flag transactions as read-only.
 fn execute_reads(batch: &[u8], flags: u32, refusal: Refusal, owner: &mut Owner, latencies: &mut Latencies) -> Option<Vec<u8>> {
+    let is_paused = refusal == Denied::Paused.refusal();
     // A script's error has the code that Redis uses.
     let code = match refusal.0 {
         "NOREPLICAS" => "NOREPLICAS",
         "NOTDURABLE" => "MISCONF",
         "LOADING" => "LOADING",
+        // A script cannot catch this one: it is abandoned, and its sender repeats it.
+        "UNAVAILABLE" if is_paused => "UNAVAILABLE",
         _ => return None,
     };
-    let may_only_read = |name: &[u8]| match table::find(name) {
-        Some(spec) => spec.flags & table::WRITE == 0,
-        None => name.eq_ignore_ascii_case(b"MULTI") || Entry::of(name).is_some_and(|entry| entry != Entry::Keyspace),
-    };
-    let commands = Batch::parse(batch, true).ok()?;
-    if !(0..commands.count()).all(|number| may_only_read(commands.arg(number, 0))) {
+    if !may_only_read(&Batch::parse(batch, true).ok()?) {
         return None;
     }
     let has_scripts = flags & FLAG_SCRIPTS != 0;
