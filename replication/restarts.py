@@ -73,6 +73,8 @@ class Restarts:
 
     def _drain(self, followers: list[Follower], caller: Caller | None = None) -> None:
         if followers:
+            names = [one.name for one in followers]
+            self._context.log.info("planned restart: writes that need these replicas wait", replicas=names)
             told = self._node.applier.everywhere("nothing")
             self._drains.append(Drain(followers, told, self._context.now + LEAVING_S_MAX, caller))
 

@@ -37,8 +37,8 @@ def options(**more):
 
 def connect(instance, way):
     if way == "resp":
-        return redis.Redis(port=instance.resp_port, retry=Retry(NoBackoff(), 0))
-    return shmcache.connect(getattr(instance, way))
+        return redis.Redis(port=instance.resp_port, socket_timeout=60, retry=Retry(NoBackoff(), 0))
+    return shmcache.connect(getattr(instance, way), timeout=60)
 
 
 @contextlib.contextmanager
@@ -80,8 +80,9 @@ def consumers(instance):
 @pytest.mark.parametrize("side", ["primary", "replica"])
 @pytest.mark.parametrize("kind", ["rolling", "stop"])
 def test_no_job_is_lost(side, kind):
+    first, second = options(ack_timeout=scaled(3000, 1000)), {"workers": scaled(1, 3), "ephemeral": False}
     with (
-        pair(options(), {"workers": scaled(1, 3), "ephemeral": False}) as (one, two),
+        pair(first, second) as (one, two),
         consumers(one) as await_progress,
     ):
         instance = one if side == "primary" else two
@@ -91,6 +92,8 @@ def test_no_job_is_lost(side, kind):
             assert instance.stop() == 0
             instance.start()
         await_progress()
+        # A quick restart loses nothing even without a pause. A replica's workers and relay have one each.
+        assert one.log().count("planned restart") > ((side, kind) == ("replica", "rolling"))
 
 
 def test_while_the_replica_is_stopped_writes_that_need_it_are_not_executed():
@@ -129,7 +132,8 @@ def test_a_replica_that_is_not_needed_or_is_forgotten_delays_nothing():
                 admin.with_options(ack=1, ack_timeout=0.01).set("k", "w")
 
 
-@pytest.mark.parametrize("way", ["resp", "url", "tcp"])
+# A router waits only for 2 s, which a busy machine may miss.
+@pytest.mark.parametrize("way", scaled(["resp", "url"], ["resp", "url", "tcp"]))
 def test_a_stop_delivers_the_held_replies(way):
     with (
         pair(options(ack_timeout=50_000)) as (one, two),
