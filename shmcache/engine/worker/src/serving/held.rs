@@ -151,6 +151,11 @@ impl HeldReplies {
         self.entries.len()
     }
 
+    /// Whether the reply to a write waits for replicas.
+    pub fn has_unacknowledged(&self) -> bool {
+        self.entries.values().any(|entry| entry.held.ack.level != 0 && matches!(entry.held.body, Body::Payload(_)))
+    }
+
     pub fn push(&mut self, held: Held, position: u64, now_us: u64) {
         self.last_number += 1;
         let id = (position, self.last_number);
