@@ -1,10 +1,12 @@
 """Which replies are right. The states of a workload are learned from a primary that has no other client."""
 
+import contextlib
 import dataclasses
+import itertools
 import re
 from collections import Counter, defaultdict
 
-from tests.atomicity.clients import Error, words
+from tests.atomicity.clients import Error, Refused, words
 
 TRANSACTION = "MULTI"
 """The view that runs all reads of a workload in one transaction. Each other view is the index of a read."""
@@ -34,15 +36,26 @@ class States:
         self.reads = [words(read) for read in workload.reads]
         self.views = [*range(len(self.reads)), TRANSACTION]
         self.shapes = {view: set() for view in self.views}
+        self._learned = set()
 
     def read(self, client, view):
         return client.transaction(self.reads) if view == TRANSACTION else client.call(self.reads[view])
 
-    def learn(self, client):
-        for view in self.views:
+    def learn(self, clients):
+        """The kinds of client give their replies different types, so each kind reads."""
+        for client, view in itertools.product(clients, self.views):
             reply = self.read(client, view)
             assert not isinstance(reply, Error), (self.workload.name, view, reply)
             self.shapes[view].add(shape(reply)[1])
+        self._learned.add(shape(reply))
+
+    def shows_writes(self):
+        return len(self._learned) > 1 or any(version for version, _ in self._learned)
+
+    def is_same_at(self, clients):
+        with contextlib.suppress(Refused):
+            return len({shape(self.read(client, TRANSACTION)) for client in clients}) == 1
+        return False
 
 
 @dataclasses.dataclass

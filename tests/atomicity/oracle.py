@@ -12,6 +12,7 @@ import itertools
 import os
 import random
 import re
+import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -93,15 +94,17 @@ class Oracle:
         self._writer.prepare(workload)
         if workload.name not in self._states:
             states = self._states[workload.name] = States(workload)
-            # The two clients give their replies different types.
             clients = [one.client for one in self._observers if one.name.startswith("primary")]
-            self._writer.rehearse(lambda: [states.learn(client) for client in clients])
-            shapes = states.shapes[0] | states.shapes[len(states.reads) - 1]
-            assert len(shapes) > 1, f"the reads of {workload.name} do not see its writes"
+            self._writer.rehearse(lambda: states.learn(clients))
+            assert states.shows_writes(), f"the reads of {workload.name} do not see its writes"
         if workload.is_full:
             self._writer.fill()
+        states = self._states[workload.name]
         self._chain.wait_equal()
-        return self._states[workload.name]
+        # Digests do not cover function libraries.
+        ports = [one.client for one in self._observers if one.name.endswith("port")]
+        wait_until(lambda: states.is_same_at(ports), what=f"the replicas have {workload.name}")
+        return states
 
     def _strike(self, fault):
         """Returns the fault's label for findings."""
@@ -137,6 +140,8 @@ def main():
         parser.add_argument(f"--{name}", type=int, default=default, help=f"at least; default {default}")
     options = parser.parse_args()
     os.environ[SEED_VARIABLE] = str(options.seed)
+    # As after Ctrl-C: stop the servers, and print what was found.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     tally = Tally()
     try:
         targets = {name: getattr(options, name) for name in targets}

@@ -52,6 +52,8 @@ class Writer:
                 self._write_cycle()
             except Refused:
                 self._events["writes with an unknown outcome"] += 1
+                # The connection may be left in another database.
+                self.port.close()
                 self._observe_outcome(stop, witness)
 
     def speed_up(self):
@@ -86,7 +88,8 @@ class Writer:
         self.cycles += is_accepted
         if self._workload.is_full and not is_accepted:
             # Approach the least room with which the write succeeds.
-            self.port.call(["DEL", "filler", *self._fillers[:8]])
+            delete = ["DEL", "filler", *self._fillers[:8]]
+            self.port.pipeline(["SELECT 1", delete, "SELECT 0", delete])
             del self._fillers[:8]
         elif self._workload.is_full and "noeviction" not in self._workload.config:
             self._add_fillers(60)
