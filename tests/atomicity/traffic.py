@@ -88,9 +88,10 @@ class Writer:
         self.cycles += is_accepted
         if self._workload.is_full and not is_accepted:
             # Approach the least room with which the write succeeds.
-            delete = ["DEL", "filler", *self._fillers[:8]]
+            self._release += self._release // 2
+            delete = ["DEL", "filler", *self._fillers[: self._release]]
             self.port.pipeline(["SELECT 1", delete, "SELECT 0", delete])
-            del self._fillers[:8]
+            del self._fillers[: self._release]
         elif self._workload.is_full and "noeviction" not in self._workload.config:
             self._add_fillers(60)
         else:
@@ -100,6 +101,7 @@ class Writer:
     def _add_fillers(self, count):
         keys = [f"filler{self._chance.random()}" for _ in range(count)]
         self._fillers += keys
+        self._release = 4
         self.port.pipeline([["SET", key, bytes(8000), "EX", "999"] for key in keys])
 
     def _observe_outcome(self, stop, witness):
