@@ -18,10 +18,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.atomicity import disk, traffic
-from tests.atomicity.chain import Chain
+from tests.atomicity.chain import SETTLE_S_MAX, Chain
 from tests.atomicity.judge import States, Tally
 from tests.atomicity.workloads import WORKLOADS
-from tests.support.instance import CheckFailed, wait_until
+from tests.support.instance import CheckFailed, WaitTimeout, wait_until
 from tests.support.seeds import SEED_VARIABLE, run_seed
 
 WORKERS = {1: (1, 3, 8), 3: (3, 8, 1), 8: (8, 1, 3)}
@@ -76,8 +76,8 @@ class Oracle:
             time.sleep(TURN_S_MIN)
             wait_until(lambda: writer.cycles >= cycles + 2, 60, f"{workload.name} continues after: {label}")
         try:
-            chain.wait_equal()
-        except CheckFailed as error:
+            self._settle(states)
+        except (CheckFailed, WaitTimeout) as error:
             tally.add_finding(workload.name, "replicas", f"diverged ({label})", str(error))
         synced = chain.syncs_since(marks)
         tally.events["syncs"] += sum(synced)
@@ -99,12 +99,14 @@ class Oracle:
             assert states.shows_writes(), f"the reads of {workload.name} do not see its writes"
         if workload.is_full:
             self._writer.fill()
-        states = self._states[workload.name]
+        self._settle(self._states[workload.name])
+        return self._states[workload.name]
+
+    def _settle(self, states):
         self._chain.wait_equal()
-        # Digests do not cover function libraries.
+        # The digests cover neither elements nor function libraries.
         ports = [one.client for one in self._observers if one.name.endswith("port")]
-        wait_until(lambda: states.is_same_at(ports), what=f"the replicas have {workload.name}")
-        return states
+        wait_until(lambda: states.is_same_at(ports), SETTLE_S_MAX, "all nodes give the same replies")
 
     def _strike(self, fault):
         """Returns the fault's label for findings."""
