@@ -10,7 +10,7 @@ from tests.atomicity.clients import Error, Refused, words
 
 TRANSACTION = "MULTI"
 """The view that runs all reads of a workload in one transaction. Each other view is the index of a read."""
-_VERSION = re.compile(r"\b7\d{6}\b")
+_VERSION = re.compile(r"\b7\d{8}\b")
 _EXPIRY_TIME = re.compile(r"\b\d{13}\b")
 
 

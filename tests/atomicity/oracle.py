@@ -26,7 +26,6 @@ from tests.support.seeds import SEED_VARIABLE, run_seed
 
 WORKERS = {1: (1, 3, 8), 3: (3, 8, 1), 8: (8, 1, 3)}
 """By the primary's worker count, the counts of the whole chain."""
-TURN_S_MIN = 0.1
 
 
 class Oracle:
@@ -73,7 +72,7 @@ class Oracle:
             label = self._strike(fault)
             cycles = writer.cycles
             writer.speed_up()
-            time.sleep(TURN_S_MIN)
+            time.sleep(workload.seconds)
             wait_until(lambda: writer.cycles >= cycles + 2, 60, f"{workload.name} continues after: {label}")
         try:
             self._settle(states)

@@ -20,7 +20,7 @@ _versions = itertools.count(int(VERSION))
 class Writer:
     def __init__(self, primary, chance, events):
         self.port, self._chance, self._events = Port(primary.resp_port), chance, events
-        self._is_writing, self._write_s = threading.Event(), 0.0
+        self._is_writing, self._write_s, self._waited_at = threading.Event(), 0.0, 0.0
 
     def prepare(self, workload):
         """Create the workload's keys, and leave them as a cycle does."""
@@ -65,9 +65,10 @@ class Writer:
         time.sleep(self._chance.uniform(0, self._write_s))
 
     def _cycle(self):
-        version = b"%d" % next(_versions)
+        versions = [b"%d" % next(_versions) for _ in range(self._workload.batch)]
         return [
-            (name, data.replace(VERSION.encode(), version), count) for name, data, count in self._requests
+            (name, b"".join(data.replace(VERSION.encode(), one) for one in versions), count * len(versions))
+            for name, data, count in self._requests
         ]
 
     def _write_cycle(self):
@@ -83,7 +84,7 @@ class Writer:
             if request[0] == "WAIT" and reply != 1:
                 return
             is_accepted &= not isinstance(reply, Error)
-            self._events["refused writes" if isinstance(reply, Error) else "writes"] += 1
+            self._events["refused writes" if isinstance(reply, Error) else "writes"] += self._workload.batch
         self._write_s = min(time.monotonic() - began, 0.1)
         self.cycles += is_accepted
         if self._workload.is_full and not is_accepted:
@@ -94,9 +95,10 @@ class Writer:
             del self._fillers[: self._release]
         elif self._workload.is_full and "noeviction" not in self._workload.config:
             self._add_fillers(60)
-        else:
+        elif time.monotonic() > self._waited_at + 0.02:
             # Keep the replica's lag short.
             self.port.call("WAIT 1 20")
+            self._waited_at = time.monotonic()
 
     def _add_fillers(self, count):
         keys = [f"filler{self._chance.random()}" for _ in range(count)]
@@ -119,22 +121,30 @@ class Observer:
 
     def run(self, stop, witness):
         states = witness.states
-        views = states.views[1:-1] if states.workload.needs_wait and self.node == 2 else states.views
-        # A transaction waits for the workers, so most rounds leave it out. Shared memory is cheap to read.
-        single = [view for view in views if view != TRANSACTION] * (8 if self.name.endswith("shm") else 1)
-        rounds = itertools.cycle([views, single, single, single])
+        rounds = itertools.cycle(self._rounds(states))
         while not stop.wait(PAUSE_S):
+            views = next(rounds)
             try:
                 if self._is_pipeline:
-                    replies = self.client.pipeline([["INCR", "hits"], *states.reads])
-                    for view, reply in enumerate(replies[1:]):
+                    replies = self.client.pipeline([["INCR", "hits"], *(states.reads[one] for one in views)])
+                    for view, reply in zip(views, replies[1:], strict=True):
                         witness.judge(view, reply)
                 else:
-                    for view in next(rounds):
+                    for view in views:
                         witness.observe(self.client, view)
             except Refused as error:
                 witness.refusals[str(error)] += 1
                 time.sleep(0.005)
+
+    def _rounds(self, states):
+        """Transactions and MGETs wait for several workers, which hides races. Most rounds leave them out."""
+        views = states.views[1:-1] if states.workload.needs_wait and self.node == 2 else states.views
+        single = [view for view in views if view != TRANSACTION]
+        if self._is_pipeline:
+            gets = [view for view in single if states.reads[view][0] == "GET"] or single
+            return [gets[::-1], gets, gets[::-1] * 2, single]
+        # Shared memory is cheap to read.
+        return [*[single * (8 if self.name.endswith("shm") else 1)] * 3, views]
 
 
 def observers(chain):

@@ -5,7 +5,7 @@ import dataclasses
 from tests.support.payloads import sealed, text
 from tests.support.write_commands import FAR_MS
 
-VERSION = "7000000"
+VERSION = "700000000"
 """The writer replaces this text with a higher number in each cycle."""
 HASH_TAG = "{k}"
 
@@ -19,10 +19,14 @@ class Workload:
     """One cycle. After a failed write the cycle restarts, so the first step must be valid in every state."""
     reads: list
     setup: list = dataclasses.field(default_factory=list)
+    batch: int = 1
+    """Versions that the writer sends in one pipeline, so that a cheap step keeps the server busy."""
     config: str = ""
     """Arguments of CONFIG SET at the primary."""
     is_full: bool = False
     """Whether the writer first fills the memory with keys that have a TTL."""
+    seconds: float = 0.1
+    """The least time for which a turn continues after its fault."""
     needs_wait: bool = False
     """Whether the first read depends on WAIT, which does not cover a replica's replica."""
 
@@ -149,7 +153,7 @@ WORKLOADS = [
              "XGROUP DELCONSUMER {k} g me"),
     *changes(STREAM[:-1], READ_STREAM, "XREADGROUP GROUP g me COUNT 1500 STREAMS {k} >"),
     Workload("MSET", [MSET], READ_KEYS),
-    Workload("MSET-few", ["MSET " + " ".join(f"{key} {VERSION}" for key in FEW_KEYS)], READ_FEW),
+    Workload("MSET-few", ["MSET " + each(f"key# {VERSION}", PROBES[:6])], READ_FEW, batch=10, seconds=1),
     Workload("MSETEX", [f"MSETEX 1500 {MSET[5:]} EX 999"], READ_KEYS),
     Workload("MSETNX", [f"DEL {KEYS}", f"MSETNX {MSET[5:]}"], READ_KEYS),
     Workload("DEL", [MSET, f"DEL {KEYS}"], READ_KEYS),
@@ -157,7 +161,7 @@ WORKLOADS = [
     Workload("FLUSHALL", [MSET, "FLUSHALL"], READ_KEYS),
     Workload("MULTI", ["; ".join([*(f"SET {key} {VERSION}" for key in FEW_KEYS), f"HSET {{k}} {PAIRS}"])],
              READ_FEW + READ_HASH),
-    Workload("EVAL", [["EVAL", SCRIPT, "6", *FEW_KEYS, VERSION]], READ_FEW),
+    Workload("EVAL", [["EVAL", SCRIPT, "6", *FEW_KEYS, VERSION]], READ_FEW, batch=30),
     Workload("FUNCTION", [library(), "WAIT 1 1000", f"SET {{k}} {VERSION}"],
              ["FCALL_RO covers 1 {k}", "FCALL_RO version 0"], config="appendfsync always", needs_wait=True),
     *REPLACEMENTS,
