@@ -12,20 +12,20 @@ import itertools
 import os
 import random
 import re
+import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.atomicity import disk, traffic
-from tests.atomicity.chain import Chain
+from tests.atomicity.chain import SETTLE_S_MAX, Chain
 from tests.atomicity.judge import States, Tally
 from tests.atomicity.workloads import WORKLOADS
-from tests.support.instance import CheckFailed, wait_until
+from tests.support.instance import CheckFailed, WaitTimeout, wait_until
 from tests.support.seeds import SEED_VARIABLE, run_seed
 
 WORKERS = {1: (1, 3, 8), 3: (3, 8, 1), 8: (8, 1, 3)}
 """By the primary's worker count, the counts of the whole chain."""
-TURN_S_MIN = 0.1
 
 
 class Oracle:
@@ -72,11 +72,11 @@ class Oracle:
             label = self._strike(fault)
             cycles = writer.cycles
             writer.speed_up()
-            time.sleep(TURN_S_MIN)
+            time.sleep(workload.seconds)
             wait_until(lambda: writer.cycles >= cycles + 2, 60, f"{workload.name} continues after: {label}")
         try:
-            chain.wait_equal()
-        except CheckFailed as error:
+            self._settle(states)
+        except (CheckFailed, WaitTimeout) as error:
             tally.add_finding(workload.name, "replicas", f"diverged ({label})", str(error))
         synced = chain.syncs_since(marks)
         tally.events["syncs"] += sum(synced)
@@ -93,15 +93,19 @@ class Oracle:
         self._writer.prepare(workload)
         if workload.name not in self._states:
             states = self._states[workload.name] = States(workload)
-            # The two clients give their replies different types.
             clients = [one.client for one in self._observers if one.name.startswith("primary")]
-            self._writer.rehearse(lambda: [states.learn(client) for client in clients])
-            shapes = states.shapes[0] | states.shapes[len(states.reads) - 1]
-            assert len(shapes) > 1, f"the reads of {workload.name} do not see its writes"
+            self._writer.rehearse(lambda: states.learn(clients))
+            assert states.shows_writes(), f"the reads of {workload.name} do not see its writes"
         if workload.is_full:
             self._writer.fill()
-        self._chain.wait_equal()
+        self._settle(self._states[workload.name])
         return self._states[workload.name]
+
+    def _settle(self, states):
+        self._chain.wait_equal()
+        # The digests cover neither elements nor function libraries.
+        ports = [one.client for one in self._observers if one.name.endswith("port")]
+        wait_until(lambda: states.is_same_at(ports), SETTLE_S_MAX, "all nodes give the same replies")
 
     def _strike(self, fault):
         """Returns the fault's label for findings."""
@@ -137,6 +141,8 @@ def main():
         parser.add_argument(f"--{name}", type=int, default=default, help=f"at least; default {default}")
     options = parser.parse_args()
     os.environ[SEED_VARIABLE] = str(options.seed)
+    # As after Ctrl-C: stop the servers, and print what was found.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     tally = Tally()
     try:
         targets = {name: getattr(options, name) for name in targets}
