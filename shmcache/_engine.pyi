@@ -174,10 +174,12 @@ def are_repeatable(commands: Sequence[Sequence[Any]]) -> bool:
     Not with a condition, or if a result or a write depends on a key that they change.
     """
 
-def push_order(commands: Sequence[Sequence[Any]], places: Sequence[int | None]) -> tuple[int, bool]:
-    """How a pipeline keeps its pushes after its earlier writes. `places`: each command's shard or replica set; None for several.
+def first_wave(
+    commands: Sequence[Sequence[Any]], places: Sequence[int | None], orders_reads: bool
+) -> tuple[int, bool]:
+    """How a pipeline keeps its pushes and reads in order. `places`: each command's shard or replica set; None for several.
 
-    `(n, False)`: the first n commands may run in parallel, and then the rest. `(n, True)`: writes and pushes alternate in the first n.
+    `(n, False)`: the first n commands may run in parallel, and then the rest. `(n, True)`: one worker should execute the first n.
     """
 
 def with_prefix(prefix: bytes, args: Sequence[Any]) -> list[Any]:
@@ -404,7 +406,7 @@ class Detour(Exception):
     """`Dispatcher` has not finished a call. `args` is empty, or what there is to continue with.
 
     That is: the raw results of the first commands, the frames in flight (as `client.transport.lines.Sent`), and the deadline in
-    seconds of the monotonic clock.
+    seconds of the monotonic clock. An Ellipsis among the results stands for a command in flight, or else for a deferred read.
     """
 
 @final

@@ -54,7 +54,7 @@ fn crc16(data: &[u8]) -> u16 {
 
 /// The part of a key that is hashed: what stands between the first `{` and the next `}`, if that is not empty.
 #[inline]
-fn hash_tag(key: &[u8]) -> &[u8] {
+pub fn hash_tag(key: &[u8]) -> &[u8] {
     let has_brace = |word: &[u8; 8]| {
         let marked = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'{'; 8]);
         marked.wrapping_sub(u64::from_le_bytes([1; 8])) & !marked & u64::from_le_bytes([0x80; 8]) != 0
