@@ -112,9 +112,13 @@ def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[
             by_port(next(new_keys))
         return {"SET (port)": lambda: map(by_port, [next(new_keys)])}
     jobs = [*for_keys("HSET job:{} state new", "LPUSH jobs {}"), ["DEL", "jobs"]]
+    mixed = [one if at % 10 else ["SET", one[1], "value"] for at, one in enumerate(for_keys("GET {}"))]
     found: dict[str, Callable[[], Any]] = {}
     for name, pipelines in {
         "SET": [for_keys("SET {} value")],
+        "GET": [for_keys("GET {}")],
+        "GET and 10 % SET": [mixed],
+        "GET and 10 % SET, 20 at a time": [mixed[at : at + 20] for at in range(0, len(mixed), 20)],
         "ZINCRBY": [for_keys("ZINCRBY scores:{} 1 member")],
         "LPUSH and LTRIM": [for_keys("LPUSH log:{} line", "LTRIM log:{} 0 9")],
         "HSET and LPUSH": [jobs],
@@ -134,11 +138,19 @@ def tcp_batches(url: str) -> dict[str, Callable[[], Any]]:
         for key in KEYS:
             await call(key, *arguments)
 
+    def pipeline(written: range) -> None:
+        pipe = client.pipeline()
+        for at, key in enumerate(KEYS):
+            pipe.execute_command(*(("SET", key, VALUE) if at in written else ("GET", key)))
+        pipe.execute()
+
     found: dict[str, Callable[[], Any]] = {
         "SET": lambda: map(client.set, KEYS, repeat(VALUE)),
         "GET": lambda: map(client.get, KEYS),
         "SET, asyncio": lambda: map(loop.run_until_complete, [each(awaited.set, VALUE)]),
         "GET, asyncio": lambda: map(loop.run_until_complete, [each(awaited.get)]),
+        "GET, pipeline": lambda: map(pipeline, [range(0)]),
+        "GET and 10 % SET, pipeline": lambda: map(pipeline, [range(0, len(KEYS), 10)]),
     }
     return found | {name + ROUTER_CPU: found[name] for name in ("SET", "GET")}
 
