@@ -1,19 +1,22 @@
 """Random commands, in packets, transactions and another database, are answered with the bytes that a real Redis sends."""
 
 import contextlib
+import hashlib
 import random
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.support.instance import RunningInstance
+from tests.support.instance import RunningInstance, running_instance
 from tests.support.programs import program_or_skip
 from tests.support.real_redis import RealRedis, real_redis
+from tests.support.seeds import run_seed
 from tests.support.tiers import scaled
 
 from .conftest import Wire
 from .replies import read_reply, unordered
+from .test_pipelines import Client
 
 ELSEWHERE = {"@admin", "@blocking", "@connection", "@pubsub", "@scripting", "@transaction", "@dangerous", "@hyperloglog", "@stream"}
 """Categories of commands whose replies cannot be compared like this, or that have tests of their own."""
@@ -90,3 +93,56 @@ def compare(how: str, resp: int, ours: Wire, theirs: Wire) -> None:
         if choice.random.random() < 0.05:
             for one in (ours, theirs):
                 ask(one, [[b"DEL", *KEYS]])
+
+
+SCRIPTS = ["return redis.call('INCR', KEYS[1])", "return redis.call('GET', KEYS[1])", "return redis.call('GET', ARGV[1])"]
+# `S`, `L` and `H` stand for a random key of a string, a list and a hash.
+READS = ["GET S"] * 6 + "STRLEN S, EXISTS L, LLEN L, LRANGE L -2 -1, HGET H 1, HLEN H, GET L, MGET S S, EXISTS S L H".split(", ")
+WRITES = ["SET S N", "INCR S"] * 3 + "GETDEL S, RPUSH L N, LPOP L, HSET H 1 N, HINCRBY H N 1, SETNX S N, SET S N GET".split(", ")
+RARE = [
+    *"MSET S N S N, DEL S L, RENAME S S, COPY L L REPLACE, LMOVE L L LEFT RIGHT, MOVE S 1, SELECT 1, SELECT 0, SELECT 0".split(", "),
+    *"RPUSH L <large>, HSET H <large>, BLPOP L 0.001, PING, DBSIZE, PUBLISH news 1, SCRIPT FLUSH, WATCH S, GET".split(", "),
+    *(f"{name} <{name}{number}> 1 S S" for name in ("EVAL", "EVALSHA") for number in range(len(SCRIPTS))),
+    "EVAL_RO <EVAL1> 1 S",
+]
+WORDS = {
+    "<large>": [b"%0100d" % number for number in range(700)],
+    **{f"<EVAL{number}>": [text.encode()] for number, text in enumerate(SCRIPTS)},
+    **{f"<EVALSHA{number}>": [hashlib.sha1(text.encode()).hexdigest().encode()] for number, text in enumerate(SCRIPTS)},
+}
+
+
+def random_pipeline(pick: random.Random) -> list[list[bytes]]:
+    """The shares of writes and of distinct keys vary, so that every kind of wave occurs."""
+    keys, writes, rare = pick.choice([3, 30, 300]), pick.choice([0.01, 0.1, 0.5]), pick.choice([0, 0.02, 0.3])
+
+    def words(word: str) -> list[bytes]:
+        number = pick.randrange(keys)
+        if word in ("S", "L", "H"):
+            return [b"%b%b%d" % (b"{%d}" % (number % 5) if number % 2 else b"", word.encode(), number)]
+        return [b"%d" % number] if word == "N" else WORDS.get(word, [word.encode()])
+
+    lines: list[str] = []
+    for _ in range(pick.choice([3, 20, 200])):
+        if pick.random() < rare / 4:
+            lines += ["MULTI", *pick.choices(READS + WRITES, k=pick.randint(1, 3)), "EXEC"]
+        else:
+            lines.append(pick.choice(RARE if pick.random() < rare else WRITES if pick.random() < writes else READS))
+    return [[one for word in line.split() for one in words(word)] for line in lines]
+
+
+@pytest.mark.slow_after_first
+@pytest.mark.parametrize("workers", [3, 1])
+def test_random_pipelines(workers: int, peer: RealRedis) -> None:
+    pick = random.Random(run_seed())
+    with (
+        running_instance(workers=workers, resp="127.0.0.1:0", memory="256MB") as server,
+        contextlib.closing(Client(server.resp_port)) as ours,
+        contextlib.closing(Client(peer.port)) as theirs,
+    ):
+        # Redis ends a blocked command only at its next tick.
+        theirs.pipeline(("FLUSHALL",), ("SCRIPT", "FLUSH"), ("CONFIG", "SET", "hz", 500))
+        for _ in range(scaled(120, 2000)):
+            commands = random_pipeline(pick)
+            for at, replies in enumerate(zip(ours.pipeline(*commands), theirs.pipeline(*commands), strict=True)):
+                assert replies[0] == replies[1], [words[:5] for words in commands[: at + 1]]

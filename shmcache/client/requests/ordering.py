@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from ..._engine import PUSHES, push_order
+from ..._engine import PUSHES, first_wave
 from ...errors import CrossSlot, ResponseError
 from ...protocol.commands import (
     FLUSHES,
@@ -104,29 +104,33 @@ def set_runs(commands: Sequence[Args]) -> list[int]:
     return [run for run in runs if run]
 
 
-def shard_push_runs(
+def shard_waves(
     commands: Sequence[Args], batches: Sequence[Batch], merges: Sequence[Merge] | None
 ) -> list[int] | None:
-    """The lengths of the runs in which no push overtakes an earlier write (`pushes.rs` has the rule).
+    """The lengths of the runs in which no push or read overtakes (`plan.rs` has the rules).
 
     None: the batches may be sent in parallel. A single run: its lowest shard has to execute all of it.
     """
-    if len(batches) < 2 or not _may_need_order(commands):
+    if len(batches) < 2 or len(commands) < 2:
+        return None
+    if READ_ONLY.isdisjoint(args[0] for args in commands) and not _may_need_order(commands):
         return None
     shards = [0] * sum(len(batch.places) for batch in batches)
     for batch in batches:
         for place in batch.places:
             shards[place] = batch.shard
     places = _by_command(shards, merges)
-    count, alternates = push_order(commands, places)
-    if not alternates:
+    count, is_joined = first_wave(commands, places, orders_reads=True)
+    if not is_joined or count < len(commands):
         return _cut_at(count, commands)
-    joinable = (at is not None and args[0] in _JOINABLE for args, at in zip(commands, places, strict=True))
+    joinable = [at is not None and args[0] in _JOINABLE for args, at in zip(commands, places, strict=True)]
+    if not any(joinable):
+        return [1] * count
     return [len(list(run)) for _, run in groupby(joinable)]
 
 
 def set_push_runs(commands: Sequence[Args], division: Division) -> list[int] | None:
-    """The same among replica sets.
+    """The same among replica sets, for pushes only.
 
     No server coordinates them. Alternating writes and pushes would need a round trip each, so they run in
     parallel, as in Redis Cluster.
@@ -135,7 +139,7 @@ def set_push_runs(commands: Sequence[Args], division: Division) -> list[int] | N
     if len(numbers) < 2 or not _may_need_order(commands):
         return None
     places = _by_command(list(map(numbers.__getitem__, division.names)), division.merges)
-    count, alternates = push_order(commands, places)
+    count, alternates = first_wave(commands, places, orders_reads=False)
     return None if alternates else _cut_at(count, commands)
 
 

@@ -31,7 +31,7 @@ from ..transport.lines import Rest
 from . import administration
 from .batches import Batch, Results, batch_request, batch_results, group, split
 from .options import NO_OPTIONS, RequestOptions
-from .ordering import shard_push_runs, shard_runs
+from .ordering import shard_runs, shard_waves
 from .retry import RULES, Planning, Refresh, Wave, held_back, in_place, only_result, run_steps
 
 _OF_SCRIPT_CACHE: Final = frozenset({"SCRIPT", "EVALSHA_RO", "FCALL_RO"})
@@ -79,7 +79,7 @@ class ShardPlanner:
         if at_first:
             return Wave(units, self.send_whole(slots.slot_of[0], units))
         batches, parts, merges = group(units, slots)
-        if ordered := shard_push_runs(units, batches, merges):
+        if ordered := shard_waves(units, batches, merges):
             return ordered if len(ordered) > 1 else self._joined(units, batches)
         return Wave(parts, self._send(batches, len(parts)), merges)
 
@@ -129,7 +129,10 @@ class ShardPlanner:
                 request.is_sent(target, self.deadline.at - self.deadline.timeout)
             requests.append(request)
         yield from exchange(self.route, requests, self.deadline)
-        results = rest.done + [None] * (rest.count - len(rest.done))
+        # The retry loop executes the deferred reads, after any earlier write that it has to repeat.
+        deferred = NotReached(NotReached.default_code, "not executed: it waits for earlier commands")
+        results = [deferred if one is ... else one for one in rest.done]
+        results += [None] * (rest.count - len(results))
         for sent, request in zip(rest.sent, requests, strict=True):
             for place, result in zip(sent.places, batch_results(request), strict=True):
                 results[place] = result

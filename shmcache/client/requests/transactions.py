@@ -43,6 +43,9 @@ def _lowest_slot(commands: Sequence[Args], slots: SlotMap) -> int:
     """A slot of the lowest shard that the commands need."""
     of_keys: set[int] = set()
     for command in commands:
+        if command[0] == "SWAPDB" and type(command[-1]) is dict:
+            # Only the Redis port sends it, so the client's table has no row for it.
+            return slots.slot_of[0]
         spec = lookup(command[0])
         of_keys.update(slots_of_keys(keys_in(command) if has_arity(spec, command) else []))
         if "all_shards" in spec.flags:

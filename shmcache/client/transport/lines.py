@@ -58,8 +58,8 @@ class Rest:
 
     @property
     def count(self) -> int:
-        """The number of commands that are done or in flight."""
-        return len(self.done) + sum(len(sent.places) for sent in self.sent)
+        """The number of commands that are done, in flight or deferred."""
+        return max([len(self.done), *(last + 1 for sent in self.sent for last in sent.places[-1:])])
 
     def results(self, replies: Sequence[Reply], commands: int) -> list[Any] | None:
         """The raw results of all commands, if these replies complete them without an error."""
@@ -67,7 +67,7 @@ class Rest:
             # The most frequent case has nothing to put in order.
             found = decode_results(replies[0].payload)
             return found if len(found) == 1 and type(found[0]) in _DATA else None
-        if len(replies) < len(self.sent) or self.count < commands:
+        if len(replies) < len(self.sent) or self.count < commands or ... in self.done:
             return None
         results = self.done + [None] * (commands - len(self.done))
         places = {sent.number: sent.places for sent in self.sent}

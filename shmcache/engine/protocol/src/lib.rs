@@ -18,6 +18,7 @@ pub mod number;
 pub mod plan;
 pub mod prefixes;
 pub mod pushes;
+mod read_order;
 pub mod repeats;
 pub mod reply;
 pub mod reply_types;

@@ -3,6 +3,7 @@
 //! A unit is what runs atomically: a command, a script or a transaction. The Redis port and the Python client share this module.
 
 use crate::pushes::{Effect, Order};
+use crate::read_order::ReadOrder;
 use crate::table::{Command, Spec};
 use crate::{table, Args};
 use shm::layout::SLOT_COUNT;
@@ -122,30 +123,63 @@ pub struct Wave {
     pub units: usize,
     /// All of them go to this shard in one frame. None: each goes to its own shard.
     pub joined: Option<u16>,
+    /// The local reads from this unit on are not sent. The sender executes them in order, once the wave is answered.
+    defers_from: usize,
 }
 
 /// Single-shard units in front of a cross-shard unit join its frame, unless there are more than this.
 const JOINING_MAX: usize = 8;
 /// So many single-shard units behind a cross-shard unit get a wave of their own. In its frame they would lock their shards.
-const FOLLOWING_MAX: usize = 64;
+pub(crate) const FOLLOWING_MAX: usize = 64;
 
 impl Wave {
-    pub fn of(units: impl ExactSizeIterator<Item = (Reach, Effect)> + DoubleEndedIterator + Clone) -> Wave {
-        let reaches = units.clone().map(|unit| unit.0);
-        let wave = Wave::by_reach(reaches.clone());
+    /// `body`: the packed command of a unit.
+    pub fn of<'a>(
+        units: impl ExactSizeIterator<Item = (Reach, Effect)> + DoubleEndedIterator + Clone,
+        body: impl Fn(usize) -> &'a [u8],
+    ) -> Wave {
+        let wave = Wave::by_reach(units.clone().map(|unit| unit.0));
         if wave.joined.is_some() || wave.units == 1 {
             return wave;
         }
-        match Order::of(units.take(wave.units)) {
-            Order::Parallel(units) => Wave { units, joined: None },
-            Order::Alternating(end) => Wave::joining(reaches, if wave.units - end < FOLLOWING_MAX { wave.units } else { end }),
+        Wave::by_effect(units.take(wave.units), body)
+    }
+
+    /// The first wave of units that have no cross-shard write: it keeps their pushes and reads in order.
+    pub fn by_effect<'a>(
+        units: impl ExactSizeIterator<Item = (Reach, Effect)> + DoubleEndedIterator + Clone,
+        body: impl Fn(usize) -> &'a [u8],
+    ) -> Wave {
+        let (all, reaches) = (units.len(), units.clone().map(|unit| unit.0));
+        match Order::of(units.clone()) {
+            Order::Alternating(end) => Wave::joining(reaches, if all - end < FOLLOWING_MAX { all } else { end }),
+            Order::Parallel(end) => match ReadOrder::of(units.take(end), body) {
+                ReadOrder::Joined(end) => Wave::joining(reaches, end),
+                ReadOrder::Parallel(deferring) => Wave {
+                    defers_from: deferring.start,
+                    ..Wave::parallel(deferring.end)
+                },
+            },
+        }
+    }
+
+    #[inline]
+    pub fn defers(&self, unit: usize, effect: Effect) -> bool {
+        unit >= self.defers_from && effect.is_local()
+    }
+
+    fn parallel(units: usize) -> Wave {
+        Wave {
+            units,
+            joined: None,
+            defers_from: units,
         }
     }
 
     fn joining(reaches: impl Iterator<Item = Reach>, units: usize) -> Wave {
         Wave {
-            units,
             joined: Some(reaches.take(units).fold(Reach::Any, Reach::and).shard()),
+            ..Wave::parallel(units)
         }
     }
 
@@ -153,11 +187,8 @@ impl Wave {
     fn by_reach(reaches: impl ExactSizeIterator<Item = Reach> + Clone) -> Wave {
         let all = reaches.len();
         match reaches.clone().position(|reach| matches!(reach, Reach::Several(_))) {
-            None => Wave {
-                units: all,
-                joined: None,
-            },
-            Some(units) if units > JOINING_MAX => Wave { units, joined: None },
+            None => Wave::parallel(all),
+            Some(units) if units > JOINING_MAX => Wave::parallel(units),
             Some(_) => {
                 let mut run = 0;
                 let long_run_end = reaches.clone().position(|reach| {
@@ -193,24 +224,13 @@ mod tests {
 
     #[test]
     fn a_cross_shard_unit_never_overtakes_or_is_overtaken() {
-        let wave = |reaches: &[Reach]| Wave::by_reach(reaches.iter().copied());
-        assert_eq!(wave(&[One(1), One(2)]), Wave { units: 2, joined: None });
-        assert_eq!(
-            wave(&[One(3), Several(2), One(1)]),
-            Wave {
-                units: 3,
-                joined: Some(1)
-            }
-        );
-        let long = [&[One(3); 20][..], &[Several(2)]].concat();
-        assert_eq!(wave(&long), Wave { units: 20, joined: None });
-        let long = [&[One(3), Several(2)], &[One(1); 100][..]].concat();
-        assert_eq!(
-            wave(&long),
-            Wave {
-                units: 2,
-                joined: Some(2)
-            }
-        );
+        let wave = |reaches: &[Reach]| {
+            let wave = Wave::by_reach(reaches.iter().copied());
+            (wave.units, wave.joined)
+        };
+        assert_eq!(wave(&[One(1), One(2)]), (2, None));
+        assert_eq!(wave(&[One(3), Several(2), One(1)]), (3, Some(1)));
+        assert_eq!(wave(&[&[One(3); 20][..], &[Several(2)]].concat()), (20, None));
+        assert_eq!(wave(&[&[One(3), Several(2)], &[One(1); 100][..]].concat()), (2, Some(2)));
     }
 }

@@ -4,7 +4,7 @@
 //! earlier write in another shard. The exception is a write to a key that the wave has pushed to, such as LTRIM after LPUSH.
 
 use crate::plan::Reach;
-use crate::table::{Command, Spec, DENYOOM, LIST, STREAM, WRITE, ZSET};
+use crate::table::{Command, Spec, ALL_SHARDS, DENYOOM, LIST, STREAM, WRITE, ZSET};
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::num::{NonZeroU32, NonZeroU64};
@@ -15,11 +15,17 @@ type Key = Option<NonZeroU64>;
 /// Identifies a command name or a script. None for a transaction, which is like no other unit.
 type Name = Option<NonZeroU32>;
 
-/// What a unit does, as far as the order of pushes is concerned.
+/// What a unit does, as far as the order of pushes and reads is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It only reads, or the caller keeps its order by other means.
+    /// It touches no key, or the caller keeps its order by other means.
     None,
+    /// It only reads, and needs a worker.
+    Read,
+    /// It only reads, and its sender can answer it from shared memory.
+    LocalRead {
+        has_one_key: bool,
+    },
     Write(Key),
     Push(Key),
     /// It may push, and it may write the data of a later job. Two of the same name count as two pushes.
@@ -50,7 +56,8 @@ impl Effect {
     #[inline]
     pub fn of_command(spec: &Spec, words: usize, first: &[u8], database: u8) -> Effect {
         if spec.flags & WRITE == 0 {
-            return Effect::None;
+            let reads_keys = spec.has_keys() || spec.flags & ALL_SHARDS != 0;
+            return if reads_keys { Effect::Read } else { Effect::None };
         }
         let writes_only_first =
             spec.keys.0 == 1 && spec.named.is_none() && (spec.keys.1 == 1 || words == 2 || spec.access == "OW update, RO access");
@@ -73,11 +80,32 @@ impl Effect {
         use Effect::{Both, Push, Write};
         match (self, other) {
             (Effect::None, only) | (only, Effect::None) => only,
+            (Effect::Read, only) | (only, Effect::Read) => only,
             (Write(one), Write(other)) => Write(one.filter(|_| one == other)),
             (Push(one), Push(other)) => Push(one.filter(|_| one == other)),
             (Push(one), Write(other)) | (Write(other), Push(one)) if one.is_some() && one == other => Push(one),
             _ => Both(None, None),
         }
+    }
+
+    #[inline]
+    pub fn is_read(self) -> bool {
+        self == Effect::Read || self.is_local()
+    }
+
+    #[inline]
+    pub fn is_local(self) -> bool {
+        matches!(self, Effect::LocalRead { .. })
+    }
+
+    /// Whether it is known to write only one key, or to be a local read of one.
+    #[inline]
+    pub(crate) fn has_one_key(self) -> bool {
+        use Effect::{Both, LocalRead, Push, Write};
+        matches!(
+            self,
+            LocalRead { has_one_key: true } | Write(Some(_)) | Push(Some(_)) | Both(Some(_), _)
+        )
     }
 
     #[inline]
@@ -106,19 +134,26 @@ impl Hasher for Identity {
 
 type Keys = HashSet<NonZeroU64, BuildHasherDefault<Identity>>;
 
-/// The keys that a wave has pushed to. Most lookups ask for the latest, so the set is filled only on demand.
+/// A set of hashes. Most are small, and most lookups ask for the latest, so the table is filled only on demand.
 #[derive(Default)]
-struct Pushed {
+pub(crate) struct Hashes {
     recent: smallvec::SmallVec<[NonZeroU64; 32]>,
     older: Keys,
 }
 
-impl Pushed {
+impl Hashes {
     #[inline]
-    fn contains(&mut self, key: NonZeroU64) -> bool {
+    pub(crate) fn insert(&mut self, key: NonZeroU64) {
+        self.recent.push(key);
+    }
+
+    #[inline]
+    pub(crate) fn contains(&mut self, key: NonZeroU64) -> bool {
         self.recent.last() == Some(&key) || {
-            self.older.extend(self.recent.drain(..));
-            self.older.contains(&key)
+            if self.recent.len() >= self.recent.inline_size() {
+                self.older.extend(self.recent.drain(..));
+            }
+            self.recent.contains(&key) || self.older.contains(&key)
         }
     }
 }
@@ -144,12 +179,12 @@ impl<T: Copy + PartialEq> Awaited<T> {
 
 /// The position of the first push that could overtake an earlier write, if all units went to their shards at once.
 fn first_overtaking(mut units: impl Iterator<Item = (Reach, Effect)>) -> Option<usize> {
-    let (mut pushed, mut writes, mut mixed) = (Pushed::default(), Awaited::NOTHING, Awaited::NOTHING);
+    let (mut pushed, mut writes, mut mixed) = (Hashes::default(), Awaited::NOTHING, Awaited::NOTHING);
     units.position(|(reach, effect)| {
         // A unit without keys runs in the first shard.
         let reach = reach.and(Reach::One(reach.shard()));
         let (key, name) = match effect {
-            Effect::None => return false,
+            Effect::None | Effect::Read | Effect::LocalRead { .. } => return false,
             Effect::Write(key) => {
                 if !key.is_some_and(|key| pushed.contains(key)) {
                     writes.add(reach, key);
@@ -164,7 +199,7 @@ fn first_overtaking(mut units: impl Iterator<Item = (Reach, Effect)>) -> Option<
             writes = Awaited::NOTHING;
         }
         if let Some(key) = key {
-            pushed.recent.push(key);
+            pushed.insert(key);
         }
         if matches!(effect, Effect::Both(..)) {
             mixed.add(reach, name);

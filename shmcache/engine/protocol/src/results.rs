@@ -31,6 +31,16 @@ pub enum Value<'a> {
     Set(Results<'a>),
 }
 
+/// The first argument of a packed command. None for a transaction, which begins with `["MULTI", n]`.
+#[inline]
+pub fn first_argument(command: &[u8]) -> Option<&[u8]> {
+    let mut command = Results(command);
+    match command.array().and_then(|_| command.skip(1)).and_then(|()| command.value()) {
+        Ok(Value::Bytes(argument)) => Some(argument),
+        _ => None,
+    }
+}
+
 #[derive(Clone, Copy)]
 pub struct Results<'a>(pub &'a [u8]);
 

@@ -16,6 +16,7 @@ use protocol::dispatch::{ask, ask_all, is_plain, next_wave, Asked, Frame, Kind, 
 use protocol::lines::header::{request_id, OPTIONS, READ_ONLY, TRANSACTION};
 use protocol::lines::Header;
 use protocol::plan::{Reach, SlotMap};
+use protocol::pushes::Effect;
 use protocol::reply::Sink;
 use protocol::reply_types::Reply;
 use protocol::table::{self, Command, Spec};
@@ -397,6 +398,17 @@ impl PyDispatcher {
         }
     }
 
+    /// The raw result of a pipeline's local read. None: a worker must answer, also to word an error.
+    fn read_raw<'py>(&self, commands: &Bound<'py, PyList>, at: usize) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let Some(reader) = self.instance.reader.as_ref().filter(|_| self.is_current()) else {
+            return Ok(None);
+        };
+        match reader.get().command(commands.py(), commands.get_item(at)?.cast_exact::<PyTuple>()?) {
+            Ok(result) => Ok(Some(result)),
+            Err(error) => keep_interrupt(commands.py(), error).map(|()| None),
+        }
+    }
+
     /// The only result of a reply, as the client's method returns it, unless `is_raw`.
     #[inline]
     fn finished<'py>(&self, kind: Kind, args: &Bound<'py, PyTuple>, is_raw: bool, payload: &[u8]) -> Option<PyResult<Bound<'py, PyAny>>> {
@@ -532,12 +544,18 @@ impl PyDispatcher {
             return detour();
         }
         let (mut data, mut units) = (Vec::new(), Vec::with_capacity(commands.len()));
+        // An event loop takes its replies after this call, which therefore cannot read after them.
+        let reads_locally = instance.reader.is_some() && self.for_reads.is_empty() && !instance.in_loop && !is_transaction;
+        let is_local = |kind: Kind| reads_locally && kind.has_one_key() && kind.spec().is_some_and(|spec| spec.flags & table::LOCAL != 0);
         for args in commands {
             let args = args.cast_exact::<PyTuple>().or_else(|_| detour())?;
             let (kind, start) = (kind_of(args)?, data.len());
             let (reach, _, first) = self.pack(&mut data, kind, args, true)?;
             let (bytes, flags) = (start..data.len(), kind.flags());
-            let effect = kind.effect(args.len(), &data[first]);
+            let effect = match kind.effect(args.len(), &data[first]) {
+                Effect::Read if is_local(kind) => Effect::LocalRead { has_one_key: true },
+                effect => effect,
+            };
             units.push(Unit { bytes, reach, effect, flags });
         }
         if let Some(engine) = &instance.embedded {
@@ -548,18 +566,29 @@ impl PyDispatcher {
         let mut results = vec![py.None().into_bound(py); units.len()];
         let mut done = 0;
         while done < units.len() {
-            let frames = if is_transaction {
+            if units[done].effect.is_local() {
+                match self.read_raw(commands, done)? {
+                    Some(result) => (results[done], done) = (result, done + 1),
+                    None => units[done].effect = Effect::Read,
+                }
+                continue;
+            }
+            let (frames, end) = if is_transaction {
                 let reach = units.iter().fold(Reach::Any, |reach, unit| reach.and(unit.reach));
                 let mut frame = Frame::joined(&units, 0..units.len(), reach.shard());
                 frame.flags |= TRANSACTION;
-                vec![frame]
+                (vec![frame], units.len())
             } else {
-                next_wave(&units, done..units.len().min(done + instance.frame_commands), self.slots.shards())
+                next_wave(&units, &data, done..units.len().min(done + instance.frame_commands), self.slots.shards())
             };
             let Some((mut flights, payloads)) = self.prepare(py, frames, &data, &units) else {
                 return self.hand_over(py, &mut [], &results[..done], until_us);
             };
             self.send_all(py, &mut flights, until_us, &payloads);
+            // Until a deferred read has its result, `Rest` knows it by this mark.
+            let (mark, sent) = (py.Ellipsis().into_bound(py), flights.iter().map(|flight| flight.frame.places.len()).sum::<usize>());
+            let known = if done + sent < end { end } else { done };
+            results[done..known].fill(mark.clone());
             let waited = match flights.last().is_some_and(|flight| flight.is_guest) {
                 true => self.wait_at_router(py, &mut flights),
                 false => self.wait(py, &mut flights, None),
@@ -572,10 +601,18 @@ impl PyDispatcher {
                 })
             };
             if !flights.iter().all(|flight| unpack(flight).is_some()) {
-                return self.hand_over(py, &mut flights, &results[..done], until_us);
+                return self.hand_over(py, &mut flights, &results[..known], until_us);
             }
             self.release(py, &mut flights);
-            done += flights.iter().map(|flight| flight.frame.places.len()).sum::<usize>();
+            for at in done..known {
+                if results[at].is(&mark) {
+                    let Some(result) = self.read_raw(commands, at)? else {
+                        return self.hand_over(py, &mut [], &results[..known], until_us);
+                    };
+                    results[at] = result;
+                }
+            }
+            done = end;
         }
         Ok(results)
     }

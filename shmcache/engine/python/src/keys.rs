@@ -3,9 +3,9 @@
 use crate::convert::bytes_of;
 use protocol::dispatch::Kind;
 use protocol::keys::{KeyRule, Words};
-use protocol::plan::Reach;
+use protocol::plan::{Reach, Wave};
 use protocol::prefixes::{prefixed, KeysAt, MATCH_ALL};
-use protocol::pushes::{may_push, Effect, Order};
+use protocol::pushes::{may_push, Effect};
 use protocol::rows::Row;
 use protocol::table::{self, Command, Spec};
 use protocol::{acl, repeats};
@@ -80,13 +80,15 @@ fn effect_of(args: &Bound<PyAny>) -> Option<Effect> {
 }
 
 #[pyfunction]
-fn push_order(commands: Vec<Bound<PyAny>>, places: Vec<Option<u16>>) -> (usize, bool) {
+fn first_wave(commands: Vec<Bound<PyAny>>, places: Vec<Option<u16>>, orders_reads: bool) -> (usize, bool) {
     let reaches = places.into_iter().map(|place| place.map_or(Reach::Several(0), Reach::One));
-    let effects = commands.iter().map(|args| effect_of(args).unwrap_or(Effect::None));
-    match Order::of(reaches.zip(effects).collect::<Vec<_>>().iter().copied()) {
-        Order::Parallel(count) => (count, false),
-        Order::Alternating(count) => (count, true),
-    }
+    let effects = commands
+        .iter()
+        .map(|args| effect_of(args).filter(|effect| orders_reads || !effect.is_read()));
+    let units: Vec<_> = reaches.zip(effects.map(|effect| effect.unwrap_or(Effect::None))).collect();
+    // No read is local, so no key is looked at.
+    let wave = Wave::by_effect(units.iter().copied(), |_| &[]);
+    (wave.units, wave.joined.is_some())
 }
 
 #[pyfunction]
@@ -134,7 +136,7 @@ fn split_database(key: &[u8]) -> (usize, &[u8]) {
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     let pushes = table::COMMANDS.iter().filter(|spec| may_push(spec));
     module.add("PUSHES", PyFrozenSet::new(module.py(), pushes.map(|spec| spec.name))?)?;
-    module.add_function(wrap_pyfunction!(push_order, module)?)?;
+    module.add_function(wrap_pyfunction!(first_wave, module)?)?;
     module.add("KEY_READ", acl::READ)?;
     module.add("KEY_WRITE", acl::WRITE)?;
     module.add("ANY_OTHER_DATABASE", databases::ANY_OTHER)?;

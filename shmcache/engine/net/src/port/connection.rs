@@ -293,7 +293,8 @@ impl Connection {
             if self.wait == Wait::Nothing && self.closing != Closing::Now {
                 self.dispatch(cx);
             }
-            if is_first && self.wait == Wait::Nothing {
+            let has_stalled_reads = self.is_stalled() && !self.queue.units.is_empty();
+            if is_first && self.wait == Wait::Nothing && !has_stalled_reads {
                 self.release_late(cx);
                 has_more = self.begin_commands(cx);
             }

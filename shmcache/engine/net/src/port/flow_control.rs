@@ -72,8 +72,11 @@ impl Connection {
             self.end_wait(cx, Verdict::Nil);
         }
         // A client that has hung up must not be served an element, nor have a held write executed.
-        if self.has_ended && self.is_blocked() {
+        if self.has_ended && self.wait == Wait::Replicas {
             self.closing = Closing::Now;
+        } else if self.has_ended && self.is_parked() {
+            // Its worker may have found data at once. Otherwise `dispatch` closes the connection.
+            self.unpark(cx, Verdict::Nil);
         } else if self.has_ended && (self.wait != Wait::Nothing || !self.input.rest().is_empty()) {
             cx.shared.tell(Event::HungUp(self.id));
         }

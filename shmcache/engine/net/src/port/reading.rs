@@ -7,12 +7,15 @@ use super::units::{read_command, Kind, State};
 use super::Context;
 use protocol::plan::Reach;
 use protocol::prefixes::in_database;
+use protocol::pushes::Effect;
 use protocol::resp::RespSink;
+use protocol::results::first_argument;
 use protocol::table::{self, Spec};
 use protocol::Args;
 use reads::{needs_order, reads_elements};
 use shm::layout::roots::{root_id, ROOT_BYTES};
 use shm::memory::ReaderMap;
+use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
 use shm::reader::{Glimpse, ShardReader, Ticket};
 use std::collections::VecDeque;
 
@@ -22,6 +25,9 @@ const WAIT_COST: usize = 64;
 const WAIT_DEBT_MAX: usize = 16 * WAIT_COST;
 /// ...and one more for every sixteen packets, in case its requests have changed.
 pub const WAIT_CREDIT: usize = WAIT_COST / 16;
+
+/// So many reads in a row end the queue. A worker would return all their replies at once, whatever their size.
+const QUEUED_RUN_MAX: usize = 64;
 
 const PARALLEL_READS_MAX: usize = 128;
 /// A local read in the queue costs extra copies, so the parallel reads end after so many local ones in a row.
@@ -102,7 +108,7 @@ impl Connection {
                 self.wait_debt += WAIT_COST;
                 return Flow::Again;
             }
-            return self.add_command(cx, row, Some(spec), args, Kind::Command);
+            return self.queue_read(cx, row, spec, args);
         }
         timer.start(cx, row);
         let database = self.database;
@@ -125,6 +131,43 @@ impl Connection {
         let reach = || cx.topology.as_ref().map(|topology| topology.slots.of_command(spec, args));
         // Where the log is paced, each wave of writes may have to wait for the disk or for replicas.
         self.wait_debt < WAIT_DEBT_MAX && !cx.has_paced_log && cx.is_direct() && matches!(reach(), Some(Reach::Several(_)))
+    }
+
+    /// Queue a read after other units. The planner sends it with them, or defers it.
+    fn queue_read(&mut self, cx: &mut Context, row: &Row, spec: &Spec, args: &Args) -> Flow {
+        let (at, run) = (self.queue.units.len(), &mut self.queue.read_run);
+        *run = if run.end == at { run.start } else { at }..at + 1;
+        if run.len() > QUEUED_RUN_MAX {
+            return Flow::Again;
+        }
+        self.add_command(cx, row, Some(spec), args, Kind::Command);
+        let (unit, has_one_key) = (&mut self.queue.units[at], row.reads_one_key(args.len()));
+        let is_compact = |args: &Args| cx.is_compact(unit.reach.shard(), args[1]);
+        let needs_worker = has_one_key && needs_order(spec) && !in_database(self.database, spec, args, is_compact);
+        if cx.is_direct() && !needs_worker {
+            unit.effect = Effect::LocalRead { has_one_key };
+        }
+        Flow::Next
+    }
+
+    /// The next unit is a deferred read: answer it, or leave it to a worker. `prefetched`: the end of the prefetched units.
+    pub(super) fn read_next(&mut self, cx: &mut Context, prefetched: &mut usize, timer: &mut Timer) {
+        let (at, queue) = (self.queue.written, &mut self.queue);
+        if at >= *prefetched {
+            if !(cx.is_direct() && cx.is_current()) {
+                let reads = queue.units[at..].iter_mut().filter(|unit| unit.is_deferrable());
+                return reads.for_each(|unit| unit.effect = Effect::Read);
+            }
+            *prefetched = queue.units.len().min(at + KEYS_AHEAD);
+            let reads = queue.units[at..*prefetched].iter().filter(|unit| unit.is_deferrable());
+            prefetch(reads.filter_map(|unit| {
+                let reader = cx.reader(unit.reach.shard())?;
+                Some((reader, reader.hash(first_argument(&queue.bodies[unit.body.clone()])?)))
+            }));
+        }
+        if !self.read_deferred(cx, at, timer) {
+            self.queue.units[at].effect = Effect::Read;
+        }
     }
 
     fn add_parallel_read(&mut self, cx: &mut Context, row: &Row, spec: &Spec, args: &Args) -> Flow {
@@ -196,29 +239,28 @@ impl Connection {
         }
     }
 
-    /// Answer a unit from shared memory. False: a worker must.
+    /// Answer the next unit from shared memory, straight into the output. False: a worker must.
     fn read_deferred(&mut self, cx: &mut Context, at: usize, timer: &mut Timer) -> bool {
-        let (bodies, resp3, mut is_answered) = (std::mem::take(&mut self.queue.bodies), self.resp3, false);
-        let args = read_command(&bodies[self.queue.units[at].body.clone()]);
-        if let Some(
-            row @ Row {
-                action: Action::Data(spec),
-                ..
-            },
-        ) = rows::find(args[0])
-        {
-            timer.start(cx, row);
-            self.complete(at, |replies| {
-                let mut sink = RespSink::behind(std::mem::take(replies), resp3);
-                // The key already has its database's prefix.
-                is_answered = cx.read(0, spec, &args, timer, &mut sink);
-                *replies = sink.out;
-            });
-            // An element changes before its root does. So its lookup could show a newer state than a later read
-            // that a worker has answered early, and whose key still looks unchanged.
-            is_answered &= !is_lookup(spec) || cx.is_compact(self.queue.units[at].reach.shard(), args[1]);
+        let unit = &mut self.queue.units[at];
+        let args = read_command(&self.queue.bodies[unit.body.clone()]);
+        let Some((row, Action::Data(spec))) = rows::find(args[0]).map(|row| (row, row.action_for(&args))) else {
+            return false;
+        };
+        timer.start(cx, row);
+        let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.resp3);
+        let start = sink.out.len();
+        // The key already has its database's prefix.
+        let mut is_answered = cx.read(0, spec, &args, timer, &mut sink);
+        // An element changes before its root does. So its lookup could show a newer state than a later read
+        // that a worker has answered early, and whose key still looks unchanged.
+        is_answered &= !(self.queue.reads.is_open && is_lookup(spec)) || cx.is_compact(unit.reach.shard(), args[1]);
+        self.output.data = sink.out;
+        if unit.is_silent || !is_answered {
+            self.output.data.truncate(start);
         }
-        self.queue.bodies = bodies;
+        if is_answered {
+            unit.state = State::Done(0..0);
+        }
         is_answered
     }
 }

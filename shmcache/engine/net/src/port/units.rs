@@ -20,6 +20,7 @@ use protocol::table::Spec;
 use protocol::{table, Args};
 use rmp::encode::{write_bool, write_map_len};
 use shm::databases;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// A queue is sent when it has this many commands or bytes.
@@ -27,6 +28,8 @@ const QUEUE_COMMANDS: usize = 2048;
 const QUEUE_BYTES: usize = 256 << 10;
 /// NOLOOP is not honoured for a unit that writes more keys.
 const OWN_KEYS_MAX: usize = 1000;
+pub const BY_TEXT: u8 = 1;
+pub const BY_DIGEST: u8 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -82,6 +85,10 @@ pub struct Unit {
     pub scripts: u8,
     /// The hash of its last script.
     pub script: u64,
+    /// BY_TEXT and BY_DIGEST: how it names its scripts.
+    pub namings: u8,
+    /// A blocking command that has found nothing, or was parked.
+    pub has_waited: bool,
     /// It has SCRIPT or FUNCTION commands, which Python sends.
     pub is_for_python: bool,
     pub is_silent: bool,
@@ -98,6 +105,8 @@ pub struct Queue {
     pub forms: Vec<Form>,
     pub replies: Vec<u8>,
     pub reads: ParallelReads,
+    /// The latest run of reads after other units.
+    pub read_run: Range<usize>,
     pub huge: Huge,
 }
 
@@ -116,6 +125,8 @@ impl Queue {
             writes: false,
             scripts: 0,
             script: 0,
+            namings: 0,
+            has_waited: false,
             is_for_python: false,
             is_silent,
             tries: 0,
@@ -157,7 +168,7 @@ impl Queue {
         empty(&mut self.forms);
         empty(&mut self.bodies);
         protocol::lines::buffers::empty(&mut self.replies);
-        (self.written, self.reads, self.huge) = Default::default();
+        (self.written, self.reads, self.read_run, self.huge) = Default::default();
     }
 
     /// Append a command that is the port's own.
@@ -201,7 +212,8 @@ pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
 }
 
 /// The reverse of `write_command`.
-pub fn read_command(body: &[u8]) -> Vec<&[u8]> {
+#[inline]
+pub fn read_command(body: &[u8]) -> SmallVec<[&[u8]; 8]> {
     let mut body = Results(body);
     let count = body.array().unwrap_or(0);
     let word = |_| match body.value() {
@@ -306,8 +318,13 @@ impl Connection {
         unit.script = xxhash_rust::xxh3::xxh3_64_with_seed(args[1], row.name.starts_with("FCALL").into());
         let known = cx.scripts.get(&unit.script).copied();
         unit.scripts |= SCRIPTS;
+        unit.namings |= match row.name {
+            "EVAL" | "EVAL_RO" => BY_TEXT,
+            "EVALSHA" | "EVALSHA_RO" => BY_DIGEST,
+            _ => 0,
+        };
         match known {
-            Some(Known::Confined { .. }) if !row.writes => {}
+            Some(Known::Confined { .. }) if !row.writes => unit.effect = unit.effect.and(Effect::Read),
             Some(Known::Confined { may_push: true }) => unit.effect = unit.effect.and(Effect::of_script(args[1])),
             Some(Known::Confined { may_push: false }) => unit.effect = unit.effect.and(Effect::Write(None)),
             // Its wave goes to one shard, which also keeps the order of pushes.

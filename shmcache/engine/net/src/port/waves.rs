@@ -9,11 +9,12 @@ use super::huge::Huge;
 use super::results::write;
 use super::shards::{Item, Lane, Shard};
 use super::transactions::Step;
-use super::units::{write_command, Form, Kind, State, Unit, MULTI};
+use super::units::{write_command, Form, Kind, State, Unit, BY_DIGEST, BY_TEXT, MULTI};
 use super::{rows, Context, Event};
 use protocol::lines::header::ASKS_CONFINED;
 use protocol::plan::{Reach, Wave};
 use protocol::prefixes::KeysAt;
+use protocol::pushes::Effect;
 use protocol::reply::Sink;
 use protocol::reply_types::PLAIN;
 use protocol::resp::RespSink;
@@ -107,6 +108,12 @@ impl Unit {
         matches!(self.state, State::Done(_))
     }
 
+    /// Whether it is a read that shared memory answers when the units before it are answered.
+    #[inline]
+    pub(super) fn is_deferrable(&self) -> bool {
+        self.effect.is_local() && matches!(self.state, State::Unsent)
+    }
+
     fn is_publish(&self) -> bool {
         matches!(self.kind, Kind::Publish { .. })
     }
@@ -115,15 +122,18 @@ impl Unit {
 impl Connection {
     /// No unit is in flight: write out the replies that are in order, and send the next wave.
     pub(super) fn dispatch(&mut self, cx: &mut Context) {
-        let mut timer = Timer::default();
-        loop {
-            if self.queue.reads.is_open {
-                if self.is_stalled() && self.queue.written < self.queue.units.len() {
+        let (mut timer, mut prefetched) = (Timer::default(), 0);
+        while let Some(unit) = self.queue.units.get(self.queue.written) {
+            if self.queue.reads.is_open || unit.is_deferrable() {
+                if self.is_stalled() {
                     return timer.stop(cx);
+                } else if self.queue.reads.is_open {
+                    self.review_reads(cx, &mut timer);
+                } else {
+                    self.read_next(cx, &mut prefetched, &mut timer);
                 }
-                self.review_reads(cx, &mut timer);
             }
-            let Some(State::Done(reply)) = self.queue.units.get(self.queue.written).map(|unit| &unit.state) else {
+            let State::Done(reply) = &self.queue.units[self.queue.written].state else {
                 break;
             };
             if !reply.is_empty() {
@@ -143,13 +153,24 @@ impl Connection {
             }
             return;
         };
-        let open = (queue.written..queue.units.len()).filter(|&at| !queue.units[at].is_done());
+        if first.has_waited && self.has_ended {
+            // A client that has hung up must not be served a later element.
+            self.closing = Closing::Now;
+            return;
+        }
         let has_failed = matches!(first.state, State::Failed(_));
+        // The failed units of a wave are repeated together, past its deferred reads.
+        let is_open = |unit: &Unit| !(unit.is_done() || has_failed && unit.is_deferrable());
+        let open = (queue.written..queue.units.len()).filter(|&at| is_open(&queue.units[at]));
         let is_alike = |&at: &usize| {
             let unit = &queue.units[at];
             unit.is_publish() == first.is_publish() && matches!(unit.state, State::Failed(_)) == has_failed
         };
         let mut wave: SmallVec<[usize; 32]> = open.take_while(is_alike).collect();
+        // Deferring the last reads costs no round trip, and keeps their replies within the output limit.
+        while wave.len() > 1 && queue.units[wave[wave.len() - 1]].is_deferrable() {
+            wave.pop();
+        }
         // Parallel reads that a worker has cut short go on one by one, as do those that need Python.
         let is_parallel = queue.reads.is_open;
         if is_parallel && has_failed {
@@ -169,32 +190,37 @@ impl Connection {
         if wave.iter().any(|&at| units[at].writes) {
             self.syncs_at_write = Some(cx.waits.syncs_begun());
         }
-        let plan = Wave::of(wave.iter().map(|&at| (units[at].reach, units[at].effect)));
+        let effect = |unit: &Unit| if is_parallel { Effect::None } else { unit.effect };
+        let planned = wave.iter().map(|&at| (units[at].reach, effect(&units[at])));
+        let plan = Wave::of(planned, |number| queue.body(wave[number]));
         let (is_direct, bytes_max) = cx
             .topology
             .as_ref()
             .map_or((false, 0), |found| (found.is_direct, found.message_bytes));
         let shard_of = |unit: &Unit| plan.joined.unwrap_or(unit.reach.shard());
         // While a script may touch undeclared keys, nothing may be in flight at another shard.
-        let (mut has_scripts, mut is_spread, mut bytes) = (false, false, 0);
-        let fitting = wave[..plan.units].iter().take_while(|&&at| {
+        // EVAL decides whether EVALSHA finds its script, in any shard, so the two never share a wave.
+        let (mut has_scripts, mut is_spread, mut namings, mut bytes) = (false, false, 0, 0);
+        let sent = (wave[..plan.units].iter().enumerate()).filter(|&(number, &at)| !plan.defers(number, units[at].effect));
+        let mut fitting = SmallVec::<[usize; 32]>::with_capacity(plan.units);
+        fitting.extend(sent.map(|(_, &at)| at).take_while(|&at| {
+            namings |= units[at].namings;
             has_scripts |= units[at].scripts & ASKS_CONFINED != 0;
             is_spread |= shard_of(&units[at]) != shard_of(first);
             bytes += units[at].body.len();
-            at == wave[0] || !(has_scripts && is_spread) && bytes < bytes_max / 2
-        });
-        let count = fitting.count();
+            at == wave[0] || !(has_scripts && is_spread) && namings != BY_TEXT | BY_DIGEST && bytes < bytes_max / 2
+        }));
         let is_sendable = |&at: &usize| {
             let unit: &Unit = &units[at];
             let may_repeat = matches!(unit.state, State::Unsent | State::Failed(Failure::NotExecuted)) && unit.tries < TRIES_MAX;
             let fits = unit.commands <= UNIT_COMMANDS_MAX && unit.body.len() + 64 <= bytes_max;
             may_repeat && fits && !unit.is_for_python && cx.usable(shard_of(unit)).is_some()
         };
-        if !is_direct || !wave[..count].iter().all(is_sendable) {
+        if !is_direct || !fitting.iter().all(is_sendable) {
             return self.hand_over(cx, if is_parallel { &wave[..1] } else { &wave });
         }
-        wave.truncate(count);
-        if first.kind == Kind::Blocking && self.parks_at_once {
+        let (count, wave) = (fitting.len(), fitting);
+        if first.kind == Kind::Blocking && self.parks_at_once && !self.has_ended {
             return self.park(cx, wave[0]);
         }
         let lane = match (plan.joined, cx.has_paced_log && wave.iter().all(|&at| !units[at].writes)) {
@@ -258,10 +284,6 @@ impl Connection {
 
     /// Have a blocking command wait at its shard.
     fn park(&mut self, cx: &mut Context, at: usize) {
-        if self.has_ended() {
-            self.closing = Closing::Now;
-            return;
-        }
         let body = [b"\x91\xa4PARK", self.queue.body(at)].concat();
         let unit = &mut self.queue.units[at];
         let shard = cx.usable(unit.reach.shard()).expect("it was checked");
@@ -277,7 +299,7 @@ impl Connection {
             0,
         );
         self.wait = Wait::Parked(unit.reach.shard(), shard.send(Lane::Parked));
-        (unit.state, unit.tries) = (State::Sent, unit.tries + 1);
+        (unit.state, unit.tries, unit.has_waited) = (State::Sent, unit.tries + 1, true);
     }
 
     /// End a WAIT, or the wait of a parked command unless it is being served. Returns whether there is one.
@@ -432,6 +454,7 @@ impl Connection {
             results = Results(b"\xc0");
         }
         let is_empty = unit.kind == Kind::Blocking && results.0.first() == Some(&0xc0);
+        unit.has_waited |= is_empty;
         if is_parked {
             self.parks_at_once = took > PARKED_BRIEFLY;
         }
@@ -455,7 +478,7 @@ impl Connection {
                 unit.state = State::Failed(Failure::refused(WRONG_SET, message))
             }
             Some(("UNBLOCKED", message)) if is_demoted(message) => self.recall(at),
-            _ if is_empty && cx.is_draining => unit.state = State::Unsent,
+            _ if is_empty && (cx.is_draining || self.has_ended) => unit.state = State::Unsent,
             // Another shard may be about to report a key that was written before CLIENT UNBLOCK, so it is tried once more.
             _ if is_empty
                 && is_parked

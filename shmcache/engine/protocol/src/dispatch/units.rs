@@ -61,7 +61,7 @@ impl Kind {
     pub fn effect(self, words: usize, first: &[u8]) -> Effect {
         match self {
             Kind::Command(spec) => Effect::of_command(spec, words, first, 0),
-            Kind::Script { is_read_only: true } => Effect::None,
+            Kind::Script { is_read_only: true } => Effect::Read,
             Kind::Script { is_read_only: false } => Effect::of_script(first),
         }
     }
@@ -106,8 +106,8 @@ fn with(flags: u8, unit: &Unit) -> u8 {
     flags & unit.flags & READ_ONLY | (flags | unit.flags) & SCRIPTS
 }
 
-/// The frames of the first wave among `places`.
-pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> Vec<Frame> {
+/// The frames of the first wave among `places`, and its end. Its units that are in no frame are deferred reads.
+pub fn next_wave(units: &[Unit], data: &[u8], places: Range<usize>, shards: usize) -> (Vec<Frame>, usize) {
     // A script may use keys that it has not declared, so no other frame may be in flight beside it. It does not join a
     // frame for another shard, where each of its calls would be a round trip.
     let next = &units[places.clone()];
@@ -120,21 +120,22 @@ pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> Vec<Fra
                 .take_while(|unit| is_script(unit) && unit.reach.shard() == 0)
                 .count();
             let places = places.start..places.start + at_first.max(1);
-            return vec![Frame::joined(units, places, next[0].reach.shard())];
+            return (vec![Frame::joined(units, places.clone(), next[0].reach.shard())], places.end);
         }
         script => Wave::of(
             next[..script.unwrap_or(next.len())]
                 .iter()
                 .map(|unit| (unit.reach, unit.effect)),
+            |at| &data[next[at].bytes.clone()],
         ),
     };
     let places = places.start..places.start + wave.units;
     if let Some(shard) = wave.joined {
-        return vec![Frame::joined(units, places, shard)];
+        return (vec![Frame::joined(units, places.clone(), shard)], places.end);
     }
     let mut frames: Vec<Frame> = Vec::new();
     let mut frame_of = vec![None; shards];
-    for place in places {
+    for place in places.clone().filter(|&at| !wave.defers(at - places.start, units[at].effect)) {
         let shard = units[place].reach.shard();
         let at = *frame_of[shard as usize].get_or_insert_with(|| {
             frames.push(Frame::joined(units, 0..0, shard));
@@ -143,7 +144,7 @@ pub fn next_wave(units: &[Unit], places: Range<usize>, shards: usize) -> Vec<Fra
         frames[at].flags = with(frames[at].flags, &units[place]);
         frames[at].places.push(place);
     }
-    frames
+    (frames, places.end)
 }
 
 #[cfg(test)]
@@ -158,7 +159,7 @@ mod tests {
             flags,
         };
         let units: Vec<Unit> = units.iter().map(unit).collect();
-        let frames = next_wave(&units, 0..units.len(), 3).into_iter();
+        let frames = next_wave(&units, &[], 0..units.len(), 3).0.into_iter();
         frames
             .map(|frame| (frame.shard, frame.flags, frame.places.to_vec()))
             .collect()

@@ -173,7 +173,7 @@ impl Set {
             results <= MAX_BATCH_COMMANDS && bytes <= frame_bytes
         });
         let places = self.sent..self.sent + fitting.count().max(1);
-        for frame in next_wave(&self.units, places, self.slots.shards()) {
+        for frame in next_wave(&self.units, &self.data, places, self.slots.shards()).0 {
             let (flags, payload) = self.pack(&frame.places);
             frames.push(SetFrame {
                 set: number,
