@@ -40,7 +40,7 @@ def test_a_release_is_compared_with_another():
     if scaled(False, True):
         for words in ["--roles"], ["--tcp", "plain"], ["--tcp", "curve"]:
             rows = bench("against", sys.executable, "--pairs", "2", *words)["rows"]
-            assert len(rows) == 6 and all(row["ratio"] > 0 for row in rows)
+            assert len(rows) == (8 if "--tcp" in words else 6) and all(row["ratio"] > 0 for row in rows)
 
 
 @pytest.mark.slow

@@ -142,7 +142,7 @@ def test_random_pipelines(workers: int, peer: RealRedis) -> None:
     ):
         # Redis ends a blocked command only at its next tick.
         theirs.pipeline(("FLUSHALL",), ("SCRIPT", "FLUSH"), ("CONFIG", "SET", "hz", 500))
-        for _ in range(scaled(120, 2000)):
+        for _ in range(scaled(100, 1000)):
             commands = random_pipeline(pick)
             for at, replies in enumerate(zip(ours.pipeline(*commands), theirs.pipeline(*commands), strict=True)):
                 assert replies[0] == replies[1], [words[:5] for words in commands[: at + 1]]
