@@ -277,10 +277,10 @@ class Relay:
                 if follower := node.acks.followers.get(replica):
                     follower.libraries = known
                 return node.libraries.answer(known)
-            case messages.Absence():
-                return self.restarts.on_absence(caller, call)
             case _ if self.steering is not None:
                 return self.steering.on_call(caller, call)
+            case messages.Absence():
+                return self.restarts.on_absence(caller, call)
             case messages.Replicate(primary):
                 roles.demote(caller, primary)
             case messages.Promote():
