@@ -22,10 +22,7 @@ pub enum ReadOrder {
 impl ReadOrder {
     /// `body`: the packed command of a unit. It is asked only if a write follows a deferred read.
     #[inline]
-    pub fn of<'a>(
-        units: impl ExactSizeIterator<Item = (Reach, Effect)> + Clone,
-        body: impl Fn(usize) -> &'a [u8],
-    ) -> ReadOrder {
+    pub fn of<'a>(units: impl ExactSizeIterator<Item = (Reach, Effect)> + Clone, body: impl Fn(usize) -> &'a [u8]) -> ReadOrder {
         let all = units.len();
         let Some(first) = first_overtaking(units.clone()) else {
             return ReadOrder::Parallel(all..all);
