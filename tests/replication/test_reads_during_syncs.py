@@ -33,6 +33,7 @@ REFUSED = [
         "SORT_RO set ALPHA",
     ),
     *("HGET hash m1", "HLEN hash", "HTTL hash FIELDS 1 m1", "LINDEX list 0", "ZSCORE zset m1", "XLEN stream"),
+    *("LLEN none", "HGET none f", "SMEMBERS none"),
     *("MGET a b", "MGET a {a}2", "MGET b {b}2", "EXISTS a b", "LCS a b", "SUNION x y", "SORT_RO few BY *"),
     *("EVAL_RO return(1) 0", "EVAL return(1) 2 a b"),
 ]

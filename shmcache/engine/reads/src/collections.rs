@@ -15,6 +15,15 @@ pub const TRIES: usize = 8;
 enum Root<T> {
     Answer(T),
     Large(u64),
+    Missing,
+}
+
+/// During a sync, a missing key may be a large collection that has yet to arrive.
+fn confirm_missing<V: View>(view: &mut V, key: &[u8]) -> Result<(), Busy> {
+    let slot = slot_of(key);
+    let before = view.syncs(slot);
+    let is_missing = before.0 == 0 || view.look_again(key, |seen| seen.is_none())? && view.syncs(slot).is_idle_since(before);
+    is_missing.then_some(()).ok_or(Busy)
 }
 
 /// Look for elements: `small` makes the answer from a compact value (or from none), `large` from the parts of these names (None: no such part),
@@ -29,7 +38,7 @@ pub fn look_for<V: View, T>(
 ) -> Result<T, Fail> {
     for _ in 0..TRIES {
         let root = view.look(key, Part::All, |seen| match seen {
-            None => Ok(Root::Answer(small(None))),
+            None => Ok(Root::Missing),
             Some(seen) if seen.kind_code != kind as u8 => Err(Fail::wrong_type()),
             Some(seen) => Ok(match root_id(seen.value) {
                 Some(id) => Root::Large(id),
@@ -38,6 +47,7 @@ pub fn look_for<V: View, T>(
         })??;
         let id = match root {
             Root::Answer(answer) => return Ok(answer),
+            Root::Missing => return Ok(confirm_missing(view, key).map(|()| small(None))?),
             Root::Large(id) => id,
         };
         let slot = slot_of(key);
@@ -70,10 +80,18 @@ pub fn if_small<V: View, T>(
     kind: Kind,
     small: impl FnOnce(Option<Compact>) -> T,
 ) -> Result<Option<T>, Fail> {
-    view.look(key, Part::All, |seen| match seen {
-        None => Ok(Some(small(None))),
+    let mut small = Some(small);
+    let answer = view.look(key, Part::All, |seen| match seen {
+        None => Ok(Root::Missing),
         Some(seen) if seen.kind_code != kind as u8 => Err(Fail::wrong_type()),
-        Some(seen) if root_id(seen.value).is_some() => Ok(None),
-        Some(seen) => Ok(Some(small(Compact::parse(seen.value)))),
-    })?
+        Some(seen) => Ok(match root_id(seen.value) {
+            Some(id) => Root::Large(id),
+            None => Root::Answer(small.take().map(|small| small(Compact::parse(seen.value)))),
+        }),
+    })??;
+    Ok(match answer {
+        Root::Answer(answer) => answer,
+        Root::Large(_) => None,
+        Root::Missing => confirm_missing(view, key).map(|()| small.map(|small| small(None)))?,
+    })
 }

@@ -35,7 +35,21 @@ pub fn bytes(packed: &[u8]) -> u64 {
 pub fn statement(packed: &[u8]) -> Vec<u8> {
     let (effect, kind, mut out) = (Effect::Delete, Kind::String, Vec::new());
     let (key, value) = (&KEY[..], packed);
-    Record { seq: 0, stamp: 0, epoch: 0, node: 0, effect, kind, event: 0, more: false, created: true, deadline: 0, key, value }.encode(&mut out);
+    Record {
+        seq: 0,
+        stamp: 0,
+        epoch: 0,
+        node: 0,
+        effect,
+        kind,
+        event: 0,
+        more: false,
+        created: true,
+        deadline: 0,
+        key,
+        value,
+    }
+    .encode(&mut out);
     out
 }
 
@@ -68,8 +82,12 @@ impl Files {
 
     fn read_spare(&self, logged: u64) -> Option<Vec<u8>> {
         // Any user can create a file in /dev/shm.
-        fs::symlink_metadata(&self.spare).ok().filter(|file| file.is_file() && file.uid() == crate::system::user_id())?;
-        fs::read(&self.spare).ok().filter(|packed| logged == 0 || digest(packed) == logged)
+        fs::symlink_metadata(&self.spare)
+            .ok()
+            .filter(|file| file.is_file() && file.uid() == crate::system::user_id())?;
+        fs::read(&self.spare)
+            .ok()
+            .filter(|packed| logged == 0 || digest(packed) == logged)
     }
 
     /// The libraries; None if the instance never had any. `logged`: the header's digest.

@@ -20,7 +20,8 @@ impl Owner {
         let mut result = self.sweep_alone(action);
         for answer in self.peers().last_answers(told) {
             let results = answer.ok_or_else(|| Fail::err("a worker did not answer: the command may be partly executed"));
-            result = result.and(results.and_then(|results| Answer::all(&results)?.into_iter().try_for_each(|one| one.checked().map(drop))));
+            result = result
+                .and(results.and_then(|results| Answer::all(&results)?.into_iter().try_for_each(|one| one.checked().map(drop))));
         }
         let last = self.peers().last_stamp;
         self.note_stamp(last);
@@ -39,7 +40,10 @@ impl Owner {
     pub(super) fn sweep_asked(&mut self, databases: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         out.array(1);
-        match Action::of(databases).ok_or_else(Fail::syntax).and_then(|action| self.sweep_alone(action)) {
+        match Action::of(databases)
+            .ok_or_else(Fail::syntax)
+            .and_then(|action| self.sweep_alone(action))
+        {
             Ok(()) => out.ok(),
             Err(fail) => out.fail(&fail),
         }

@@ -6,10 +6,10 @@
 //! A replica, or a start that loads the AOF, gives its results the sweep's stamp. The primary's records of the same keys are newer
 //! and follow in the log, so they decide if a key has expired or could not be moved.
 
-use crate::owner::budget::admission::Reserve;
-use crate::owner::{ApplyError, Entry, Owner};
 use crate::commands::names::rename;
 use crate::index::Found;
+use crate::owner::budget::admission::Reserve;
+use crate::owner::{ApplyError, Entry, Owner};
 use protocol::{table, Fail, Refused};
 use reads::scan::Names;
 use shm::databases::{self, bare, number_of, prefix};
@@ -327,14 +327,29 @@ mod tests {
             (&[b"FLUSHDB", b"SWEEP", b"0", b"1"], "-3412-"),
         ];
         use FailPoint::*;
-        let points = [LogWritten, GroupLogged, LogPublished, IntentsSet, WordSwung, GroupHalfApplied, FlushEpoch, Applied];
+        let points = [
+            LogWritten,
+            GroupLogged,
+            LogPublished,
+            IntentsSet,
+            WordSwung,
+            GroupHalfApplied,
+            FlushEpoch,
+            Applied,
+        ];
         let mut finished = 0;
         for (command, after) in sweeps {
-            for (point, passages) in points.into_iter().flat_map(|point| (0..4).map(move |passages| (point, passages))) {
+            for (point, passages) in points
+                .into_iter()
+                .flat_map(|point| (0..4).map(move |passages| (point, passages)))
+            {
                 let regions = Regions::new();
                 let mut owner = regions.create(16 << 20, 1 << 20, Policy::NoEviction);
                 for (name, value) in names().iter().zip(BEFORE.bytes()).filter(|pair| pair.1 != b'-') {
-                    run(&mut owner, &[b"SET", name, &vec![value; if value == b'4' { 40_000 } else { 1 }]]);
+                    run(
+                        &mut owner,
+                        &[b"SET", name, &vec![value; if value == b'4' { 40_000 } else { 1 }]],
+                    );
                 }
                 arm(Some(point), passages);
                 let _ = catch_unwind(AssertUnwindSafe(|| run(&mut owner, command)));

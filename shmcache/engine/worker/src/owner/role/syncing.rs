@@ -58,9 +58,10 @@ impl Owner {
         let has_elements =
             reads::reads_elements(spec) || spec.family == STREAM || matches!(spec.command, Command::Dump | Command::SortRo);
         let key = spec.key_positions(args).next().filter(|_| has_elements);
-        let entry = key.and_then(|at| self.lookup(args[at]));
-        let is_large = entry.is_some_and(|entry| entry.meta.is_collection() && root_id(self.value(&entry)).is_some());
-        match is_large || has_several_keys(spec, args) {
+        // A missing key may be a large collection that has yet to arrive.
+        let entry = key.map(|at| self.lookup(args[at]));
+        let is_large = |entry: crate::owner::Entry| entry.meta.is_collection() && root_id(self.value(&entry)).is_some();
+        match entry.is_some_and(|entry| entry.is_none_or(is_large)) || has_several_keys(spec, args) {
             true => Err(loading()),
             false => Ok(()),
         }
