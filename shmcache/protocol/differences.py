@@ -118,21 +118,7 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (_FIELD_TTL, "Once a field has had a TTL, its hash stays in the large encoding."),
     (_FIELD_TTL, "The notification `hexpired` is emitted only for the last field of a hash, before `del`."),
     ("HSETEX", "NX and XX, which test the key, are Valkey's options."),
-    (
-        "HSET, HDEL, SADD, SREM, ZADD, ZREM, XACK, XDEL",
-        "If it changes over 1,000 elements of an existing collection, a worker crash can leave it "
-        "[partly done](guarantees.md#atomicity).",
-    ),
     # Lists
-    (
-        "LPUSH, RPUSH, LPOP, LREM, LTRIM",
-        "If it changes over 1,000 chunks of a large list (about 20,000 elements of 10 bytes, or 1,000 of "
-        "over 128 bytes), it is atomic for clients, but a worker crash can leave it partly done.",
-    ),
-    (
-        "LPOP, LREM, LTRIM",
-        "That risk does not exist if it empties the list, or if LPOP or LTRIM remove more than they keep.",
-    ),
     ("LINDEX, LSET", "It takes O(log n) time in a large list."),
     ("LINSERT", "Once the pivot is found, the insertion takes O(log n) time."),
     ("LPOS", "RANK -9223372036854775808 is an error, as in Redis 7.2."),
@@ -196,10 +182,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     ("FLUSHDB", "Once a database other than 0 is in use, it deletes key by key while all clients wait."),
     ("SWAPDB", "It moves key by key while all clients wait, with a keyspace notification for each key."),
-    ("SWAPDB", "If it cannot move a key, it swaps the other keys and returns an error."),
+    ("SWAPDB", "It is refused if a key of database 0 has over 65,532 bytes."),
     (
         "FLUSHALL, FLUSHDB, SWAPDB",
-        "It is atomic for clients, but [not across a crash or at replicas](guarantees.md#atomicity). "
         "In a transaction or script, it works key by key as part of it, and locks all shards.",
     ),
     # Scripts
