@@ -77,7 +77,7 @@ class OwnLogs:
     def frame(self, tailer: LogTailer, shard: int, most: int, until: int = EVERYTHING) -> LogFrame | None:
         """What is new to a tailer, up to the stamp `until`. None also while a large value is being changed. Raises Overtaken."""
         try:
-            return tailer.poll_frame(most, self.reader, shard, self.whole, until)
+            return tailer.poll_frame(most, self.reader, shard, self.whole, until, joins=True)
         except Busy:
             return None
 

@@ -1068,6 +1068,8 @@ class Owner:
         """Have ticks write to this descriptor each time the free memory halves, from 1/4 of the limit to 1/32."""
     def use_short_headers(self) -> None:
         """Change the regions to layout 2 for good. Server processes of earlier releases cannot use them afterwards."""
+    def finish_sweep(self) -> None:
+        """Finish the FLUSHALL, FLUSHDB or SWAPDB of a killed owner. `set_cluster` does that too, when the slots are known."""
     def set_cluster(self, fd: int | None) -> None:
         """Obey the primary lease and the served slots in this cluster region; None: the shard is in no cluster.
         A unit with a key of a slot that is not served gets WRONGSET."""
@@ -1449,9 +1451,11 @@ class LogTailer:
     def poll(self, max_bytes: int = 1 << 20) -> bytes:
         """Whole records (and whole groups) in order, b"" if there are none. Raises `Overtaken`; then `resume_at_oldest` or resynchronise."""
     def poll_frame(
-        self, max_bytes: int = 1 << 20, reader: Reader | None = None, shard: int = 0, whole: bool = False, until: int = (1 << 64) - 1
+        self, max_bytes: int = 1 << 20, reader: Reader | None = None, shard: int = 0, whole: bool = False, until: int = (1 << 64) - 1, *, joins: bool = False
     ) -> LogFrame | None:
         """The next whole groups, about `max_bytes` of them and at least one; None if there is nothing new. It ends with the first that has a stamp from `until` on.
+
+        With `joins`, everything from a dropped record on is one group.
 
         With `reader` (of the shard whose log this is) `set_ref` records become `set` records with the value. One whose entry has
         been changed or deleted since is dropped; then the frame is as long as it takes to hold all later records up to the log's end

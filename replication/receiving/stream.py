@@ -37,7 +37,6 @@ class Stream:
         heads = [head for _, head in starts]
         self._together = None if state.merges else Together(welcome.shards, repeated, heads)
         self._round_ends = RoundEnds(welcome.shards)
-        self._awaited_ends: list[int] | None = None
         self.sync = Sync(node, remote, welcome, self.positions, self._together)
         self.fsyncs = Fsyncs(node, self.positions)
         self._fetches = Questions()
@@ -223,8 +222,9 @@ class Stream:
         if not records:
             shard.heartbeats.append((end, min(sent_ms, self._context.unix_ms), stamp))
             if not is_fetched and (ends := self._round_ends.add(frame)):
-                self._awaited_ends = self._awaited_ends or ends
                 self.sync.note_round(ends)
+                if together is not None:
+                    together.close(ends, [one.follower.position for one in self.shards])
         if shard.phase in ("marking", "copying") or (applier.is_held and applier.is_full):
             # Slices bring the log with them. What a held applier has no room for is fetched later.
             follower.head = max(follower.head, end)
@@ -256,18 +256,8 @@ class Stream:
             self._take_heartbeats(number, shard)
             if together is not None and position >= end:
                 together.heard(number, stamp)
-            if together is not None and self._awaited_ends and number == len(self.shards) - 1:
-                self._close_round(together, self._awaited_ends)
         if together is not None and (released := together.release()):
             self._apply(released, is_atomic=is_atomic)
-
-    def _close_round(self, together: Together, ends: list[int]) -> None:
-        pairs = zip(self.shards, ends, strict=True)
-        if all(
-            shard.follower.position >= end or shard.phase in ("marking", "copying") for shard, end in pairs
-        ):
-            together.close(ends)
-            self._awaited_ends = None
 
     def _apply(self, released: list[tuple[int, Frame]], *, is_atomic: bool) -> None:
         batch = self._applier.together([(n, frame.records) for n, frame in released]) if is_atomic else None

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import islice
+from operator import ge
 from typing import Final
 
 from shmcache._engine import bytes_up_to_stamp, needs_of
@@ -84,13 +85,14 @@ class Together:
         log.held.append((frame, needs))
         self._bytes += len(frame.records)
 
-    def close(self, ends: list[int]) -> None:
-        """All logs have arrived up to the ends of one round. A part that its frames still lack was applied earlier, or was aborted."""
+    def close(self, ends: list[int], arrived: list[int]) -> None:
+        """`ends`: those of a round. If a log has arrived up to there, the round's frames wait for no further part in it."""
         stamps = self._stamps([len(log.held) for log in self._logs])
+        is_closed = list(map(ge, arrived, ends))
         for log, end in zip(self._logs, ends, strict=True):
             for frame, needs in log.held:
                 if frame.to_position <= end:
-                    needs[:] = [need for need in needs if not _lacks(*need, stamps)]
+                    needs[:] = [need for need in needs if not (_lacks(*need, stamps) and is_closed[need[0]])]
 
     def release(self) -> list[tuple[int, Frame]]:
         """(Shard, frame): in the order of each log. The first records of a frame that stays held have no `to_position`."""

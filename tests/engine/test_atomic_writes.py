@@ -4,13 +4,13 @@ import contextlib
 import os
 import random
 import struct
+import time
 
 import pytest
 
 from shmcache import _engine
 from tests.engine.regions import execute, regions
 
-SWEEP_KEY = b"\xffP\x00\xff" + bytes(10) + b"\xf1"
 MEMORY = 4 << 20
 
 
@@ -59,6 +59,32 @@ def test_a_long_command_is_one_group(command):
         logged()
         owner.command(*command)
         assert len(logged()) == 1
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["XADD a MAXLEN 1 * f v", "XREADGROUP GROUP g c STREAMS a b > >", "HDEL h f", "HEXPIRE h 0 FIELDS 1 f"],
+)
+def test_a_command_of_several_steps_is_one_group(command):
+    with shard() as (owner, logged):
+        for key in "ab":
+            execute(owner, [("XADD", key, "*", "f", "v"), ("XGROUP", "CREATE", key, "g", 0)])
+        owner.command("HSETEX", "h", "EX", 99, "FIELDS", 1, "f", "v")
+        logged()
+        owner.command(*command.split())
+        assert len(logged()) == 1
+
+
+def test_an_expired_key_is_swapped_like_any_other():
+    """Its deletion under the old name would take the other database's collection from a replica."""
+    with shard() as (owner, logged):
+        owner.command("HSET", b"\xffD\x01\xffk", *fields(300, "v"))
+        owner.command("SET", "k", "v", "PX", 1)
+        logged()
+        time.sleep(0.005)
+        owner.command("FLUSHDB", "SWEEP", 0, 1)
+        assert "expired" not in {record.kind for record in _engine.decode_records(b"".join(logged()))}
+        assert (owner.command("HLEN", "k"), owner.command("EXISTS", b"\xffD\x01\xffk")) == (300, 0)
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])

@@ -138,16 +138,17 @@ def test_a_frame_with_a_gap_holds_the_successor(shard: Shard):
     assert replica_of(found[0].records)[b"large"] == b"2" * LARGE
 
 
-def test_a_gap_joins_its_group_and_its_successor(shard: Shard):
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_gap_ends_its_group_or_joins_it_with_its_successor(shard: Shard, joins):
     """The shard never had `a` without `large` before the deletion."""
     made, owner, tailer = shard
     execute(owner, [(b"SET", b"a", b"1"), (b"SET", b"large", b"1" * LARGE)], _engine.FLAG_TRANSACTION)
     owner.command("DEL", "large")
-    frame = tailer.poll_frame(1, made.reader())
+    frame = tailer.poll_frame(1, made.reader(), joins=joins)
     assert frame is not None
     records = _engine.decode_records(frame.records)
     assert [(record.key, record.kind, record.more) for record in records] == [
-        (b"a", "set", True),
+        (b"a", "set", joins),
         (b"large", "delete", False),
     ]
 

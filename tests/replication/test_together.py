@@ -101,10 +101,11 @@ def test_a_part_that_was_there_before_is_not_waited_for(logs: Logs) -> None:
         together.hold(0, frame)
         for _ in range(100):
             together.heard(1, 0)
-            together.close([frame.from_position, 0])
+            together.close([frame.from_position, 0], [frame.to_position, 0])
+            together.close([frame.to_position, 8], [frame.to_position, 0])
             assert together.release() == []
         # The other log's last stamp, or the end of a round.
-        together.heard(1, moment) if is_told else together.close([frame.to_position, 0])
+        together.heard(1, moment) if is_told else together.close([1 << 40, 8], [frame.to_position, 8])
         assert together.release() == [(0, frame)]
 
 

@@ -122,7 +122,8 @@ impl PyLogTailer {
         Ok(PyBytes::new(py, &self.buffer))
     }
 
-    #[pyo3(signature = (max_bytes = 1 << 20, reader = None, shard = 0, whole = false, until = u64::MAX))]
+    #[pyo3(signature = (max_bytes = 1 << 20, reader = None, shard = 0, whole = false, until = u64::MAX, *, joins = false))]
+    #[allow(clippy::too_many_arguments)]
     fn poll_frame(
         &mut self,
         py: Python,
@@ -131,12 +132,14 @@ impl PyLogTailer {
         shard: usize,
         whole: bool,
         until: u64,
+        joins: bool,
     ) -> PyResult<Option<PyLogFrame>> {
         let reader = reader.map(|reader| reader.get().shard(shard)).transpose()?;
         let tailer = self.get()?;
         let frame = py
             .detach(|| tailer.poll_frame(max_bytes, reader, whole, until))
             .map_err(errors::frame)?;
+        let frame = frame.map(|frame| if joins { frame.join_gaps() } else { frame });
         Ok(frame.map(|frame| PyLogFrame {
             from_position: frame.from,
             to_position: frame.to,

@@ -34,7 +34,7 @@ def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, move
     unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.table, plan.shard_memory_bytes))]
     is_replica = any(item.info is not None and item.info["is_replica"] for item in unfit)
     log.info("moving the data of an earlier run to the new shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
-    repair(config, plan, unfit, log)
+    repair(config, plan, unfit, log, finishes_sweeps=True)
     _forget_positions(plan)
     _set_aside(plan.instance, [item.shard for item in unfit if item.shard < SHARDS_MAX])
     there = {item.shard for item in found if item not in unfit and item.info is not None}
@@ -60,17 +60,20 @@ def _info(item: Leftover) -> dict[str, Any]:
     return item.info
 
 
-def repair(config: Config, plan: Plan, found: list[Leftover], log: Any) -> None:
-    """What a worker does first after a crash: nothing else reads the region's journal."""
+def repair(config: Config, plan: Plan, found: list[Leftover], log: Any, *, finishes_sweeps: bool = False) -> None:
+    """What a worker does first after a crash: nothing else reads the region's journal. `finishes_sweeps`: no worker will get these regions."""
     for item in found:
         if item.shard < SHARDS_MAX and not _info(item)["clean"]:
-            _repair(replace(worker_settings(config, plan, 0), shard=item.shard, create=False, data_dir=""), log)
+            _repair(replace(worker_settings(config, plan, 0), shard=item.shard, create=False, data_dir=""), log, finishes_sweeps)
 
 
-def _repair(settings: WorkerSettings, log: Any) -> None:
+def _repair(settings: WorkerSettings, log: Any, finishes_sweeps: bool) -> None:
     fds = open_regions(settings)
     try:
-        _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log)).close()
+        owner = _engine.Owner.attach(fds[0], fds[1], fds[2], was_decided(settings, fds[0], log))
+        if finishes_sweeps:
+            owner.finish_sweep()
+        owner.close()
     finally:
         for fd in fds:
             os.close(fd)

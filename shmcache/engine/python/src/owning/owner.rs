@@ -466,6 +466,10 @@ impl PyOwner {
         Ok(())
     }
 
+    fn finish_sweep(&mut self) -> PyResult<()> {
+        self.get().map(Owner::finish_sweep)
+    }
+
     fn set_cluster(&mut self, fd: Option<i32>) -> PyResult<()> {
         self.get()?.set_cluster(fd.map(served_slots).transpose()?);
         Ok(())

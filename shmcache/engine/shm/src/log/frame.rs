@@ -10,7 +10,8 @@
 //!   a receiver that had applied a frame with the gap and not yet the successor would have lost a value that its primary acknowledged,
 //!   and would, if promoted just then, lose it for good. So a frame with a gap goes on, beyond the size that was asked for, up to the
 //!   log's head as it was when the gap was seen: all successors lie below that. A gap in what is added moves that goal again.
-//! * The states between the gap and its successor are none that the shard had. So the rest of such a frame is one group.
+//! * The states between the gap and its successor are none that the shard had. So the relay makes one group of the rest of such a frame
+//!   (`Frame::join_gaps`). The AOF does not, because point-in-time recovery could not cut that group.
 //!
 //! The successor may be a mere Deadline record, which changes the stamp and has no value. For a key whose value was dropped, such a
 //! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
@@ -69,6 +70,8 @@ pub struct Frame {
     /// What of other shards' logs belongs to these records.
     pub needs: Needs,
     pub records: Vec<u8>,
+    /// Where in `records` the first group with a dropped record begins.
+    first_gap: Option<usize>,
 }
 
 impl LogTailer {
@@ -128,9 +131,6 @@ impl LogTailer {
                 break;
             }
         }
-        if let Some(start) = gaps.first_group {
-            join(&mut frame.records[start..]);
-        }
         if frame.to == frame.from {
             return Ok(None);
         }
@@ -141,6 +141,11 @@ impl LogTailer {
 }
 
 impl Frame {
+    pub fn join_gaps(mut self) -> Frame {
+        self.first_gap.into_iter().for_each(|start| join(&mut self.records[start..]));
+        self
+    }
+
     /// Take the records from byte `start` on into the account; true if there are references among them.
     fn account(&mut self, start: usize, whole: bool) -> bool {
         let mut has_references = false;
@@ -172,8 +177,6 @@ struct Gaps {
     /// Patches are left out like large values.
     whole: bool,
     keys: HashSet<Vec<u8>>,
-    /// Where in the frame the first group with a dropped record begins.
-    first_group: Option<usize>,
 }
 
 impl Gaps {
@@ -202,7 +205,7 @@ impl Gaps {
                 self.keys.insert(record.key.to_vec());
                 dropped += 1;
                 // Active-active peers have no common sequence of states.
-                self.first_group = self.first_group.or((record.node == 0).then_some(group_start));
+                frame.first_gap = frame.first_gap.or((record.node == 0).then_some(group_start));
             }
             if !record.more {
                 out.end_group();

@@ -66,7 +66,8 @@ pub struct Sweep {
     pub stamp: u64,
     /// None: all slots.
     pub slots: Option<SlotSet>,
-    /// Not logged: the shard has all earlier writes of all of its slots, so a successor may finish the sweep without knowing `slots`.
+    /// The shard has all earlier writes of all of its slots, so a successor may finish the sweep without knowing `slots`.
+    /// The record has it as its flag `created`.
     pub is_complete: bool,
 }
 
@@ -104,7 +105,7 @@ impl Record<'_> {
             action: Action::decode(*action)?,
             stamp: self.stamp,
             slots,
-            is_complete: false,
+            is_complete: self.created,
         })
     }
 }

@@ -203,6 +203,7 @@ impl Owner {
             recovery,
             resolved: None,
             sweep_failure: None,
+            swapped_before: 0,
             libraries: Default::default(),
             map,
         };
@@ -242,7 +243,7 @@ impl Owner {
     /// A clean stop.
     pub fn close(&mut self) {
         self.publish_figures();
-        self.map.publish(header::CLEAN, 1);
+        self.map.publish(header::CLEAN, self.unfinished_sweep().is_none().into());
         self.map.publish(header::OWNER_PID, 0);
     }
 

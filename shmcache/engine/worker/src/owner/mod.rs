@@ -161,6 +161,8 @@ pub struct Owner {
     pub recovery: Recovery,
     /// What a former owner had prepared: its token, and whether it was committed.
     pub resolved: Option<(u64, bool)>,
+    /// During SWAPDB, its stamp: older keys are not evicted, and none expires, because replicas move them too. Otherwise 0.
+    swapped_before: u64,
     /// Why the last sweep has left keys in their database. Whoever answers for the sweep takes it.
     pub(crate) sweep_failure: Option<protocol::Refused>,
 }

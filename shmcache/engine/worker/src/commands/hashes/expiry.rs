@@ -225,8 +225,8 @@ fn change_parts(
     fields: &[&[u8]],
     decide: impl Fn(u64) -> Change,
 ) -> Result<Vec<i64>, Fail> {
-    owner.order(large);
-    owner.several(key, fields.len(), |owner| {
+    let writes = fields.len() + usize::from(owner.length(large) == 1);
+    owner.several(key, writes, |owner| {
         let mut changed = false;
         let mut codes = Vec::with_capacity(fields.len());
         for field in fields {

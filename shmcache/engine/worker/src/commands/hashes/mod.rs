@@ -239,8 +239,9 @@ pub(super) fn delete_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]]) -> 
 
 /// Take parts of a large hash or set away; how many there were. Without any the key goes.
 pub(super) fn remove_parts<N: AsRef<[u8]>>(owner: &mut Owner, key: &[u8], large: &Large, names: &[N]) -> Result<usize, Fail> {
-    owner.several(key, names.len(), |owner| {
-        owner.order(large);
+    // The last part goes together with its key.
+    let writes = names.len() + usize::from(owner.length(large) == 1);
+    owner.several(key, writes, |owner| {
         let gone = names.iter().filter(|name| owner.remove_part(large, name.as_ref())).count();
         if owner.length(large) == 0 {
             owner.remove(key);

@@ -252,19 +252,27 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
         };
         wanted.push((key, large, after));
     }
-    let mut answers = Vec::new();
-    for (key, large, after) in wanted {
-        let entries = match after {
-            Some(after) => Some(history(owner, key, &large, &reads, after)?.into_iter().map(|id| (id, None)).collect()),
-            None => match claim_and_deliver(owner, key, &large, &reads) {
-                // What the streams before it have delivered must reach the consumer.
-                Err(fail) if fail.is_for_memory() && !answers.is_empty() => None,
-                delivered => Some(delivered?).filter(|entries| !entries.is_empty()),
-            },
-        };
-        // Who gets nothing is not noted: that would be a write for each question, and wake those who wait for one.
-        answers.extend(entries.map(|entries| (key, large, entries)));
-    }
+    let read = |owner: &mut Owner| {
+        let mut answers = Vec::new();
+        for &(key, large, after) in &wanted {
+            let entries = match after {
+                Some(after) => Some(history(owner, key, &large, &reads, after)?.into_iter().map(|id| (id, None)).collect()),
+                None => match claim_and_deliver(owner, key, &large, &reads) {
+                    // What the streams before it have delivered must reach the consumer.
+                    Err(fail) if fail.is_for_memory() && !answers.is_empty() => None,
+                    delivered => Some(delivered?).filter(|entries| !entries.is_empty()),
+                },
+            };
+            // Who gets nothing is not noted: that would be a write for each question, and wake those who wait for one.
+            answers.extend(entries.map(|entries| (key, large, entries)));
+        }
+        Ok::<_, Fail>(answers)
+    };
+    // Several streams, and claims before deliveries, are one group. Within a group, each step must be able to fail by itself.
+    let answers = match (wanted.len() > 1 || reads.claim_ms.is_some()) && !owner.in_group() {
+        true => owner.several(wanted[0].0, reads.most.max(2), read)?,
+        false => read(owner)?,
+    };
     if answers.is_empty() {
         out.nil();
         return Ok(());

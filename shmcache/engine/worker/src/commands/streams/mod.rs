@@ -113,18 +113,14 @@ fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> 
         return Ok(());
     }
     let value = entry_value(fields);
-    // With a new stream it is a group: else a refusal would leave it behind, empty.
-    let (large, id) = match found {
-        Some(large) => (large, add_to(owner, key, &large, wanted, &value)?),
-        None => owner.grouped(|owner| {
-            let large = owner.new_stream(key)?;
-            let id = add_to(owner, key, &large, wanted, &value)?;
-            Ok::<_, Fail>((large, id))
-        })?,
-    };
-    if let Some(by) = options.trim {
-        trim(owner, key, &large, by)?;
-    }
+    // Creating, adding and trimming are one group.
+    let writes = 1 + usize::from(found.is_none() || options.trim.is_some());
+    let id = owner.several(key, writes, |owner| {
+        let large = found.map_or_else(|| owner.new_stream(key), Ok)?;
+        let id = add_to(owner, key, &large, wanted, &value)?;
+        options.trim.map(|by| trim(owner, key, &large, by)).transpose()?;
+        Ok::<_, Fail>(id)
+    })?;
     write_id(id, out);
     Ok(())
 }

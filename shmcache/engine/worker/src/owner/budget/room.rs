@@ -464,5 +464,6 @@ impl Owner {
             || meta.is_collection() && rooted_at(&self.map, offset.0).is_some_and(|id| self.is_collection_needed(id))
             || self.heap.is_viewed(offset, meta.entry_bytes())
             || self.is_foreign(offset)
+            || self.swapped_before != 0 && self.map.stamp(offset) < self.swapped_before
     }
 }

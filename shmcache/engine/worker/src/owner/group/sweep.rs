@@ -4,7 +4,7 @@
 //! it: the keys that are left have a smaller stamp than the sweep.
 //!
 //! A replica, or a start that loads the AOF, gives its results the sweep's stamp. The primary's records of the same keys are newer
-//! and follow in the log, so they decide if a key has expired or could not be moved.
+//! and follow in the log, so they decide if a key could not be moved.
 
 use crate::commands::names::rename;
 use crate::index::Found;
@@ -13,9 +13,9 @@ use crate::owner::{ApplyError, Entry, Owner};
 use protocol::{table, Fail, Refused};
 use reads::scan::Names;
 use shm::databases::{self, bare, number_of, prefix};
-use shm::failpoint::{pass, FailPoint};
 use shm::intents::Intents;
 use shm::layout::{log, Origin, MAX_KEY_BYTES, SLOT_COUNT};
+use shm::log::record::FLAG_MORE;
 use shm::log::sweep::{self, Action, Sweep};
 use shm::log::{Effect, Record};
 use shm::slots::{in_scope, slot_of};
@@ -79,6 +79,7 @@ impl Owner {
         self.log.stage(Record {
             event: 0,
             more,
+            created: sweep.is_complete,
             value: &sweep.value(),
             ..self.record(Effect::Delete, self.origin_for(sweep), &sweep::KEY)
         });
@@ -203,17 +204,19 @@ impl Owner {
         keys.sort_unstable();
         keys.dedup();
         let mut result = Ok(());
+        self.swapped_before = sweep.stamp;
         for key in keys {
             let [one, other] = prefixes.each_ref().map(|prefix| [prefix, key].concat());
             if self.replays(sweep) {
                 // The primary's records follow, and report a lack of memory.
                 let _ = self.replay_exchange(sweep, &one, &other);
             } else if exchange(self, &one, &other).is_err() {
-                [&one, &other].iter().for_each(|key| self.log_again(key));
+                self.log_again([&one, &other]);
                 result = Err(Refused::NoSpace);
             }
             self.unpin();
         }
+        self.swapped_before = 0;
         result
     }
 
@@ -241,28 +244,28 @@ impl Owner {
         self.replay_group(&order.map(record))
     }
 
-    /// Log a key as it is, which needs no memory. That corrects whoever has replayed the sweep.
-    fn log_again(&mut self, key: &[u8]) {
+    /// Log two keys as they are, which needs no memory. That corrects whoever has replayed the sweep.
+    fn log_again(&mut self, keys: [&[u8]; 2]) {
+        self.set_event(0);
+        let mut writes = keys.map(|key| {
+            let found = self.index.find(&self.map, self.index.hash(key), key);
+            (key, found.filter(|found| !found.meta.is_tombstone()))
+        });
+        // A collection gets its name back first.
+        writes.sort_by_key(|write| write.1.is_none());
         let origin = self.next_origin();
-        match self
-            .index
-            .find(&self.map, self.index.hash(key), key)
-            .filter(|found| !found.meta.is_tombstone())
-        {
-            None => {
-                self.with_event(0, |owner| owner.stage_delete(key, Effect::Delete, origin, false));
-                self.log.commit();
+        for ((key, found), more) in writes.into_iter().zip([true, false]) {
+            let Some(found) = found else {
+                self.stage_delete(key, Effect::Delete, origin, more);
+                continue;
+            };
+            let (value, deadline) = (self.value(&found.into()).to_vec(), self.deadline(&found.into()));
+            if self.map.can_restamp(found.offset, origin) {
+                self.store_stamp(found.place, found.offset, None, origin);
             }
-            Some(found) => {
-                let (value, deadline) = (self.value(&found.into()).to_vec(), self.deadline(&found.into()));
-                self.with_event(0, |owner| owner.stage_set(key, &value, found.offset, origin, deadline, 0));
-                self.log.commit();
-                if self.map.can_restamp(found.offset, origin) {
-                    self.store_stamp(found.place, found.offset, None, origin);
-                }
-            }
+            self.stage_set(key, &value, found.offset, origin, deadline, if more { FLAG_MORE } else { 0 });
         }
-        pass(FailPoint::LogPublished);
+        self.log.commit();
         self.applied();
     }
 }
@@ -272,11 +275,7 @@ fn exchange(owner: &mut Owner, one: &[u8], other: &[u8]) -> Result<(), Fail> {
     let give = |owner: &mut Owner, from: &[u8], to: &[u8]| rename(owner, &[b"RENAME", from, to], true).map(drop);
     owner.set_event(event_of(b"MOVE"));
     match (owner.lookup(one).is_some(), owner.lookup(other).is_some()) {
-        // It has expired, or was evicted because /dev/shm is full.
-        (false, false) => {
-            [one, other].iter().for_each(|key| owner.log_again(key));
-            Ok(())
-        }
+        (false, false) => Ok(()),
         (true, false) => give(owner, one, other),
         (false, true) => give(owner, other, one),
         (true, true) => {

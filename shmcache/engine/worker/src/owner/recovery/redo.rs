@@ -13,9 +13,8 @@ impl Owner {
         if record.is_mark() || record.replaced_write().is_some() || record.event == shm::events::DROPPING {
             return Ok(());
         }
-        if let Some(mut sweep) = record.own_sweep() {
-            // `finish_sweep` runs it.
-            sweep.is_complete = true;
+        if let Some(sweep) = record.own_sweep() {
+            // `finish_sweep` runs it. The relay repeats one that is not complete.
             self.note_sweep(Some(&sweep));
             return Ok(());
         }

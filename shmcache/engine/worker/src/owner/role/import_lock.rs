@@ -24,7 +24,7 @@ impl Owner {
     /// Keys and fields whose expiry time is not after this one have expired.
     #[inline]
     pub fn expiry_ms(&self) -> u64 {
-        if self.role.import_lock == 0 {
+        if self.role.import_lock | self.swapped_before == 0 {
             self.now_ms
         } else {
             0
