@@ -41,6 +41,8 @@ def test_all_shards_share_two_walks_and_few_are_copied_at_a_time():
         assert len(requests(following)) == min(SHARDS, shard + COPIES_MAX) * SLICES_IN_FLIGHT
         following.reply(requests(following, shard)[0][0], LAST_SLICE)
         workers.run(following)
+    following.sync.note_round([shard.follower.position for shard in following.stream.shards])
+    workers.run(following)
     assert len(workers.visited) == 2 * sum(workers.BUCKETS)
     assert following.link.copies == SHARDS
 

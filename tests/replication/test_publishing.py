@@ -15,7 +15,7 @@ class OneLog:
     """A log of one shard in which every look finds another record."""
 
     shards = 1
-    reader = None
+    reader = SimpleNamespace(shard_info=lambda _: {"last_stamp": 0})
 
     def __init__(self) -> None:
         self.position = 0

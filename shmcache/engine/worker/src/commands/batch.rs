@@ -177,10 +177,12 @@ pub fn has_write(payload: &[u8]) -> bool {
     })
 }
 
-/// Whether a batch can write only through its scripts.
+/// Whether a batch has scripts, and can write only through them. Any other batch that is not flagged as a read asks for
+/// acknowledgements on purpose: a forwarded WAIT is such a PING.
 pub(crate) fn may_only_read(batch: &Batch) -> bool {
     let is_any = |word: &[u8], names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
-    (0..batch.count()).all(|number| match table::find(batch.arg(number, 0)) {
+    let has_scripts = (0..batch.count()).any(|number| Entry::of(batch.arg(number, 0)).is_some());
+    has_scripts && (0..batch.count()).all(|number| match table::find(batch.arg(number, 0)) {
         Some(spec) => spec.flags & table::WRITE == 0,
         None => match Entry::of(batch.arg(number, 0)) {
             Some(Entry::Function) => is_any(batch.arg(number, 1), &["LIST", "DUMP", "STATS", "HELP", "KILL"]),
