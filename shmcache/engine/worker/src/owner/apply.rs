@@ -319,7 +319,7 @@ impl Owner {
             Ok(owner.commit_group().map(|()| effective)?)
         });
         match result {
-            Err(ApplyError::Refused(Refused::GroupTooLarge | Refused::NoSpace)) if is_large => {
+            Err(ApplyError::Refused(Refused::GroupTooLarge | Refused::NoSpace)) if is_large && group.len() > 1 => {
                 self.together(group.iter().map(|record| record.key), |owner| {
                     group.iter().try_fold(0, |sum, record| Ok(sum + owner.replay(record)? as u64))
                 })

@@ -97,9 +97,8 @@ impl Owner {
         let (epoch, stamp) = self.libraries.newest;
         let is_known = if record.created {
             self.libraries.newest = (0, 0);
-            files
-                .read(self.map.load(header::LIBRARIES))
-                .is_ok_and(|own| own.as_deref().unwrap_or(NONE) == record.value)
+            let own = files.read(self.map.load(header::LIBRARIES));
+            !self.libraries.is_changed() && own.is_ok_and(|own| own.as_deref().unwrap_or(NONE) == record.value)
         } else {
             epoch == self.epoch() && record.stamp <= stamp
         };
