@@ -88,11 +88,17 @@ def refused(ask):
 def test_the_client_reads_only_single_entries(syncing, way):
     with shmcache.connect(getattr(syncing, way)) as client:
         assert refused(client.execute_command) == REFUSED
-        for read in (lambda: client.hget("hash", "m1"), lambda: client.mget("a", "b")):
+        for read in (
+            lambda: client.hget("hash", "m1"),
+            lambda: client.hget("none", "f"),
+            lambda: client.mget("a", "b"),
+        ):
             with pytest.raises(Loading):
                 read()
         with pytest.raises(Loading):
             client.pipeline(transaction=True).get("a").execute()
+        mixed = client.pipeline(transaction=False).xlen("stream").hget("small", "f").llen("few").scard("set")
+        assert mixed.execute(raise_on_error=False)[1:3] == [b"1", 2]
         with pytest.raises(ReadOnly):
             client.pipeline(transaction=True).get("a").set("b", 1).execute()
         pipeline = (
@@ -162,6 +168,7 @@ def test_a_replica_reports_its_sync_and_can_refuse_stale_data():
             commands = "GET a", "SET a 2", "PING", "ECHO x", "MULTI", "GET a", "EXEC"
             expected = ["-MASTERDOWN", "-READONLY", "-MASTERDOWN", None, None, "-MASTERDOWN", "-EXECABORT"]
             assert [code(wire.ask(command)) for command in commands] == expected
+            assert code(wire.ask("EVAL return(1) 0")) == "-MASTERDOWN"
             assert "because of: MASTERDOWN" in queued.ask("EXEC")
             # The sync cannot end without this worker.
             with stopped(two.worker_pid(1)):

@@ -45,7 +45,9 @@ async def check(client: Connection, args: list[bytes]) -> bytes | None:
         return None  # the port begins no further command
     error = busy.refusal(gateway, row, args) or gateway.guard.refusal(client, row, args)
     if error is None and gateway.route.refuses_stale:
-        error = stale_data.refusal(pausing.commands_of(client, row, args))
+        error = stale_data.refusal(
+            pausing.commands_of(client, row, args), forwards_writes=gateway.route.takes_writes
+        )
     if error is not None and row.name == "EXEC":
         gateway.refuses(row, args, error)
         return client.encode(busy.discarded(error_line(error)))

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import ResponseError
+from ....protocol.scripts import RUN_SCRIPTS
 from ....protocol.shm.replication import ReplicationRegion, Word
 from ....protocol.subcommands import SUBCOMMANDS
 from ..arguments import word
@@ -27,10 +28,11 @@ async def change(gateway: "Gateway", value: str) -> None:
         ReplicationRegion.open(gateway.instance, writable=True).store(Word.REFUSES_STALE, value == "no")
 
 
-def refusal(commands: list[tuple[Row, list[Any]]]) -> ResponseError | None:
+def refusal(commands: list[tuple[Row, list[Any]]], *, forwards_writes: bool) -> ResponseError | None:
     """While the link is down. A write gets READONLY instead, as in Redis, or is forwarded."""
     for row, args in commands:
         part = SUBCOMMANDS[row.name].get(word(args[1])) if row.name in SUBCOMMANDS and args[1:] else None
-        if {"stale", "write"}.isdisjoint((part or row).flags):
+        may_read = row.name in RUN_SCRIPTS and not forwards_writes
+        if may_read or {"stale", "write"}.isdisjoint((part or row).flags):
             return ResponseError("MASTERDOWN", _DOWN)
     return None

@@ -43,10 +43,13 @@ fn copy_into(copy: &mut Copy) -> impl FnMut(&ReaderMap, Glimpse) -> u8 + '_ {
 fn find(shard: Route, key: &[u8], kind: Kind, name: &[u8], copy: &mut Copy) -> Result<Found, Unread> {
     let hash = shard.hash(key);
     for _ in 0..TRIES {
+        let before = shard.syncs();
         let found = shard.read_hashed(hash, key, copy_into(copy))?;
         shard.count(found.is_some());
         match found {
-            None => return Ok(Found::Nothing),
+            None if shard.syncs().is_idle_since(before) => return Ok(Found::Nothing),
+            // It may be a large collection that a sync has yet to bring.
+            None => break,
             Some(code) if code != kind as u8 => return Ok(Found::Wrong),
             Some(_) => {}
         }
@@ -58,7 +61,6 @@ fn find(shard: Route, key: &[u8], kind: Kind, name: &[u8], copy: &mut Copy) -> R
             break;
         }
         let part = part_key(shard.slot.unwrap_or_else(|| slot_of(key)), id, name);
-        let before = shard.syncs();
         let there = shard.read(&part, copy_into(copy))?.is_some();
         if !shard.syncs().is_idle_since(before) {
             break;

@@ -57,7 +57,9 @@ impl Owner {
         }
         let has_elements =
             reads::reads_elements(spec) || spec.family == STREAM || matches!(spec.command, Command::Dump | Command::SortRo);
-        let key = spec.key_positions(args).next().filter(|_| has_elements);
+        // Another shard checks its own key.
+        let is_own = |&at: &usize| self.shard_of(args[at]) == self.own_shard();
+        let key = spec.key_positions(args).next().filter(|_| has_elements).filter(is_own);
         // A missing key may be a large collection that has yet to arrive.
         let entry = key.map(|at| self.lookup(args[at]));
         let is_large = |entry: crate::owner::Entry| entry.meta.is_collection() && root_id(self.value(&entry)).is_some();
