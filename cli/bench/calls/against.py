@@ -181,7 +181,9 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
             router = next(child for child in children if role_of(child) == "router")
             command[-1:] = temporary.tcp_endpoint(name) + query, str(router.pid)
         if pipelines is Durability.ACK:
-            running.enter_context(temporary.replica_of(name, workers=1, memory=256 << 20, pin="false"))
+            running.enter_context(
+                temporary.replica_of(name, prefix, python, workers=1, memory=256 << 20, pin="false")
+            )
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             probe = _Probe(process)
             if not pipelines:

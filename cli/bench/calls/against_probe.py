@@ -126,6 +126,19 @@ def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[
     }.items():
         found[f"{name} (port)"] = partial(map, by_port, [encoded([*one, ["PING"]]) for one in pipelines])
         found[f"{name} (shm)"] = partial(map, by_client, pipelines)
+    names = [f"{key}:{number}" for key in KEYS for number in range(10)]
+    pairs = [word for name in names for word in (name, "1")]
+    in_database = [["SELECT", "1"], ["MSET", *pairs]]
+    by_port(encoded([["HSET", "hash", "kept", "1", *pairs], ["ZADD", "zset", "1", "kept"], ["PING"]]))
+    for name, commands in {
+        "HSET that overwrites": [["HSET", "hash", *pairs]],
+        "HDEL and HSET": [["HDEL", "hash", *names], ["HSET", "hash", *pairs]],
+        "ZADD and ZREM": [["ZADD", "zset", *pairs[::-1]], ["ZREM", "zset", *names]],
+        "MSET and FLUSHDB": [*in_database, ["FLUSHDB"]],
+        "SWAPDB": [*in_database, *[["SWAPDB", "1", "2"]] * 4],
+    }.items():
+        request = encoded([*commands, ["SELECT", "0"], ["PING"]])
+        found[f"{name}, 5,000 elements (port)"] = partial(map, by_port, [request])
     return found
 
 

@@ -64,9 +64,9 @@ def tcp_endpoint(name: str) -> str:
 
 
 @contextlib.contextmanager
-def replica_of(primary: str, **options: Any) -> Iterator[str]:
-    """A replica of that instance, once it has caught up. Raises Unavailable."""
-    with instance(name=f"{primary}-replica", replica_of=tcp_endpoint(primary), **options) as name:
+def replica_of(primary: str, *launch: Any, **options: Any) -> Iterator[str]:
+    """A replica of that instance, once it has caught up. `launch`: as for `instance`. Raises Unavailable."""
+    with instance(*launch, name=f"{primary}-replica", replica_of=tcp_endpoint(primary), **options) as name:
 
         def link() -> Any:
             return relay_call(name, "replicas", timeout=SYNC_S_MAX)["links"][0]
