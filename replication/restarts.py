@@ -68,7 +68,8 @@ class Restarts:
         if call.is_over:
             follower.await_return(node.heads())
         elif node.acks.leave(follower, self._context.now):
-            return self._drain([follower], caller)
+            self._drain([follower], caller)
+            return None
         return {}
 
     def _drain(self, followers: list[Follower], caller: Caller | None = None) -> None:

@@ -360,7 +360,8 @@ class Applier:
             return None
         part = lane.sent.popleft()
         if part.together:
-            return self._end_barrier(part, part.together[1], message)
+            self._end_barrier(part, part.together[1], message)
+            return None
         self.bytes_in_flight -= part.size
         if part.is_step:
             self.slice_bytes -= part.size

@@ -4,9 +4,12 @@ import contextlib
 import os
 import signal
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from shmcache import _engine
+from shmcache.errors import LayoutMismatch
+from shmcache.protocol.shm.full_syncs import FullSyncs
 from tests.atomicity.clients import Port, Refused
 from tests.atomicity.workloads import HASH_TAG
 from tests.chaos.fail_points import FailPoints
@@ -48,6 +51,8 @@ class Chain:
                 node = pairs.primary(**options, data_dir=self.data_dir, aof="everysec", snapshot_keep=1)
             self.nodes.append(stack.enter_context(node))
         self.primary = self.nodes[0]
+        self.resets = [0] * len(self.nodes)
+        """Odd from a node's stop until its first sync has begun. Until then it is an empty cache, as in Redis."""
 
     def wait_equal(self):
         for replica in self.nodes[1:]:
@@ -92,6 +97,7 @@ class Chain:
         number, is_empty = self._chance.choice((1, 2)), self._chance.random() < 0.3
         node = self.nodes[number]
         if is_empty:
+            self.resets[number] += 1
             node.stop()
         else:
             node.kill()
@@ -100,9 +106,21 @@ class Chain:
                 for _ in range(LOG_MB * 3):
                     # In a transaction, a full cache neither keeps the value nor evicts much for it.
                     port.transaction([["SET", key, self._chance.randbytes(64) * 8192], ["DEL", key]])
-        node.start()
+        with ThreadPoolExecutor(1) as pool:
+            started = pool.submit(node.start)
+            if is_empty:
+                wait_until(lambda: _has_begun_a_sync(node), 60, "the first sync", pause_s_max=0.002)
+                self.resets[number] += 1
+            started.result()
         pairs.wait_caught_up(node)
         return f"sync of the {'empty ' * is_empty}{NODES[number]}"
+
+
+def _has_begun_a_sync(node):
+    with contextlib.closing(FullSyncs(node.name)) as syncs, contextlib.suppress(LayoutMismatch):
+        syncs.poll()
+        return syncs.count > 0
+    return False
 
 
 def _free_port_pair():

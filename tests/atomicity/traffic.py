@@ -116,7 +116,8 @@ class Writer:
 class Observer:
     """One connection to one node."""
 
-    def __init__(self, name, node, client, is_pipeline=False):
+    def __init__(self, name, node, client, is_pipeline=False, resets=(0,)):
+        self._resets = resets
         self.name, self.node, self.client, self._is_pipeline = name, node, client, is_pipeline
 
     def run(self, stop, witness):
@@ -131,7 +132,10 @@ class Observer:
                         witness.judge(view, reply)
                 else:
                     for view in views:
-                        witness.observe(self.client, view)
+                        resets = self._resets[self.node]
+                        reply = states.read(self.client, view)
+                        if resets % 2 == 0 and resets == self._resets[self.node]:
+                            witness.judge(view, reply)
             except Refused as error:
                 witness.refusals[str(error)] += 1
                 time.sleep(0.005)
@@ -153,8 +157,8 @@ def observers(chain):
     yield Observer("shm pipeline", 0, Python(primary.url), is_pipeline=True)
     yield Observer("tcp pipeline", 0, Python(primary.tcp), is_pipeline=True)
     for number, node in enumerate(chain.nodes):
-        yield Observer(f"{NODES[number]} shm", number, Python(node.url))
-        yield Observer(f"{NODES[number]} port", number, Port(node.resp_port))
+        yield Observer(f"{NODES[number]} shm", number, Python(node.url), resets=chain.resets)
+        yield Observer(f"{NODES[number]} port", number, Port(node.resp_port), resets=chain.resets)
 
 
 @contextlib.contextmanager

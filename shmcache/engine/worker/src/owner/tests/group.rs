@@ -75,6 +75,7 @@ fn tailers_get_the_records_of_a_large_group() {
     let mut owner = regions.create(16 << 20, RING_BYTES, Policy::NoEviction);
     run(&mut owner, &[b"SET", b"before", b"1"]);
     let (start, seq) = (owner.log.head(), owner.log.seq);
+    let _tailer = LogTailer::register(regions.log.as_fd(), "test", None).unwrap();
     set_all(&mut owner, &[20; 1500], b'a');
     owner.open_group();
     for number in 0..1500 {
