@@ -52,7 +52,7 @@ class Chain:
             self.nodes.append(stack.enter_context(node))
         self.primary = self.nodes[0]
         self.resets = [0] * len(self.nodes)
-        """Odd from a node's stop until its first sync has begun. Until then it is an empty cache, as in Redis."""
+        """Odd from a stop until the first sync has begun. Until then a replica is an empty cache."""
 
     def wait_equal(self):
         for replica in self.nodes[1:]:
