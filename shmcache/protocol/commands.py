@@ -208,7 +208,8 @@ def _as_sweep(args: Args) -> Args:
 
 
 def _plan_without_keys(spec: CommandSpec, args: Args, slots: SlotMap) -> Plan:
-    if spec.name in FLUSHES and (slots.shards > 1 or spec.name == "FLUSHDB"):
+    if spec.name in FLUSHES:
+        # Also with one shard, because a replica may have several.
         return at_first(_as_sweep(args), slots)
     # PING, ECHO, TIME: every shard would say the same, so one is asked; RANDOMKEY must not miss the only key.
     one = spec.split in ("none", "values", "pairs", "shard") or (spec.split == "any" and spec.family == "server")

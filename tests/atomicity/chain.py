@@ -10,6 +10,7 @@ from pathlib import Path
 from shmcache import _engine
 from shmcache.errors import LayoutMismatch
 from shmcache.protocol.shm.full_syncs import FullSyncs
+from shmcache.replication.shipping import OwnLogs
 from tests.atomicity.clients import Port, Refused
 from tests.atomicity.workloads import HASH_TAG
 from tests.chaos.fail_points import FailPoints
@@ -117,9 +118,10 @@ class Chain:
 
 
 def _has_begun_a_sync(node):
+    """In all shards: no entry arrives before that."""
     with contextlib.closing(FullSyncs(node.name)) as syncs, contextlib.suppress(LayoutMismatch):
         syncs.poll()
-        return syncs.count > 0
+        return syncs.count > 1 or (syncs.count == 1 and any(OwnLogs(node.snapshot()).entries()))
     return False
 
 

@@ -11,6 +11,7 @@ from tests.atomicity.judge import TRANSACTION, Witness
 from tests.atomicity.workloads import VERSION
 
 FULL_MB = 8
+SHARD_MB_MIN = 2.9
 FULL_SPEED_S = 1.0
 PAUSE_S = 0.002
 """After each round of an observer's reads, so that the servers get their share of the cores."""
@@ -20,6 +21,7 @@ _versions = itertools.count(int(VERSION))
 class Writer:
     def __init__(self, primary, chance, events):
         self.port, self._chance, self._events = Port(primary.resp_port), chance, events
+        self._full_mb = max(FULL_MB, int(SHARD_MB_MIN * len(primary.snapshot().shards)))
         self._is_writing, self._write_s, self._waited_at = threading.Event(), 0.0, 0.0
 
     def prepare(self, workload):
@@ -41,8 +43,8 @@ class Writer:
             after_step()
 
     def fill(self):
-        self.port.call(f"CONFIG SET maxmemory {FULL_MB}mb")
-        self._add_fillers(FULL_MB * 140)
+        self.port.call(f"CONFIG SET maxmemory {self._full_mb}mb")
+        self._add_fillers(self._full_mb * 140)
 
     def run(self, stop, witness):
         self.speed_up()

@@ -44,9 +44,9 @@ def test_groups_larger_than_the_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_replica_with_other_workers_and_small_messages_logs_each_write_as_one_transaction():
+def test_a_replica_with_more_workers_and_small_messages_logs_each_write_as_one_transaction():
     with (
-        pair({"workers": 2}, {"workers": 3, "message_size": "1MB"}) as (one, two),
+        pair({"workers": 1}, {"workers": 3, "message_size": "1MB"}) as (one, two),
         shmcache.connect(one.url) as client,
         contextlib.ExitStack() as stack,
     ):
