@@ -11,7 +11,15 @@ from cli.replication import relay_call
 from shmcache._engine import Busy
 from shmcache.protocol.attach import open_reader
 from shmcache.protocol.shm.directory import SLOTS
-from tests.support.instance import CheckFailed, RunningInstance, read_patiently, running_instance, wait_until
+from shmcache.protocol.shm.full_syncs import FullSyncs
+from tests.support.instance import (
+    CheckFailed,
+    RunningInstance,
+    WaitTimeout,
+    read_patiently,
+    running_instance,
+    wait_until,
+)
 
 FAR_FUTURE_MS = 1 << 47
 
@@ -39,6 +47,16 @@ def wait_equal(*instances: RunningInstance, seconds: float = 60.0, keys_only: bo
     except AssertionError as error:
         found = np.array([np.frombuffer(digests(instance, keys_only=keys_only), np.uint64) for instance in instances])
         raise CheckFailed(f"{error}; differing slots: {np.flatnonzero((found != found[0]).any(axis=0))[:20]}") from None
+    # The last entry arrives before the sync ends, and until then reads of several keys get LOADING.
+    with contextlib.suppress(WaitTimeout):
+        wait_until(lambda: not any(map(is_syncing, instances)), 10)
+
+
+def is_syncing(instance: RunningInstance) -> bool:
+    with contextlib.closing(FullSyncs(instance.name)) as syncs, contextlib.suppress(shmcache.ShmcacheError):
+        syncs.poll()
+        return syncs.is_running
+    return False
 
 
 def status(instance: RunningInstance) -> dict[str, Any]:

@@ -117,4 +117,5 @@ def test_a_full_sync_counts_when_it_is_on_disk(connect, tmp_path):  # noqa: F811
         assert client.ask("WAITAOF 0 1 0") == [0, 1]
         two.kill()
         with running_instance(workers=1, **with_aof(tmp_path)) as restored:
-            assert connect(restored).ask("MGET a b old") == [b"1", b"2", "$-1"]
+            # It may be in a sync again, which answers only reads of one key.
+            assert replies(connect(restored), "GET a", "GET b", "GET old") == [b"1", b"2", "$-1"]
