@@ -19,8 +19,6 @@ from tests.support.library import LocalWire
 from tests.support.ports import free_port
 from tests.support.signals import stopped
 
-pytestmark = pytest.mark.slow
-
 NAMES = [f"m{number}" for number in range(1500)]
 # With two workers, `a` and `b` are in different shards.
 REFUSED = [
@@ -118,6 +116,7 @@ def test_the_client_reads_only_single_entries(syncing, way):
 
 
 @pytest.mark.parametrize("way", ["url", "tcp"])
+@pytest.mark.slow
 def test_a_cache_keeps_its_hits(syncing, way):
     with shmcache.Cache(getattr(syncing, way), prefix="c:", when_down="raise") as cache:
         assert cache.get_many(["one", "two", "untagged", "none"]) == {"one": 1, "two": 2}
@@ -129,6 +128,7 @@ def code(reply):
 
 
 @pytest.mark.parametrize("greets", [False, True], ids=["port", "library"])
+@pytest.mark.slow
 def test_redis_clients_read_only_single_entries(syncing, greets):
     with LocalWire(syncing.resp_port, greets=greets) as wire:
         found = {command: code(wire.ask(command)) for command in REFUSED + ANSWERED}
@@ -138,6 +138,7 @@ def test_redis_clients_read_only_single_entries(syncing, greets):
         assert [wire.ask(command) for command in ("SELECT 1", "DBSIZE", "KEYS *")] == ["+OK", 0, []]
 
 
+@pytest.mark.slow
 def test_the_refusals_outlast_a_worker_and_end_with_a_promotion():
     with interrupted_sync() as instance, shmcache.connect(instance.url) as client:
         with stopped(instance.child_pid("relay")):
@@ -154,6 +155,7 @@ def test_the_refusals_outlast_a_worker_and_end_with_a_promotion():
         wait_until(reads_shared_memory)
 
 
+@pytest.mark.slow
 def test_a_replica_reports_its_sync_and_can_refuse_stale_data():
     with primary() as one, replica(one, workers=2, resp="127.0.0.1:0") as two:
         with shmcache.connect(one.url, ack=1) as client:
