@@ -87,7 +87,8 @@ fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), 
         group.stands_alone |= record.stands_alone();
         if !record.has_more {
             (group.bytes, records) = records.split_at(bytes);
-            group.is_atomic |= !group.marks.is_empty();
+            // The sweeps of a replica with one worker have no mark.
+            group.is_atomic |= group.has_sweep || !group.marks.is_empty();
             group.order = *order;
             groups.push(std::mem::take(&mut group));
             (bytes, first_shard, order.1) = (0, None, order.1 + 1);
