@@ -150,7 +150,7 @@ def _lacks(shard: int, stamp: int, stamps: list[int]) -> bool:
 
 
 class RoundEnds:
-    """Collects the upstream's heartbeats. Unless they are marked, those of one moment name positions that split no transaction."""
+    """Collects the upstream's heartbeats. Unless they are marked, those of one round name positions that split no transaction."""
 
     def __init__(self, shards: int) -> None:
         self._shards, self._sent_ms = shards, 0

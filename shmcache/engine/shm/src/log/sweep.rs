@@ -1,6 +1,6 @@
 //! Sweeps: FLUSHALL, FLUSHDB and SWAPDB as one log record, which is the whole command for one shard.
 //!
-//! Whoever has the record executes it on all keys that are older, so no kill, snapshot or replica splits the command. The shard then
+//! Replay executes the record on all keys that are older, so no kill, snapshot or replica splits the command. The shard then
 //! also logs the effect on each key. Those records serve everything that reads keys from the log, and earlier releases, for which a
 //! sweep deletes a subkey that never exists:
 //! ```text

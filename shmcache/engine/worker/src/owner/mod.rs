@@ -163,7 +163,7 @@ pub struct Owner {
     pub resolved: Option<(u64, bool)>,
     /// During SWAPDB, its stamp: older keys are not evicted, and none expires, because replicas move them too. Otherwise 0.
     swapped_before: u64,
-    /// Why the last sweep has left keys in their database. Whoever answers for the sweep takes it.
+    /// Why the last sweep has left keys in their database. The code that replies to the command takes it.
     pub(crate) sweep_failure: Option<protocol::Refused>,
 }
 

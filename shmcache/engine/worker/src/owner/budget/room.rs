@@ -181,7 +181,7 @@ impl Owner {
     }
 
     /// As `expect_room`, of a collection that the key gets in place of what it has. Returns the credit that it needs, with which it
-    /// must be one group, so that whoever replays the log gives it credit too.
+    /// must be one group, so that a replay of the log gives it credit too.
     pub(in crate::owner) fn make_room_for(&mut self, key: &[u8], bytes: u64) -> Result<u64, Refused> {
         self.keep(key);
         self.draw(bytes)?;

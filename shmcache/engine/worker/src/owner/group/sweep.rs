@@ -244,7 +244,7 @@ impl Owner {
         self.replay_group(&order.map(record))
     }
 
-    /// Log two keys as they are, which needs no memory. That corrects whoever has replayed the sweep.
+    /// Log two keys as they are, which needs no memory. That corrects a replay of the sweep.
     fn log_again(&mut self, keys: [&[u8]; 2]) {
         self.set_event(0);
         let mut writes = keys.map(|key| {
