@@ -16,6 +16,11 @@ use shm::log::sweep::{Action, Sweep};
 /// A part goes to its worker in messages of this size.
 const PIECE_BYTES: usize = 16 << 20;
 
+/// The payload of SWEEP_PART, which `add_part` decodes.
+pub(super) fn sweep_part(stamp: u64, action: Action) -> Vec<u8> {
+    [&stamp.to_le_bytes()[..], &action.encode()].concat()
+}
+
 impl Owner {
     /// Execute FLUSHALL, FLUSHDB or SWAPDB in all shards.
     pub fn sweep(&mut self, action: Action) -> Result<(), Fail> {
@@ -34,7 +39,7 @@ impl Owner {
             before = before.max(self.peers().last_stamp);
         }
         let stamp = next_stamp(before, self.now_us) + STAMPS_BEFORE;
-        let part = [&stamp.to_le_bytes()[..], &action.encode()].concat();
+        let part = sweep_part(stamp, action);
         let parts: Vec<_> = shards.iter().map(|&shard| (shard, &part[..])).collect();
         // Also with one shard, because the mark makes a replica apply the sweep to all of its shards at once.
         self.commit_parts(SWEEP_PART, &parts, Some(Mark::new(stamp, self.node(), &shards)))?;

@@ -3,10 +3,11 @@
 //! Each locked shard keeps its readers out (CLOSE), and then executes its part by itself (SWEEP). A kill may leave some parts undone.
 
 use super::message::{CLOSE, SWEEP, SWEEP_PART};
+use super::parted::sweep_part;
 use super::Answer;
 use crate::owner::Owner;
 use protocol::reply::Sink;
-use protocol::Fail;
+use protocol::{Fail, Refused};
 use shm::clock::next_stamp;
 use shm::intents::Intents;
 use shm::log::sweep::Action;
@@ -19,7 +20,11 @@ impl Owner {
         let told = self.peers().tell_all(SWEEP, &action.databases());
         let mut result = self.sweep_alone(action);
         for answer in self.peers().last_answers(told) {
-            let results = answer.ok_or_else(|| Fail::err("a worker did not answer: the command may be partly executed"));
+            let results = answer.ok_or_else(|| match action {
+                // A second attempt would swap the other shards back.
+                Action::Swap(..) => Fail::err("a worker did not answer: the databases may be partly swapped"),
+                _ => Refused::Unavailable.into(),
+            });
             result = result
                 .and(results.and_then(|results| Answer::all(&results)?.into_iter().try_for_each(|one| one.checked().map(drop))));
         }
@@ -30,7 +35,7 @@ impl Owner {
 
     fn sweep_alone(&mut self, action: Action) -> Result<(), Fail> {
         let stamp = next_stamp(self.last_stamp(), self.now_us);
-        let part = [&stamp.to_le_bytes()[..], &action.encode()].concat();
+        let part = sweep_part(stamp, action);
         let result = self.grouped(|owner| owner.add_part(SWEEP_PART, &part));
         self.set_intents(Intents::default());
         Ok(result.and(self.sweep_failure.take().map_or(Ok(()), Err))?)

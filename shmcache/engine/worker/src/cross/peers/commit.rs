@@ -106,11 +106,9 @@ impl Peers {
 
     /// Have each held shard take a step.
     pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
-        self.counts.round_trips += 1;
-        (0..self.held.len()).for_each(|at| self.send(self.held[at].shard, kind, &[]));
-        (0..self.held.len())
-            .map(|at| self.confirmed(self.held[at].shard))
-            .fold(Ok(()), Result::and)
+        let shards: Vec<u16> = self.held.iter().map(|held| held.shard).collect();
+        shards.iter().for_each(|&shard| self.send(shard, kind, &[]));
+        self.confirm_all(&shards)
     }
 
     /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
