@@ -229,8 +229,7 @@ class Stream:
             # Slices bring the log with them. What a held applier has no room for is fetched later.
             follower.head = max(follower.head, end)
             return
-        is_flooded = (follower.head > position or applier.is_full) and self._is_flooded()
-        if records and not is_fetched and (is_flooded or not (together is None or together.admits(number))):
+        if records and not is_fetched and self._lacks_room(number):
             self._calm_until = 0.0
             return follower.drop(frame)
         # While shards are copied, readers of several keys get LOADING anyway.
@@ -269,7 +268,13 @@ class Stream:
                 shard = self.shards[number]
                 shard.exact_from = max(shard.exact_from, shard.follower.position)
 
-    def _is_flooded(self) -> bool:
+    def _lacks_room(self, number: int) -> bool:
+        """Whether a published frame of this shard has to be dropped, and fetched later."""
+        if self._together is not None and not self._together.admits(number):
+            return True
+        follower = self.shards[number].follower
+        if follower.head <= follower.position and not self._applier.is_full:
+            return False
         pending = sum(shard.follower.pending_bytes for shard in self.shards)
         return (
             pending + self._applier.bytes_in_flight - self._applier.slice_bytes > limits.UNAPPLIED_BYTES_MAX
