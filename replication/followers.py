@@ -55,6 +55,7 @@ class Followers:
         # A replica that repeats the handshake begins its copies again.
         self._copies.forget(hello.replica)
         node.publisher.attend(True)
+        node.libraries.compare(hello.libraries)
         # The workers' replies give the heartbeats their stamps.
         node.applier.everywhere("nothing")
         histories = hello.history, hello.followed and hello.followed.history

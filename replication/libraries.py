@@ -44,6 +44,11 @@ class Libraries:
             return None
         return self._store.digest
 
+    def compare(self, of_replica: str | None) -> None:
+        """At a handshake. Under the previous release, a replica can pass a change in the log without it."""
+        if previous.lacks_libraries(of_replica, self.digest()):
+            self._applier.call([0], "log_libraries")
+
     def answer(self, known: str) -> LibraryData:
         """To a replica that has those with the digest `known`. Raises ResponseError."""
         if (digest := self.digest()) is None:

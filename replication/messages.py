@@ -94,6 +94,8 @@ class Hello(Message, call="hello"):
     """If both sides have an ancestry, it decides instead of `epoch`."""
     release: U32 = 0
     """Of the sender's oldest process."""
+    libraries: Text | None = None
+    """The digest of a replica's function libraries."""
 
 
 class Welcome(Message):

@@ -209,6 +209,9 @@ def set_library_files(owner: Owner, paths: tuple[Path, Path], gid: int) -> None:
 def settle_libraries(owner: Owner, is_new: bool) -> None:
     """At shard 0: complete a killed owner's change, and log what has reached the file in another way, unless the shard `is_new`. Raises OSError."""
 
+def state_libraries(owner: Owner) -> None:
+    """At shard 0: log the function libraries as they are. Raises OSError."""
+
 def libraries_record(packed: bytes) -> bytes:
     """The log record that gives a replica these function libraries."""
 

@@ -38,8 +38,8 @@ _CALL_BYTES: Final = 64
 """What a call counts for."""
 _PIECE_BYTES_MAX: Final = 16 << 20
 
-WorkerCall = Literal["role", "nothing", "mark", "sweep", "reserve", "barrier", "import", "drop"]
-_MAY_FAIL: Final = ("reserve", "barrier", "import", "drop")
+WorkerCall = Literal["role", "nothing", "mark", "sweep", "reserve", "barrier", "import", "drop", "log_libraries"]
+_MAY_FAIL: Final = ("reserve", "barrier", "import", "drop", "log_libraries")
 """A refusal of these becomes `Batch.error`. Any other one fails the links."""
 
 

@@ -147,6 +147,7 @@ class Handshake:
             followed=None if state.merges else followed_directly(state.identity()),
             data=node.copy() if state.terms else None,
             release=node.logs.snapshot.release,
+            libraries=None if state.merges else node.libraries.digest(),
         )
         self._ask(hello, hello)
 

@@ -61,7 +61,7 @@ def withholds_libraries(upstream_release: int) -> bool:
 
 
 def lacks_libraries(asked_with: str | None, digest: str | None) -> bool:
-    """Its replicas acknowledge libraries by the digest with which they ask for them. Ours do not ask."""
+    """Its replicas send a digest when they ask for libraries, and ours in the handshake. None: unknown."""
     return asked_with not in (None, digest)
 
 

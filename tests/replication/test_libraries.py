@@ -4,6 +4,7 @@ import os
 import signal
 from typing import Any
 
+import msgpack
 import pytest
 
 import shmcache
@@ -68,6 +69,20 @@ def test_an_acknowledged_change_is_at_the_replica():
         (one.folder / f"{one.name}.functions").write_bytes(b"\x90")
         one.wait_healed(0, one.kill_worker(0), 60)
         wait_names(two)
+
+
+@pytest.mark.slow
+def test_a_handshake_repairs_libraries_that_the_log_has_not_brought():
+    """Under the previous release, a failover or upgrade between two polls leaves a replica with others."""
+    with pair({"workers": 2}) as (one, two), shmcache.connect(one.url, ack=1, ack_timeout=30) as cache:
+        for wanted in [], [b"right"]:
+            cache.set("key", 1)
+            if wanted:
+                cache.function_load(text("right", 1))
+            (two.folder / f"{two.name}.functions").write_bytes(msgpack.packb([text("stale", 2).encode()]))
+            wait_names(two, b"stale")
+            os.kill(relay_pid(two), signal.SIGKILL)
+            wait_names(two, *wanted)
 
 
 @pytest.mark.slow

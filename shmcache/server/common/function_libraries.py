@@ -37,6 +37,10 @@ class LibrariesFile:
             return None
         return status.st_ino, status.st_mtime_ns, status.st_size
 
+    def is_changing(self) -> bool:
+        """Whether shard 0 has begun a change, and has neither published nor discarded it."""
+        return Path(f"{self.path}.pending").exists()
+
     def read(self) -> bytes:
         """`NONE` if there is no file. Raises OSError."""
         try:

@@ -11,6 +11,7 @@ from ...limits import HOLD_HEADROOM_DIVISOR, PREDECESSOR_WAIT_S, TRANSACTION_HEL
 from ...protocol.attach import header_of
 from ...protocol.shm.names import REGION_KINDS, region_name
 from ...protocol.shm.regions import create_region, open_region, opened, remove_region
+from .function_libraries import LibrariesFile
 from .settings import WorkerSettings
 
 _LOCK_PAUSE_S: Final = 0.005
@@ -118,6 +119,16 @@ def overdue_outcome_at(instance: str, decider: int, token: int, shard: int, log:
     return outcome
 
 
+def outcome_of_part(settings: WorkerSettings, decider: int, token: int, until: float, log: Any) -> bool | None:
+    """Whether to commit a prepared part; None: ask again. Before `until`, the decider may get a successor."""
+    outcome = outcome_at(settings.instance, decider, token, settings.shard)
+    if time.monotonic() < until:
+        # The transaction may have changed the function libraries, which only shard 0 can publish.
+        is_early = outcome and decider == 0 and LibrariesFile(settings.folder, settings.instance, settings.gid).is_changing()
+        return None if is_early else outcome
+    return overdue_outcome_at(settings.instance, decider, token, settings.shard, log) if outcome is None else outcome
+
+
 def was_decided(settings: WorkerSettings, data_fd: int, log: Any) -> bool:
     """Whether what the former worker had prepared is to be committed."""
     try:
@@ -128,10 +139,6 @@ def was_decided(settings: WorkerSettings, data_fd: int, log: Any) -> bool:
     if not token or decider == settings.shard:
         return False
     until = time.monotonic() + TRANSACTION_HELD_S_MAX
-    while True:
-        outcome = outcome_at(settings.instance, decider, token, settings.shard)
-        if outcome is None and time.monotonic() >= until:
-            outcome = overdue_outcome_at(settings.instance, decider, token, settings.shard, log)
-        if outcome is not None:
-            return outcome
+    while (outcome := outcome_of_part(settings, decider, token, until, log)) is None:
         time.sleep(TRANSACTION_LOOK_MS / 1000)
+    return outcome

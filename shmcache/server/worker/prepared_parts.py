@@ -16,7 +16,7 @@ from ...limits import (
     TRANSACTION_LOOK_MS,
 )
 from ..common.settings import WorkerSettings
-from ..common.shard_regions import outcome_at, overdue_outcome_at
+from ..common.shard_regions import outcome_of_part
 from .replication import Replicating
 
 
@@ -32,6 +32,7 @@ class Preparing:
         log: Any,
     ) -> None:
         self._owner, self._scripts, self._replicating, self._log = owner, scripts, replicating, log
+        self._settings = settings
         self._instance: str = settings.instance
         self._shard: int = settings.shard
         self.token = 0
@@ -54,9 +55,7 @@ class Preparing:
         now = time.monotonic()
         if self._decider == self._shard:
             return self._end(False)
-        outcome = outcome_at(self._instance, self._decider, self.token, self._shard)
-        if outcome is None and now >= self._held_until:
-            outcome = overdue_outcome_at(self._instance, self._decider, self.token, self._shard, self._log)
+        outcome = outcome_of_part(self._settings, self._decider, self.token, self._held_until, self._log)
         if outcome is None:
             self._look_at = now + TRANSACTION_LOOK_MS / 1000
             return None

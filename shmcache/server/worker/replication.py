@@ -197,6 +197,9 @@ class Replicating:
                 is_done = self._owner.drop_slots(arguments["slots"], DROP_SLICE_US)
                 self.ring_tailers()
                 return {"done": is_done}
+            case "log_libraries" if not self.paused:
+                log_libraries(self._owner, self._log, again=True)
+                self.ring_tailers()
             case "barrier":
                 self._owner.barrier(arguments["slots"])
             case "role":

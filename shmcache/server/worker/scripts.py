@@ -4,7 +4,7 @@ import contextlib
 from functools import partial
 from typing import Any, Final
 
-from ..._engine import Owner, Scripts, set_library_files, settle_libraries
+from ..._engine import Owner, Scripts, set_library_files, settle_libraries, state_libraries
 from ...limits import SCRIPT_HUB_START_S
 from ...protocol.commands import REDIS_VERSION
 from ...protocol.shm.directory import Directory
@@ -26,10 +26,16 @@ def open_libraries(owner: Owner, settings: WorkerSettings) -> None:
     set_library_files(owner, file.paths, settings.gid)
 
 
-def log_libraries(owner: Owner, log: Any, *, is_new: bool = False) -> None:
-    """See `settle_libraries`. A full runtime directory must not keep the data from being served."""
+def log_libraries(owner: Owner, log: Any, *, is_new: bool = False, again: bool = False) -> None:
+    """See `settle_libraries`. A full runtime directory must not keep the data from being served.
+
+    `again`: log them even if they have not changed.
+    """
     try:
-        settle_libraries(owner, is_new)
+        if again:
+            state_libraries(owner)
+        else:
+            settle_libraries(owner, is_new)
     except OSError as error:
         log.error("the function libraries cannot be stored", reason=str(error))
 

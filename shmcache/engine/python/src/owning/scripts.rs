@@ -101,6 +101,11 @@ fn settle_libraries(owner: &mut PyOwner, is_new: bool) -> PyResult<()> {
 }
 
 #[pyfunction]
+fn state_libraries(owner: &mut PyOwner) -> PyResult<()> {
+    Ok(owner.parts()?.0.state_libraries()?)
+}
+
+#[pyfunction]
 fn libraries_record<'py>(py: Python<'py>, packed: &[u8]) -> Bound<'py, PyBytes> {
     PyBytes::new(py, &libraries::statement(packed))
 }
@@ -118,6 +123,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(library_name, module)?)?;
     module.add_function(wrap_pyfunction!(set_library_files, module)?)?;
     module.add_function(wrap_pyfunction!(settle_libraries, module)?)?;
+    module.add_function(wrap_pyfunction!(state_libraries, module)?)?;
     module.add_function(wrap_pyfunction!(libraries_record, module)?)?;
     module.add_function(wrap_pyfunction!(libraries_in, module)?)?;
     module.add_class::<PyScripts>()

@@ -48,16 +48,35 @@ impl Owner {
     ///
     /// `is_new`: the shard was just created, so the disk has what the file has, and replicas take a full sync.
     pub fn settle_libraries(&mut self, is_new: bool) -> io::Result<()> {
-        let is_free = self.shard().0 == 0 && !self.in_group();
-        let Some(files) = self.libraries.files.clone().filter(|_| is_free) else {
+        let Some(files) = self.idle_library_files() else {
             return Ok(());
         };
         let logged = self.map.load(header::LIBRARIES);
-        let Some(packed) = files.read(logged)? else { return Ok(()) };
+        let Some(packed) = files.read(logged)? else {
+            files.discard();
+            return Ok(());
+        };
         if is_new || digest(&packed) == logged {
             self.note_libraries(&packed);
             return files.prepare(&packed).map(|()| files.publish(&packed));
         }
+        self.state_libraries()
+    }
+
+    /// None unless this is shard 0, between two groups.
+    fn idle_library_files(&self) -> Option<Files> {
+        self.libraries
+            .files
+            .clone()
+            .filter(|_| self.shard().0 == 0 && !self.in_group())
+    }
+
+    /// Log the libraries as they are, so that replicas with others get them in the log's order.
+    pub fn state_libraries(&mut self) -> io::Result<()> {
+        let Some(files) = self.idle_library_files() else {
+            return Ok(());
+        };
+        let packed = files.read(self.map.load(header::LIBRARIES))?.unwrap_or(NONE.to_vec());
         // A new stamp would make these data look newer than those of other nodes.
         let origin = Origin {
             stamp: self.last_stamp,
