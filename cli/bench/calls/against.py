@@ -170,12 +170,14 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
         if pipelines is Durability.ACK:
             options |= {"listen": "tcp://127.0.0.1:0", "ack": 1}
         query = ""
-        if tcp:
+        if tcp or pipelines is Durability.MEMORY:
             options |= {"listen": "tcp://127.0.0.1:0"}
         if tcp is Tcp.CURVE:
             query = "?client_key={}&server_key={}".format(*curve.generate(Path(directory), "node"))
             options |= {"curve": "on", "keys": directory}
         running.enter_context(temporary.instance(prefix, python, **options))
+        if pipelines is Durability.MEMORY:
+            command.append(temporary.tcp_endpoint(name))
         if tcp:
             children = psutil.Process(temporary.snapshot_of(name).supervisor_pid).children()
             router = next(child for child in children if role_of(child) == "router")

@@ -1,7 +1,7 @@
 """The client of `shmcache bench against`. It runs by its path in either release, so it uses public API only.
 
 Its arguments are an instance's URL and, to measure pipelines, the Unix socket of its Redis port; then "full"
-to fill the cache first. A TCP URL is followed by the router's pid.
+to fill the cache first, or its TCP URL. If the first URL is a TCP one, the router's pid follows.
 It prints a line of JSON that describes it, then answers each input line
 "CALL SECONDS" with the median nanoseconds of one such call.
 """
@@ -79,16 +79,24 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
     return found | member_batches(client)
 
 
-def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[[], Any]]:
+def pipeline_batches(url: str, path: str, full_or_tcp: str = "") -> dict[str, Callable[[], Any]]:
     """Each batch is one or two commands per key. The port's requests are encoded beforehand."""
     client, port = shmcache.connect(url), socket.socket(socket.AF_UNIX)
     port.connect(path)
+    loop, awaited = asyncio.new_event_loop(), shmcache.aio.connect(url)
 
-    def by_client(commands: list[list[str]]) -> None:
+    def by_client(commands: list[list[str]], client: Any = client) -> Any:
         pipe = client.pipeline()
         for command in commands:
             pipe.execute_command(*command)
-        pipe.execute()
+        return pipe.execute()
+
+    async def by_asyncio(commands: list[list[str]]) -> None:
+        await by_client(commands, awaited)
+
+    further: dict[str, Any] = {"asyncio": lambda commands: loop.run_until_complete(by_asyncio(commands))}
+    if full_or_tcp.startswith("tcp:"):
+        further["tcp"] = partial(by_client, client=shmcache.connect(full_or_tcp))
 
     def by_port(request: bytes) -> None:
         port.sendall(request)
@@ -105,7 +113,7 @@ def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[
     def for_keys(*lines: str) -> list[list[str]]:
         return [line.format(key).split() for key in KEYS for line in lines]
 
-    if full:
+    if full_or_tcp == "full":
         sets = encoded([*for_keys("SET ########{} " + "v" * 300), ["PING"]])
         new_keys = (sets.replace(b"########", b"%08d" % number) for number in count())
         while client.info()["evicted_keys"] <= client.dbsize() // 2:
@@ -126,6 +134,10 @@ def pipeline_batches(url: str, path: str, full: str = "") -> dict[str, Callable[
     }.items():
         found[f"{name} (port)"] = partial(map, by_port, [encoded([*one, ["PING"]]) for one in pipelines])
         found[f"{name} (shm)"] = partial(map, by_client, pipelines)
+        if name.startswith("GET"):
+            found |= {f"{name} ({way})": partial(map, run, pipelines) for way, run in further.items()}
+    scripts = encoded([*for_keys("EVAL return(redis.call('SET',KEYS[1],'value')) 1 {}"), ["PING"]])
+    found["EVAL (port)"] = partial(map, by_port, [scripts])
     names = [f"{key}:{number}" for key in KEYS for number in range(10)]
     pairs = [word for name in names for word in (name, "1")]
     in_database = [["SELECT", "1"], ["MSET", *pairs]]
