@@ -296,16 +296,8 @@ impl Owner {
             .map(|(key, offset)| {
                 let origin = self.next_origin();
                 self.map.set_stamp(offset, origin.stamp);
-                let event = self.event();
-                let pending = Pending {
-                    offset: Some(offset),
-                    origin,
-                    effect: Effect::Set,
-                    event,
-                    existed: None,
-                    announced: named.as_mut().is_some_and(|named| !named.insert(key)).then_some(true),
-                };
-                (key, pending)
+                let announced = named.as_mut().is_some_and(|named| !named.insert(key)).then_some(true);
+                (key, Pending { announced, ..Pending::new(Some(offset), origin, Effect::Set, self.event()) })
             })
             .collect();
         self.commit_writes(&writes);
@@ -329,15 +321,7 @@ impl Owner {
         for &key in keys {
             self.tell_leases(key, Effect::Delete);
             if self.lookup(key).is_some() && named.insert(key) {
-                let pending = Pending {
-                    offset: None,
-                    origin: self.next_origin(),
-                    effect: Effect::Delete,
-                    event: self.event(),
-                    existed: None,
-                    announced: None,
-                };
-                writes.push((key, pending));
+                writes.push((key, Pending::new(None, self.next_origin(), Effect::Delete, self.event())));
             }
         }
         if !writes.is_empty() {
@@ -360,11 +344,25 @@ impl Owner {
             self.collections
                 .reorder(&self.map, seen.map(|at| at.0), offset.map(|at| at.0), self.now_ms);
         }
-        let hash = self.index.hash(key);
+        self.add_write(key, Pending::new(offset, origin, effect, self.event()));
+    }
+
+    /// Replace a linked hash field in the open group. That saves the search in the hash's order, and the commit can overwrite the
+    /// entry in place. So the rest of the group must not read the field through that order.
+    pub(super) fn replace_field(&mut self, key: &[u8], value: &[u8], deadline: u64) -> Result<(), Refused> {
+        let _ = self.find_parts();
+        let offset = self.new_entry(key, Kind::HashPart, value, deadline, self.coming_origin(), None)?;
+        let origin = self.next_entry_origin();
+        self.map.set_stamp(offset, origin.stamp);
+        self.add_write(key, Pending { keeps_order: true, ..Pending::new(Some(offset), origin, Effect::Set, self.event()) });
+        Ok(())
+    }
+
+    fn add_write(&mut self, key: &[u8], mut pending: Pending) {
+        let (hash, offset) = (self.index.hash(key), pending.offset);
         self.index.prefetch(&self.map, hash);
         let is_counted = self.group.as_ref().is_some_and(|group| group.added.is_some()) && !is_part_key(key);
         let existed = is_counted.then(|| self.pending_write(hash, key).map_or_else(|| self.is_stored(hash, key), |write| write.offset.is_some()));
-        let mut pending = Pending { offset, origin, effect, event: self.event(), existed: None, announced: None };
         let group = self.group.as_mut().expect("a group is open");
         if let (Some(added), Some(existed)) = (&mut group.added, existed) {
             added[databases::number_of(key)] += i64::from(offset.is_some()) - i64::from(existed);
@@ -558,7 +556,8 @@ impl Owner {
     pub(super) fn stage_group(&mut self, group: &mut Group) -> bool {
         let overlay = &group.overlay;
         for coming in overlay.writes.chunks(EXPECTED).filter(|coming| coming.len() > 1) {
-            self.expect(coming.iter().map(|write| write.hash).collect());
+            // A replaced field has just been looked up.
+            self.expect(coming.iter().filter(|write| !write.pending.keeps_order).map(|write| write.hash).collect());
         }
         let changes = |&at: &usize| {
             let (key, write) = (overlay.key(at), &overlay.writes[at]);
@@ -647,7 +646,11 @@ impl Owner {
             match pending.offset {
                 Some(offset) => {
                     let place = self.reserved_place_for(key);
-                    if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, offset)) {
+                    let kind = if pending.keeps_order { Kind::HashPart } else { Kind::String };
+                    if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, kind, offset)) {
+                        if pending.keeps_order {
+                            self.collections.reorder(&self.map, None, Some(offset.0), self.now_ms);
+                        }
                         self.link(place, key, offset);
                     }
                 }

@@ -30,9 +30,24 @@ pub struct Pending {
     pub existed: Option<bool>,
     /// The same for keyspace events, if this write has replaced one that left a notice.
     pub announced: Option<bool>,
+    /// It replaces a hash field, whose old entry stays in the collection's order until the commit.
+    pub keeps_order: bool,
 }
 
 impl Pending {
+    #[inline]
+    pub fn new(offset: Option<Offset>, origin: Origin, effect: Effect, event: u8) -> Pending {
+        Pending {
+            offset,
+            origin,
+            effect,
+            event,
+            existed: None,
+            announced: None,
+            keeps_order: false,
+        }
+    }
+
     /// Whether it is a change of a draft. Then `offset` is the linked entry.
     #[inline]
     pub fn is_change(&self) -> bool {

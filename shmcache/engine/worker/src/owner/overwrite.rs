@@ -51,13 +51,13 @@ impl Owner {
         place.is_some()
     }
 
-    /// The same for a string that a group has logged. Its entry is freed, so the next group finds that memory in the processor's cache.
+    /// The same for an entry of this kind that a group has logged. Its entry is freed, so the next group finds that memory in the processor's cache.
     #[inline]
-    pub(super) fn commit_over(&mut self, old: &Entry, key: &[u8], new: Offset) -> bool {
+    pub(super) fn commit_over(&mut self, old: &Entry, key: &[u8], kind: Kind, new: Offset) -> bool {
         let meta = self.map.meta(new);
         let (value, deadline) = (self.map.slice(new.at() + meta.value_at(), meta.value_bytes()), self.map.deadline(new, meta));
         let origin = Origin { stamp: self.map.stamp(new), node: meta.node() };
-        let place = self.place_over(old, key, Kind::String, value, deadline, origin);
+        let place = self.place_over(old, key, kind, value, deadline, origin);
         // After a kill, only a newer record can mend the entry.
         let can_be_redone = origin.stamp > self.stamp(old);
         let Some(place) = place.filter(|_| meta.long() == old.meta.long() && can_be_redone) else {

@@ -192,6 +192,7 @@ fn rebuild(owner: &Owner, entry: &Entry, pairs: &[Pair]) -> Option<(Vec<u8>, usi
 
 fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Pair], lasting: Lasting) -> Result<usize, Fail> {
     owner.expect_parts(large, pairs.iter().map(|(field, value)| (*field, value.len())))?;
+    let is_in_transaction = owner.in_group();
     owner.several(key, pairs.len(), |owner| {
         let mut new = 0;
         for some in pairs.chunks(EXPECTED) {
@@ -204,7 +205,10 @@ fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Pair], lasti
                     Lasting::Kept => old.map_or(0, |entry| owner.deadline(&entry)),
                     Lasting::Until(deadline) => deadline,
                 };
-                owner.put_part_over(old.as_ref(), large, field, value, deadline)?;
+                match is_in_transaction {
+                    true => owner.put_part(large, field, value, deadline)?,
+                    false => owner.put_part_over(old.as_ref(), large, field, value, deadline)?,
+                }
             }
         }
         owner.put_root(key, large)?;

@@ -241,7 +241,7 @@ impl Owner {
         self.put(&key, large.kind.part(), value, deadline).map(|_| ())
     }
 
-    /// As `put_part`; `old`: the part as it was looked up just now.
+    /// As `put_part`, for a hash outside of transactions (see `replace_field`). `old`: the field as it was looked up just now.
     pub fn put_part_over(
         &mut self,
         old: Option<&Entry>,
@@ -254,6 +254,9 @@ impl Owner {
             return self.put_long_part(large, name, value, deadline);
         }
         let key = part_key(large.slot, large.id, name);
+        if self.in_group() && old.is_some_and(|old| old.place.is_some()) {
+            return self.replace_field(&key, value, deadline);
+        }
         self.put_over(old, &key, large.kind.part(), value, deadline).map(|_| ())
     }
 

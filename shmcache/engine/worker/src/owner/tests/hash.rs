@@ -40,11 +40,13 @@ impl Story for Hashes {
             }
             85..=94 => {
                 let fields: Vec<Vec<u8>> = (0..12).map(|_| format!("field:{}", random.below(400)).into_bytes()).collect();
+                // Values of one size, so that the commit overwrites some in place.
+                let value = [random.number() as u8; 4];
                 let mut args: Vec<&[u8]> = vec![b"HSET", &key];
-                args.extend(fields.iter().flat_map(|field| [field.as_slice(), b"many"]));
+                args.extend(fields.iter().flat_map(|field| [field.as_slice(), &value]));
                 run(owner, &args);
                 let hash = model.entry(key).or_default();
-                hash.extend(fields.into_iter().map(|field| (field, b"many".to_vec())));
+                hash.extend(fields.into_iter().map(|field| (field, value.to_vec())));
             }
             95 => {
                 // A group that is given up leaves nothing.
