@@ -139,9 +139,18 @@ type Keys = HashSet<NonZeroU64, BuildHasherDefault<Identity>>;
 pub(crate) struct Hashes {
     recent: smallvec::SmallVec<[NonZeroU64; 32]>,
     older: Keys,
+    /// The table's size when it is first needed.
+    capacity: usize,
 }
 
 impl Hashes {
+    pub(crate) fn with_capacity(capacity: usize) -> Hashes {
+        Hashes {
+            capacity,
+            ..Hashes::default()
+        }
+    }
+
     #[inline]
     pub(crate) fn insert(&mut self, key: NonZeroU64) {
         self.recent.push(key);
@@ -151,6 +160,7 @@ impl Hashes {
     pub(crate) fn contains(&mut self, key: NonZeroU64) -> bool {
         self.recent.last() == Some(&key) || {
             if self.recent.len() >= self.recent.inline_size() {
+                self.older.reserve(std::mem::take(&mut self.capacity));
                 self.older.extend(self.recent.drain(..));
             }
             self.recent.contains(&key) || self.older.contains(&key)

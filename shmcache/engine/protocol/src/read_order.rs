@@ -22,7 +22,10 @@ pub enum ReadOrder {
 impl ReadOrder {
     /// `body`: the packed command of a unit. It is asked only if a write follows a deferred read.
     #[inline]
-    pub fn of<'a>(units: impl ExactSizeIterator<Item = (Reach, Effect)> + Clone, body: impl Fn(usize) -> &'a [u8]) -> ReadOrder {
+    pub fn of<'a>(
+        units: impl ExactSizeIterator<Item = (Reach, Effect)> + DoubleEndedIterator + Clone,
+        body: impl Fn(usize) -> &'a [u8],
+    ) -> ReadOrder {
         let all = units.len();
         let Some(first) = first_overtaking(units.clone()) else {
             return ReadOrder::Parallel(all..all);
@@ -50,25 +53,26 @@ fn first_overtaking(mut units: impl Iterator<Item = (Reach, Effect)> + Clone) ->
 
 /// The first unit from `first` on that can neither be deferred nor overtake the deferred reads.
 fn first_conflict<'a>(
-    effects: impl Iterator<Item = Effect> + Clone,
+    effects: impl ExactSizeIterator<Item = Effect> + DoubleEndedIterator + Clone,
     first: usize,
     body: impl Fn(usize) -> &'a [u8],
 ) -> Option<usize> {
-    let tag = |(at, effect): (usize, Effect)| effect.has_one_key().then(|| tag_of(body(at))).flatten();
-    let is_deferred = |unit: &(usize, Effect)| unit.1.is_local();
-    let units = effects.enumerate().skip(first);
-    let (mut tags, mut unhashed) = (Hashes::default(), units.clone().filter(is_deferred).peekable());
-    let conflict = units.filter(|unit| !is_deferred(unit)).find(|&unit| {
-        while let Some(read) = unhashed.next_if(|read| read.0 < unit.0) {
-            let Some(tag) = tag(read) else { return true };
-            tags.insert(tag);
+    let tag = |at: usize, effect: Effect| effect.has_one_key().then(|| tag_of(body(at))).flatten();
+    let end = effects.clone().rposition(|effect| !effect.is_local())? + 1;
+    let (mut tags, mut has_any_key) = (Hashes::with_capacity(end), false);
+    for (at, effect) in effects.enumerate().take(end).skip(first) {
+        match (effect.is_local(), tag(at, effect)) {
+            (true, Some(tag)) => tags.insert(tag),
+            (true, None) => has_any_key = true,
+            (false, tag) if has_any_key || tag.is_none_or(|tag| tags.contains(tag)) => return Some(at),
+            (false, _) => {}
         }
-        tag(unit).is_none_or(|tag| tags.contains(tag))
-    });
-    conflict.map(|unit| unit.0)
+    }
+    None
 }
 
 /// The hash of a packed command's hash tag, or else of its key. Slots would collide too often.
+#[inline]
 fn tag_of(body: &[u8]) -> Option<NonZeroU64> {
     NonZeroU64::new(xxh3_64(shm::slots::hash_tag(shm::databases::bare(first_argument(body)?))))
 }

@@ -35,10 +35,8 @@ pub enum Value<'a> {
 #[inline]
 pub fn first_argument(command: &[u8]) -> Option<&[u8]> {
     let mut command = Results(command);
-    match command.array().and_then(|_| command.skip(1)).and_then(|()| command.value()) {
-        Ok(Value::Bytes(argument)) => Some(argument),
-        _ => None,
-    }
+    command.array().ok().and_then(|_| command.word())?;
+    command.word()
 }
 
 #[derive(Clone, Copy)]
@@ -117,7 +115,25 @@ impl<'a> Results<'a> {
         Some(bytes)
     }
 
+    /// The next value if it is a command's name or a string argument.
+    #[inline(always)]
+    pub fn word(&mut self) -> Option<&'a [u8]> {
+        if let [mark @ 0xa0..=0xbf, ..] = self.0 {
+            return Some(&self.take(1 + usize::from(mark & 0x1f)).ok()?[1..]);
+        }
+        self.short_bytes().or_else(|| match self.value() {
+            Ok(Value::Bytes(word)) => Some(word),
+            Ok(Value::Status(name)) => Some(name.as_bytes()),
+            _ => None,
+        })
+    }
+
+    #[inline]
     pub fn array(&mut self) -> Result<usize, Malformed> {
+        if let [mark @ 0x90..=0x9f, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(usize::from(mark & 0x0f));
+        }
         match self.value()? {
             Value::Array(length) => Ok(length),
             _ => Err(Malformed),

@@ -9,18 +9,25 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyFloat, PyInt, PyList, PyString};
 use shm::layout::SLOT_COUNT;
+use std::borrow::Cow;
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd};
 
 /// Lend the bytes of a bytes, str, int, float or buffer object.
 #[inline]
 pub fn bytes_of<T>(object: &Bound<PyAny>, take: impl FnOnce(&[u8]) -> T) -> PyResult<T> {
+    Ok(take(&borrow_bytes(object)?))
+}
+
+/// The argument bytes of an object. Those of a str or bytes are not copied.
+#[inline(always)]
+pub fn borrow_bytes<'a>(object: &'a Bound<PyAny>) -> PyResult<Cow<'a, [u8]>> {
     if let Ok(text) = object.cast_exact::<PyString>() {
-        return Ok(take(text.to_str()?.as_bytes()));
+        return Ok(text.to_str()?.as_bytes().into());
     }
     if let Ok(bytes) = object.cast_exact::<PyBytes>() {
-        return Ok(take(bytes.as_bytes()));
+        return Ok(bytes.as_bytes().into());
     }
-    Ok(take(&to_bytes(object)?))
+    Ok(to_bytes(object)?.into())
 }
 
 /// A copy of the argument bytes of an object.

@@ -243,7 +243,9 @@ impl Connection {
     fn read_deferred(&mut self, cx: &mut Context, at: usize, timer: &mut Timer) -> bool {
         let unit = &mut self.queue.units[at];
         let args = read_command(&self.queue.bodies[unit.body.clone()]);
-        let Some((row, Action::Data(spec))) = rows::find(args[0]).map(|row| (row, row.action_for(&args))) else {
+        let latest = self.queue.read_row.filter(|row| row.name.as_bytes() == args[0]);
+        self.queue.read_row = latest.or_else(|| rows::find(args[0]));
+        let Some((row, Action::Data(spec))) = self.queue.read_row.map(|row| (row, row.action_for(&args))) else {
             return false;
         };
         timer.start(cx, row);

@@ -15,7 +15,7 @@ use protocol::prefixes::{in_database, KeysAt};
 use protocol::pushes::Effect;
 use protocol::reply::Sink;
 use protocol::reply_types::{Reply, PLAIN};
-use protocol::results::{Results, Value};
+use protocol::results::Results;
 use protocol::table::Spec;
 use protocol::{table, Args};
 use rmp::encode::{write_bool, write_map_len};
@@ -107,6 +107,8 @@ pub struct Queue {
     pub reads: ParallelReads,
     /// The latest run of reads after other units.
     pub read_run: Range<usize>,
+    /// The command of the latest deferred read, which the next one mostly repeats.
+    pub read_row: Option<&'static Row>,
     pub huge: Huge,
 }
 
@@ -215,13 +217,11 @@ pub fn write_command(name: &str, args: &Args, more: usize, out: &mut Vec<u8>) {
 #[inline]
 pub fn read_command(body: &[u8]) -> SmallVec<[&[u8]; 8]> {
     let mut body = Results(body);
-    let count = body.array().unwrap_or(0);
-    let word = |_| match body.value() {
-        Ok(Value::Bytes(word)) => word,
-        Ok(Value::Status(name)) => name.as_bytes(),
-        _ => &[],
-    };
-    (0..count).map(word).collect()
+    let mut words = SmallVec::new();
+    for _ in 0..body.array().unwrap_or(0) {
+        words.push(body.word().unwrap_or_default());
+    }
+    words
 }
 
 /// XREAD and XREADGROUP block only with BLOCK.

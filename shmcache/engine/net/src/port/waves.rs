@@ -204,15 +204,21 @@ impl Connection {
         // While a script may touch undeclared keys, nothing may be in flight at another shard.
         // EVAL decides whether EVALSHA finds its script, in any shard, so the two never share a wave.
         let (mut has_scripts, mut is_spread, mut namings, mut bytes) = (false, false, 0, 0);
-        let sent = (wave[..plan.units].iter().enumerate()).filter(|&(number, &at)| !plan.defers(number, units[at].effect));
         let mut fitting = SmallVec::<[usize; 32]>::with_capacity(plan.units);
-        fitting.extend(sent.map(|(_, &at)| at).take_while(|&at| {
-            namings |= units[at].namings;
-            has_scripts |= units[at].scripts & ASKS_CONFINED != 0;
-            is_spread |= shard_of(&units[at]) != shard_of(first);
-            bytes += units[at].body.len();
-            at == wave[0] || !(has_scripts && is_spread) && namings != BY_TEXT | BY_DIGEST && bytes < bytes_max / 2
-        }));
+        for (number, &at) in wave[..plan.units].iter().enumerate() {
+            let unit = &units[at];
+            if plan.defers(number, unit.effect) {
+                continue;
+            }
+            namings |= unit.namings;
+            has_scripts |= unit.scripts & ASKS_CONFINED != 0;
+            is_spread |= shard_of(unit) != shard_of(first);
+            bytes += unit.body.len();
+            if number > 0 && (has_scripts && is_spread || namings == BY_TEXT | BY_DIGEST || bytes >= bytes_max / 2) {
+                break;
+            }
+            fitting.push(at);
+        }
         let is_sendable = |&at: &usize| {
             let unit: &Unit = &units[at];
             let may_repeat = matches!(unit.state, State::Unsent | State::Failed(Failure::NotExecuted)) && unit.tries < TRIES_MAX;

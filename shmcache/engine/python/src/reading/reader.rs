@@ -1,6 +1,6 @@
 //! `Reader`: all shards of an instance, lock-free. Its `get` is the hottest path of the project.
 
-use crate::convert::{borrow_fd, bytes_of, served_slots, slot_bitmap, slot_table, to_bytes, value_object, PySink};
+use crate::convert::{borrow_bytes, borrow_fd, bytes_of, served_slots, slot_bitmap, slot_table, value_object, PySink};
 use crate::errors::{self, EngineError};
 use crate::regions::header_dict;
 use protocol::{resolve, table, Fail, ASK_OWNER};
@@ -18,6 +18,8 @@ use shm::reader::moment::{Moment, CHANGES};
 use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
 use shm::reader::route::Route;
 use shm::reader::{Glimpse, ShardReader, Unread};
+use smallvec::SmallVec;
+use std::borrow::Cow;
 use std::ops::Deref;
 
 #[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref, mapping)]
@@ -278,8 +280,12 @@ impl PyReader {
 
     #[pyo3(signature = (*args))]
     pub(crate) fn command<'py>(&self, py: Python<'py>, args: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
-        let copies = args.iter().map(|arg| to_bytes(&arg)).collect::<PyResult<Vec<_>>>()?;
-        let args: Vec<&[u8]> = copies.iter().map(Vec::as_slice).collect();
+        let objects: SmallVec<[_; 4]> = args.iter_borrowed().collect();
+        let mut words = SmallVec::<[Cow<[u8]>; 4]>::new();
+        for arg in &objects {
+            words.push(borrow_bytes(arg)?);
+        }
+        let args: SmallVec<[&[u8]; 4]> = words.iter().map(Deref::deref).collect();
         let spec = resolve(&args).map_err(|fail| errors::fail(py, fail))?;
         let mut sink = PySink::new(py, self.decode);
         let mut local = Local::new(self, Vec::new());
