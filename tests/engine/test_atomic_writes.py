@@ -10,6 +10,7 @@ import pytest
 
 from shmcache import _engine
 from tests.engine.regions import execute, regions
+from tests.engine.releasing import releasing_shard
 
 MEMORY = 4 << 20
 
@@ -73,6 +74,16 @@ def test_a_command_of_several_steps_is_one_group(command):
         logged()
         owner.command(*command.split())
         assert len(logged()) == 1
+
+
+@pytest.mark.slow
+def test_a_long_trim_is_not_refused_on_a_nearly_full_dev_shm():
+    with releasing_shard() as small:
+        for _ in range(60):
+            execute(small.owner, [("XADD", "stream", "*", "f", "v")] * 1000)
+        small.disk.fill(leave_bytes=1 << 20)
+        small.owner.command("XADD", "stream", "MAXLEN", 5, "*", "f", "v")
+        assert small.owner.command("XLEN", "stream") == 5
 
 
 def test_an_expired_key_is_swapped_like_any_other():

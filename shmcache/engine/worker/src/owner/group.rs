@@ -187,7 +187,10 @@ impl Owner {
         let is_long = count > MANY_WRITES;
         let outer = is_long.then(|| self.begin_long_write());
         self.open_group();
-        let result = match writes(self) {
+        let written = writes(self);
+        // A trim does not know its length beforehand.
+        let is_long = is_long || self.group.as_ref().is_some_and(|group| group.overlay.writes.len() > MANY_WRITES);
+        let result = match written {
             Ok(_) if is_long && self.exceeds_frame() => None,
             Ok(value) => match self.commit_group() {
                 Ok(()) => Some(Ok(value)),
@@ -195,7 +198,7 @@ impl Owner {
                 Err(Refused::NoSpace) if is_long => None,
                 Err(refused) => Some(Err(refused.into())),
             },
-            Err(_) if is_long && self.has_lacked_space() => None,
+            Err(_) if outer.is_some() && self.has_lacked_space() => None,
             Err(error) => Some(Err(error)),
         };
         if self.in_group() {
