@@ -98,6 +98,18 @@ def test_a_living_decider_is_awaited(name, commits):
         os.waitpid(pid, 0)
 
 
+def test_a_part_waits_for_the_function_libraries_of_its_transaction(name, tmp_path):
+    settings = SimpleNamespace(instance=name, shard=1, gid=-1, folder=tmp_path)
+
+    def outcome(seconds_left):
+        return shard_regions.outcome_of_part(settings, 0, TOKEN, time.monotonic() + seconds_left, Mock())
+
+    os.waitpid(start_decider(name), 0)
+    assert outcome(60) is True
+    (tmp_path / f"{name}.functions.pending").touch()
+    assert (outcome(60), outcome(0)) == (None, True)
+
+
 def test_a_decider_without_regions_is_not_awaited(commits):
     assert not commits()
 
