@@ -1129,7 +1129,8 @@ class Owner:
     def apply_together(self, parts: list[tuple[int, bytes]], stamp: int) -> bool | None:
         """On shard 0 of a replica: apply an atomic step of `RecordSplitter.merge` as one transaction.
 
-        Unless the result is True, nothing is done. None: a shard is busy, so try again. False: the parts have to be applied separately."""
+        Unless the result is True, nothing is done. None: a shard is busy, so try again. False: the parts have to be applied separately.
+        Raises `NoRoom` if a shard's region cannot hold its part."""
     def apply(self, records: bytes, *, is_logged: bool = True) -> int:
         """Apply log records as `LogTailer.poll` returns them; each only if its (stamp, node) is larger than the entry's. Returns how many took effect.
 
@@ -1454,11 +1455,12 @@ class LogTailer:
     def poll(self, max_bytes: int = 1 << 20) -> bytes:
         """Whole records (and whole groups) in order, b"" if there are none. Raises `Overtaken`; then `resume_at_oldest` or resynchronise."""
     def poll_frame(
-        self, max_bytes: int = 1 << 20, reader: Reader | None = None, shard: int = 0, whole: bool = False, until: int = (1 << 64) - 1, *, joins: bool = False
+        self, max_bytes: int = 1 << 20, reader: Reader | None = None, shard: int = 0, whole: bool = False, until: int = (1 << 64) - 1, *, joins: bool = False,
+        notes_gaps: bool = False,
     ) -> LogFrame | None:
         """The next whole groups, about `max_bytes` of them and at least one; None if there is nothing new. It ends with the first that has a stamp from `until` on.
 
-        With `joins`, everything from a dropped record on is one group.
+        With `joins`, everything from a dropped record on is one group. With `notes_gaps`, the frame has a record for `noted_gaps`.
 
         With `reader` (of the shard whose log this is) `set_ref` records become `set` records with the value. One whose entry has
         been changed or deleted since is dropped; then the frame is as long as it takes to hold all later records up to the log's end
@@ -1564,6 +1566,9 @@ class Summaries:
 
 def bytes_up_to_stamp(records: bytes, stamp: int) -> int:
     """The length of the first groups, up to one with a larger stamp."""
+
+def noted_gaps(records: bytes) -> list[tuple[int, int]]:
+    """The pairs of stamps between which these records of the AOF lack a value that was overwritten before the keeper read it."""
 
 def join_groups(records: bytes) -> bytes:
     """These checked records as one group. A flush or a sweep still ends a group."""

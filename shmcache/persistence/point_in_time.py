@@ -3,15 +3,23 @@
 A stamp alone does not date a snapshot: after a restore, a new snapshot has only old stamps.
 """
 
+from bisect import bisect
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import Final
 
-from ..errors import ConfigError
+from .._engine import noted_gaps
+from ..errors import ConfigError, DamagedFile, WrongKey
 from .blocks import Cipher
 from .recovery import Restore, restore_from, time_text
-from .segments import SegmentMeta, open_segment, scan, segment_numbers, segment_path
+from .segments import SegmentMeta, SegmentReader, open_segment, scan, segment_numbers, segment_path
 from .snapshots import Manifest, Purpose, read_manifest, snapshot_numbers
+
+_NEAR_MS: Final = 60_000
+"""Gaps are looked for in the segments of so much time before and after a recovery's, and in one more."""
 
 
 def _dated_ms(manifest: Manifest) -> int:
@@ -71,15 +79,50 @@ def find_restore_at(
                 raise ConfigError(
                     f"the AOF in {where} begins after that time, at {time_text(first.created_ms)}"
                 )
-        end_ms = first.created_ms
+        start_ms = first.created_ms
     else:
-        end_ms = _dated_ms(snapshot)
+        start_ms = _dated_ms(snapshot)
     later = [one for one in archived or manifests if snapshot is None or one.number > snapshot.number]
-    if until_ms > end_ms:
-        end_ms = max(end_ms, _log_end_ms(restore, later, until_ms, cipher))
+    if until_ms > start_ms:
+        end_ms = max(start_ms, _log_end_ms(restore, later, until_ms, cipher))
         if until_ms > end_ms:
             raise _uncovered(where, end_ms, later[0] if later else None)
+        if gap := _gap_around(until_ms, _noted_gaps(restore, until_ms, cipher)):
+            before, after = time_text(max(gap[0] - 1, start_ms)), time_text(gap[1])
+            raise ConfigError(
+                f"the AOF in {where} lacks a large value that was overwritten just after that time: "
+                f"use --until {before}, or --until {after}"
+            )
     return replace(restore, until_ms=until_ms)
+
+
+def _noted_gaps(restore: Restore, until_ms: int, cipher: Cipher | None) -> list[tuple[int, int]]:
+    """The periods near that time in which the AOF lacks a value. Without its key, a segment shows none."""
+    paths, gaps = [segment_path(restore.folder, number) for number in restore.segments], []
+    created_ms = partial(_created_ms, cipher=cipher)
+    first = max(0, bisect(paths, until_ms - _NEAR_MS, key=created_ms) - 1)
+    for path in paths[first : bisect(paths, until_ms + _NEAR_MS, key=created_ms) + 1]:
+        # The load reports corruption, and a running keeper may be writing the last block.
+        with open_segment(path, cipher) as (meta, reader), suppress(DamagedFile, WrongKey):
+            for block in SegmentReader(meta, reader, dict.fromkeys(meta.starts, 0)):
+                if block.head.last_stamp >> 16 >= until_ms - _NEAR_MS:
+                    gaps += [(start >> 16, end >> 16) for start, end in noted_gaps(reader.records(block))]
+    return gaps
+
+
+def _created_ms(path: Path, cipher: Cipher | None) -> int:
+    with open_segment(path, cipher) as (meta, _):
+        return meta.created_ms
+
+
+def _gap_around(time_ms: int, gaps: list[tuple[int, int]]) -> tuple[int, int] | None:
+    """The run of adjoining gaps that includes that time. A gap includes its start, and not its end."""
+    first = last = 0
+    for start, end in sorted(gaps):
+        if start > max(last, time_ms):
+            break
+        first, last = start if start > last else first, max(last, end)
+    return (first, last) if first <= time_ms < last else None
 
 
 def _is_of_replica(manifest: Manifest | None) -> bool:

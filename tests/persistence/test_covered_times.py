@@ -86,6 +86,26 @@ def test_a_time_at_which_a_replica_was_cut_off(folder):
     check_refused(folder, until, 2)
 
 
+def test_a_time_whose_large_value_the_keeper_has_missed(folder):
+    def overwrite(life):
+        times = [moment()]
+        for version in b"12":
+            life.command("MSET", "small", version, "large", bytes([version]) * 50_000)
+            times.append(moment())
+        life.write()
+        return times
+
+    before, between, after = run(folder, Life.write, overwrite)[-1]
+    for way in from_disk, from_archive:
+        with pytest.raises(ConfigError, match="lacks a large value") as refused:
+            way(folder, between)
+        first, second = named_times(str(refused.value))
+        for covered in before, first, second, after:
+            way(folder, covered)
+    with closing(Life(folder, 1, "always", 1)) as life:
+        assert life.shards.owners[0].command("GET", "large") == b"2" * 50_000
+
+
 def test_an_idle_replica_covers_the_time_until_its_stop(folder):
     from_disk(folder, run(folder, Life.full_sync, Life.write, now)[-1])
 

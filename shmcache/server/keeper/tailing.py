@@ -64,7 +64,9 @@ class Tailers:
 
     def _read(self, shard: int, until: int) -> _engine.LogFrame | None:
         try:
-            return self._tailers[shard].poll_frame(AOF_FRAME_BYTES, self._reader, shard, until=until)
+            return self._tailers[shard].poll_frame(
+                AOF_FRAME_BYTES, self._reader, shard, until=until, notes_gaps=True
+            )
         except _engine.Busy:
             return None
         except (_engine.Overtaken, _engine.EngineError) as error:

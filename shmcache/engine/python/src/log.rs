@@ -122,7 +122,7 @@ impl PyLogTailer {
         Ok(PyBytes::new(py, &self.buffer))
     }
 
-    #[pyo3(signature = (max_bytes = 1 << 20, reader = None, shard = 0, whole = false, until = u64::MAX, *, joins = false))]
+    #[pyo3(signature = (max_bytes = 1 << 20, reader = None, shard = 0, whole = false, until = u64::MAX, *, joins = false, notes_gaps = false))]
     #[allow(clippy::too_many_arguments)]
     fn poll_frame(
         &mut self,
@@ -133,6 +133,7 @@ impl PyLogTailer {
         whole: bool,
         until: u64,
         joins: bool,
+        notes_gaps: bool,
     ) -> PyResult<Option<PyLogFrame>> {
         let reader = reader.map(|reader| reader.get().shard(shard)).transpose()?;
         let tailer = self.get()?;
@@ -140,6 +141,7 @@ impl PyLogTailer {
             .detach(|| tailer.poll_frame(max_bytes, reader, whole, until))
             .map_err(errors::frame)?;
         let frame = frame.map(|frame| if joins { frame.join_gaps() } else { frame });
+        let frame = frame.map(|frame| if notes_gaps { frame.note_gaps() } else { frame });
         Ok(frame.map(|frame| PyLogFrame {
             from_position: frame.from,
             to_position: frame.to,
@@ -427,6 +429,11 @@ impl PyWatchedLog {
     }
 }
 
+#[pyfunction]
+fn noted_gaps(records: &[u8]) -> Vec<(u64, u64)> {
+    shm::log::frame::noted_gaps(records)
+}
+
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     let namedtuple = module.py().import("collections")?.getattr("namedtuple")?;
     let record = [
@@ -456,6 +463,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(decode_records, module)?)?;
     module.add_function(wrap_pyfunction!(needs_of, module)?)?;
     module.add_function(wrap_pyfunction!(join_groups, module)?)?;
+    module.add_function(wrap_pyfunction!(noted_gaps, module)?)?;
     module.add_function(wrap_pyfunction!(bytes_up_to_stamp, module)?)?;
     module.add_function(wrap_pyfunction!(bytes_up_to_seq, module)?)?;
     module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;

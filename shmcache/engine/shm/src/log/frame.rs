@@ -11,7 +11,7 @@
 //!   and would, if promoted just then, lose it for good. So a frame with a gap goes on, beyond the size that was asked for, up to the
 //!   log's head as it was when the gap was seen: all successors lie below that. A gap in what is added moves that goal again.
 //! * The states between the gap and its successor are none that the shard had. So the relay makes one group of the rest of such a frame
-//!   (`Frame::join_gaps`). The AOF does not, because point-in-time recovery could not cut that group.
+//!   (`Frame::join_gaps`). The AOF instead notes their time (`Frame::note_gaps`), which point-in-time recovery refuses.
 //!
 //! The successor may be a mere Deadline record, which changes the stamp and has no value. For a key whose value was dropped, such a
 //! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
@@ -23,6 +23,7 @@ use super::mark::{self, Needs};
 use super::merge::join;
 use super::record::{Effect, Record, Regrouped};
 use super::ring;
+use super::skim::skim_all;
 use super::tailer::{read_groups_until, LogTailer, TailError};
 use crate::layout::{header, log, Kind, WORD};
 use crate::reader::{ShardReader, Unread};
@@ -72,6 +73,8 @@ pub struct Frame {
     pub records: Vec<u8>,
     /// Where in `records` the first group with a dropped record begins.
     first_gap: Option<usize>,
+    /// The stamps of the groups from the first dropped record to the last successor.
+    gap_stamps: Option<(u64, u64)>,
 }
 
 impl LogTailer {
@@ -146,6 +149,15 @@ impl Frame {
         self
     }
 
+    /// Append a mark without shards, which every release ignores in a replay. Its stamp and its deadline are `gap_stamps`.
+    pub fn note_gaps(mut self) -> Frame {
+        if let Some((stamp, deadline)) = self.gap_stamps.filter(|_| self.first_gap.is_some()) {
+            Record { seq: self.last_seq, stamp, deadline, ..Record::deletion(&mark::KEY) }.encode(&mut self.records);
+            self.count += 1;
+        }
+        self
+    }
+
     /// Take the records from byte `start` on into the account; true if there are references among them.
     fn account(&mut self, start: usize, whole: bool) -> bool {
         let mut has_references = false;
@@ -171,6 +183,16 @@ impl Frame {
     }
 }
 
+/// The pairs of stamps that `Frame::note_gaps` has left in these records.
+pub fn noted_gaps(records: &[u8]) -> Vec<(u64, u64)> {
+    let marks = skim_all(records).filter(|record| record.key == mark::KEY).flat_map(|mark| Record::decode(mark.bytes));
+    marks.filter(|(mark, _)| mark.deadline != 0).map(|(mark, _)| (mark.stamp, mark.deadline)).collect()
+}
+
+fn widened(stamps: Option<(u64, u64)>, (first, last): (u64, u64)) -> Option<(u64, u64)> {
+    Some(stamps.map_or((first, last), |known| (known.0.min(first), known.1.max(last))))
+}
+
 /// Keys whose values were dropped, and have had no successor in the frame yet.
 #[derive(Default)]
 struct Gaps {
@@ -184,7 +206,7 @@ impl Gaps {
     fn resolve(&mut self, reader: &ShardReader, raw: &[u8], frame: &mut Frame) -> Result<bool, FrameError> {
         let mut out = Regrouped::onto(std::mem::take(&mut frame.records));
         let (mut dropped, mut group_start) = (0, out.bytes.len());
-        let mut at = 0;
+        let (mut at, mut group_stamps, mut was_open) = (0, None, !self.keys.is_empty());
         while at < raw.len() {
             let (record, length) = Record::decode(&raw[at..]).map_err(|what| TailError::Corrupt(frame.to, what))?;
             let wants_value = match record.effect {
@@ -207,7 +229,13 @@ impl Gaps {
                 // Active-active peers have no common sequence of states.
                 frame.first_gap = frame.first_gap.or((record.node == 0).then_some(group_start));
             }
+            group_stamps = widened(group_stamps, (record.stamp, record.stamp));
             if !record.more {
+                let is_open = !self.keys.is_empty();
+                if let Some(stamps) = group_stamps.take().filter(|_| was_open || is_open) {
+                    frame.gap_stamps = widened(frame.gap_stamps, stamps);
+                }
+                was_open = is_open;
                 out.end_group();
                 group_start = out.bytes.len();
             }

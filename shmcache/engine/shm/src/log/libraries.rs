@@ -11,7 +11,6 @@
 //! and renames that file to the *current* one. So a pending file with the header's digest is committed, and any other is not.
 
 use super::record::{record_bytes, Effect, Record};
-use crate::layout::Kind;
 use crate::parts::{NAME_AT, PREFIX};
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -33,21 +32,11 @@ pub fn bytes(packed: &[u8]) -> u64 {
 
 /// The encoded record that states these libraries.
 pub fn statement(packed: &[u8]) -> Vec<u8> {
-    let (effect, kind, mut out) = (Effect::Delete, Kind::String, Vec::new());
-    let (key, value) = (&KEY[..], packed);
+    let mut out = Vec::new();
     Record {
-        seq: 0,
-        stamp: 0,
-        epoch: 0,
-        node: 0,
-        effect,
-        kind,
-        event: 0,
-        more: false,
         created: true,
-        deadline: 0,
-        key,
-        value,
+        value: packed,
+        ..Record::deletion(&KEY)
     }
     .encode(&mut out);
     out

@@ -116,6 +116,12 @@ pub fn record_bytes(key: usize, value: usize) -> u64 {
 }
 
 impl<'a> Record<'a> {
+    /// A deletion that belongs to no log: its numbers are 0.
+    pub fn deletion(key: &'a [u8]) -> Record<'a> {
+        let (effect, kind) = (Effect::Delete, Kind::String);
+        Record { seq: 0, stamp: 0, epoch: 0, node: 0, effect, kind, event: 0, more: false, created: false, deadline: 0, key, value: &[] }
+    }
+
     /// What decides whether it is newer than an entry.
     #[inline]
     pub fn origin(&self) -> Origin {
