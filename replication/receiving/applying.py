@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from itertools import compress, count
 from typing import Final, Literal, NamedTuple
 
-from shmcache._engine import RecordSplitter, WatchedLog, dropped_slots, join_groups, needs_of
+from shmcache._engine import NoRoom, RecordSplitter, WatchedLog, dropped_slots, join_groups, needs_of
 from shmcache.limits import (
     APPLY_BYTES_IN_FLIGHT_MAX,
     APPLY_PARTS_IN_FLIGHT,
@@ -336,8 +336,12 @@ class Applier:
 
     def _end_barrier(self, barrier: _Part, parts: dict[int, bytes], message: list[bytes]) -> None:
         is_applied = message[-1].startswith(_APPLIED)
-        if not is_applied and isinstance(result := read_reply(message), dict) and result.get("is_busy"):
-            return self.paced.add(0)
+        if not is_applied and isinstance(result := read_reply(message), dict):
+            if result.get("is_busy"):
+                return self.paced.add(0)
+            if reason := result.get("no_room"):
+                # Applied separately, the parts that fit would show half of the transaction.
+                raise ApplyFailed(0, NoRoom(reason))
         batch = barrier.batches[0]
         for shard, lane in enumerate(self._lanes):
             lane.waiting.popleft()

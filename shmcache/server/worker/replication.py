@@ -176,7 +176,11 @@ class Replicating:
                 self.ring_tailers()
                 return {"effective": effective}
             case "together":
-                is_applied = self._owner.apply_together([*map(tuple, arguments["parts"])], arguments["stamp"])
+                try:
+                    is_applied = self._owner.apply_together([*map(tuple, arguments["parts"])], arguments["stamp"])
+                except _engine.NoRoom as error:
+                    # An error reply would look like that of the previous release, which lacks this call.
+                    return {"done": False, "no_room": str(error)}
                 self.ring_tailers()
                 return {"effective": 0} if is_applied else {"done": False, "is_busy": is_applied is None}
             case "piece":

@@ -4,7 +4,7 @@
 
 use super::message::{RECORDS, SWEEP_PART};
 use super::moved;
-use crate::owner::Owner;
+use crate::owner::{ApplyError, Owner};
 use protocol::{Fail, Refused};
 use shm::claims::ShardSet;
 use shm::clock::next_stamp;
@@ -142,8 +142,11 @@ impl Owner {
             });
         }
         if kind == RECORDS {
-            // The relay then applies the parts separately, which reports the reason.
-            return self.replay_part(part).map(drop).map_err(|_| Refused::GroupTooLarge);
+            return self.replay_part(part).map(drop).map_err(|error| match error {
+                ApplyError::Refused(refused) if !self.is_displacing() => refused,
+                // The relay then applies the parts separately, which drops stale entries or reports the reason.
+                _ => Refused::GroupTooLarge,
+            });
         }
         let (stamp, action) = part.split_first_chunk().ok_or(Refused::Unavailable)?;
         self.add_sweep(Sweep {

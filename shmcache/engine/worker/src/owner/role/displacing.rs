@@ -53,6 +53,10 @@ impl Owner {
         });
     }
 
+    pub(crate) fn is_displacing(&self) -> bool {
+        self.role.displacing.is_some()
+    }
+
     /// These slots are swept.
     pub(super) fn end_displacing(&mut self, scope: &[u8]) {
         if let Some(displacing) = &mut self.role.displacing {
