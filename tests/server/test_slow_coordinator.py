@@ -11,6 +11,7 @@ import psutil
 import pytest
 
 import shmcache
+import shmcache.server.worker  # Before `clients`, which is part of its import cycle.
 from shmcache import _engine
 from shmcache.compat import clients
 from shmcache.protocol.wire import codec
