@@ -1,6 +1,7 @@
 """A write wakes a blocked native client: it neither polls nor waits for a timer."""
 
 import asyncio
+import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -250,7 +251,9 @@ def test_ctrl_c_ends_the_wait_and_loses_no_element(three_workers, key, monkeypat
     receive = channels._receive
 
     def interrupted(used, until):
-        if not any(number & PARKED for channel in used.values() for number in channel.owed):
+        # Only the main thread gets signals. A Cache of an earlier test may still renew its locks in another.
+        own = used.values() if threading.current_thread() is threading.main_thread() else ()
+        if not any(number & PARKED for channel in own for number in channel.owed):
             return receive(used, until)
         monkeypatch.setattr(channels, "_receive", receive)
         await_waiters(three_workers, 1)

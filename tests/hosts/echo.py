@@ -1,5 +1,6 @@
 """Programs that tests of the wires run inside a host."""
 
+import select
 import socket
 import time
 
@@ -41,9 +42,13 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
 def round_trip(connection: socket.socket, data: bytes) -> float:
     """Seconds until an echo server has sent all data back; AssertionError if it is not the same."""
     started = time.perf_counter()
-    connection.sendall(data)
-    back = bytearray()
+    unsent, back, writable = memoryview(data), bytearray(), select.poll()
+    writable.register(connection, select.POLLOUT)
     while len(back) < len(data):
+        # Unread replies would stop the server once the sockets' buffers are full.
+        if unsent and writable.poll(0):
+            unsent = unsent[connection.send(unsent, socket.MSG_DONTWAIT) :]
+            continue
         part = connection.recv(65_536)
         assert part, "the other end has closed"
         back += part

@@ -36,6 +36,15 @@ def _running():
     return found
 
 
+def _end_renewals():
+    """A lock that a test has left held would be renewed for ever, through the patches of later tests."""
+    background = sys.modules.get("shmcache.cache.background")
+    for reference in list(background._all_renewals) if background else ():
+        if renewals := reference():
+            for renewal in list(renewals._due):
+                renewals.remove(renewal)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(fixturedef):
     if fixturedef.scope != "session":
@@ -51,6 +60,7 @@ def pytest_fixture_setup(fixturedef):
 def _nothing_leaks(request):
     _known.update(_running())
     yield
+    _end_renewals()
     until = time.monotonic() + END_S_MAX
     while left := [text for thing, text in _running().items() if thing not in _known]:
         if time.monotonic() >= until:
