@@ -4,6 +4,7 @@
 //! The threads never take the GIL. What needs Python becomes an `Event`, and only that connection waits for the answer.
 
 mod accepting;
+mod answers;
 mod batches;
 mod commands;
 mod connection;

@@ -1,0 +1,323 @@
+//! The commit of a group: reserve all that it needs, publish its records in one store, and link its entries.
+
+use super::notices::Notice;
+use super::{is_large, Group, Listed, KEPT_VALUE_BYTES_MAX};
+use crate::index::{Found, Place, EXPECTED};
+use crate::owner::overlay::Pending;
+use crate::owner::patch::drafts::Drafts;
+use crate::owner::Owner;
+use protocol::Refused;
+use shm::failpoint::{pass, FailPoint};
+use shm::intents::Intents;
+use shm::layout::*;
+use shm::log::annex::MAX_GROUP_BYTES;
+use shm::log::mark::Mark;
+use shm::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
+use shm::log::sweep::Sweep;
+use shm::log::{mark, Effect, Record};
+use smallvec::SmallVec;
+
+impl Owner {
+    /// Make the open group's writes real, all or none.
+    pub fn commit_group(&mut self) -> Result<(), Refused> {
+        self.check_admitted()?;
+        if self.holds_others() {
+            return self.commit_with_others();
+        }
+        self.check_group()?;
+        let Some(mut group) = self.group.take() else { return Ok(()) };
+        if self.stage_group(&mut group) {
+            self.log.commit();
+            pass(FailPoint::GroupLogged);
+            self.note_sweep(group.sweep.as_deref());
+            self.publish_libraries();
+            self.link_writes(group.listed(), Some(&group));
+        }
+        self.close_group(group);
+        Ok(())
+    }
+
+    /// As `commit_group`, for a group with a mark and without other shards.
+    pub(crate) fn commit_marked(&mut self, mark: Option<Mark>) -> Result<(), Refused> {
+        self.group.get_or_insert_default().mark = mark;
+        self.commit_group()
+    }
+
+    /// The end of a committed group: free the entries that it has not linked.
+    pub(in crate::owner) fn close_group(&mut self, mut group: Group) {
+        self.end_script_effects(true);
+        self.end_group_operands();
+        self.release_reserved();
+        group
+            .listed
+            .iter()
+            .for_each(|&at| group.overlay.writes[at].pending.offset = None);
+        group
+            .overlay
+            .writes
+            .iter()
+            .for_each(|write| self.free_pending(Some(write.pending)));
+        self.spare_overlay = group.overlay.recycled();
+        if let Some(sweep) = group.sweep {
+            self.run_sweep(&sweep);
+        }
+    }
+
+    pub(super) fn commit_writes(&mut self, writes: &[(&[u8], Pending)]) {
+        self.stage_writes(writes.iter().copied(), &Drafts::default(), &[]);
+        self.log.commit();
+        pass(FailPoint::GroupLogged);
+        self.link_writes(writes.iter().copied(), None);
+        self.release_reserved();
+    }
+
+    /// See that nothing can refuse the open group's commit any more; else it is abandoned.
+    pub(in crate::owner) fn check_group(&mut self) -> Result<(), Refused> {
+        self.reserve_for_group().inspect_err(|&refused| {
+            self.note_shortage(&refused.into());
+            self.abandon_group();
+        })
+    }
+
+    pub(in crate::owner) fn reserve_for_group(&mut self) -> Result<(), Refused> {
+        self.unwrite_group();
+        self.settle_drafts()?;
+        // The group stays open meanwhile, so that making room does not evict what it is about to change. Reads need no memory.
+        let writes = self.group.as_ref().map_or(&[][..], |group| &group.overlay.writes);
+        if !self.has_writes() {
+            return Ok(());
+        }
+        self.reserve(
+            writes.iter().filter(|write| write.pending.own_entry().is_some()).count(),
+            Owner::group_bytes,
+        )
+    }
+
+    /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
+    pub(in crate::owner) fn stage_group(&mut self, group: &mut Group) -> bool {
+        let overlay = &group.overlay;
+        for coming in overlay.writes.chunks(EXPECTED).filter(|coming| coming.len() > 1) {
+            // A replaced field has just been looked up.
+            self.expect(
+                coming
+                    .iter()
+                    .filter(|write| !write.pending.keeps_order)
+                    .map(|write| write.hash)
+                    .collect(),
+            );
+        }
+        let changes = |&at: &usize| {
+            let (key, write) = (overlay.key(at), &overlay.writes[at]);
+            if write.pending.is_change() {
+                // After a later write of the whole value, it is only of use as an event.
+                let is_kept = !is_large(&self.map, &write.pending, KEPT_VALUE_BYTES_MAX);
+                return is_kept
+                    || overlay
+                        .find(write.hash, key)
+                        .is_some_and(|latest| overlay.writes[latest].pending.is_change());
+            }
+            if is_large(&self.map, &write.pending, self.log.max_value_bytes() as u64) {
+                // The record would be a reference, which must not point to an entry that the group itself frees.
+                return overlay.find(write.hash, key) == Some(at);
+            }
+            let has_event = write.pending.offset.is_some() || write.pending.announced.is_some();
+            has_event || self.buries() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
+        };
+        group.listed = (0..overlay.writes.len()).filter(changes).collect();
+        let unlisted = self.unlisted_notices(group);
+        group.listed.sort_unstable_by_key(|&at| overlay.writes[at].pending.origin);
+        let has_changes = !group.listed.is_empty() || self.libraries.is_changed();
+        self.stage_mark(group.mark.as_ref(), has_changes || group.sweep.is_some());
+        self.stage_sweep(group.sweep.as_deref(), has_changes);
+        self.stage_libraries(!group.listed.is_empty());
+        self.stage_writes(group.listed(), &group.drafts, &group.notices.sorted_with(&unlisted));
+        group.mark.is_some() || group.sweep.is_some() || has_changes
+    }
+
+    /// The first record of a group that has one.
+    fn stage_mark(&mut self, mark: Option<&Mark>, more: bool) {
+        if let Some(mark) = mark {
+            self.note_stamp(mark.stamp);
+            self.log.stage(Record {
+                event: 0,
+                more,
+                value: &mark.value,
+                ..self.record(
+                    Effect::Delete,
+                    Origin {
+                        stamp: mark.stamp,
+                        node: mark.node,
+                    },
+                    &mark::KEY,
+                )
+            });
+        }
+    }
+
+    /// Encode the records of a group.
+    fn stage_writes<'a>(
+        &mut self,
+        writes: impl ExactSizeIterator<Item = Listed<'a>> + Clone,
+        drafts: &Drafts,
+        notices: &[&Notice],
+    ) {
+        if !self.has_slots() {
+            writes.clone().for_each(|(key, _)| self.hold_slot(key));
+        }
+        let (event, count) = (self.event(), writes.len());
+        let mut notices = notices.iter().peekable();
+        for (index, (key, pending)) in writes.enumerate() {
+            while let Some(notice) = notices.next_if(|notice| notice.origin < pending.origin) {
+                self.stage_notice(notice);
+            }
+            let more = index + 1 < count;
+            self.set_event(pending.event);
+            match pending.offset {
+                Some(_) if pending.is_change() => self.stage_drafted(drafts, key, &pending, more),
+                Some(offset) => {
+                    let meta = self.map.meta(offset);
+                    let deadline = self.map.deadline(offset, meta);
+                    // The slice borrows the map only, but the method takes all of self: copy.
+                    let value =
+                        SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
+                    let existed = meta.is_part() || self.existed_before(key, &pending);
+                    let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
+                    self.stage_set(key, &value, offset, pending.origin, deadline, flags);
+                }
+                None => self.stage_delete(key, pending.effect, pending.origin, more),
+            }
+            self.log.spill();
+        }
+        self.set_event(event);
+    }
+
+    /// Link what the log has.
+    fn link_writes<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>> + Clone, group: Option<&Group>) {
+        if group.is_some_and(|group| group.sweep.is_some()) {
+            self.set_intents(Intents::ALL);
+        }
+        self.together(writes.clone().map(|(key, _)| key), |owner| {
+            group.into_iter().for_each(|group| owner.link_drafts(group));
+            owner.link_all(writes);
+        });
+        self.applied();
+    }
+
+    pub(in crate::owner) fn link_all<'a>(&mut self, writes: impl Iterator<Item = Listed<'a>>) {
+        self.set_committing(true);
+        for (key, pending) in writes.filter(|(_, pending)| !pending.is_change()) {
+            match pending.offset {
+                Some(offset) => {
+                    let place = self.reserved_place_for(key);
+                    let kind = if pending.keeps_order { Kind::HashPart } else { Kind::String };
+                    if !place.1.is_some_and(|old| self.commit_over(&old.into(), key, kind, offset)) {
+                        if pending.keeps_order {
+                            self.collections.reorder(&self.map, None, Some(offset.0), self.now_ms);
+                        }
+                        self.link(place, key, offset);
+                    }
+                }
+                None => {
+                    if let Some(found) = self.index.find(&self.map, self.index.hash(key), key) {
+                        self.unlink(&found);
+                    }
+                    if self.buries() {
+                        self.bury(key, pending.origin);
+                    }
+                }
+            }
+            pass(FailPoint::GroupHalfApplied);
+        }
+        self.set_committing(false);
+    }
+
+    /// As `place_for`, without making room.
+    #[inline]
+    fn reserved_place_for(&mut self, key: &[u8]) -> (Place, Option<Found>) {
+        self.heap.reserved_buckets = self.heap.reserved_buckets.saturating_sub(1);
+        let hash = self.index.hash(key);
+        if let Some(found) = self.index.find(&self.map, hash, key) {
+            return (found.place, Some(found));
+        }
+        let place = self
+            .index
+            .empty_place(&mut self.map, &mut self.heap, &mut self.hints, hash)
+            .unwrap_or_else(|_| {
+                let overflow = self
+                    .spare_buckets
+                    .pop()
+                    .expect("`reserve` has an overflow bucket for each key");
+                self.index.place_in(&mut self.map, &self.hints, hash, overflow)
+            });
+        (place, None)
+    }
+
+    /// The group has ended: give back what `reserve` has taken and the group has not used.
+    #[inline]
+    pub(super) fn release_reserved(&mut self) {
+        self.log.end_large();
+        self.heap.reserved_buckets = 0;
+        while let Some(overflow) = self.spare_buckets.pop() {
+            self.heap.free_bucket(&mut self.map, overflow);
+        }
+    }
+
+    /// Whether the open group, with all of its values, is larger than a frame for replicas may be.
+    pub(super) fn exceeds_frame(&self) -> bool {
+        let writes = self.group.iter().flat_map(|group| &group.overlay.writes);
+        let value_bytes = |offset: Offset| self.map.meta(offset).value_bytes() as usize;
+        let bytes = writes.map(|write| record_bytes(write.key_bytes as usize, write.pending.own_entry().map_or(0, value_bytes)));
+        bytes.sum::<u64>() > MAX_GROUP_BYTES
+    }
+
+    /// What the open group takes in the log.
+    fn group_bytes(&self) -> u64 {
+        let Some(group) = &self.group else { return 0 };
+        let logged_bytes = |pending: &Pending| match pending.offset {
+            Some(_) if pending.is_change() => group.drafts.logged_bytes(pending),
+            offset => offset.map_or(0, |offset| self.logged_bytes(offset)),
+        };
+        let writes = group.overlay.writes.iter();
+        writes
+            .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
+            .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
+            .chain(group.sweep.iter().map(|_| Sweep::RECORD_BYTES_MAX))
+            .chain([group.notices.bytes, self.libraries.bytes()])
+            .sum()
+    }
+
+    pub(super) fn logged_bytes(&self, offset: Offset) -> usize {
+        let value = self.map.meta(offset).value_bytes() as usize;
+        if value <= self.log.max_value_bytes() {
+            value
+        } else {
+            16
+        }
+    }
+
+    /// Room for the overflow buckets that new keys may need, and for the records, which take `bytes`: nothing may fail once the log has a group.
+    pub(super) fn reserve(&mut self, count: usize, bytes: impl Fn(&Owner) -> u64) -> Result<(), Refused> {
+        self.heap.reserved_buckets = count as u64;
+        while let Err(full) = self.heap.reserve_buckets(&mut self.map, count as u64) {
+            self.make_way(full)?;
+        }
+        // On a full /dev/shm, only the free buckets that have marks already can be used. The group takes them now.
+        let taken = if self.commit_bucket_marks() { 0 } else { count };
+        while self.spare_buckets.len() < taken {
+            match self.index.empty_overflow(&mut self.map, &mut self.heap, &mut self.hints) {
+                Ok(overflow) => self.spare_buckets.push(overflow),
+                Err(_) if self.evict_one() => {}
+                Err(_) => return Err(Refused::NoSpace),
+            }
+        }
+        if bytes(self) <= self.log.max_group_bytes() {
+            return Ok(());
+        }
+        self.log.expect_large();
+        let reserved = self.log.reserve(bytes(self));
+        if !matches!(reserved, Some(Ok(()))) {
+            self.log.end_large();
+        }
+        reserved.ok_or(Refused::GroupTooLarge)?.map_err(|_| Refused::NoSpace)
+    }
+}
