@@ -182,7 +182,10 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     ("FLUSHDB", "Once a database other than 0 is in use, it deletes key by key while all clients wait."),
     ("SWAPDB", "It moves key by key while all clients wait, with a keyspace notification for each key."),
-    ("SWAPDB", "It is refused if a key of database 0 has over 65,532 bytes."),
+    (
+        "SWAPDB",
+        "It is refused if a key of database 0 has over 65,532 bytes. Keys take 4 bytes more in other databases, so a full cache may refuse it with OOM.",
+    ),
     (
         "FLUSHALL, FLUSHDB, SWAPDB",
         "In a transaction or script, it works key by key as part of it, and locks all shards.",

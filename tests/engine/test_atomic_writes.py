@@ -128,6 +128,17 @@ def test_a_swap_succeeds_in_a_full_cache():
         assert (owner.command("DBSIZE"), owner.command("EXISTS", "fill0.0")) == (keys, 1)
 
 
+@pytest.mark.parametrize(("keys", "fits"), [(3500, True), (4000, False)])
+def test_a_swap_leaves_no_more_data_than_a_start_can_load(keys, fits):
+    with shard(memory_bytes=64 << 20, policy="noeviction") as (owner, _):
+        # With the prefix of database 1, these need the next size class.
+        for number in range(keys):
+            owner.command("SET", f"{number:08}", bytes(16_360))
+        with contextlib.nullcontext() if fits else pytest.raises(_engine.CommandError, match="OOM"):
+            owner.command("FLUSHDB", "SWEEP", 0, 1)
+        assert owner.command("EXISTS", *(f"{number:08}" for number in range(keys))) == (0 if fits else keys)
+
+
 def test_a_swap_with_a_name_that_would_be_too_long_changes_nothing():
     with shard() as (owner, logged):
         owner.command("MSET", "a", 1, "k" * 65536, 2)

@@ -69,7 +69,7 @@ pub const EVENTS: &[(char, &str)] = &[
     (' ', "imported"),
     (' ', "dropping"),
     (' ', "dropped"),
-    // A compact collection became a large one. The command's own event follows.
+    // A compact collection became a large one, or a replayed SWAPDB has moved a key. The command's own event follows.
     (' ', "enlarged"),
 ];
 

@@ -397,6 +397,11 @@ impl Meta {
     pub fn entry_bytes(self) -> u64 {
         padded(self.value_at() + self.value_bytes())
     }
+
+    /// The size of such an entry with a key of another length.
+    pub fn entry_bytes_with_key(self, key_bytes: u64) -> u64 {
+        padded(self.key_at() + if self.is_short() { key_bytes } else { padded(key_bytes) } + self.value_bytes())
+    }
 }
 
 /// Kind of an entry that stands for a deleted key: no command finds it, replication ships it as a deletion.

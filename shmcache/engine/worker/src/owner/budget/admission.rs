@@ -146,6 +146,16 @@ impl Owner {
         }
     }
 
+    /// Whether the data may grow by `bytes` into the reserve, while those of the other shards grow too. Data beyond the reserve
+    /// could not be loaded again.
+    pub(in crate::owner) fn may_grow_by(&mut self, bytes: u64) -> bool {
+        // Drawing only what the reserve cannot hold leaves the rest of the pool to the others.
+        let limit = (self.used_bytes() + bytes) / (GROWTH_DIVISOR + 1) * GROWTH_DIVISOR;
+        let drawn = limit.saturating_sub(self.used_bytes());
+        self.try_draw(drawn);
+        self.shortfall(bytes, self.limit_with(Reserve::Growth)) == 0 || self.cache_has_room(drawn * self.shard().1)
+    }
+
     /// The most that the shard can hold while this command runs.
     pub fn granted_bytes(&self) -> u64 {
         match self.granted_reserve() {

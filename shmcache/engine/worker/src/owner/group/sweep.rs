@@ -14,7 +14,8 @@ use protocol::{table, Fail, Refused};
 use reads::scan::Names;
 use shm::databases::{self, bare, number_of, prefix};
 use shm::intents::Intents;
-use shm::layout::{log, Origin, MAX_KEY_BYTES, SLOT_COUNT};
+use shm::layout::classes::entry_footprint;
+use shm::layout::{log, Meta, Origin, MAX_KEY_BYTES, SLOT_COUNT};
 use shm::log::record::FLAG_MORE;
 use shm::log::sweep::{self, Action, Sweep};
 use shm::log::{Effect, Record};
@@ -52,13 +53,7 @@ impl Owner {
         };
         sweep.slots = sweep.slots.into_iter().chain(own).reduce(|slots, own| slots.and(&own));
         if let (Action::Swap(0, _), false) = (sweep.action, self.replays(&sweep)) {
-            let mut is_too_long = false;
-            self.each_swept(&sweep, |key| {
-                is_too_long |= bare(key).len() + databases::PREFIX_BYTES > MAX_KEY_BYTES
-            });
-            if is_too_long {
-                return Err(Refused::KeyTooLong);
-            }
+            self.check_prefixes(&sweep)?;
         }
         let group = self.group.as_mut().expect("a group is open");
         if let Some(other) = group.sweep.take() {
@@ -66,6 +61,24 @@ impl Owner {
         }
         group.sweep = Some(Box::new(sweep));
         Ok(())
+    }
+
+    /// A swap gives the keys of database 0 a prefix. That may make a key too long, or move its entry to a larger size class.
+    fn check_prefixes(&mut self, sweep: &Sweep) -> Result<(), Refused> {
+        let (mut longest, mut before, mut after) = (0, 0, 0);
+        self.each_swept(sweep, |key, meta| {
+            let key_bytes = bare(key).len() + if number_of(key) == 0 { databases::PREFIX_BYTES } else { 0 };
+            longest = longest.max(key_bytes);
+            before += entry_footprint(meta.entry_bytes());
+            after += entry_footprint(meta.entry_bytes_with_key(key_bytes as u64));
+        });
+        if longest > MAX_KEY_BYTES {
+            Err(Refused::KeyTooLong)
+        } else if after > before && !self.may_grow_by(after - before) {
+            Err(Refused::OutOfMemory)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the sweep is another instance's, or an earlier one of this instance.
@@ -127,7 +140,7 @@ impl Owner {
     pub(in crate::owner) fn run_sweep(&mut self, sweep: &Sweep) {
         self.set_intents(Intents::ALL);
         let outer = self.grant_reserve(Reserve::All);
-        // Keys with a prefix may need a larger size class.
+        // Some keys may grow before others shrink. `check_prefixes` has admitted the sum.
         self.sweep_failure = self.with_credit(self.used_bytes(), |owner| owner.sweep_keys(sweep)).err();
         self.end_admission(outer);
         self.set_event(0);
@@ -152,7 +165,7 @@ impl Owner {
             return Ok(());
         }
         let mut names = Names::default();
-        self.each_swept(sweep, |key| names.push(key));
+        self.each_swept(sweep, |key, _| names.push(key));
         match sweep.action {
             Action::Swap(first, second) => self.swap(sweep, &names, [prefix(first), prefix(second)]),
             _ => {
@@ -174,7 +187,7 @@ impl Owner {
     }
 
     /// The keys that the sweep has yet to handle, also those that have expired.
-    fn each_swept(&self, sweep: &Sweep, mut visit: impl FnMut(&[u8])) {
+    fn each_swept(&self, sweep: &Sweep, mut visit: impl FnMut(&[u8], Meta)) {
         let (numbers, buckets) = (sweep.action.databases(), self.index.state.buckets());
         if !self.has_databases() && !numbers.contains(&0) {
             return;
@@ -187,7 +200,7 @@ impl Owner {
                 let is_key = !(meta.is_part() || meta.is_tombstone() || meta.is_stale());
                 let is_swept = is_key && numbers.contains(&(number_of(key) as u8)) && self.map.stamp(offset) < sweep.stamp;
                 if is_swept && in_scope(sweep.scope(), slot_of(key)) {
-                    visit(key);
+                    visit(key, meta);
                 }
             });
         }
@@ -233,6 +246,8 @@ impl Owner {
                 .zip(values[at].as_ref())
                 .map_or(deletion, |(entry, value)| Record {
                     effect: Effect::Set,
+                    // This causes no notification, because the primary's record of the key follows.
+                    event: shm::events::ENLARGED,
                     kind: entry.meta.kind(),
                     deadline: self.deadline(entry),
                     value,
