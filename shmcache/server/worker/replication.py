@@ -178,7 +178,7 @@ class Replicating:
             case "together":
                 try:
                     is_applied = self._owner.apply_together([*map(tuple, arguments["parts"])], arguments["stamp"])
-                except _engine.NoRoom as error:
+                except (_engine.NoRoom, _engine.NoSpace) as error:
                     # An error reply would look like that of the previous release, which lacks this call.
                     return {"done": False, "no_room": str(error)}
                 self.ring_tailers()

@@ -542,7 +542,7 @@ impl PyOwner {
         let (owner, parts): (_, Vec<_>) = (self.get()?, parts.iter().map(|(shard, part)| (*shard, part.as_bytes())).collect());
         Ok(match py.detach(|| owner.apply_together(&parts, stamp)) {
             Err(protocol::Refused::Unavailable) => None,
-            Err(full @ (protocol::Refused::OutOfMemory | protocol::Refused::LargerThanMemory)) => return Err(errors::apply(full.into())),
+            Err(full @ (protocol::Refused::OutOfMemory | protocol::Refused::LargerThanMemory | protocol::Refused::NoSpace)) => return Err(errors::apply(full.into())),
             result => Some(result.is_ok()),
         })
     }
