@@ -106,6 +106,15 @@ def test_a_time_whose_large_value_the_keeper_has_missed(folder):
         assert life.shards.owners[0].command("GET", "large") == b"2" * 50_000
 
 
+def test_the_stored_fixture_of_such_a_time(tmp_path):
+    fixture = Path(__file__).parents[1] / "fixtures/persistence/gaps-1"
+    prepare_folder(folder := shutil.copytree(fixture / "data", tmp_path / "data"))
+    with pytest.raises(ConfigError, match="lacks a large value"):
+        from_disk(folder, (fixture / "until.txt").read_text().strip())
+    with closing(Life(folder, 1, "always", 1)) as life:
+        assert life.shards.owners[0].command("MGET", "small", "large") == [b"2", b"2" * 20_000]
+
+
 def test_an_idle_replica_covers_the_time_until_its_stop(folder):
     from_disk(folder, run(folder, Life.full_sync, Life.write, now)[-1])
 
