@@ -78,6 +78,32 @@ def test_a_load_ends_without_unused_buckets(source, writers):
     assert buckets(target) == buckets(source)
 
 
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+def test_a_load_keeps_a_collection_that_was_renamed_during_the_snapshot(writers, policy):
+    source, target = writers(), writers(LIMIT_BYTES, policy=policy)
+
+    def logged(*command):
+        source.command(*command)
+        return source.news()
+
+    def fill(key):
+        return logged("HSET", key, *(word for number in range(300) for word in (number, bytes(500))))
+
+    records = []
+    # Together these are several times the limit.
+    for _ in range(100):
+        old, renamed, new = fill("{a}now"), logged("RENAME", "{a}now", "{a}before"), fill("{a}now")
+        # The snapshot has copied the new value before it reads the log.
+        records += [old, new, renamed, new, logged("DEL", "{a}now")]
+    target.owner.begin_load()
+    for is_last_pass in False, True:
+        for one in records:
+            target.owner.apply(one, is_logged=False)
+        assert target.owner.end_load() == is_last_pass
+    settle(source.owner)
+    assert (target.command("HLEN", "{a}before"), target.owner.digest()) == (300, source.owner.digest())
+
+
 def test_unlogged_records_leave_a_gap_in_the_log(source, writers):
     target = writers(log_bytes=64 << 10)
     for records in frames(source):

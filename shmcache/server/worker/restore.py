@@ -124,7 +124,7 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
         memory.end_reserve()
         if owner.end_load():
             break
-        log.info("reading from disk again, without the collections that do not fit")
+        log.info("reading from disk again, because collections did not fit or were renamed during a snapshot")
     # A deletion leaves no entry with its stamp. The newest stamp dates the next snapshot, and elects a cluster's primary.
     owner.raise_stamp(max([found.rewound_ms << 16, *(shard.last_stamp for shard in (snapshot.shards if snapshot else ()))]))
     log.info("read from disk", seconds=round(time.monotonic() - began, 3), keys=owner.stats()["keys"], **asdict(loaded))

@@ -6,10 +6,12 @@
 //! A snapshot or a full sync brings subkeys in no order, most of them before their root. If no key is left to evict, a collection
 //! without a root is dropped in the same way.
 
+use super::revivals::Revivals;
 use super::rooted_at;
 use crate::index::Found;
 use crate::owner::Owner;
 use shm::layout::roots::root_id;
+use shm::layout::Offset;
 use shm::log::{Effect, Record};
 use shm::name_sets::IdHasher;
 use shm::parts::{id_in, is_part_key, CollectionId};
@@ -45,6 +47,7 @@ struct Load {
     evicted_before: u64,
     /// The limit that the worker borrows if a record is refused.
     limit_bytes_max: u64,
+    revivals: Revivals,
 }
 
 /// The large collection whose root a record writes.
@@ -67,14 +70,13 @@ impl Owner {
         });
     }
 
-    /// False if all records have to be applied once more, which happens at most once. The shard is empty then.
+    /// False if all records have to be applied once more. The shard is empty then.
     ///
     /// The second pass knows what the first one has dropped. It evicts no key for these collections, and spares those that turned
     /// out to have no TTL under a volatile policy.
     pub fn end_load(&mut self) -> bool {
-        if !self.is_loading() {
-            return true;
-        }
+        let Some(load) = &mut self.dropped.load else { return true };
+        load.revivals.end_waits();
         if !self.is_replica() && !self.is_active_active() {
             self.condemn_rootless();
         }
@@ -86,18 +88,35 @@ impl Owner {
         let dropped = self.dropped.ids.len();
         self.dropped.ids.retain(|id| !load.persistent.contains(id));
         let is_wasteful = dropped > 0 && self.used_bytes() < self.memory_bytes() - self.memory_bytes() / WASTED_DIVISOR;
-        if load.is_second_pass || self.dropped.ids.len() == dropped && !is_wasteful {
+        let repeats = !load.is_second_pass && (self.dropped.ids.len() < dropped || is_wasteful);
+        if !load.revivals.restart() && !repeats {
             self.dropped = Dropped::default();
             return true;
         }
         self.drop_all();
-        (load.is_second_pass, self.counters.evicted) = (true, load.evicted_before);
+        (load.is_second_pass, self.counters.evicted) = (load.is_second_pass || repeats, load.evicted_before);
         self.dropped.load = Some(load);
         false
     }
 
     pub(in crate::owner) fn is_loading(&self) -> bool {
         self.dropped.load.is_some()
+    }
+
+    #[inline]
+    pub(super) fn note_loaded_root(&mut self, offset: Offset) {
+        if let Some(load) = &mut self.dropped.load {
+            if let Some(id) = rooted_at(&self.map, offset.0) {
+                load.revivals.note_root(id, self.map.stamp(offset));
+            }
+        }
+    }
+
+    /// Before a collection without a root loses subkeys. False if a load knows that it will get a root again.
+    pub(super) fn begin_freeing(&mut self, id: CollectionId) -> bool {
+        let Dropped { load, ids, .. } = &mut self.dropped;
+        load.as_mut()
+            .is_none_or(|load| ids.contains(&id) || load.revivals.begin_freeing(id))
     }
 
     /// Whether the shard can remember another dropped collection.

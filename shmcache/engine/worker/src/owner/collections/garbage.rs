@@ -8,7 +8,7 @@
 //! an entry that the owner does not know may still be in the index.
 
 use super::order::Order;
-use super::Collection;
+use super::{Collection, ALL_PARTS};
 use crate::owner::Owner;
 use shm::layout::classes::{entry_footprint, ITEM_BYTES};
 use shm::layout::{Kind, Offset};
@@ -94,7 +94,7 @@ impl Owner {
                     Some((order.backward(end).next()?, *free_to))
                 },
             );
-            let Some((item, free_to)) = next else {
+            let Some((item, free_to)) = next.filter(|next| next.1 != ALL_PARTS || self.begin_freeing(id)) else {
                 self.collections.dying.pop_front();
                 continue;
             };

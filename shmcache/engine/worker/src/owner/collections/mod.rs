@@ -15,6 +15,7 @@ pub mod list;
 pub mod long_names;
 pub mod order;
 mod positions;
+mod revivals;
 pub mod stream;
 mod zset_scan;
 
@@ -441,6 +442,7 @@ impl Owner {
         }
         if meta.is_collection() {
             self.collections.root_linked(&self.map, to.0);
+            self.note_loaded_root(to);
         }
         let old = from.filter(|(_, old)| old.is_part()).map(|(offset, _)| offset.0);
         if (meta.is_part() || old.is_some()) && !self.is_committing() {
