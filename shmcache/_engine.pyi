@@ -752,6 +752,7 @@ class Dispatcher:
         decode: bool,
         in_loop: bool,
         bundles: bool = False,
+        router_defers: bool = False,
     ) -> None:
         """Describe an instance.
 
@@ -764,6 +765,7 @@ class Dispatcher:
         * `frame_bytes`, `frame_commands`: the limits of a frame.
         * `in_loop`: it never sleeps, and lines stay in their pools after a `Detour`.
         * `bundles`: the router takes all frames of a wave as one message.
+        * `router_defers`: it can execute a wave's reads after the other frames.
         """
 
     @property
@@ -781,6 +783,9 @@ class Dispatcher:
 
     def run(self, commands: list[tuple[Any, ...]], timeout: float, is_transaction: bool, /) -> list[Any]:
         """The raw results of a pipeline or transaction."""
+
+    def read_deferred(self, commands: list[tuple[Any, ...]], results: list[Any]) -> bool:
+        """Replace each `...` by its command's result from shared memory. False if one needs a worker."""
 
 ACKS_LAYOUT: Final[dict[str, int]]
 """The constants of engine/shm/src/acks.rs that Python needs, by name."""
@@ -1152,7 +1157,7 @@ class Owner:
     def shed_pages(self) -> None:
         """During a load: return free pages to the system if there are many. No key expires or is evicted."""
     def end_load(self) -> bool:
-        """Evicts down to the limit. False if all records have to be applied once more, which happens at most once. The shard is empty then."""
+        """Evicts down to the limit. False if all records have to be applied once more. The shard is empty then."""
     def enlarge_for_peers(self) -> None:
         """Make the collections large that are compact only by their total size, unless that was done before. Raises NoRoom."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:

@@ -186,7 +186,11 @@ class PipelineCore(CommandMethods):
         try:
             return client._call_many(commands, timeout, self._is_whole)
         except Detour as detour:
-            return Rest((*detour.args, client), timeout) if any(detour.args[:2]) else None
+            if not any(detour.args[:2]):
+                return None
+            rest, native = Rest((*detour.args, client), timeout), client._dispatcher
+            rest.read_deferred = native and partial(native.read_deferred, commands)
+            return rest
 
     def _steps(self, commands: Sequence[Args], names: Set[str], timeout: float, rest: Rest | None) -> Results:
         client, route = self._client, self._client._route

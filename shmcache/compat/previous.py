@@ -40,6 +40,11 @@ def release_of_topology(answer: Mapping[str, Any]) -> int:
     return release_if(answer.get("joins") or ("joins" in answer and is_starting))
 
 
+def defers_reads(topology: Mapping[str, Any]) -> bool:
+    """Its router refuses the deferred reads of a bundle, so the client would need a second request."""
+    return "release" in topology
+
+
 def release_of_agent(state: Mapping[str, Any]) -> int:
     """Until its relay has reported, the relays' handshake has to decide."""
     return release_if(state["relay"] is None or "is_stopping" in state["relay"])

@@ -108,6 +108,25 @@ def test_reads_keep_their_place_among_the_writes_of_their_key(server, local, way
                 assert send(case.commands)[: len(case.commands)][-5:-2] == [b"1", b"1", None], last
 
 
+@pytest.mark.parametrize("way", [way for way in WAYS if "python" not in way])
+def test_reads_among_writes_need_no_worker(server, local, way):
+    case = Case(server, local, "INCR Q:a; GET D:warm; " + "INCR Q:b; " * 70 + "GET Q:b")
+    with sender(server, way) as send:
+        send(case.warm_up)
+        with stopped(server.worker_pid(0)):
+            assert send(case.commands) == [1, b"1", *range(1, 71), b"70"]
+
+
+@pytest.mark.slow
+def test_a_read_follows_a_write_that_the_router_has_refused_at_first():
+    with running_instance(workers=2, outstanding_per_client=1) as one, shmcache.connect(one.url) as client:
+        for way in "tcp", "tcp-asyncio":
+            case = Case(one, client, "INCR D:a; INCR Q:a; GET Q:a; GET D:a")
+            with sender(one, way) as send:
+                for count in range(1, 6):
+                    assert list(map(int, send(case.commands))) == [count] * 4
+
+
 def test_a_pipeline_with_some_writes_takes_one_frame_for_each_shard(server, port):
     names = [f"key{number}" for number in range(200)]
     commands = [("GET", name) if at % 10 else ("SET", name, 1) for at, name in enumerate(names)]

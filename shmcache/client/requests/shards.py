@@ -133,9 +133,15 @@ class ShardPlanner:
         deferred = NotReached(NotReached.default_code, "not executed: it waits for earlier commands")
         results = [deferred if one is ... else one for one in rest.done]
         results += [None] * (rest.count - len(results))
+        # The reads that a router has deferred come last. They may have overtaken any command that is sent again.
+        is_in_order = True
         for sent, request in zip(rest.sent, requests, strict=True):
-            for place, result in zip(sent.places, batch_results(request), strict=True):
-                results[place] = result
+            found = batch_results(request)
+            is_in_order &= request.number == sent.number and not any(
+                isinstance(one, Exception) for one in found
+            )
+            for place, result in zip(sent.places, found, strict=True):
+                results[place] = deferred if sent.is_deferred and not is_in_order else result
         return results
 
     def refresh(self, what: Refresh, error: ResponseError, parts: list[int], attempt: int) -> Iterable[Step]:

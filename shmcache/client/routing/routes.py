@@ -447,6 +447,7 @@ class RouterRoute:
 
     sees_workers = has_own_clock = False
     memory = None
+    defers_reads = False
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(
@@ -529,6 +530,7 @@ class RouterRoute:
         known, self.epoch, _ = read_topology(answer)
         self._write_slots = read_write_slots(answer)
         self.is_replicated = self.forwards or answer.get("is_replicated") is True
+        self.defers_reads = previous.defers_reads(answer)
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
 

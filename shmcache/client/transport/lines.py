@@ -2,7 +2,7 @@
 
 import contextlib
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..._engine import EngineError, Line, LineGone, is_interrupt
@@ -39,12 +39,14 @@ class Sent(NamedTuple):
     number: int
     """0, and no line, if it could not be sent."""
     reply: tuple[bytes, bytes] | None
+    is_deferred: bool
+    """It has reads that the router executes after the other frames."""
 
 
 class Rest:
     """What a `Detour` has left of a call: the first results, and the frames in flight."""
 
-    __slots__ = ("client", "deadline", "done", "sent")
+    __slots__ = ("client", "deadline", "done", "read_deferred", "sent")
 
     def __init__(self, detour: tuple[Any, ...], timeout: float) -> None:
         """`detour`: the arguments of the exception, which are not empty."""
@@ -52,6 +54,8 @@ class Rest:
         self.client: Any = pinned[0] if pinned else None
         """The pinned client that has sent the frames, in a cluster of several sets."""
         self.done: list[Any] = done
+        """`...` stands for a read that has to follow the frames."""
+        self.read_deferred: Callable[[list[Any]], bool] | None = None
         self.sent = list(map(Sent._make, sent))
         sent.clear()
         self.deadline = Deadline(until, timeout)
@@ -67,7 +71,7 @@ class Rest:
             # The most frequent case has nothing to put in order.
             found = decode_results(replies[0].payload)
             return found if len(found) == 1 and type(found[0]) in _DATA else None
-        if len(replies) < len(self.sent) or self.count < commands or ... in self.done:
+        if len(replies) < len(self.sent) or self.count < commands:
             return None
         results = self.done + [None] * (commands - len(self.done))
         places = {sent.number: sent.places for sent in self.sent}
@@ -79,6 +83,8 @@ class Rest:
                 return None
             for place, result in zip(wanted, found, strict=True):
                 results[place] = result
+        if ... in self.done and not (self.read_deferred and self.read_deferred(results)):
+            return None
         return results
 
 

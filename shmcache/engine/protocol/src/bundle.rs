@@ -11,6 +11,8 @@ use crate::lines::{header as fields, Header};
 use crate::reply::Sink;
 
 const MARK: u8 = 0xc1;
+/// Before the payload of a read-only last part: the router executes that part once all others are answered.
+pub const DEFERRED: u8 = MARK;
 pub const PARTS_MAX: usize = 1024;
 /// What a part adds to its payload.
 pub const PART_BYTES: usize = 4 + size_of::<Header>();

@@ -60,6 +60,8 @@ struct Instance {
     /// The frames go to a router, which takes bundles.
     #[pyo3(default)]
     bundles: bool,
+    #[pyo3(default)]
+    router_defers: bool,
     frame_bytes: usize,
     frame_commands: usize,
     decode: bool,
@@ -83,6 +85,8 @@ struct Flight {
     line: Option<Py<PyLine>>,
     /// It uses the line of the call's first flight, because a router has one connection for all shards.
     is_guest: bool,
+    /// It has the wave's deferred reads, which a router executes after the other flights.
+    is_deferred: bool,
     asked: Option<Asked>,
     reply: Option<Answer>,
 }
@@ -224,6 +228,7 @@ impl PyDispatcher {
         Some(Flight {
             line: Some(line),
             is_guest: host.is_some(),
+            is_deferred: false,
             slot: slot.unwrap_or(self.slots.slot_in(frame.shard)),
             frame,
             asked: None,
@@ -352,7 +357,7 @@ impl PyDispatcher {
             let reply = flight.with_reply(py, |header, payload| (PyBytes::new(py, header), PyBytes::new(py, payload)));
             let (frame, known) = (&flight.frame, &self.way(flight).1);
             let number = flight.asked.as_ref().map_or(0, |asked| asked.number);
-            sent.append((frame.shard, flight.slot, &frame.places[..], known, flight.line.as_ref(), number, reply))?;
+            sent.append((frame.shard, flight.slot, &frame.places[..], known, flight.line.as_ref(), number, reply, flight.is_deferred))?;
         }
         if self.instance.in_loop {
             // The tasks of a loop share its lines.
@@ -373,7 +378,7 @@ impl PyDispatcher {
             return result;
         }
         let known = self.instance.ways[0].as_ref().map(|way| &way.1);
-        let sent = (0, 0, &frame.places[..], known, py.None(), number, (PyBytes::new(py, &header), PyBytes::new(py, &reply)));
+        let sent = (0, 0, &frame.places[..], known, py.None(), number, (PyBytes::new(py, &header), PyBytes::new(py, &reply)), false);
         Err(Detour::new_err((PyList::empty(py).unbind(), PyList::new(py, [sent])?.unbind(), until_us as f64 / 1e6)))
     }
 
@@ -544,8 +549,7 @@ impl PyDispatcher {
             return detour();
         }
         let (mut data, mut units) = (Vec::new(), Vec::with_capacity(commands.len()));
-        // An event loop takes its replies after this call, which therefore cannot read after them.
-        let reads_locally = instance.reader.is_some() && self.for_reads.is_empty() && !instance.in_loop && !is_transaction;
+        let reads_locally = (instance.reader.is_some() || instance.router_defers) && self.for_reads.is_empty() && !is_transaction;
         let is_local = |kind: Kind| reads_locally && kind.has_one_key() && kind.spec().is_some_and(|spec| spec.flags & table::LOCAL != 0);
         for args in commands {
             let args = args.cast_exact::<PyTuple>().or_else(|_| detour())?;
@@ -563,6 +567,10 @@ impl PyDispatcher {
             frame.flags |= if is_transaction { TRANSACTION } else { 0 };
             return self.run_embedded(engine.bind(py), frame, until_us, &data);
         }
+        // A router answers a frame of only reads by itself, and defers reads only within one bundle.
+        if instance.router_defers && (data.len() > instance.frame_bytes / 2 || units.iter().all(|unit| unit.effect.is_read())) {
+            units.iter_mut().filter(|unit| unit.effect.is_local()).for_each(|unit| unit.effect = Effect::Read);
+        }
         let mut results = vec![py.None().into_bound(py); units.len()];
         let mut done = 0;
         while done < units.len() {
@@ -573,22 +581,31 @@ impl PyDispatcher {
                 }
                 continue;
             }
-            let (frames, end) = if is_transaction {
+            let (mut frames, deferred, end) = if is_transaction {
                 let reach = units.iter().fold(Reach::Any, |reach, unit| reach.and(unit.reach));
                 let mut frame = Frame::joined(&units, 0..units.len(), reach.shard());
                 frame.flags |= TRANSACTION;
-                (vec![frame], units.len())
+                (vec![frame], Vec::new(), units.len())
             } else {
                 next_wave(&units, &data, done..units.len().min(done + instance.frame_commands), self.slots.shards())
             };
-            let Some((mut flights, payloads)) = self.prepare(py, frames, &data, &units) else {
+            let sends_reads = instance.router_defers && !deferred.is_empty();
+            if sends_reads {
+                let shard = deferred.iter().fold(Reach::Any, |reach, &at| reach.and(units[at].reach)).shard();
+                frames.push(Frame { shard, flags: READ_ONLY, places: deferred[..].into() });
+            }
+            let Some((mut flights, mut payloads)) = self.prepare(py, frames, &data, &units) else {
                 return self.hand_over(py, &mut [], &results[..done], until_us);
             };
+            if let Some((flight, payload)) = flights.last_mut().zip(payloads.last_mut()).filter(|_| sends_reads) {
+                flight.is_deferred = true;
+                payload.insert(0, bundle::DEFERRED);
+            }
             self.send_all(py, &mut flights, until_us, &payloads);
             // Until a deferred read has its result, `Rest` knows it by this mark.
-            let (mark, sent) = (py.Ellipsis().into_bound(py), flights.iter().map(|flight| flight.frame.places.len()).sum::<usize>());
-            let known = if done + sent < end { end } else { done };
-            results[done..known].fill(mark.clone());
+            let (mark, deferred) = (py.Ellipsis().into_bound(py), if sends_reads { &[] } else { &deferred[..] });
+            deferred.iter().for_each(|&at| results[at] = mark.clone());
+            let known = if deferred.is_empty() { done } else { end };
             let waited = match flights.last().is_some_and(|flight| flight.is_guest) {
                 true => self.wait_at_router(py, &mut flights),
                 false => self.wait(py, &mut flights, None),
@@ -604,17 +621,24 @@ impl PyDispatcher {
                 return self.hand_over(py, &mut flights, &results[..known], until_us);
             }
             self.release(py, &mut flights);
-            for at in done..known {
-                if results[at].is(&mark) {
-                    let Some(result) = self.read_raw(commands, at)? else {
-                        return self.hand_over(py, &mut [], &results[..known], until_us);
-                    };
-                    results[at] = result;
-                }
+            for &at in deferred {
+                let Some(result) = self.read_raw(commands, at)? else {
+                    return self.hand_over(py, &mut [], &results[..known], until_us);
+                };
+                results[at] = result;
             }
             done = end;
         }
         Ok(results)
+    }
+
+    fn read_deferred<'py>(&self, commands: &Bound<'py, PyList>, results: &Bound<'py, PyList>) -> PyResult<bool> {
+        let mark = commands.py().Ellipsis();
+        for (at, _) in results.iter().enumerate().filter(|(_, result)| result.is(&mark)) {
+            let Some(result) = self.read_raw(commands, at)? else { return Ok(false) };
+            results.set_item(at, result)?;
+        }
+        Ok(true)
     }
 }
 

@@ -465,6 +465,29 @@ fn a_late_worker_does_not_hold_back_the_rest_of_a_bundle() {
 }
 
 #[test]
+fn deferred_reads_follow_the_other_parts_or_are_refused() {
+    for is_late in [false, true] {
+        let (mut bench, mut bundle) = (Bench::new(), Bundle::default());
+        bundle.push(&header(1, 0), EMPTY);
+        bundle.push(&header(2, fields::READ_ONLY), &[&[bundle::DEFERRED], EMPTY].concat());
+        bench.send("c", bundle.header(100), &bundle.payload);
+        let [write] = bench.taken(0)[..] else {
+            panic!("only the write is sent")
+        };
+        if is_late {
+            bench.routing.serve_lanes(|| Instant::now() + Duration::from_secs(1));
+        }
+        bench.answer(&write, EMPTY);
+        bench.taken(0).iter().for_each(|reads| bench.answer(reads, EMPTY));
+        assert_eq!(
+            bench.replies().join(", "),
+            if is_late { "c 2 ERR, c 1 OK" } else { "c 100 [1, 2]" }
+        );
+        bench.assert_settled();
+    }
+}
+
+#[test]
 fn nothing_of_a_malformed_bundle_is_executed() {
     let mut bench = Bench::new();
     for ids in [

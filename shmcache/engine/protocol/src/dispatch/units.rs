@@ -106,8 +106,8 @@ fn with(flags: u8, unit: &Unit) -> u8 {
     flags & unit.flags & READ_ONLY | (flags | unit.flags) & SCRIPTS
 }
 
-/// The frames of the first wave among `places`, and its end. Its units that are in no frame are deferred reads.
-pub fn next_wave(units: &[Unit], data: &[u8], places: Range<usize>, shards: usize) -> (Vec<Frame>, usize) {
+/// The frames of the first wave among `places`, its deferred reads, and its end.
+pub fn next_wave(units: &[Unit], data: &[u8], places: Range<usize>, shards: usize) -> (Vec<Frame>, Vec<usize>, usize) {
     // A script may use keys that it has not declared, so no other frame may be in flight beside it. It does not join a
     // frame for another shard, where each of its calls would be a round trip.
     let next = &units[places.clone()];
@@ -120,7 +120,11 @@ pub fn next_wave(units: &[Unit], data: &[u8], places: Range<usize>, shards: usiz
                 .take_while(|unit| is_script(unit) && unit.reach.shard() == 0)
                 .count();
             let places = places.start..places.start + at_first.max(1);
-            return (vec![Frame::joined(units, places.clone(), next[0].reach.shard())], places.end);
+            return (
+                vec![Frame::joined(units, places.clone(), next[0].reach.shard())],
+                Vec::new(),
+                places.end,
+            );
         }
         script => Wave::of(
             next[..script.unwrap_or(next.len())]
@@ -131,11 +135,15 @@ pub fn next_wave(units: &[Unit], data: &[u8], places: Range<usize>, shards: usiz
     };
     let places = places.start..places.start + wave.units;
     if let Some(shard) = wave.joined {
-        return (vec![Frame::joined(units, places.clone(), shard)], places.end);
+        return (vec![Frame::joined(units, places.clone(), shard)], Vec::new(), places.end);
     }
     let mut frames: Vec<Frame> = Vec::new();
-    let mut frame_of = vec![None; shards];
-    for place in places.clone().filter(|&at| !wave.defers(at - places.start, units[at].effect)) {
+    let (mut frame_of, mut deferred) = (vec![None; shards], Vec::new());
+    for place in places.clone() {
+        if wave.defers(place - places.start, units[place].effect) {
+            deferred.push(place);
+            continue;
+        }
         let shard = units[place].reach.shard();
         let at = *frame_of[shard as usize].get_or_insert_with(|| {
             frames.push(Frame::joined(units, 0..0, shard));
@@ -144,7 +152,7 @@ pub fn next_wave(units: &[Unit], data: &[u8], places: Range<usize>, shards: usiz
         frames[at].flags = with(frames[at].flags, &units[place]);
         frames[at].places.push(place);
     }
-    (frames, places.end)
+    (frames, deferred, places.end)
 }
 
 #[cfg(test)]

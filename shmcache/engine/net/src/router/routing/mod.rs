@@ -148,9 +148,9 @@ impl<O: Outlet> Routing<O> {
     /// Each part passes every check and limit, as if it had come alone.
     fn accept_bundle(&mut self, bundle: &Request) {
         match bundle.parts() {
-            Ok(parts) => {
+            Ok(mut parts) => {
                 if self.phase == Phase::Open {
-                    self.begin_collection((bundle.route.client.clone(), parts[0].id()), bundle.id(), parts.len());
+                    self.begin_collection(bundle, &mut parts);
                 }
                 parts.into_iter().for_each(|part| self.accept_one(part));
             }

@@ -1,8 +1,8 @@
 //! Replies and refusals on their way to a client. Those to the parts of a bundle are collected into one message.
 
 use super::Routing;
-use crate::router::message::{Client, Outlet, Payload, Route};
-use protocol::bundle::Bundle;
+use crate::router::message::{Client, Outlet, Payload, Request, Route};
+use protocol::bundle::{Bundle, DEFERRED};
 use protocol::lines::{header as fields, Header};
 use protocol::reply::Sink;
 use protocol::{Fail, Reason};
@@ -23,6 +23,8 @@ struct Collection {
     id: u64,
     parts: usize,
     replies: Bundle,
+    /// The last part, if it has to wait for the replies to all others.
+    reads: Option<Request<'static>>,
 }
 
 #[derive(Default)]
@@ -30,10 +32,15 @@ pub struct Collections {
     open: BTreeMap<Key, Collection>,
     /// When each is sent at the latest, in order. It may have been sent already.
     due: VecDeque<(Instant, Key)>,
+    /// Reads that have waited, and run at the end of this turn. No request can be sent while a line is being read.
+    ready: Vec<Request<'static>>,
 }
 
 impl Collections {
     pub fn next_due(&mut self) -> Option<Instant> {
+        if !self.ready.is_empty() {
+            return Some(Instant::now());
+        }
         while !self.open.contains_key(&self.due.front()?.1) {
             self.due.pop_front();
         }
@@ -50,32 +57,52 @@ impl Collections {
 }
 
 impl<O: Outlet> Routing<O> {
-    /// `id`: of the bundle.
-    pub(super) fn begin_collection(&mut self, key: Key, id: u64, parts: usize) {
+    /// Removes deferred reads from `parts`.
+    pub(super) fn begin_collection(&mut self, bundle: &Request, parts: &mut Vec<Request>) {
+        let (key, count) = ((bundle.route.client.clone(), parts[0].id()), parts.len());
+        let reads = parts.pop_if(|last| count > 1 && !last.may_write() && last.payload.first() == Some(&DEFERRED));
+        let reads = reads.map(|mut reads| {
+            reads.payload = Cow::Owned(reads.payload[1..].to_vec());
+            reads.into_owned()
+        });
         // A client may use an id twice.
         self.send_collection(key.clone());
         self.collections.due.push_back((Instant::now() + COLLECT_TIME, key.clone()));
         self.collections.open.insert(
             key,
             Collection {
-                id,
-                parts,
+                id: bundle.id(),
+                parts: count,
+                reads,
                 replies: Bundle::default(),
             },
         );
     }
 
     pub(super) fn send_due_collections(&mut self, now: impl Fn() -> Instant) {
+        while let Some(reads) = self.collections.ready.pop() {
+            self.accept_one(reads);
+        }
         while self.collections.next_due().is_some_and(|due| due <= now()) {
-            let (_, key) = self.collections.due.pop_front().expect("there is one");
+            let Some((_, key)) = self.collections.due.pop_front() else {
+                break;
+            };
             self.send_collection(key);
         }
     }
 
     fn send_collection(&mut self, key: Key) {
-        if let Some(Collection { id, replies, .. }) = self.collections.open.remove(&key).filter(|found| found.replies.parts > 0) {
+        let Some(Collection { id, replies, reads, .. }) = self.collections.open.remove(&key) else {
+            return;
+        };
+        if replies.parts > 0 {
             self.counts.replies += 1;
             self.send(&Route::direct(key.0), &replies.header(id), Cow::Owned(replies.payload));
+        }
+        if let Some(reads) = reads {
+            // After UNAVAILABLE, the client would repeat them before it has the other replies.
+            let fail = Fail::err("the replies to the bundle's other parts are late or large; not executed");
+            self.refuse(reads.route, &reads.header, fail);
         }
     }
 
@@ -91,6 +118,9 @@ impl<O: Outlet> Routing<O> {
         if !fits || collection.replies.parts == collection.parts {
             let key = key.clone();
             self.send_collection(key);
+        } else if collection.replies.parts + 1 == collection.parts {
+            let reads = collection.reads.take();
+            self.collections.ready.extend(reads);
         }
         fits
     }
