@@ -4,7 +4,7 @@ use super::message::{Client, Outlet, ENVELOPE};
 use super::routing::Routing;
 use super::*;
 use protocol::bundle::{self, Bundle};
-use protocol::lines::{header as fields, testing, Header, Line};
+use protocol::lines::{header as fields, testing, Header, Line, SESSION_PREFIX};
 use protocol::reply::Sink;
 use protocol::results::{Results, Value};
 use protocol::sockets::Alarm;
@@ -437,6 +437,26 @@ fn a_closing_router_refuses_at_its_end_what_no_worker_has() {
     bench.routing.close();
     bench.write("c", 4);
     assert_eq!(bench.replies(), ["c 2 UNAVAILABLE", "c 3 UNAVAILABLE", "c 4 UNAVAILABLE"]);
+    bench.assert_settled();
+}
+
+#[test]
+fn a_closed_router_tells_sessions_to_leave_their_connections() {
+    let (mut bench, token) = (Bench::new(), [&SESSION_PREFIX[..], &[0u8; 17][..]].concat());
+    let send = |bench: &mut Bench, header: Header| {
+        bench.routing.accept(token.as_slice().into(), b"", &[&header[..], EMPTY]);
+    };
+    bench.routing.sessions.open(&token, b"", 0);
+    bench.routing.lane(0).is_draining = true;
+    send(&mut bench, header(1, 0));
+    bench.routing.begin_close();
+    send(&mut bench, header(2, 0));
+    assert!(bench.replies().is_empty());
+    bench.routing.close();
+    send(&mut bench, header(3, 0));
+    send(&mut bench, header(4, fields::CONTROL));
+    let codes: Vec<_> = bench.routing.outlet.replies.iter().map(|reply| reply.2.as_str()).collect();
+    assert_eq!(codes, ["NOSESSION", "NOSESSION", "NOSESSION", "UNAVAILABLE"]);
     bench.assert_settled();
 }
 

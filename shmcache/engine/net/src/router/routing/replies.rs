@@ -1,7 +1,8 @@
 //! Replies and refusals on their way to a client. Those to the parts of a bundle are collected into one message.
 
-use super::Routing;
+use super::{Phase, Routing};
 use crate::router::message::{Client, Outlet, Payload, Request, Route};
+use crate::router::sessions::is_token;
 use protocol::bundle::{Bundle, DEFERRED};
 use protocol::lines::{header as fields, Header};
 use protocol::reply::Sink;
@@ -132,6 +133,11 @@ impl<O: Outlet> Routing<O> {
 
     pub fn refuse_with(&mut self, route: Route, request: &Header, code: &str, text: &str, reason: Option<Reason>) {
         self.counts.refused += 1;
+        // After UNAVAILABLE, the client would retry on this connection. No thread reads it any more, so the write would be in doubt.
+        // A control call may be the handshake, which clients do not repeat after NOSESSION.
+        let is_last = self.phase == Phase::Closed && code == "UNAVAILABLE";
+        let ends_session = is_last && is_token(&route.client) && request[1] & fields::CONTROL == 0;
+        let code = if ends_session { "NOSESSION" } else { code };
         let (mut header, mut payload) = (*request, Vec::new());
         header[..2].copy_from_slice(&[fields::VERSION, fields::ERROR]);
         header[4..8].copy_from_slice(&self.view.epoch.to_le_bytes());
