@@ -27,6 +27,7 @@ nav:
   - Start:
       - Overview: index.md
       - tutorial.md
+      - reference/glossary.md
       - CHANGELOG.md
   - Python:
       - FastAPI: guides/fastapi.md
@@ -82,7 +83,6 @@ nav:
       - reference/benchmarks.md
       - Benchmark results: reference/benchmark-results/README.md
       - reference/benchmark-results/further.md
-      - reference/glossary.md
   - Development:
       - CONTRIBUTING.md
       - internals/architecture.md
