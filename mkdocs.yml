@@ -28,6 +28,7 @@ nav:
       - Overview: index.md
       - tutorial.md
       - reference/glossary.md
+      - operations/deployment.md
       - CHANGELOG.md
   - Python:
       - FastAPI: guides/fastapi.md
