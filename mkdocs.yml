@@ -27,6 +27,8 @@ nav:
   - Start:
       - Overview: index.md
       - tutorial.md
+      - reference/glossary.md
+      - operations/deployment.md
       - CHANGELOG.md
   - Python:
       - FastAPI: guides/fastapi.md
@@ -82,7 +84,6 @@ nav:
       - reference/benchmarks.md
       - Benchmark results: reference/benchmark-results/README.md
       - reference/benchmark-results/further.md
-      - reference/glossary.md
   - Development:
       - CONTRIBUTING.md
       - internals/architecture.md
