@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from shmcache.limits import LINK_SILENCE_MS_MAX, PAUSE_S_MAX, REPLICAS_MAX
+from shmcache.limits import LEAVING_S_MAX, LINK_SILENCE_MS_MAX, PAUSE_S_MAX, REPLICAS_MAX
 from shmcache.protocol.connections.curve import is_loopback
 from shmcache.protocol.shm.replication import (
     FSYNCS_AT,
@@ -77,6 +77,7 @@ class Acknowledgements:
         """None outside of a cluster, and until its orders are read."""
         self._members = self._offline_rows = 0
         self._pause, self._is_closed = region.pause(), False
+        self._standby_leaves_by = 0.0
         for row in range(REPLICAS_MAX):
             region.clear_row(row)
         self._replaced_at: dict[str, float] = {}
@@ -140,18 +141,28 @@ class Acknowledgements:
             self._begin_pause(len(online), now)
         return online
 
+    def expect_no_standby(self, now: float) -> None:
+        """After a takeover from a stopping primary. That node is now the standby, but is dropped before it can announce its absence."""
+        self._standby_leaves_by = now + LEAVING_S_MAX
+        self._begin_pause(1, now)
+
     def _begin_pause(self, online: int, now: float) -> None:
         self._pause = Pause(now + PAUSE_S_MAX, max(online, self._pause.expected))
         self._publish_pause({}, now)
 
     def _publish_pause(self, heads: dict[int, int], now: float) -> None:
         """It counts replicas and names none, because one may return with a new id."""
+        known = max(len(self._counted()), self._members)
         # After a warm restart in another time namespace, the stored end means nothing.
-        until, expected = min(self._pause.until, now + PAUSE_S_MAX), min(self._pause.expected, len(self._counted()))
-        available = sum(
-            one.backlog_ends is not None and one.has(one.backlog_ends) and self.is_close(one, heads)
+        until, expected = min(self._pause.until, now + PAUSE_S_MAX), min(self._pause.expected, known)
+        ready = {
+            one.replica_id
             for one in (() if self._is_closed else self._online(now))
-        )
+            if one.backlog_ends is not None and one.has(one.backlog_ends) and self.is_close(one, heads)
+        }
+        # In a cluster, no acknowledgement counts without the standby's.
+        counts = self._standbys is None or (bool(self._standbys) and ready.issuperset(self._standbys))
+        available = len(ready) if counts and now >= self._standby_leaves_by else 0
         self._pause = Pause(until, expected) if now < until and available < expected else Pause()
         self._region.store_pause(self._pause, available)
 
@@ -182,6 +193,8 @@ class Acknowledgements:
     def require(self, standbys: list[str], members: int) -> None:
         """In a cluster: the replicas that must have a write before it counts as acknowledged, and how many the set has."""
         self._standbys, self._members = standbys, members
+        if not standbys:
+            self._standby_leaves_by = 0.0
         self._publish_standbys()
         self._publish_known()
 

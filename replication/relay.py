@@ -157,8 +157,7 @@ class Relay:
         self._report_readiness(now)
         self.roles.tick(now)
         self._lineage.tick()
-        if self.steering is None:
-            self.restarts.tick([link.stream for link in self.roles.links.values() if link.stream], now)
+        self.restarts.tick([link.stream for link in self.roles.links.values() if link.stream], now)
         if now >= self._review_at:
             self._review_at = now + REVIEW_MS / 1000
             self.followers.review(now)
@@ -277,10 +276,10 @@ class Relay:
                 if follower := node.acks.followers.get(replica):
                     follower.libraries = known
                 return node.libraries.answer(known)
-            case _ if self.steering is not None:
-                return self.steering.on_call(caller, call)
             case messages.Absence():
                 return self.restarts.on_absence(caller, call)
+            case _ if self.steering is not None:
+                return self.steering.on_call(caller, call)
             case messages.Replicate(primary):
                 roles.demote(caller, primary)
             case messages.Promote():

@@ -1,4 +1,4 @@
-"""Planned restarts outside a cluster, for both sides of a link (docs/internals/architecture.md).
+"""Planned restarts, for both sides of a link (docs/internals/architecture.md).
 
 Before a process stops that acknowledgements depend on, the primary pauses the writes that need them,
 and the replica acknowledges all earlier writes.

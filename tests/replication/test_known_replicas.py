@@ -9,7 +9,7 @@ import redis
 
 import shmcache
 from shmcache.errors import NotReplicated
-from shmcache.limits import PAUSE_S_MAX, RELAY_TEXT_CHARS_MAX, REPLICAS_MAX
+from shmcache.limits import LEAVING_S_MAX, PAUSE_S_MAX, RELAY_TEXT_CHARS_MAX, REPLICAS_MAX
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from shmcache.replication.acks import Acknowledgements
 from tests.replication.pairs import relay_pid, relay_pid_or_none, replica, status
@@ -163,4 +163,38 @@ def test_a_pause_outlives_the_relay_until_the_replica_has_caught_up_or_is_given_
     elif end == "forget":
         table.acks.forget("rebooted")
     table.wait(PAUSE_S_MAX if end == "timeout" else 0.001)
+    assert not table.region.word(Word.PAUSE)
+
+
+@pytest.mark.parametrize("standbys", [[], ["a"], ["a", "b"], ["b"]])
+def test_in_a_cluster_a_pause_outlives_the_relay_and_counts_no_replica_without_the_standbys(
+    table: Table, standbys: list[str]
+) -> None:
+    table.join("a", "h")
+    table.join("b", name="other")
+    table.acks.close(table.now)
+    table.acks = Acknowledgements(table.region, 1, 0, 1 << 20)
+    table.acks.require(standbys, 2)
+    table.wait(0.001)
+    table.join("b", name="other")
+    table.acks.followers["b"].await_return({})
+    table.wait(0.001)
+    available = table.region.word(Word.PAUSE) & 0xFF
+    assert (available, table.region.pause().expected) == (int(standbys == ["b"]), 2)
+
+
+@pytest.mark.parametrize("is_dropped", [True, False])
+def test_a_stopping_former_primary_does_not_end_the_pause(table: Table, is_dropped: bool) -> None:
+    table.acks.require(["a"], 1)
+    table.acks.expect_no_standby(table.now)
+    table.join("a", "h")
+    table.acks.followers["a"].await_return({})
+    table.ack("a")
+    assert table.region.pause().expected == 1
+    if is_dropped:
+        table.acks.require([], 1)
+        table.acks.require(["a"], 1)
+    else:
+        table.wait(LEAVING_S_MAX)
+    table.ack("a")
     assert not table.region.word(Word.PAUSE)

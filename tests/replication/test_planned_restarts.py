@@ -1,4 +1,4 @@
-"""With `ack`, a planned restart of either side of a pair loses no popped element."""
+"""With `ack`, a planned restart of either side of a pair or replica set loses no popped element."""
 
 import contextlib
 import itertools
@@ -14,10 +14,13 @@ from redis.retry import Retry
 import shmcache
 from cli.replication import relay_call
 from shmcache.errors import NotReplicated, Unavailable
+from tests.cluster.conftest import etcd as etcd
 from tests.replication.pairs import pair, relay_pid, replica, status
 from tests.server.test_rolling import restart
+from tests.support.etcd import EtcdCluster
 from tests.support.instance import wait_until
 from tests.support.ports import free_port
+from tests.support.replica_set import replica_set
 from tests.support.signals import stopped
 from tests.support.tiers import scaled
 from tests.support.wire import wire
@@ -94,6 +97,30 @@ def test_no_job_is_lost(side, kind):
         await_progress()
         # A quick restart loses nothing even without a pause. A replica's workers and relay have one each.
         assert one.log().count("planned restart") > ((side, kind) == ("replica", "rolling"))
+
+
+@pytest.mark.parametrize("side", ["primary", "standby"])
+def test_a_rolling_restart_of_a_cluster_node_pauses_pops(etcd: EtcdCluster, side: str) -> None:
+    with replica_set(etcd, (1, 1), ack="1", ack_timeout=50_000, failover_after="6s") as nodes:
+        primary, standby = nodes.settle()
+        with connect(primary, "url") as client:
+            client.rpush("jobs", "job")
+            assert restart(primary if side == "primary" else standby, "--rolling").returncode == 0
+            assert "planned restart" in primary.log()
+            assert client.lpop("jobs") == b"job"
+
+
+def test_while_the_only_standby_is_stopped_pops_are_not_executed(etcd: EtcdCluster) -> None:
+    with replica_set(etcd, (1, 1), failover_after="6s") as nodes:
+        primary, standby = nodes.settle()
+        with connect(primary, "url") as client, shmcache.connect(primary.url, ack=1, timeout=0.3) as hasty:
+            client.rpush("jobs", "job")
+            assert standby.stop() == 0
+            with pytest.raises(shmcache.ShmcacheError):
+                hasty.lpop("jobs")
+            assert client.with_options(ack="standby", ack_timeout=50).rpush("jobs", "next") == 2
+            standby.start()
+            assert client.with_options(ack=1, ack_timeout=50).lpop("jobs") == b"job"
 
 
 def test_while_the_replica_is_stopped_writes_that_need_it_are_not_executed():

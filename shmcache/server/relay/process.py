@@ -191,10 +191,11 @@ class RelayProcess:
         while not self._stop.set:
             self._turn()
         outlives_workers = self._settings.outlives_workers and self._directory.snapshot().state == "stopping"
-        if self._cluster is None:
-            self._step(events.Restarting(is_absent=True, pauses_writes=not outlives_workers))
-            while not self.relay.restarts.is_drained:
-                self._turn()
+        # The replicas of a node that has just handed over still count as online, but follow its successor.
+        pauses_writes = not outlives_workers if self._cluster is None else self.relay.node.state.is_primary
+        self._step(events.Restarting(is_absent=True, pauses_writes=pauses_writes))
+        while not self.relay.restarts.is_drained:
+            self._turn()
         self._step(events.Stopping(is_drained=False))
         if self._cluster is not None:
             self._drain()
@@ -385,7 +386,10 @@ class RelayProcess:
         self._version = self._directory.version, self.relay.restarts.needs_workers
         snapshot = self._directory.snapshot()
         states = {record.state for record in snapshot.shards}
-        self._is_absent = self._stop.set or "draining" in states or (self._is_absent and states != {"serving"})
+        # A node's agent stops first and gives up the standby's role. After that, no write could be drained.
+        is_last_standby = self._cluster is not None and not self.relay.node.memory.has_spare_node
+        is_leaving = self._stop.set or (snapshot.state == "stopping" and is_last_standby)
+        self._is_absent = is_leaving or "draining" in states or (self._is_absent and states != {"serving"})
         self._step(events.Restarting(self._is_absent))
         if self.relay.restarts.needs_workers:
             shards = (replace(one, state="serving") if one.state == "draining" else one for one in snapshot.shards)
