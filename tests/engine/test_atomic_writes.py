@@ -119,6 +119,19 @@ def test_a_value_that_fits_only_in_place_of_the_old_one_is_atomic_and_evicts_lit
         assert owner.command("DBSIZE") == keys
 
 
+@pytest.mark.slow
+def test_repeated_replacements_stay_within_the_limit_and_evict_little():
+    with shard(memory_bytes=24 << 20, policy="allkeys-lru") as (owner, _):
+        owner.command("ZADD", "a", *(word for number in range(15_000) for word in (number, f"{number:0200}")))
+        owner.command("COPY", "a", "b")
+        while owner.memory[0] < owner.memory[1] - 50_000:
+            owner.command("SET", f"fill{owner.memory[0]}", bytes(1000))
+        keys = owner.command("DBSIZE")
+        for _ in range(30):
+            owner.command("COPY", "a", "b", "REPLACE")
+        assert (owner.command("DBSIZE") > 0.98 * keys, owner.memory[0] <= owner.memory[1]) == (True, True)
+
+
 def test_a_swap_succeeds_in_a_full_cache():
     with shard(memory_bytes=MEMORY, policy="noeviction") as (owner, _):
         keys = fill(owner)

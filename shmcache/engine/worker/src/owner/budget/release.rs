@@ -125,11 +125,13 @@ impl Owner {
     }
 
     /// Evict a key because partly filled slabs take more than the bound allows. Held locks and large keys stay.
+    /// A write with credit exceeds the bound instead, because it frees as much afterwards.
     pub(super) fn evict_for_bound(&mut self) -> bool {
         let is_strict = self.memory_bytes() >= STRICT_LIMIT_BYTES_MIN && self.evicts() && self.removes_keys();
         self.free_dying()
             || is_strict
                 && !self.is_loading()
+                && self.budget.credit.bytes == 0
                 && !self.cache_has_room(SLAB_BYTES)
                 && (self.draw_pages(SLAB_BYTES) == Ok(true) || self.evict_smaller_than(self.memory_bytes() / SLACK_DIVISOR))
     }

@@ -457,6 +457,8 @@ impl Owner {
             self.collections.condemn(large.collection());
             return Err(error);
         }
+        // Repay the credit now, or other shards would evict keys for it.
+        while credit > 0 && self.used_bytes() > self.memory_bytes() && self.free_dying() {}
         Ok(large)
     }
 
