@@ -117,6 +117,15 @@ def test_reads_among_writes_need_no_worker(server, local, way):
             assert send(case.commands) == [1, b"1", *range(1, 71), b"70"]
 
 
+@pytest.mark.parametrize("way", ["shm", "shm-asyncio"])
+def test_a_client_that_sends_only_mixed_pipelines_uses_all_workers(server, local, way):
+    case = Case(server, local, "INCR Q:a; GET D:a; GET Q:a")
+    with sender(server, way) as send:
+        assert [send(case.commands)[2] for _ in range(3)] == [b"1", b"2", b"3"]
+        with stopped(server.worker_pid(0)):
+            assert send(case.commands) == [4, None, b"4"]
+
+
 @pytest.mark.slow
 def test_a_read_follows_a_write_that_the_router_has_refused_at_first():
     with running_instance(workers=2, outstanding_per_client=1) as one, shmcache.connect(one.url) as client:

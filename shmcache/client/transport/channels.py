@@ -84,7 +84,7 @@ class Channels:
         """The frames for a router share one line."""
         for one in sent:
             endpoint = one.known[0].endpoint
-            if endpoint not in used and (one.line is not None or endpoint.startswith(LINE)):
+            if endpoint not in used and one.line is not None:
                 used[endpoint] = _channel_of(endpoint, one.line)
             if one.number and type(channel := used[endpoint]) is SocketChannel:
                 channel.expect(one.number, one.reply)

@@ -195,12 +195,13 @@ class LoopChannels:
                 assert not isinstance(channel, LoopStream)
                 channel.expect(one.number, inbox)
                 sent.append((channel, one.number))
+        expected = len(inbox.replies) + len(sent)
         for channel in used.values():
             # This also asks the worker to ring.
             channel.drain()
         until, timer = min(rest.deadline.at, time.monotonic() + POLL_S), self._timer
         try:
-            while len(inbox.replies) < len(rest.sent) and time.monotonic() < until:
+            while len(inbox.replies) < expected and time.monotonic() < until:
                 await timer.wait(inbox, until)
         except BaseException as error:
             self._end_call(

@@ -215,18 +215,18 @@ impl PyDispatcher {
         flags | if options.is_empty() { 0 } else { OPTIONS }
     }
 
-    /// A flight with an idle line to the frame's worker, if there is one.
+    /// A flight with an idle line to the frame's worker, if there is one. A flight that `may_lack_line` is otherwise sent by Python.
     #[inline(always)]
-    fn flight(&self, py: Python, frame: Frame, slot: Option<u16>, host: Option<&Py<PyLine>>) -> Option<Flight> {
+    fn flight(&self, py: Python, frame: Frame, slot: Option<u16>, host: Option<&Py<PyLine>>, may_lack_line: bool) -> Option<Flight> {
         let (pool, _) = self.instance.ways[frame.shard as usize].as_ref()?;
-        let line = host.map_or_else(|| pool.get().take(), |line| Some(line.clone_ref(py)))?;
+        let mut line = host.map_or_else(|| pool.get().take(), |line| Some(line.clone_ref(py)));
         let is_new_at_router = self.instance.reader.is_none() && host.is_none();
-        if is_new_at_router && line.borrow(py).line.session().is_some_and(|session| monotonic_coarse_us() >= session.valid_until_us) {
+        let has_expired = |line: &Py<PyLine>| line.borrow(py).line.session().is_some_and(|session| monotonic_coarse_us() >= session.valid_until_us);
+        if let Some(line) = line.take_if(|line| is_new_at_router && has_expired(line)) {
             pool.get().give(py, line);
-            return None;
         }
-        Some(Flight {
-            line: Some(line),
+        (line.is_some() || may_lack_line).then(|| Flight {
+            line,
             is_guest: host.is_some(),
             is_deferred: false,
             slot: slot.unwrap_or(self.slots.slot_in(frame.shard)),
@@ -434,7 +434,7 @@ impl PyDispatcher {
     }
 
     /// Flights for all frames and their payloads, or for none if one is too large or lacks a line.
-    fn prepare(&self, py: Python, frames: Vec<Frame>, data: &[u8], units: &[Unit]) -> Option<(Vec<Flight>, Vec<Vec<u8>>)> {
+    fn prepare(&self, py: Python, frames: Vec<Frame>, data: &[u8], units: &[Unit], may_lack_lines: bool) -> Option<(Vec<Flight>, Vec<Vec<u8>>)> {
         let fits = |frame: &Frame| frame.places.iter().map(|&at| units[at].bytes.len()).sum::<usize>() <= self.instance.frame_bytes;
         if !self.is_current() || !frames.iter().all(fits) {
             return None;
@@ -442,7 +442,7 @@ impl PyDispatcher {
         let (count, mut flights) = (frames.len(), Vec::<Flight>::new());
         for frame in frames {
             let host = flights.first().filter(|_| self.instance.reader.is_none()).and_then(|first| first.line.as_ref());
-            let Some(flight) = self.flight(py, frame, None, host) else { break };
+            let Some(flight) = self.flight(py, frame, None, host, may_lack_lines) else { break };
             flights.push(flight);
         }
         if flights.len() < count {
@@ -522,7 +522,7 @@ impl PyDispatcher {
             keep_scratch(payload);
             return result;
         }
-        let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(py, frame, slot, None)).flatten() else {
+        let Some(flight) = (payload.len() <= instance.frame_bytes).then(|| self.flight(py, frame, slot, None, false)).flatten() else {
             return detour();
         };
         let flights = &mut [flight];
@@ -594,7 +594,9 @@ impl PyDispatcher {
                 let shard = deferred.iter().fold(Reach::Any, |reach, &at| reach.and(units[at].reach)).shard();
                 frames.push(Frame { shard, flags: READ_ONLY, places: deferred[..].into() });
             }
-            let Some((mut flights, mut payloads)) = self.prepare(py, frames, &data, &units) else {
+            // Python's own plan would use one worker, and so never open the lines that this plan needs.
+            let may_lack_lines = !sends_reads && !deferred.is_empty();
+            let Some((mut flights, mut payloads)) = self.prepare(py, frames, &data, &units, may_lack_lines) else {
                 return self.hand_over(py, &mut [], &results[..done], until_us);
             };
             if let Some((flight, payload)) = flights.last_mut().zip(payloads.last_mut()).filter(|_| sends_reads) {
