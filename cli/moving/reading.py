@@ -159,8 +159,12 @@ class FolderSource:
             with private_engine(self._memory) as (owner, reader):
                 # A replica neither expires nor evicts, and may take more than it was given.
                 owner.configure(replica=True)
+                owner.begin_load()
                 try:
-                    load(self._restore, shard, self._shards, slots, functools.partial(self._apply, owner), self._cipher)
+                    is_complete = False
+                    while not is_complete:
+                        load(self._restore, shard, self._shards, slots, functools.partial(self._apply, owner), self._cipher)
+                        is_complete = owner.end_load()
                 except _engine.EngineError as error:
                     raise DamagedFile(str(self._restore.folder), 0, f"shard {shard} cannot be read: {error}") from None
                 yield from entries(reader, 0, functools.partial(owner.command, "DUMP"))

@@ -1,11 +1,14 @@
 """Filling a shard in bulk: an index that is sized in advance, and records that are not logged."""
 
-from contextlib import suppress
+import uuid
+from contextlib import closing, suppress
 
 import pytest
 
 from shmcache import _engine
+from shmcache.protocol.shm.replication import ReplicationRegion, Word
 from tests.engine.regions import settle, walk
+from tests.support.instance import remove_objects
 
 KEYS = 40_000
 LIMIT_BYTES = 2 << 20
@@ -102,6 +105,29 @@ def test_a_load_keeps_a_collection_that_was_renamed_during_the_snapshot(writers,
         assert target.owner.end_load() == is_last_pass
     settle(source.owner)
     assert (target.command("HLEN", "{a}before"), target.owner.digest()) == (300, source.owner.digest())
+
+
+@pytest.fixture
+def syncing_region():
+    name = f"t{uuid.uuid4().hex[:10]}"
+    with closing(ReplicationRegion.take(name, 1)) as region:
+        region.store(Word.FULL_SYNCS, 1)
+        yield region
+    remove_objects(name)
+
+
+def test_a_worker_that_starts_during_a_sync_keeps_a_renamed_collection(writers, syncing_region):
+    source, target, records = writers(), writers(replica=True), []
+    fill = ("HSET", "{a}now", *(word for number in range(300) for word in (number, bytes(500))))
+    for command in fill, ("RENAME", "{a}now", "{a}before"), fill:
+        source.command(*command)
+        records.append(source.news())
+    target.owner.follow_syncs(syncing_region.acks(is_in_cluster=False))
+    for at in 0, 2, 1, 2:
+        target.owner.apply(records[at])
+        settle(target.owner)
+    syncing_region.store(Word.FULL_SYNCS, 2)
+    assert len(target.command("HKEYS", "{a}before")) == 300
 
 
 def test_unlogged_records_leave_a_gap_in_the_log(source, writers):

@@ -80,7 +80,9 @@ impl Owner {
                 self.collections.foreign.extend(self.collections.dying.pop_front());
                 continue;
             }
-            if self.is_replica() && self.collections.syncing.contains(&id.slot) {
+            // A worker that has started during a sync does not know all of its slots.
+            let may_be_syncing = self.is_syncing() && !self.is_loading();
+            if may_be_syncing || self.is_replica() && self.collections.syncing.contains(&id.slot) {
                 break;
             }
             // It may have been given a root again.
