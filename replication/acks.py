@@ -141,6 +141,10 @@ class Acknowledgements:
             self._begin_pause(len(online), now)
         return online
 
+    def is_spare(self, follower: Follower) -> bool:
+        """Whether it is a cluster's replica other than the standby."""
+        return self._standbys is not None and follower.replica_id not in self._standbys
+
     def expect_no_standby(self, now: float) -> None:
         """After a takeover from a stopping primary. That node is now the standby, but is dropped before it can announce its absence."""
         self._standby_leaves_by = now + LEAVING_S_MAX

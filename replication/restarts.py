@@ -95,6 +95,9 @@ class Restarts:
             # Not the positions in their replies: a coordinator writes in other workers' logs.
             drain.ends = self._node.heads()
         connected = (one for one in drain.followers if one.is_connected(now))
+        if now > drain.until - LEAVING_S_MAX + LEAVING_SILENCE_S_MAX:
+            # A stalled replica must not pause the writes that only need the standby.
+            connected = (one for one in connected if not self._node.acks.is_spare(one))
         return now > drain.until or all(drain.ends is not None and one.has(drain.ends) for one in connected)
 
     def _notify(self, stream: Stream, now: float) -> Notice:

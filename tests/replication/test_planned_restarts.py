@@ -116,6 +116,7 @@ def test_while_the_only_standby_is_stopped_pops_are_not_executed(etcd: EtcdClust
         with connect(primary, "url") as client, shmcache.connect(primary.url, ack=1, timeout=0.3) as hasty:
             client.rpush("jobs", "job")
             assert standby.stop() == 0
+            wait_until(lambda: "planned restart" in primary.log(), 5, "the standby's notice came in time")
             with pytest.raises(shmcache.ShmcacheError):
                 hasty.lpop("jobs")
             assert client.with_options(ack="standby", ack_timeout=50).rpush("jobs", "next") == 2
