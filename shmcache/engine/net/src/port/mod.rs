@@ -4,7 +4,6 @@
 //! The threads never take the GIL. What needs Python becomes an `Event`, and only that connection waits for the answer.
 
 mod accepting;
-mod answers;
 mod batches;
 mod commands;
 mod connection;

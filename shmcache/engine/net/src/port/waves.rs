@@ -3,6 +3,8 @@
 //! A unit that was not executed is sent again here. Python takes over when that needs a pause or a decision,
 //! and when there is no channel to a worker that takes units.
 
+mod answers;
+
 use super::commands::Timer;
 use super::connection::{Closing, Connection, Verdict, Wait};
 use super::huge::Huge;

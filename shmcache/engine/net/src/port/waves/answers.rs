@@ -1,11 +1,11 @@
 //! Turning a worker's answer to a unit into its reply, or into a failure that `waves.rs` repeats.
 
-use super::connection::{Connection, Verdict};
-use super::results::write;
-use super::transactions::Step;
-use super::units::{Form, Kind, State};
-use super::waves::{Failure, Known};
-use super::{rows, Context, Event};
+use super::{Failure, Known};
+use crate::port::connection::{Connection, Verdict};
+use crate::port::results::write;
+use crate::port::transactions::Step;
+use crate::port::units::{Form, Kind, State};
+use crate::port::{rows, Context, Event};
 use protocol::plan::Reach;
 use protocol::prefixes::KeysAt;
 use protocol::reply::Sink;
@@ -21,7 +21,7 @@ const PARKED_BRIEFLY: Duration = Duration::from_micros(300);
 impl Connection {
     /// A shard has answered a unit. `took`: how long its frame was in flight.
     #[inline]
-    pub(super) fn take_answer(
+    pub(in crate::port) fn take_answer(
         &mut self,
         cx: &mut Context,
         at: usize,
@@ -94,7 +94,7 @@ impl Connection {
     }
 
     /// The last unit is a transaction without any command for the shards.
-    pub(super) fn take_local_exec(&mut self, cx: &mut Context) {
+    pub(in crate::port) fn take_local_exec(&mut self, cx: &mut Context) {
         self.take_results(cx, self.queue.units.len() - 1, &mut Results(b"\xa2OK"))
             .expect("that is the result of MULTI");
     }
@@ -104,7 +104,7 @@ impl Connection {
     }
 
     #[inline]
-    pub(super) fn take_results(&mut self, cx: &mut Context, at: usize, results: &mut Results) -> Result<(), Malformed> {
+    pub(in crate::port) fn take_results(&mut self, cx: &mut Context, at: usize, results: &mut Results) -> Result<(), Malformed> {
         if self.tracking.is_some() && at == self.queue.written && self.queue.is_blocking() {
             self.tell_served(cx, at);
         }
