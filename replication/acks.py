@@ -166,7 +166,7 @@ class Acknowledgements:
         }
         # In a cluster, no acknowledgement counts without the standby's.
         counts = self._standbys is None or (bool(self._standbys) and ready.issuperset(self._standbys))
-        available = len(ready) if counts and now >= self._standby_leaves_by else 0
+        available = len(ready) if counts and (len(ready) > 1 or now >= self._standby_leaves_by) else 0
         self._pause = Pause(until, expected) if now < until and available < expected else Pause()
         self._region.store_pause(self._pause, available)
 
@@ -196,9 +196,9 @@ class Acknowledgements:
 
     def require(self, standbys: list[str], members: int) -> None:
         """In a cluster: the replicas that must have a write before it counts as acknowledged, and how many the set has."""
-        self._standbys, self._members = standbys, members
-        if not standbys:
+        if standbys != self._standbys:
             self._standby_leaves_by = 0.0
+        self._standbys, self._members = standbys, members
         self._publish_standbys()
         self._publish_known()
 

@@ -64,8 +64,8 @@ class Steering:
             self._progress = _Progress(orders)
             standbys = [replica_id_of(one) for one in orders.standbys]
             self._node.acks.require(standbys, len(orders.members))
-            memory, takes_over = self._node.memory, (before.role, orders.role) == ("replica", "primary")
-            if takes_over and memory.state.cause == "leave" and not memory.has_spare_node:
+            takes_over = (before.role, orders.role) == ("replica", "primary")
+            if takes_over and self._node.memory.state.cause == "leave":
                 self._node.acks.expect_no_standby(self._node.context.now)
             self._roles.obey(
                 orders, reconnects=(before.primary, before.epoch) != (orders.primary, orders.epoch)

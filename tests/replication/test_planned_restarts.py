@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -114,9 +115,15 @@ def test_while_the_only_standby_is_stopped_pops_are_not_executed(etcd: EtcdClust
     with replica_set(etcd, (1, 1), failover_after="6s") as nodes:
         primary, standby = nodes.settle()
         with connect(primary, "url") as client, shmcache.connect(primary.url, ack=1, timeout=0.3) as hasty:
-            client.rpush("jobs", "job")
-            assert standby.stop() == 0
-            wait_until(lambda: "planned restart" in primary.log(), 5, "the standby's notice came in time")
+            client.rpush("jobs", "first", "job")
+            with ThreadPoolExecutor(2) as pool, stopped(standby.worker_pid()):
+                popped = pool.submit(client.with_options(ack=1, ack_timeout=15).lpop, "jobs")
+                wait_until(lambda: client.llen("jobs") == 1, 30, "the pop waits for the standby")
+                stop = pool.submit(standby.stop)
+                wait_until(lambda: "planned restart" in primary.log(), 5, "the standby's notice came in time")
+                # Longer than the primary needs to drop a standby that declines.
+                time.sleep(2.5)
+            assert (popped.result(), stop.result()) == (b"first", 0)
             with pytest.raises(shmcache.ShmcacheError):
                 hasty.lpop("jobs")
             assert client.with_options(ack="standby", ack_timeout=50).rpush("jobs", "next") == 2

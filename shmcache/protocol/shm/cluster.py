@@ -158,11 +158,6 @@ class Memory:
         """The members that may become the primary: all but the read replicas."""
         return [node for node in self.members() if not node.is_read_replica]
 
-    @property
-    def has_spare_node(self) -> bool:
-        """Whether the set can have a primary and a standby while one more node is stopped."""
-        return sum(node.name != self.node.name and not node.is_stopped for node in self.eligible()) > 1
-
     def states(self) -> dict[str, SetState]:
         """Of all sets, this node's first. A set that has not started yet has version 0."""
         others = (name for name in self.owners.sets if name != self.set)

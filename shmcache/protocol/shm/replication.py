@@ -28,6 +28,7 @@ import json
 import os
 import secrets
 import struct
+import time
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
 from typing import Any, Final, Literal, NamedTuple, Self
@@ -302,6 +303,11 @@ class ReplicationRegion:
     def upstream_history(self) -> int:
         """0 at a primary, and at a replica that has not reached its upstream yet."""
         return self.word(Word.UPSTREAM_HISTORY) if self.word(Word.IS_REPLICA) else 0
+
+    @property
+    def needs_workers(self) -> bool:
+        """Whether an upstream may wait for records that this replica has yet to apply."""
+        return time.monotonic() * 1000 < self.word(Word.WORKERS_NEEDED_UNTIL_MS)
 
     def count_empty_sync(self) -> None:
         """Readers of the logs then treat what follows as other data."""

@@ -28,12 +28,14 @@ from ...limits import (
     AGENT_SIGN_OFF_S,
     AGENT_TICK_MS,
     ETCD_SILENCE_S,
+    LEAVING_S_MAX,
     SWITCHOVER_S_MAX,
 )
 from ...protocol.connections.security import Security
 from ...protocol.shm.cluster import ClusterRegion, Word, boot_us, known_nodes
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.persistence import PersistenceRegion, State
+from ...protocol.shm.replication import ReplicationRegion
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
 from ...protocol.wire.slot_owners import text_of
@@ -225,8 +227,9 @@ class Agent:
     def _sign_off(self) -> None:
         """At a graceful stop: hand over if another node can take the role, then tell etcd."""
         view, node = self._view, self._node
-        self._leave()
         until = time.monotonic() + SWITCHOVER_S_MAX
+        self._await_drain()
+        self._leave()
         while not has_left(view) and self._can_leave(is_stopping=True) and time.monotonic() < until:
             self._step()
         view.records_stop = _has_aof(self._settings.instance)
@@ -248,6 +251,16 @@ class Agent:
             )
         elif view.is_primary and view.memory.state.awaited:
             self._log.info("cluster: stopping without a handover; nodes with older data wait for this one")
+
+    def _await_drain(self) -> None:
+        """The standby keeps its role until it has acknowledged the writes in progress."""
+        view, until = self._view, time.monotonic() + LEAVING_S_MAX
+        with (
+            contextlib.suppress(ShmcacheError),
+            contextlib.closing(ReplicationRegion.open(self._settings.instance)) as region,
+        ):
+            while view.memory.state.standby == view.id and region.needs_workers and time.monotonic() < until:
+                self._step()
 
     def _leave(self) -> None:
         view = self._view

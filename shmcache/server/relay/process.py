@@ -131,6 +131,7 @@ class RelayProcess:
         self._ringer = Ringer()
         self._bell = Doorbell(bell_path(settings.folder, settings.instance, "relay"), settings.gid)
         self._version, self._is_stopping, self._is_absent = (-1, False), False, False
+        self._leaves_early = False
         self._hub: tuple[str, int] = ("", 0)
         self._hub_connection: Connection | None = None
         self._told_hub: Any = None
@@ -387,8 +388,9 @@ class RelayProcess:
         snapshot = self._directory.snapshot()
         states = {record.state for record in snapshot.shards}
         # A node's agent stops first and gives up the standby's role. After that, no write could be drained.
-        is_last_standby = self._cluster is not None and not self.relay.node.memory.has_spare_node
-        is_leaving = self._stop.set or (snapshot.state == "stopping" and is_last_standby)
+        if snapshot.state == "stopping" and not self._is_stopping:
+            self._leaves_early = self._cluster is not None and not self.relay.node.state.is_primary
+        is_leaving = self._stop.set or self._leaves_early
         self._is_absent = is_leaving or "draining" in states or (self._is_absent and states != {"serving"})
         self._step(events.Restarting(self._is_absent))
         if self.relay.restarts.needs_workers:

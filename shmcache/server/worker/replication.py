@@ -152,7 +152,7 @@ class Replicating:
     @property
     def is_needed(self) -> bool:
         """Whether an upstream may wait for records that this worker has yet to apply."""
-        return self._region is not None and time.monotonic() * 1000 < self._region.word(Word.WORKERS_NEEDED_UNTIL_MS)
+        return self._region is not None and self._region.needs_workers
 
     def fsyncs(self, mark: list[int] | None) -> dict[str, Any]:
         """Which disks have the log up to the `mark` of an earlier answer, or else up to its end."""
