@@ -184,7 +184,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("SWAPDB", "It moves key by key while all clients wait, with a keyspace notification for each key."),
     (
         "SWAPDB",
-        "It is refused if a key of database 0 has over 65,532 bytes. Keys take 4 bytes more in other databases, so a full cache may refuse it with OOM.",
+        "It is refused if a key of database 0 has over 65,532 bytes. Keys take 4 bytes "
+        "more in other databases, so a full cache may refuse it with OOM.",
     ),
     (
         "FLUSHALL, FLUSHDB, SWAPDB",

@@ -133,7 +133,7 @@ class ShardPlanner:
         deferred = NotReached(NotReached.default_code, "not executed: it waits for earlier commands")
         results = [deferred if one is ... else one for one in rest.done]
         results += [None] * (rest.count - len(results))
-        # The reads that a router has deferred come last. They may have overtaken any command that is sent again.
+        # A router's deferred reads come last. They may have overtaken any command that is sent again.
         is_in_order = True
         for sent, request in zip(rest.sent, requests, strict=True):
             found = batch_results(request)
