@@ -212,6 +212,9 @@ def settle_libraries(owner: Owner, is_new: bool) -> None:
 def state_libraries(owner: Owner) -> None:
     """At shard 0: log the function libraries as they are. Raises OSError."""
 
+def libraries_stated_after(data: bytes, time_ms: int) -> bool:
+    """Whether these log records state the function libraries of a later time. Such a record has an old stamp."""
+
 def libraries_record(packed: bytes) -> bytes:
     """The log record that gives a replica these function libraries."""
 

@@ -367,7 +367,7 @@ class _Sources:
         def piece(block: Block) -> Piece:
             records = reader.records(block) if block.head.kind != BlockKind.END else b""
             try:
-                if until_ms and block.head.last_stamp >> 16 > until_ms:
+                if until_ms and (block.head.last_stamp >> 16 > until_ms or _engine.libraries_stated_after(records, until_ms)):
                     records = _before(records, until_ms)
                 if written != self._table:
                     records = self._splitter.split(records)[self._shard]
@@ -379,7 +379,7 @@ class _Sources:
 
 
 def _before(records: bytes, until_ms: int) -> bytes:
-    """The groups of records whose stamps are all not later."""
+    """The groups of records that were written up to that time."""
     kept = []
     at = start = 0
     late = False
@@ -391,7 +391,7 @@ def _before(records: bytes, until_ms: int) -> bytes:
             raise ValueError("a record is truncated")
         at += size
         if not has_more:
-            if not late:
+            if not (late or _engine.libraries_stated_after(records[start:at], until_ms)):
                 kept.append(records[start:at])
             start, late = at, False
     return b"".join(kept)

@@ -8,6 +8,7 @@ import sys
 import time
 from pathlib import Path
 
+import msgpack
 import pytest
 
 import shmcache
@@ -71,6 +72,26 @@ def test_the_aof_has_each_answered_change_at_its_time(tmp_path):
             cache.function_delete("early")
         reboot(instance, workers=3)
         assert names(instance) == ["large"]
+        instance.stop()
+        begin_cold(instance, until=f"{moment:.3f}")
+        assert names(instance) == ["early"]
+
+
+@pytest.mark.slow
+def test_an_upgrade_does_not_date_libraries_back(tmp_path):
+    with kept(tmp_path, aof="always") as instance:
+        load(instance, "early")
+        time.sleep(0.002)
+        moment = time.time()
+        time.sleep(0.002)
+        # The previous release changes only this file. The next worker logs what it finds there.
+        file = instance.folder / f"{instance.name}.functions"
+        file.write_bytes(msgpack.packb([text("late", 1).encode()]))
+        instance.stop()
+        instance.start()
+        assert names(instance) == ["late"]
+        reboot(instance)
+        assert names(instance) == ["late"]
         instance.stop()
         begin_cold(instance, until=f"{moment:.3f}")
         assert names(instance) == ["early"]

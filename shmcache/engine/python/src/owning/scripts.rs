@@ -116,6 +116,11 @@ fn libraries_in<'py>(py: Python<'py>, data: &[u8]) -> Option<Bound<'py, PyBytes>
     found.last().map(|packed| PyBytes::new(py, packed))
 }
 
+#[pyfunction]
+fn libraries_stated_after(data: &[u8], time_ms: u64) -> bool {
+    libraries::stated_after(data, time_ms)
+}
+
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("SCRIPT_NOTICE_S", limits::NOTICE.as_secs_f64())?;
     module.add("LIBRARIES_BYTES_MAX", limits::LIBRARIES_BYTES_MAX)?;
@@ -126,5 +131,6 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(state_libraries, module)?)?;
     module.add_function(wrap_pyfunction!(libraries_record, module)?)?;
     module.add_function(wrap_pyfunction!(libraries_in, module)?)?;
+    module.add_function(wrap_pyfunction!(libraries_stated_after, module)?)?;
     module.add_class::<PyScripts>()
 }

@@ -6,11 +6,13 @@
 //! key       | PREFIX | slot 0 | collection id 0 | 0xf0 |
 //! value     the libraries' texts, as a MessagePack array
 //! created   set if it states the libraries, as in a snapshot, instead of changing them: then its stamp orders nothing
+//! deadline  of such a statement in a log: when it was made, in Unix ms
 //! ```
 //! Shard 0 writes the *pending* file before it logs a record. After the commit it stores the value's digest in its header,
 //! and renames that file to the *current* one. So a pending file with the header's digest is committed, and any other is not.
 
 use super::record::{record_bytes, Effect, Record};
+use super::skim::skim_all;
 use crate::parts::{NAME_AT, PREFIX};
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -40,6 +42,12 @@ pub fn statement(packed: &[u8]) -> Vec<u8> {
     }
     .encode(&mut out);
     out
+}
+
+/// Whether these records have a statement that was made after this time, whatever its stamp says.
+pub fn stated_after(records: &[u8], time_ms: u64) -> bool {
+    let mut found = skim_all(records).filter(|record| record.key == KEY);
+    found.any(|record| Record::decode(record.bytes).is_ok_and(|(record, _)| record.deadline > time_ms))
 }
 
 impl<'a> Record<'a> {

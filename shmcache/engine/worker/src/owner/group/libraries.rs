@@ -2,6 +2,7 @@
 
 use crate::owner::Owner;
 use protocol::Refused;
+use shm::clock::now_ms;
 use shm::layout::{header, Origin};
 use shm::log::libraries::{self, digest, Files, KEY, NONE};
 use shm::log::{Effect, Record};
@@ -10,7 +11,8 @@ use std::io;
 struct Change {
     packed: Vec<u8>,
     origin: Origin,
-    is_statement: bool,
+    /// Unix ms, if it is a statement.
+    stated_ms: Option<u64>,
 }
 
 #[derive(Default)]
@@ -82,7 +84,7 @@ impl Owner {
             stamp: self.last_stamp,
             node: self.node(),
         };
-        self.prepare_libraries(&packed, origin, true)?;
+        self.prepare_libraries(&packed, origin, Some(now_ms()))?;
         self.open_group();
         self.commit_group()
             .map_err(|refused| io::Error::other(format!("{refused:?}")))
@@ -91,16 +93,16 @@ impl Owner {
     /// Have these libraries when the open group commits.
     pub(crate) fn change_libraries(&mut self, packed: &[u8]) -> io::Result<()> {
         let origin = self.next_origin();
-        self.prepare_libraries(packed, origin, false)
+        self.prepare_libraries(packed, origin, None)
     }
 
-    fn prepare_libraries(&mut self, packed: &[u8], origin: Origin, is_statement: bool) -> io::Result<()> {
+    fn prepare_libraries(&mut self, packed: &[u8], origin: Origin, stated_ms: Option<u64>) -> io::Result<()> {
         if let Some(files) = &self.libraries.files {
             files.prepare(packed)?;
             self.libraries.change = Some(Change {
                 packed: packed.to_vec(),
                 origin,
-                is_statement,
+                stated_ms,
             });
         }
         Ok(())
@@ -132,7 +134,9 @@ impl Owner {
                 stamp,
                 node: record.node,
             },
-            record.created,
+            record
+                .created
+                .then(|| if record.deadline == 0 { now_ms() } else { record.deadline }),
         )
         .map_err(|_| Refused::NoSpace)
     }
@@ -145,7 +149,8 @@ impl Owner {
             self.log.stage(Record {
                 event: 0,
                 more,
-                created: change.is_statement,
+                created: change.stated_ms.is_some(),
+                deadline: change.stated_ms.unwrap_or(0),
                 value: &change.packed,
                 ..record
             });
@@ -160,7 +165,7 @@ impl Owner {
         };
         self.map.publish(header::LIBRARIES, digest(&change.packed));
         files.publish(&change.packed);
-        if !change.is_statement {
+        if change.stated_ms.is_none() {
             self.libraries.newest = (self.epoch(), change.origin.stamp);
         }
     }
