@@ -131,11 +131,14 @@ def _read(logs: OwnLogs, shard: int, position: int, most: int) -> LogFrame | Non
     except Overtaken:
         raise ResponseError("GONE", f"the log of shard {shard} no longer has position {position}") from None
     try:
-        return logs.frame(tailer, shard, min(max(most, FETCH_BYTES_MIN), FETCH_BYTES_MAX))
+        frame = logs.frame(tailer, shard, min(max(most, FETCH_BYTES_MIN), FETCH_BYTES_MAX))
     except Overtaken:
         raise ResponseError("GONE", f"the log of shard {shard} no longer has position {position}") from None
     finally:
         tailer.close()
+    if frame is not None and frame.is_torn:
+        raise ResponseError("GONE", f"shard {shard} lacks a large value that changed during or after FLUSHDB or SWAPDB")
+    return frame
 
 
 class Publisher:
@@ -231,7 +234,10 @@ class Publisher:
             self.bytes += len(frame.records)
             self._last_seqs[shard] = frame.last_seq
             self._last_stamps[shard] = max(self._last_stamps[shard], frame.last_stamp)
-            if len(frame.records) > PUBLISHED_BYTES_MAX:
+            if frame.is_torn:
+                # The heartbeat shows the gap, and the refused fetch starts a full sync of this shard.
+                self._heartbeat_due = 0.0
+            elif len(frame.records) > PUBLISHED_BYTES_MAX:
                 # It would hold up all that follows on a slow wire. The heartbeat shows the gap, and who follows fetches it in pieces.
                 self._heartbeat_due = 0.0
                 self.fetches.keep(shard, frame, now)

@@ -1502,6 +1502,8 @@ class LogFrame:
     """Records in `records`."""
     needs: list[tuple[int, int]]
     """(Shard, stamp): up to where that shard's log has parts of transactions of which others are in this frame. Its own shard may be among them."""
+    is_torn: bool
+    """A dropped value has its successor only after a FLUSHDB or SWAPDB, so a replica cannot apply the frame atomically."""
     records: bytes
 
 def pack_frame(

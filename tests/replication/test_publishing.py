@@ -26,7 +26,7 @@ class OneLog:
     def frame(self, tailer: Any, shard: int, most: int, until: int) -> Any:
         self.position += 8
         ends = {"from_position": self.position - 8, "to_position": self.position}
-        return SimpleNamespace(**ends, first_seq=1, last_seq=1, last_stamp=1, needs=[], records=b"12345678")
+        return SimpleNamespace(**ends, first_seq=1, last_seq=1, last_stamp=1, needs=[], is_torn=False, records=b"12345678")
 
 
 @pytest.fixture

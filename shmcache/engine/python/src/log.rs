@@ -23,6 +23,7 @@ struct PyLogFrame {
     last_stamp: u64,
     count: u64,
     needs: Needs,
+    is_torn: bool,
     records: Py<PyBytes>,
 }
 
@@ -150,6 +151,7 @@ impl PyLogTailer {
             last_stamp: frame.last_stamp,
             count: frame.count,
             needs: frame.needs,
+            is_torn: frame.is_torn,
             records: PyBytes::new(py, &frame.records).unbind(),
         }))
     }

@@ -12,6 +12,7 @@
 //!   log's head as it was when the gap was seen: all successors lie below that. A gap in what is added moves that goal again.
 //! * The states between the gap and its successor are none that the shard had. So the relay makes one group of the rest of such a frame
 //!   (`Frame::join_gaps`). The AOF instead notes their time (`Frame::note_gaps`), which point-in-time recovery refuses.
+//! * A sweep ends such a group. If a value is still missing after it, no grouping hides those states (`Frame::is_torn`).
 //!
 //! The successor may be a mere Deadline record, which changes the stamp and has no value. For a key whose value was dropped, such a
 //! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
@@ -24,6 +25,7 @@ use super::merge::join;
 use super::record::{Effect, Record, Regrouped};
 use super::ring;
 use super::skim::skim_all;
+use super::sweep::Sweep;
 use super::tailer::{read_groups_until, LogTailer, TailError};
 use crate::layout::{header, log, Kind, WORD};
 use crate::reader::{ShardReader, Unread};
@@ -71,6 +73,8 @@ pub struct Frame {
     /// What of other shards' logs belongs to these records.
     pub needs: Needs,
     pub records: Vec<u8>,
+    /// A dropped value has its successor only after a sweep. A replica would show the state in between, so it needs a full sync.
+    pub is_torn: bool,
     /// Where in `records` the first group with a dropped record begins.
     first_gap: Option<usize>,
     /// The stamps of the groups from the first dropped record to the last successor.
@@ -199,6 +203,8 @@ struct Gaps {
     /// Patches are left out like large values.
     whole: bool,
     keys: HashSet<Vec<u8>>,
+    /// The last group had a sweep, which has left some of `keys`.
+    outlast_sweep: bool,
 }
 
 impl Gaps {
@@ -207,8 +213,12 @@ impl Gaps {
         let mut out = Regrouped::onto(std::mem::take(&mut frame.records));
         let (mut dropped, mut group_start) = (0, out.bytes.len());
         let (mut at, mut group_stamps, mut was_open) = (0, None, !self.keys.is_empty());
+        let mut sweep: Option<Sweep> = None;
         while at < raw.len() {
             let (record, length) = Record::decode(&raw[at..]).map_err(|what| TailError::Corrupt(frame.to, what))?;
+            // A flush record shows that the sweep has deleted all keys of the shard.
+            frame.is_torn |= std::mem::take(&mut self.outlast_sweep) && record.effect != Effect::Flush;
+            sweep = sweep.or_else(|| record.sweep());
             let wants_value = match record.effect {
                 Effect::SetRef => true,
                 Effect::Patch if self.whole => true,
@@ -231,6 +241,10 @@ impl Gaps {
             }
             group_stamps = widened(group_stamps, (record.stamp, record.stamp));
             if !record.more {
+                if let Some(sweep) = sweep.take() {
+                    self.keys.retain(|key| !sweep.surely_deletes(key));
+                    self.outlast_sweep = !self.keys.is_empty();
+                }
                 let is_open = !self.keys.is_empty();
                 if let Some(stamps) = group_stamps.take().filter(|_| was_open || is_open) {
                     frame.gap_stamps = widened(frame.gap_stamps, stamps);

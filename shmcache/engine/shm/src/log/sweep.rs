@@ -10,8 +10,8 @@
 
 use super::record::{Effect, Record, HEADER_BYTES};
 use crate::databases;
-use crate::parts::{NAME_AT, PREFIX};
-use crate::slots::SlotSet;
+use crate::parts::{is_part_key, NAME_AT, PREFIX};
+use crate::slots::{in_scope, slot_of, SlotSet};
 
 pub const KEY: [u8; NAME_AT + 1] = {
     let [a, b, c, d] = PREFIX;
@@ -76,6 +76,16 @@ impl Sweep {
 
     pub fn scope(&self) -> &[u8] {
         self.slots.as_ref().map_or(&[], SlotSet::bytes)
+    }
+
+    /// A subkey does not say in which database its collection is.
+    pub fn surely_deletes(&self, key: &[u8]) -> bool {
+        let is_flushed = match self.action {
+            Action::FlushAll => true,
+            Action::Flush(database) => !is_part_key(key) && databases::number_of(key) == database as usize,
+            Action::Swap(..) => false,
+        };
+        is_flushed && in_scope(self.scope(), slot_of(key))
     }
 
     pub fn value(&self) -> Vec<u8> {
