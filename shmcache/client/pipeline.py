@@ -189,7 +189,7 @@ class PipelineCore(CommandMethods):
             if not any(detour.args[:2]):
                 return None
             rest, native = Rest((*detour.args, client), timeout), client._dispatcher
-            rest.read_deferred = native and partial(native.read_deferred, commands)
+            rest.read_deferred = partial(native.read_deferred, commands) if native else None
             return rest
 
     def _steps(self, commands: Sequence[Args], names: Set[str], timeout: float, rest: Rest | None) -> Results:
