@@ -13,6 +13,7 @@ import pytest
 from shmcache import _engine
 from tests.engine.damage import Regions
 from tests.engine.releasing import releasing_shard
+from tests.support.instance import wait_until
 
 MB = 1 << 20
 BATCH = 250
@@ -185,8 +186,8 @@ def test_the_bound_holds_on_huge_pages(tmp_path):
             assert changing_sizes(regions, 256 * MB, "allkeys-random", phases) <= 264 * MB + rounding
             owner = regions.attach()
             owner.configure(memory_bytes=64 * MB)
-            settle(owner)
-            assert blocks(regions) <= 66 * MB + rounding
+            # A tick reports no work while it waits for a grace period.
+            wait_until(lambda: settle(owner) or blocks(regions) <= 66 * MB + rounding, what="the release")
     finally:
         subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
 

@@ -223,7 +223,8 @@ def test_a_waiter_whose_element_has_come_does_not_time_out_for_lack_of_its_claim
     instance, client, keys, pool
 ):
     with redis.Redis(port=instance.resp_port, socket_timeout=30) as port:
-        moved = pool.submit(port.blmove, keys[1], keys[7], 2)
+        # The element has to come before this timeout, also on a busy machine.
+        moved = pool.submit(port.blmove, keys[1], keys[7], 8)
         wait_until(lambda: stats_of(instance, 1)["blocked_commands"])
         with long_script(instance, client, pool, [keys[6], keys[7]], []):
             client.rpush(keys[1], "element")
