@@ -254,7 +254,7 @@ fn bytes_up_to_seq(records: &[u8], seq: u64) -> usize {
 
 #[pyfunction]
 fn dropped_slots<'py>(py: Python<'py>, records: &[u8]) -> Option<Bound<'py, PyBytes>> {
-    moved::dropped_slots(records).map(|slots| PyBytes::new(py, &slots))
+    moved::dropped_slots(records).map(|slots| PyBytes::new(py, slots.bytes()))
 }
 
 fn damaged((at, what): (usize, &'static str)) -> PyErr {
@@ -412,7 +412,7 @@ impl PyRecordSplitter {
         });
         let pairs: Vec<_> = found.iter().map(|(_, head, step)| [head.as_slice(), step]).collect();
         let calls = found.iter().map(|step| step.0).zip(join_into_bytes(py, &pairs)?).collect();
-        Ok((calls, dropped.map(|slots| PyBytes::new(py, &slots))))
+        Ok((calls, dropped.map(|slots| PyBytes::new(py, slots.bytes()))))
     }
 }
 

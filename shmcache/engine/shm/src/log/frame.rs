@@ -12,7 +12,8 @@
 //!   log's head as it was when the gap was seen: all successors lie below that. A gap in what is added moves that goal again.
 //! * The states between the gap and its successor are none that the shard had. So the relay makes one group of the rest of such a frame
 //!   (`Frame::join_gaps`). The AOF instead notes their time (`Frame::note_gaps`), which point-in-time recovery refuses.
-//! * A sweep ends such a group. If a value is still missing after it, no grouping hides those states (`Frame::is_torn`).
+//! * A slot move's drop is sent before that group. A sweep or any other flush ends it: if a value is still missing then, no grouping
+//!   hides those states (`Frame::is_torn`).
 //!
 //! The successor may be a mere Deadline record, which changes the stamp and has no value. For a key whose value was dropped, such a
 //! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
@@ -22,6 +23,7 @@
 
 use super::mark::{self, Needs};
 use super::merge::join;
+use super::moved::drops_first;
 use super::record::{Effect, Record, Regrouped};
 use super::ring;
 use super::skim::skim_all;
@@ -73,7 +75,7 @@ pub struct Frame {
     /// What of other shards' logs belongs to these records.
     pub needs: Needs,
     pub records: Vec<u8>,
-    /// A dropped value has its successor only after a sweep. A replica would show the state in between, so it needs a full sync.
+    /// A dropped value has its successor only after a sweep or flush. A replica would show the state in between, so it needs a full sync.
     pub is_torn: bool,
     /// Where in `records` the first group with a dropped record begins.
     first_gap: Option<usize>,
@@ -149,7 +151,13 @@ impl LogTailer {
 
 impl Frame {
     pub fn join_gaps(mut self) -> Frame {
-        self.first_gap.into_iter().for_each(|start| join(&mut self.records[start..]));
+        let Some(start) = self.first_gap else { return self };
+        if skim_all(&self.records[start..]).any(|record| record.dropped_slots().is_some()) {
+            let (drops, rest) = drops_first(&self.records.split_off(start));
+            self.records.extend(drops.iter().chain(&rest));
+            self.count = skim_all(&self.records).count() as u64;
+        }
+        join(&mut self.records[start..]);
         self
     }
 
@@ -216,8 +224,9 @@ impl Gaps {
         let mut sweep: Option<Sweep> = None;
         while at < raw.len() {
             let (record, length) = Record::decode(&raw[at..]).map_err(|what| TailError::Corrupt(frame.to, what))?;
-            // A flush record shows that the sweep has deleted all keys of the shard.
-            frame.is_torn |= std::mem::take(&mut self.outlast_sweep) && record.effect != Effect::Flush;
+            // A flush record directly after a sweep shows that the sweep has deleted all keys of the shard.
+            let is_flush = record.effect == Effect::Flush && !record.is_move();
+            frame.is_torn |= std::mem::take(&mut self.outlast_sweep) != is_flush && !self.keys.is_empty() && frame.first_gap.is_some();
             sweep = sweep.or_else(|| record.sweep());
             let wants_value = match record.effect {
                 Effect::SetRef => true,

@@ -4,6 +4,7 @@
 //! transaction neighbours (`mark.rs`). A run of groups without a cross-shard write is a plain step, whose parts the workers apply
 //! independently. Any other step is one transaction at the replica, and takes the writes between its cross-shard writes along.
 
+use super::moved::drops_first;
 use super::record::continue_group;
 use super::skim::{skim, skim_all};
 use super::split::{split, Damage};
@@ -35,6 +36,7 @@ struct Group<'a> {
     is_repeated: bool,
     has_sweep: bool,
     stands_alone: bool,
+    is_drop: bool,
 }
 
 /// `frames`: the number of a log and checked records of it, in that log's order. They must have all parts of their transactions.
@@ -62,10 +64,15 @@ pub fn merge(frames: &[(usize, &[u8])], repeated: u64, slots: &[u16], shards: us
             true => atomic_end(&groups, start, &last_parts),
             false => start + groups[start..].iter().take_while(|group| !group.is_atomic).count(),
         };
-        let records: Vec<&[u8]> = groups[start..end].iter().map(|group| group.bytes).collect();
+        let mut records = groups[start..end].iter().map(|group| group.bytes).collect::<Vec<_>>().concat();
+        if is_atomic && groups[start..end].iter().any(|group| group.is_drop) {
+            let drops;
+            (drops, records) = drops_first(&records);
+            steps.push(Step { stamp: None, parts: split(&drops, slots, shards, 0)? });
+        }
         steps.push(Step {
             stamp: is_atomic.then_some(groups[end - 1].order.0),
-            parts: split(&records.concat(), slots, shards, 0)?,
+            parts: split(&records, slots, shards, 0)?,
         });
         start = end;
     }
@@ -85,6 +92,7 @@ fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), 
         }
         group.has_sweep |= record.key == sweep::KEY;
         group.stands_alone |= record.stands_alone();
+        group.is_drop |= record.dropped_slots().is_some();
         if !record.has_more {
             (group.bytes, records) = records.split_at(bytes);
             // The sweeps of a replica with one worker have no mark.
@@ -101,7 +109,7 @@ fn atomic_end(groups: &[Group], start: usize, last_parts: &HashMap<u64, usize>) 
     let (mut end, mut last_part, mut bytes, mut has_sweep) = (start + 1, start, 0, false);
     for (at, group) in groups.iter().enumerate().skip(start) {
         let is_full = bytes >= STEP_BYTES || group.order.0 - groups[start].order.0 > STEP_STAMPS;
-        if group.stands_alone || (has_sweep || is_full && !group.is_repeated) && at > last_part {
+        if group.stands_alone && !group.is_drop || (has_sweep || is_full && !group.is_repeated) && at > last_part {
             break;
         }
         last_part = group.marks.iter().map(|stamp| last_parts[stamp]).fold(last_part, usize::max);

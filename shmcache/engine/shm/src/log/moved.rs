@@ -1,9 +1,10 @@
 //! What a relay needs to know about records during a slot move. It reads only their headers, so their checksums must have been checked.
 
-use super::record::{Effect, Record};
+use super::record::{Effect, Regrouped};
 use super::skim::skim_all;
-use crate::layout::SLOT_COUNT;
+use super::{libraries, mark, sweep};
 use crate::parts::is_reserved;
+use crate::slots::{slot_of, SlotSet};
 
 /// How many keys these entries of a copy have. Subkeys do not count.
 pub fn count_keys(entries: &[u8]) -> usize {
@@ -13,16 +14,28 @@ pub fn count_keys(entries: &[u8]) -> usize {
 }
 
 /// The slots that a move empties with these records, if any.
-pub fn dropped_slots(data: &[u8]) -> Option<[u8; SLOT_COUNT / 8]> {
-    let mut dropped = None;
-    let flushes = skim_all(data).filter(|record| record.is(Effect::Flush));
-    for (flush, _) in flushes.filter_map(|record| Record::decode(record.bytes).ok()) {
-        if flush.is_move() {
-            for (at, byte) in dropped.get_or_insert([0; SLOT_COUNT / 8]).iter_mut().enumerate() {
-                // An empty scope means all slots.
-                *byte |= flush.value.get(at).unwrap_or(&u8::MAX);
-            }
+pub fn dropped_slots(data: &[u8]) -> Option<SlotSet> {
+    skim_all(data).filter_map(|record| record.dropped_slots()).reduce(|all, slots| all.or(&slots))
+}
+
+/// The drops among these groups, and the other groups without the records that a later drop undoes.
+///
+/// No group can contain a drop. Applied in this order, the two results have the effect of `data`, and the second can be one group.
+pub fn drops_first(data: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let mut later: Vec<SlotSet> = skim_all(data).filter_map(|record| record.dropped_slots()).collect();
+    let (mut drops, mut rest) = (Vec::new(), Regrouped::onto(Vec::with_capacity(data.len())));
+    for record in skim_all(data) {
+        let has_slot = !record.is(Effect::Flush) && ![&mark::KEY[..], &sweep::KEY, &libraries::KEY].contains(&record.key);
+        let slot = slot_of(record.key);
+        if record.dropped_slots().is_some() {
+            later.remove(0);
+            drops.extend_from_slice(record.bytes);
+        } else if !(has_slot && later.iter().any(|slots| slots.has(slot))) {
+            rest.push(record.bytes);
+        }
+        if !record.has_more {
+            rest.end_group();
         }
     }
-    dropped
+    (drops, rest.bytes)
 }

@@ -1,7 +1,8 @@
 //! Reads the headers and keys of log records without verifying their checksums.
 
-use super::record::{record_bytes, Effect, FLAG_MORE, HEADER_BYTES};
+use super::record::{record_bytes, Effect, Record, FLAG_MORE, HEADER_BYTES};
 use crate::parts::{id_in, is_part_key, NAME_AT};
+use crate::slots::SlotSet;
 
 pub struct Skimmed<'a> {
     /// The whole record.
@@ -32,6 +33,13 @@ impl Skimmed<'_> {
     /// Whether it cannot be replayed within a group: a flush, or the tombstone of a collection.
     pub fn stands_alone(&self) -> bool {
         self.is(Effect::Flush) || self.key.len() == NAME_AT + 8 && is_part_key(self.key) && id_in(self.key).id == 0
+    }
+
+    /// The slots that it empties, if it is the flush of a slot move.
+    #[inline]
+    pub fn dropped_slots(&self) -> Option<SlotSet> {
+        let (flush, _) = self.is(Effect::Flush).then(|| Record::decode(self.bytes).ok())??;
+        flush.is_move().then(|| SlotSet::of_scope(flush.value))
     }
 }
 
