@@ -93,6 +93,7 @@ nav:
       - internals/eviction.md
       - internals/transactions.md
       - internals/leases.md
+      - internals/outages.md
       - internals/scripting.md
       - internals/protocol.md
       - internals/client.md

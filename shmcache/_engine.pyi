@@ -1081,6 +1081,10 @@ class Owner:
         """Change the regions to layout 2 for good. Server processes of earlier releases cannot use them afterwards."""
     def finish_sweep(self) -> None:
         """Finish the FLUSHALL, FLUSHDB or SWAPDB of a killed owner. `set_cluster` does that too, when the slots are known."""
+    def set_caches(self, fd: int) -> None:
+        """Follow the caches region from now on. Raises OSError."""
+    def await_permit_holders(self) -> None:
+        """For 2 s, grant permits only to holders that reclaim them."""
     def set_cluster(self, fd: int | None) -> None:
         """Obey the primary lease and the served slots in this cluster region; None: the shard is in no cluster.
         A unit with a key of a slot that is not served gets WRONGSET."""
@@ -1257,10 +1261,17 @@ def region_info(data_fd: int) -> dict[str, Any]:
 class Reader:
     """Lock-free, read-only view of all shards of one instance on this host. Thread-safe; survives fork."""
 
-    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False, cluster_fd: int | None = None) -> None:
+    def __init__(self, shards: Iterable[tuple[int, int]], slots: bytes, decode: bool = False, cluster_fd: int | None = None, caches_fd: int | None = None) -> None:
         """`shards`: (data_fd, hints_fd) of shard 0, 1, ..., each mapped before the next is taken; `slots`: 16384 little-endian uint16, slot -> shard.
         `decode`: values come back as `str` (UTF-8, strict) instead of `bytes`. The descriptors may be closed afterwards.
-        `cluster_fd`: the node's cluster region; a read in a slot that the node does not serve raises `Busy`."""
+        `cluster_fd`: the node's cluster region; a read in a slot that the node does not serve raises `Busy`.
+        `caches_fd`: the caches region, which a `Fetcher` and the next three methods use."""
+    def hides(self, key: bytes, stamp: int | None, tags: Sequence[bytes], /) -> bool:
+        """Whether a dropped write concerns this version of a value, or one of its tags. None: the version that the key has now."""
+    def is_marked(self, key: bytes, stamp: int, /) -> bool:
+        """Whether a write of the key was dropped at or after this stamp, and is still marked."""
+    def count(self, key: bytes, counts: Sequence[int], /) -> None:
+        """Add the six numbers of CACHECOUNT."""
     def get(self, key: bytes | str | int, /) -> Any:
         """Value or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""
     def mget(self, keys: Sequence[bytes | str | int], /) -> list[Any]:
@@ -1849,11 +1860,23 @@ class Rights:
         """None if the command is allowed; else "command", "key" or "channel", and the name that is denied."""
     def allows_channel(self, name: bytes, is_pattern: bool) -> bool: ...
 
+CACHES_BYTES: int
+CACHES_FIXED_BYTES: int
+def mark_keys(fd: int, reader: Reader | None, keys: Sequence[tuple[bytes, bool]], all: bytes) -> None:
+    """Mark keys in the caches region; each with whether it is a tag. `all`: the pattern of all their cache's keys. Raises OSError."""
+
+def mark_pattern(fd: int, reader: Reader | None, pattern: bytes) -> None: ...
+def function_rows(fd: int) -> list[tuple[bytes, list[int]]]:
+    """Each used row of the table of functions: its name, and its hits, waits, loads, microseconds of loading and tag."""
+
+def function_of(key: bytes) -> bytes:
+    """The name of a key's row in that table."""
+
 class Fetcher:
     """Hits of one cache, from shared memory."""
 
-    def __init__(self, prefix: bytes, unpack: Callable[[bytes], Any], missing: object, unsure: object) -> None:
-        """`unpack` makes a value of a msgpack payload."""
+    def __init__(self, prefix: bytes, unpack: Callable[[bytes], Any], missing: object, unsure: object, needs_fingerprints: bool = False) -> None:
+        """`unpack` makes a value of a msgpack payload. `needs_fingerprints`: a value without one matches no fingerprint."""
     def attached(
         self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], region_paths: list[tuple[str, str]]
     ) -> Fetcher:
@@ -1866,6 +1889,8 @@ class Fetcher:
         """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`."""
     def fetch_matching(self, key: object, fingerprint: bytes, /) -> Any:
         """As `fetch`; `unsure` if the value has another fingerprint."""
+    def peek(self, key: object, fingerprint: bytes | None, /) -> Any:
+        """As `fetch` or `fetch_matching`, but it counts as neither a hit nor a miss."""
     def receipt(self, key: object, fingerprint: bytes, known: Receipt | None, /) -> Any:
         """A `Receipt` of the key's present version, or `unsure`.
 
@@ -1873,7 +1898,7 @@ class Fetcher:
         """
     def view(self, key: object, /) -> Any:
         """As `fetch`: a read-only array, table or memoryview, pinned or copied. A value that is not current is `missing`."""
-    def pin(self, key: object, fingerprint: bytes | None, /) -> Any:
+    def pin(self, key: object, fingerprint: bytes | None, counts: bool = False, /) -> Any:
         """`missing`, `unsure`, or: the stored bytes as a memoryview, their stamp, and whether `fetch_matching` would hit.
 
         The memoryview's `obj` is `bytes` for a copy. Otherwise its `map_private(count_max)` returns a copy-on-write

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import ENVIRONMENT_VARIABLE, settings
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH
 from django.core.exceptions import ImproperlyConfigured
 
 from .cache.backend import BackendCache, namespace, seal_keys
@@ -15,13 +15,14 @@ from .cache.state import MISSING, UNSURE
 from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
 from .client.transport.turns import end_turn, is_turn_over
+from .django_extras import RedisExtras, tolerant
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 
 __all__ = ["Cache"]
 
-_CULL_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
-"""Every backend accepts them. They have no effect here: the server evicts."""
+_OWN_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY", "IGNORE_EXCEPTIONS")
+"""No arguments of `Cache`. Every backend accepts the first two, which have no effect here: the server evicts."""
 _shared: dict[str, BackendCache] = {}
 """By settings. Django makes a backend for each thread, and under ASGI for each request."""
 
@@ -73,7 +74,7 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
         arguments: dict[str, Any] = {
             "prefix": namespace("django", key_prefix, location, _home()),
             "pickle": seal_keys(secrets),
-            **{name.lower(): value for name, value in options.items() if name not in _CULL_OPTIONS},
+            **{name.lower(): value for name, value in options.items() if name not in _OWN_OPTIONS},
         }
         try:
             url = location or None
@@ -86,7 +87,7 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
     return _shared[identity]
 
 
-class Cache(BaseCache):  # type: ignore[misc]
+class Cache(RedisExtras):
     """A Django cache backend: `"BACKEND": "shmcache.django.Cache"`.
 
     `LOCATION` is the address, or a list of a cluster's nodes. `OPTIONS` holds other arguments of
@@ -137,6 +138,9 @@ class Cache(BaseCache):  # type: ignore[misc]
         # Tracers wrap `get`.
         if (value := self.get(key, self._missing_key, version=version)) is not self._missing_key:
             return value
+        return self._load(key, default, timeout, version, ttl)
+
+    def _load(self, key: Any, default: Any, timeout: Any, version: int | None, ttl: float | None) -> Any:
         name, has_loaded = self.make_and_validate_key(key, version), False
 
         def load() -> Any:
@@ -151,12 +155,18 @@ class Cache(BaseCache):  # type: ignore[misc]
                 raise
         else:
             # As in Django, a value that was set during the load wins.
-            return self._cache.get(name, value) if has_loaded else value
+            return self._cache.reread(name, value) if has_loaded else value
         # Another caller's load has failed. Views expect the exception of their own function, such as Http404.
         return super().get_or_set(key, default, timeout, version)
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
+    def set(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool | None = None
+    ) -> bool | None:
+        """With `nx`, as in django-redis: return whether the value was stored, and if it is true, do not replace one."""
+        if nx:
+            return self.add(key, value, timeout, version)
+        is_stored = self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
+        return None if nx is None else is_stored
 
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         """Store the values and return the keys that were not stored."""
@@ -164,28 +174,39 @@ class Cache(BaseCache):  # type: ignore[misc]
         dropped = self._cache.store({name: data[key] for name, key in names.items()}, self.get_backend_timeout(timeout))
         return [key for name, key in names.items() if name in dropped]
 
+    @tolerant
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """During an outage, return False, but raise for a new session: Django would try 10,000 other keys."""
         name, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
         return self._cache.store_new(name, value, ttl, lambda: _is_session(key))
 
+    @tolerant
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         return self._cache.touch(self.make_and_validate_key(key, version), self.get_backend_timeout(timeout))
 
-    def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+    @tolerant
+    def incr(self, key: Any, delta: int = 1, version: int | None = None, *, ignore_key_check: bool = False) -> int:
+        """With `ignore_key_check`, as in django-redis, a missing counter starts at 0."""
         cache, name = self._cache, self.make_and_validate_key(key, version)
-        # `get` misses while caching is disabled, but counters go on.
-        if cache.get(name, MISSING) is MISSING and not (cache._state.is_disabled and cache.ttl(name) is not None):
+        if ignore_key_check:
+            return cache.incr(name, delta, ttl=None)
+        # Reads miss while caching is disabled, but counters go on.
+        if cache.reread(name, MISSING) is MISSING and not (cache._state.is_disabled and cache.ttl(name) is not None):
+            if self._ignores_exceptions:
+                cache._state.outage.check(cache._state.name(name))
             raise ValueError(f"Key '{key}' not found")
         # If the counter ends just now, ttl=0 keeps it from coming back without a timeout.
         return cache.incr(name, delta, ttl=0)
 
+    @tolerant
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._cache.delete(self.make_and_validate_key(key, version))
 
+    @tolerant
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         self._cache.delete_many(self._names(keys, version))
 
+    @tolerant
     def clear(self) -> None:
         self._cache.clear()
 
@@ -202,16 +223,18 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         found = {key: self._cache.peek(name) for name, key in self._names(keys, version).items()}
-        if any(value is UNSURE for value in found.values()):
-            return await sync_to_async(self.get_many)(found, version)
-        if is_turn_over():
+        if unsure := [key for key, value in found.items() if value is UNSURE]:
+            found |= await sync_to_async(self.get_many)(unsure, version)
+        elif is_turn_over():
             await end_turn()
-        return {key: value for key, value in found.items() if value is not MISSING}
+        return {key: value for key, value in found.items() if value is not MISSING and value is not UNSURE}
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> Any:
         value = self._cache.peek(self.make_and_validate_key(key, version))
+        if value is MISSING and callable(default) and (ttl := self.get_backend_timeout(timeout)) != 0:
+            return await sync_to_async(self._load)(key, default, timeout, version, ttl)
         if value is MISSING or value is UNSURE:
             return await sync_to_async(self.get_or_set)(key, default, timeout, version)
         if is_turn_over():

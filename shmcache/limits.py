@@ -1074,7 +1074,7 @@ MEMO_ARGUMENT_CHARACTERS_MAX: Final = 200
 MEMO_KEPT_RESULTS_MAX: Final = 128
 """Decoded results that a function with `copy=False` keeps in each process."""
 MEMO_KEPT_VIEW_SWEEP_S: Final = 1.0
-"""How often a process drops the kept views of values that were replaced, deleted or have expired."""
+"""How often a process drops the kept results of values that were replaced, deleted or have expired."""
 MEMO_KEPT_VIEW_SWEEPS_MAX: Final = 600
 """A kept view without a hit is dropped after so many sweeps, because its pin prevents eviction."""
 MEMO_UNPICKLED_CACHES_MAX: Final = 16
@@ -1171,7 +1171,14 @@ LOCK_TTL_S_MIN: Final = 0.01
 PERMIT_TTL_S_MAX: Final = 600
 """The longest `hold_ms` that a worker takes."""
 LOCK_WAIT_MS: Final = 60_000
-"""One wait for a lock or permit; a caller that waits longer goes to the end of the queue again."""
+"""One wait for a lock or permit; a caller that waits longer asks again, and keeps its place."""
+CACHE_RECHECK_S: Final = 60.0
+"""After so long, a cache tries UNCOUNTED again at a server that has refused it."""
+CACHE_REPORT_S: Final = 0.25
+"""Over TCP, a cache sends its hits, misses and loads this long after the first one that it has not sent."""
+CACHE_REPORT_TIMEOUT_S: Final = 1.0
+CACHE_REPORT_ROWS_MAX: Final = 256
+"""Key patterns in one report. The hits and misses of further ones count only in the totals."""
 OUTAGE_PROBE_S: Final = 0.05
 OUTAGE_PROBE_TIMEOUT_S: Final = 1.0
 """After a call has timed out, the other shards count as down unless they answer within this time."""

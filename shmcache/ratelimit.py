@@ -12,8 +12,7 @@ from limits.aio.storage.redis.redispy import RedispyBridge
 
 from .cache.arguments import Seconds, milliseconds
 from .cache.fingerprints.functions import calling_project, fingerprint_of
-from .client import aio
-from .client.blocking import Client
+from .cache.outages.guarded import AsyncGuardedClient, GuardedClient
 from .client.routing import isolation
 from .client.routing.url import MEMORY
 from .errors import ConfigError, DataError, ShmcacheError
@@ -95,7 +94,7 @@ class Storage(limits.storage.RedisStorage):
     ) -> None:
         limits.storage.Storage.__init__(self, uri, wrap_exceptions=wrap_exceptions)
         self._prefix, arguments = _settings(uri, key_prefix, timeout, unknown)
-        self.storage: Client[bytes] = Client(**arguments)
+        self.storage = GuardedClient(**arguments)
         self.initialize_storage(uri)
 
     def prefixed_key(self, key: str) -> str:
@@ -137,7 +136,7 @@ class _Bridge(RedispyBridge):
 
     def __init__(self, prefix: str, arguments: dict[str, Any]) -> None:
         self._prefix = prefix
-        self.storage: aio.Client[bytes] = aio.Client(**arguments)
+        self.storage = AsyncGuardedClient(**arguments)
         self.register_scripts()
 
     def get_connection(self, readonly: bool = False) -> Any:

@@ -131,7 +131,8 @@ def _readings(read: Any, read_hub: Any, seconds: float) -> Any:
             new["fragmentation"] = fragmentation(new)
             new["hit_ratio"] = hit_ratio(new)
         whole = total(after) | {"ops_per_s": round(sum(shard["ops_per_s"] for shard in after), 1)}
-        yield {"shards": after, "total": whole, "hub": read_hub()}
+        functions = after[0].pop("functions", []) if after else []
+        yield {"shards": after, "total": whole, "hub": read_hub(), "functions": functions}
         before, then = after, now
 
 

@@ -28,6 +28,7 @@ def hot(
     as_json: Json = False,
 ) -> None:
     """Find hot keys by sampling all reads and writes."""
+    from shmcache.observation.functions import described_key, read_functions
     from shmcache.observation.hot_keys import HotKeys
     from shmcache.observation.samples import await_sampling
 
@@ -49,7 +50,8 @@ def hot(
     if as_json:
         print(json.dumps({"ops_per_s": rate, "keys": [reply.as_json(row) for row in rows]}))
     else:
-        _print(rows, rate)
+        functions = read_functions(name)
+        _print([row | {"name": described_key(row["name"], functions)} for row in rows], rate)
 
 
 def _print(rows: list[dict[str, Any]], rate: float) -> None:

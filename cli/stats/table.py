@@ -85,12 +85,25 @@ def view(found: dict[str, Any]) -> Group:
             total = found["total"]
             times.add_row("read, local", _count(total["local_hits"] + total["local_misses"]), *"----")
     parts: list[RenderableType] = [figures, "", "execution time in the worker (slowest shard)", times]
+    if found.get("functions"):
+        parts += ["", _functions(found["functions"])]
     if "sets" in found:
         node = found.get("cluster") or {}
         parts[:0] = [_sets(found), "", Text(f"node {node.get('node', '?')} of set {node.get('set', '?')}:")]
     if found.get("cluster"):
         parts += ["", *(Text(shown(line)) for line in report(found["cluster"], time.time()))]
     return Group(*parts, *(["", *_channels(found["hub"])] if found.get("hub") else []))
+
+
+def _functions(rows: list[dict[str, Any]]) -> Group:
+    table = Table(box=None, pad_edge=False)
+    table.add_column("function or pattern", overflow="fold")
+    for title in ("hits", "loads", "waits", "mean load ms", "saved s"):
+        table.add_column(title, justify="right", no_wrap=True)
+    for row in rows[:_CHANNELS_SHOWN]:
+        counts = (_count(row[name]) for name in ("hits", "loads", "waits"))
+        table.add_row(Text(shown(row["name"], 2 * _NAME_CELLS)), *counts, f"{row['mean_load_s'] * 1000:,.2f}", f"{row['saved_s']:,.1f}")
+    return Group(table, "hits and saved time are estimates" + ("; --json lists more rows" if len(rows) > _CHANNELS_SHOWN else ""))
 
 
 _HUB_LINE = ("published", "delivered", "dropped", "subscriptions", "patterns", "replay_messages", "refused_subscriptions")

@@ -36,7 +36,7 @@ BUSY %       worker utilization; near 100 the worker is saturated
 LAST MINUTE  OPS/S, on one scale for all shards
 SHARE        share of all accesses, estimated from samples
 TOOK         execution time; the number before the command is its shard
--            unknown
+WAITS        callers that waited for another's load; ~ is an estimate; - unknown
 
 Past events             shmcache history
 Memory by key pattern   shmcache stats memory
@@ -131,12 +131,24 @@ class Screen:
         return [*_shortened(table, rows), line("total", "", view["cluster_total"])]
 
     def _tables(self, view: Row, width: int, rows: int) -> list[Line]:
-        keys, peers = self._keys_and_commands(view, width), self._peers(view)
+        tables = self._keys_and_commands(view, width), self._functions(view, width), self._peers(view)
+        others = [table for table in tables if len(table) > 1]
         # Each table has a heading, and a blank line if it is not the first.
-        wanted = [len(view["shards"]), len(keys) - 1, len(peers) - 1]
-        shard_rows, key_rows, peer_rows = _divide(rows - (5 if wanted[2] else 3), wanted)
-        lines = [*_shortened(self._shards(view, shard_rows, width), shard_rows), Line(""), *_shortened(keys, key_rows)]
-        return [*lines, Line(""), *_shortened(peers, peer_rows)] if wanted[2] else lines
+        wanted = [len(view["shards"]), *(len(table) - 1 for table in others)]
+        shard_rows, *given = _divide(rows - 1 - 2 * len(others), wanted)
+        lines = _shortened(self._shards(view, shard_rows, width), shard_rows)
+        for table, own in zip(others, given, strict=True):
+            lines += [Line(""), *_shortened(table, own)]
+        return lines
+
+    def _functions(self, view: Row, width: int) -> list[Line]:
+        rows = [("FUNCTIONS", "~HITS", "LOADS", "WAITS", "MEAN LOAD", "~SAVED")]
+        for row in view.get("functions", ()):
+            counts = (_count(row[name]) for name in ("hits", "loads", "waits"))
+            rows.append((row["shown"], *counts, _duration(row["mean_load_s"]), _duration(row["saved_s"])))  # type: ignore[arg-type]
+        name_cells = max(12, min(width, 120) - 52)
+        texts = [self._fit(name, name_cells, end=12) + "{:>13}{:>10}{:>8}{:>11}{:>10}".format(*cells) for name, *cells in rows]
+        return [Line(texts[0], "heading"), *map(Line, texts[1:])]
 
     def _shards(self, view: Row, rows: int, width: int) -> list[Line]:
         shards, trends = view["shards"], self._trends()

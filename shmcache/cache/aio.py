@@ -28,6 +28,8 @@ class Cache(BaseCache):
     and `semaphore` are not awaited. Use `async for` with `keys`. `aclose` is an alias of `close`.
     """
 
+    _is_async = True
+
     @property
     def client(self) -> Client:
         """The asyncio `Client` of the same instance. It does not apply the prefix."""

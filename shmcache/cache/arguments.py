@@ -146,6 +146,7 @@ class Rules:
     view: View = False
     background: bool | None = None
     """Whether a stale value is refreshed in the background. None: where `loading/scopes.py` finds that safe."""
+    has_jitter: bool = True
 
     def _restore(self, state: list[Any]) -> None:
         """A pickle of an earlier release has fewer fields."""

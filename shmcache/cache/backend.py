@@ -5,6 +5,7 @@ import hmac
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property
 from typing import Any, Final, cast
 from urllib.parse import quote
 
@@ -24,6 +25,7 @@ from .fingerprints.functions import calling_project, fingerprint_of
 from .fingerprints.sources import file_of
 from .holds import Semaphore
 from .loading.loads import compute
+from .outages.guarded import GuardedClient
 from .outages.outage import UNREACHED
 from .state import MISSING, UNSURE
 from .store import STORED, Store
@@ -64,7 +66,9 @@ class BackendCache(Cache):
 
     def peek(self, key: Key) -> Any:
         """The value, MISSING or UNSURE, from shared memory alone. It never waits."""
-        return self._state.fetch(key)
+        if (value := self._state.fetch(key)) is MISSING:
+            self._state.counts["misses"] += 1
+        return value
 
     def store(self, values: Mapping[Any, Any], ttl: Ttl) -> set[Any]:
         """`set_many`; returns the keys that were dropped because their shard is down."""
@@ -88,7 +92,20 @@ class BackendCache(Cache):
     def load_missing(self, key: Key, load: Callable[[], Any], ttl: Ttl) -> Any:
         """`get_or_compute` after `get` has missed, and has counted that."""
         self._state.counts["misses"] -= 1
-        return run(compute(self._threads, key, MISSING, load, self._state.rules(ttl, {})))
+        rules = self._state.rules(ttl, {})
+        rules.has_jitter = False
+        return run(compute(self._threads, key, MISSING, load, rules))
+
+    def reread(self, key: Key, default: Any) -> Any:
+        """`get` for the backend's own purposes. It counts as neither a hit nor a miss."""
+        if (value := self._state.peek(key, None)) is not UNSURE:
+            return default if value is MISSING else value
+        (entry,) = run(self._threads.read_or_miss([self._state.name(key)]))
+        return entry.value if entry.is_usable() else default
+
+    @cached_property
+    def guarded_client(self) -> GuardedClient:
+        return GuardedClient(self._state.outage, url=self._state.url, **self._state.client_options)
 
     def sealed_with(self, keys: list[bytes]) -> "BackendCache":
         """A cache with the same settings, but for `pickle`."""
@@ -123,7 +140,7 @@ class ProjectCache(BackendCache):
         if (store := self._store_of(key)).fingerprint is None:
             return super().get(key, default)
         value = self._state.fetch_matching(key, store.fingerprint)
-        return run(store.get(key, default)) if value is MISSING or value is UNSURE else value
+        return run(store.get(key, default, value)) if value is MISSING or value is UNSURE else value
 
     def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
         return {key: value for store, group in self._by_store(keys) for key, value in run(store.get_many(group)).items()}
@@ -154,7 +171,6 @@ class Mutex:
         state = self._cache._state
         try:
             permit = self._cache.semaphore(self._key, 1, timeout=None if wait else 0)
-            state.outage.check(permit.name)
             return permit.__enter__()
         except LockTimeout:
             raise

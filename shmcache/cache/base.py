@@ -1,11 +1,13 @@
 """What `shmcache.Cache` and `shmcache.aio.Cache` have in common: the methods that do not wait."""
 
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, Unpack, overload
 
 from ..client.routing.isolation import address_of
 from ..client.routing.url import OPTIONS, Url
+from ..errors import ConfigError
 from ..limits import CLIENT_TIMEOUT_S
 from ..protocol.wire.needs import Ack
 from .arguments import DEFAULT, Seconds, Ttl, TtlOf
@@ -19,6 +21,7 @@ from .store import Store
 
 class BaseCache:
     _checks_pickles = True
+    _is_async = False
 
     def __init__(
         self,
@@ -33,6 +36,9 @@ class BaseCache:
         timeout: float = CLIENT_TIMEOUT_S,
         ack: Ack | None = None,
         max_staleness: Seconds | None = None,
+        release: str | None = None,
+        data_dir: str | os.PathLike[str] | None = None,
+        memory: str | int | None = None,
         **keys: str | None,
     ) -> None:
         """Create a cache, which connects at its first call. Raise ConfigError for an invalid argument.
@@ -48,17 +54,33 @@ class BaseCache:
         * `ack`: the replicas that every write waits for, as for `connect`. By default, in a cluster,
           deletions, `add` and locks wait for the standby.
         * `max_staleness`: seconds that a replica may lag. Beyond them, reads count as an outage.
+        * `release`: names the deployed code, for example by its commit id. Memoized results of other
+          releases are misses. The default is the variable `SHMCACHE_RELEASE`.
+        * `data_dir`, `memory`: the data directory and the memory limit, such as "8GB", of a server that this
+          cache starts. If that server is already running with other values, the cache logs a warning.
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
+        release = os.environ.get("SHMCACHE_RELEASE", "") if release is None else release
+        if not isinstance(release, str):
+            raise ConfigError(f"release must be a str, not {type(release).__name__}")
+        data_dir = None if data_dir is None else os.path.abspath(os.path.expanduser(data_dir))
+        given = {"SHMCACHE_DATA_DIR": data_dir, "SHMCACHE_MEMORY": memory}
+        variables = {name: str(value) for name, value in given.items() if value is not None}
+        if variables and not (url is None if start is None else start):
+            raise ConfigError("data_dir and memory apply only to a server that the cache starts: pass start=True")
         url = address_of(url, starts=start is not False)
-        options = {"start": url is None if start is None else start, **keys}
-        self._state = State(url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles, ack, max_staleness)
+        starts = url is None if start is None else start
+        options = {"start": starts and (variables or True), **keys}
+        self._state = State(
+            url, prefix, ttl, when_down, pickle, timeout, options, near, self._checks_pickles, ack, max_staleness, release
+        )
+        of_server: dict[str, Any] = {"data_dir": data_dir, "memory": memory} if starts and variables else {}
         self._loop_driver = LoopDriver(self._state)
         self._threads, self._loops = Store(ThreadDriver(self._state)), Store(self._loop_driver)
         self._made = partial(
             type(self), url, prefix=prefix, ttl=ttl, start=start, when_down=when_down, pickle=pickle, near=near,
-            timeout=timeout, ack=ack, max_staleness=max_staleness, **keys
+            timeout=timeout, ack=ack, max_staleness=max_staleness, release=release, **of_server, **keys
         )
 
     def __reduce__(self) -> tuple[Any, ...]:

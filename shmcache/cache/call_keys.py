@@ -9,6 +9,7 @@ import contextlib
 import dataclasses
 import inspect
 import io
+import logging
 import os
 import pickle
 import sys
@@ -177,6 +178,17 @@ class _ModelPickler(_FramePickler):
         return reduced
 
 
+@lru_cache(FINGERPRINT_CACHE_ENTRIES)
+def _warn_of_query_set(kind: str, model: str) -> None:
+    """Its SQL would be a wrong key, because rows and tenants change."""
+    logging.getLogger("shmcache").warning(
+        "shmcache: a memoized function has a %s of %s as an argument, so each call loads all its rows, "
+        "also for a hit. Pass ids instead, or set key= and name the parameter in ignore=[...]",
+        kind,
+        model,
+    )
+
+
 class Speller:
     """Writes the arguments of one function as text."""
 
@@ -308,6 +320,8 @@ class Speller:
         else:
             pickler = (_FramePickler if "pandas" in sys.modules else _KeyPickler)(file, 5)
         pickler.speller, pickler.details = self, details
+        if isinstance(value, getattr(sys.modules.get("django.db.models.query"), "QuerySet", ())):
+            _warn_of_query_set(type(value).__name__, vars(value)["model"].__name__)
         pickler.dump(value)
         content = file.getvalue()
         if omitted:

@@ -10,6 +10,7 @@ from .replica_sets.sets import set_clients
 
 
 async def check(driver: Driver, *, pickle: bool, eviction: bool) -> None:
+    driver.state.outage.end()
     await driver.open_all()
     codec = driver.state.codec
     if pickle and not codec.secrets and not codec.is_private():
@@ -40,9 +41,9 @@ async def _check_writes(driver: Driver) -> None:
     """Real commands meet every condition that later ones do: role, `ack`, disk, memory, `max_staleness`."""
     name = driver.state.name(f"check:{os.urandom(8).hex()}")
     try:
-        await driver.call("SET", name, "", "PX", CACHE_CHECK_TTL_MS, needed=True)
+        await driver.call("SET", name, "", "PX", CACHE_CHECK_TTL_MS)
     except ReadOnly as error:
         remedy = "connect to its primary, or start the replica with `--forward-writes`"
         raise ReadOnly(error.code, f"this instance is a read-only replica: {remedy}") from error
-    await driver.call("DEL", name, needed=True)
-    await driver.call("GET", name, needed=True)
+    await driver.call("DEL", name)
+    await driver.call("GET", name)

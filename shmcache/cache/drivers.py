@@ -16,19 +16,28 @@ from typing import Any, Final, TypeVar
 
 from .._engine import Reader, is_interrupt
 from ..client import aio
-from ..client.core import ClientCore
+from ..client.core import NOT_READ, ClientCore
 from ..client.routing.exchange import Steps
 from ..client.transport.turns import end_turn
-from ..errors import CacheTimeout, DataError, OutcomeUnknown, ShmcacheError, Unavailable, WrongSet
-from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_PROBE_TIMEOUT_S
-from ..protocol.commands import SlotMap, slot_of_key
+from ..errors import (
+    CacheTimeout,
+    DataError,
+    OutcomeUnknown,
+    ResponseError,
+    ShmcacheError,
+    Unavailable,
+    WrongSet,
+)
+from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S
+from ..protocol.commands import SlotMap
 from ..protocol.connections.plain_sockets import is_monkey_patched
 from ..protocol.wire.slot_owners import SlotOwners
 from .arguments import tag_key
 from .background import Command, start_thread
 from .loading import exits
 from .near import note_sent
-from .outages.outage import UNREACHED, Down, answering, is_outage, probe, slots_of
+from .outages.marks import mark_keys
+from .outages.outage import UNREACHED, is_outage, probe, slots_of
 from .outages.repair import repair_key, repair_overflow
 from .replica_sets.acks import (
     client_for,
@@ -38,8 +47,8 @@ from .replica_sets.acks import (
     is_standalone,
     node_of,
 )
-from .replica_sets.sets import SetClient, SetName, key_of, owners_of, set_clients, set_of
-from .state import State, pipeline_of
+from .replica_sets.sets import SetClient, key_of, owners_of, set_clients
+from .state import COUNTED, State, pipeline_of, uncounted
 
 _Result = TypeVar("_Result")
 Job = Callable[[], Coroutine[Any, Any, None]]
@@ -138,61 +147,62 @@ class Driver(ABC):
         """Run the body of a spawned job, which the end of the program is not to cut short before `until`."""
         await attempt()
 
-    async def call(self, *command: Any, wait_ms: int = 0, needed: bool = False) -> Any:
-        """One command, which may wait so long at the server. `needed`: it is tried during an outage, too."""
-        if self.state.is_degraded and (answers := await self._answered_here([command], needed)):
+    async def call(self, *command: Any, wait_ms: int = 0) -> Any:
+        """One command, which may wait so long at the server."""
+        if self.state.is_degraded and (answers := await self._answered_here([command])):
             return _checked(answers.values())[0]
         return await self.send(command, wait_ms=wait_ms)
 
-    async def batch(self, commands: Sequence[Command], *, transaction: bool = False, needed: bool = False) -> list[Any]:
+    async def batch(self, commands: Sequence[Command], *, transaction: bool = False) -> list[Any]:
         """Several commands; the first error is raised. Those of a transaction have the same key."""
         if len(commands) < 2:
-            return [await self.call(*commands[0], needed=needed)] if commands else []
+            return [await self.call(*commands[0])] if commands else []
         if not transaction:
-            return _checked(await self.each(commands, needed=needed))
+            return _checked(await self.each(commands))
         if self.state.is_degraded:
-            _checked((await self._answered_here(commands, needed)).values())
+            _checked((await self._answered_here(commands)).values())
         return await self._ask(partial(_execute, commands, True), commands)  # type: ignore[no-any-return]
 
-    async def each(self, commands: Sequence[Command], *, needed: bool = False) -> list[Any]:
+    async def each(self, commands: Sequence[Command]) -> list[Any]:
         """The result or the ShmcacheError of each command, so that a shard that is down fails only its own."""
         if len(commands) == 1 and not self.state.is_degraded:
             try:
                 return [await self.send(commands[0])]
             except ShmcacheError as error:
-                if (needed or self.state.raises_when_down) and is_outage(error):
-                    raise
                 return [error]
         results: list[Any] = []
         for at in range(0, len(commands), CACHE_BATCH_KEYS):
             part = commands[at : at + CACHE_BATCH_KEYS]
-            results += await self._each(part, needed) if self.state.is_degraded else await self._pipeline(part)
+            results += await self._each(part) if self.state.is_degraded else await self._pipeline(part)
             if self.state.outage.down is not None:
                 # Commands for healthy shards stay unsent if the timeout has passed while another shard was awaited.
                 unsent = [place for place in range(at, len(results)) if type(results[place]) is Unavailable]
-                for place, result in zip(unsent, await self._each([commands[one] for one in unsent], False), strict=True):
+                for place, result in zip(unsent, await self._each([commands[one] for one in unsent]), strict=True):
                     results[place] = result
-            if needed or self.state.raises_when_down:
-                _checked(results[at + one] for one in failed_at(results[at:]) if is_outage(results[at + one]))
         return results
 
-    async def persevere(self, commands: Sequence[Command], *, transaction: bool = False, needed: bool = False) -> tuple[list[Any], bool]:
+    async def persevere(self, commands: Sequence[Command], *, transaction: bool = False) -> tuple[list[Any], bool]:
         """As `batch`, for commands that the client does not repeat although that is harmless here.
 
         With replicas they are repeated while their outcome is unknown. Returns their results, and whether they were.
         """
         if not is_replicated(self.client):
-            return await self.batch(commands, transaction=transaction, needed=needed), False
-        _checked((await self._answered_here(commands, needed)).values())
-        attempts = 0
+            return await self.batch(commands, transaction=transaction), False
+        _checked((await self._answered_here(commands)).values())
+        attempts, sent = 0, self.state.uncounted(commands)
 
         def send(client: ClientCore) -> Any:
             nonlocal attempts
             attempts += 1
-            return pipeline_of(client, commands, transaction).execute(timeout=until - time.monotonic())
+            return pipeline_of(client, sent, transaction).execute(timeout=until - time.monotonic())
 
         until = time.monotonic() + self.state.timeout
-        return await self._ask(send, commands, repeats_until=until), attempts > 1
+        try:
+            return await self._ask(send, commands, repeats_until=until), attempts > 1
+        except ResponseError as error:
+            if sent is commands or not self.state.lacks_uncounted(error):
+                raise
+        return await self.persevere(commands, transaction=transaction)
 
     async def give_way(self) -> None:  # noqa: B027
         """After an answer from shared memory, for which the caller may ask again at once."""
@@ -230,26 +240,27 @@ class Driver(ABC):
         if time.monotonic() - began >= timeout:
             raise CacheTimeout(f"this replica did not catch up with its primary within {timeout:g} s")
 
-    async def open(self, key: bytes, *, needed: bool = False) -> None:
+    async def open(self, key: bytes) -> None:
         """Connect to the key's set."""
         is_sharded = self.owners is not None
-        if not needed:
-            self.state.outage.check(key if is_sharded else None)
+        self.state.outage.check(key if is_sharded else None)
         await self._ask(lambda client: client.open(), [("GET", key)] if is_sharded else ())
 
     async def open_all(self) -> None:
-        """Connect to every set, also during an outage."""
+        """Connect to every set."""
+        if error := self.state.outage.error_for_all():
+            raise error
         await self._ask(lambda client: client.open())
         if self.owners is not None:
             for target in set_clients(self.client):
                 await self.result(target.client.open())  # type: ignore[attr-defined]
 
-    async def _each(self, commands: Sequence[Command], needed: bool) -> list[Any]:
-        answers = await self._answered_here(commands, needed)
+    async def _each(self, commands: Sequence[Command]) -> list[Any]:
+        answers = await self._answered_here(commands)
         sent = iter(await self._pipeline([command for at, command in enumerate(commands) if at not in answers]))
         return [answers[at] if at in answers else next(sent) for at in range(len(commands))]
 
-    async def _answered_here(self, commands: Sequence[Command], needed: bool) -> dict[int, Any]:
+    async def _answered_here(self, commands: Sequence[Command]) -> dict[int, Any]:
         """Results, by position, of the commands that are not to be sent: their shard is down, or they would read
         the old value of a dropped write. That value is deleted before any other command may meet it.
         """
@@ -258,9 +269,10 @@ class Driver(ABC):
             self.start_repair()
         for at, command in enumerate(commands):
             key = key_of(command)
-            if not needed and (error := outage.error_for(key)) is not None:
-                answers[at] = error
-            elif key is None or not dropped.hides(key):
+            is_hidden = key is not None and dropped.hides(key)
+            if error := outage.error_for_all() if key is None else outage.error_for(key):
+                answers[at] = error if is_hidden or command[0] not in _READS else self._read_locally(command, error)
+            elif key is None or not is_hidden:
                 continue
             elif command[0] in _READS and not self.state.raises_when_down:
                 answers[at] = None
@@ -268,25 +280,37 @@ class Driver(ABC):
                 try:
                     await repair_key(self.send, dropped, key, self.node)
                 except ShmcacheError as failure:
-                    if self.state.raises_when_down:
-                        raise
                     answers[at] = failure
         return answers
+
+    def _read_locally(self, command: Command, otherwise: ShmcacheError) -> Any:
+        """Shared memory needs no worker."""
+        try:
+            result = self.client._read_now(uncounted(command))
+        except ShmcacheError as error:
+            return error
+        self.state.follow(self.client)
+        return otherwise if result is NOT_READ else result
 
     async def send(self, *commands: Command, wait_ms: int = 0) -> Any:
         """As `repair.Send`, whatever is down or dropped."""
         if len(commands) > 1:
             return (await self._ask(partial(_execute, commands, True), commands))[-1]
         (command,), state, client, began = commands, self.state, self.client, time.monotonic()
+        sent = uncounted(command) if command[0] in COUNTED and began >= state.counted_until else command
         try:
             sender = client if is_standalone(client) else await self._sender(client, commands)
             timeout = state.timeout + wait_ms / 1000 if wait_ms else state.timeout
-            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._run(command, timeout)
+            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._run(sent, timeout)
             if self._suspends:
                 result = await result
         except UNREACHED as error:
             await self.note_unreached(error, began, commands)
             raise
+        except ResponseError as error:
+            if sent is command or not state.lacks_uncounted(error):
+                raise
+            return await self.send(command)
         finally:
             note_sent(commands)
         state.follow(client)
@@ -297,10 +321,15 @@ class Driver(ABC):
         try:
             if len(commands) < 2:
                 return [await self.send(command) for command in commands]
-            results: list[Any] = await self._ask(partial(_execute, commands, False), commands)
+            sent = self.state.uncounted(commands)
+            results: list[Any] = await self._ask(partial(_execute, sent, False), commands)
         except ShmcacheError as error:
             return [error] * len(commands)
-        if failed := [at for at in failed_at(results) if isinstance(results[at], UNREACHED)]:
+        errors = failed_at(results)
+        # The writes that share a pipeline with reads can be repeated.
+        if any(sent[at] is not commands[at] and self.state.lacks_uncounted(results[at]) for at in errors):
+            return await self._pipeline(commands)
+        if failed := [at for at in errors if isinstance(results[at], UNREACHED)]:
             await self.note_unreached(results[failed[0]], began, [commands[at] for at in failed])
         return results
 
@@ -336,41 +365,20 @@ class Driver(ABC):
         raise unknown
 
     async def note_unreached(self, error: Exception, began: float, commands: Sequence[Command]) -> None:
-        """These commands have failed. If they have waited long, further calls to the silent shards do not wait."""
-        state, owners = self.state, self.owners
-        if state.raises_when_down or not is_outage(error) or time.monotonic() - began <= state.timeout / 2:
-            return
-        by_set: dict[SetName, list[bytes | None]] = {None: []} if owners is None else {}
-        for key in map(key_of, commands):
-            by_set.setdefault(set_of(owners, key), []).append(key)
-        for name, keys in by_set.items():
-            is_known = state.outage.down is not None and all(map(state.outage.error_for, keys))
-            # The failure of a command for all sets does not tell which of them is down.
-            if is_known or (owners is not None and name is None):
-                continue
-            target = SetClient.of(self.client, name)
-            if down := await self._find_down(target, keys, str(error), is_only_set=len(by_set) == 1):
-                state.outage.begin(target, down)
+        self.state.follow(self.client)
+        await self.state.outage.note(self.client, error, began, map(key_of, commands))
 
-    async def _find_down(self, target: SetClient, keys: Sequence[bytes | None], reason: str, *, is_only_set: bool) -> Down | None:
-        """The silent shards of one set, after a call with these keys has failed."""
-        if (slots := slots_of(target.client)) is None or (slots.shards == 1 and is_only_set):
-            return Down(reason)
-        # If several shards have failed, one of them may have used up the time of the others.
-        failed = {None if key is None else slots.shard_of[slot_of_key(key)] for key in keys}
-        asked = [shard for shard in range(slots.shards) if failed != {shard} or not is_only_set]
-        try:
-            results = await self.result(probe(target, slots, asked, min(self.state.timeout, OUTAGE_PROBE_TIMEOUT_S)))
-        except ShmcacheError:
-            return Down(reason)
-        silent = set(range(slots.shards)) - answering(asked, results)
-        return Down(reason, slots, silent) if silent else None
-
-    def drop(self, names: Sequence[bytes]) -> None:
+    def drop(self, names: Sequence[bytes], error: BaseException | None = None) -> None:
         """A write of these keys has not reached the server, so their old values must not be read."""
-        tag_start = tag_key("", self.state.prefix)
-        self.state.dropped.add(names, has_tags=any(name.startswith(tag_start) for name in names))
-        self.start_repair()
+        state, client = self.state, self.client
+        is_marked = mark_keys(client, state.prefix, names)
+        if state.raises_when_down or not (error is None or is_outage(error)):
+            return
+        if not is_marked or is_replicated(client):
+            # The worker that has to delete them may be on another host.
+            tag_start = tag_key("", state.prefix)
+            state.dropped.add(names, has_tags=not is_marked and any(name.startswith(tag_start) for name in names))
+            self.start_repair()
 
     def start_repair(self) -> None:
         repairing = self.state.dropped.repairing
@@ -467,8 +475,8 @@ class LoopDriver(Driver):
         finally:
             done.cancel()
 
-    async def _answered_here(self, commands: Sequence[Command], needed: bool) -> dict[int, Any]:
-        answers = await super()._answered_here(commands, needed)
+    async def _answered_here(self, commands: Sequence[Command]) -> dict[int, Any]:
+        answers = await super()._answered_here(commands)
         if answers:
             await self.give_way()
         return answers

@@ -33,6 +33,7 @@ from .encoding import reserved
 from .encoding.values import envelope_of
 from .loading.leases import LOAD, new_holder
 from .near import catch_up
+from .outages.outage import is_outage
 from .replica_sets.acks import is_replicated
 from .replica_sets.cluster_holds import LockRenewal, PermitRenewal, confirm_lock
 from .replica_sets.sets import writes_by_line
@@ -100,15 +101,15 @@ class _Guard(ABC):
     async def _acquire(self, driver: Driver, timeout_ms: float) -> bool:
         # The first try does not wait, so that a server that is down is told after the cache's timeout.
         holder, began, wait_ms = self._new_holder(), real_seconds(), 0
-        hold = None
+        hold, asked_at = None, began
         try:
             while (taken := await self._try(driver, holder, wait_ms)) is None:
                 left_ms = timeout_ms - (real_seconds() - began) * 1000
                 if left_ms < 1:
                     return False
-                if wait_ms:
+                if wait_ms and (real_seconds() - asked_at) * 2000 < wait_ms:
                     await driver.join(Future(), min(_QUEUE_FULL_PAUSE_S, left_ms / 1000))
-                wait_ms = driver.begin_wait(int(min(left_ms, LOCK_WAIT_MS)))
+                wait_ms, asked_at = driver.begin_wait(int(min(left_ms, LOCK_WAIT_MS))), real_seconds()
             hold = _Hold(holder, *taken, _owner(), os.getpid())
             self._holds.append(hold)
             self._state.renewals.add(hold.renewal)
@@ -144,7 +145,9 @@ class _Guard(ABC):
                 return
             self._state.renewals.remove(hold.renewal)
             await self._give_back(driver, hold)
-        except ShmcacheError:
+        except ShmcacheError as failure:
+            if is_outage(failure):
+                self._abandon(hold.holder, hold)
             # The block's own exception says more.
             if error is None:
                 raise
@@ -211,15 +214,15 @@ class Lock(_Guard):
         renew = ("SET", self.name, holder, "IFEQ", holder, "PX", self._ttl_ms)
         # The key itself tells whether it was taken, also if a worker has died meanwhile.
         try:
-            may_hold = await driver.call(*take, wait_ms=wait_ms, needed=True)
+            may_hold = await driver.call(*take, wait_ms=wait_ms)
         except OutcomeUnknown:
             may_hold = True
         if is_replicated(driver.client):
             token = await confirm_lock(driver, renew, self._ttl_ms) if may_hold else None
             if token is None and not wait_ms:
-                self._refuse_value(await driver.call("GETSTAMP", self.name, needed=True))
+                self._refuse_value(await driver.call("GETSTAMP", self.name))
             return None if token is None else (token, LockRenewal(renew, self._ttl_ms))
-        found = await driver.call("GETSTAMP", self.name, needed=True)
+        found = await driver.call("GETSTAMP", self.name)
         if found is None or found[0] != holder:
             self._refuse_value(found)
             return None
@@ -234,7 +237,7 @@ class Lock(_Guard):
         return [("LEAVE", self.name, 0, "HOLDER", holder), ("DELEX", self.name, "IFEQ", holder)]
 
     async def _give_back(self, driver: Driver, hold: _Hold) -> None:
-        (was_held,), is_repeated = await driver.persevere([("DELEX", self.name, "IFEQ", hold.holder)], needed=True)
+        (was_held,), is_repeated = await driver.persevere([("DELEX", self.name, "IFEQ", hold.holder)])
         if not was_held and not is_repeated:
             raise LockLost(f"{self.name!r:.80} expired or was deleted before it was released", self.name)
 
@@ -251,35 +254,30 @@ class Semaphore(_Guard):
 
     async def _try(self, driver: Driver, holder: bytes, wait_ms: int) -> tuple[int, Renewal] | None:
         if not (is_direct := writes_by_line(driver.client, [self.name])):
-            await driver.open(self.name, needed=True)
+            await driver.open(self.name)
             is_direct = writes_by_line(driver.client, [self.name])
         remote_ms = PERMIT_CLUSTER_MS if is_replicated(driver.client) else LEASE_REMOTE_MS
         hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (remote_ms, LEASE_RENEW_MS)
         if self._ttl_ms is not None:
             hold_ms, every_ms = self._ttl_ms, self._ttl_ms // 3
         lease, began = ("LEASE", self.name, holder, hold_ms), real_seconds()
-        word, *rest = await driver.call(*lease, "PERMITS", self._most, "WAIT", wait_ms, wait_ms=wait_ms, needed=True)
+        word, *rest = await driver.call(*lease, "PERMITS", self._most, "WAIT", wait_ms, wait_ms=wait_ms)
         if word == LOAD and (real_seconds() - began) * 1000 > every_ms:
             # The grant may be old, if this process was stopped or its event loop was blocked.
-            word, *rest = await driver.call(*lease, "RENEW", rest[0], needed=True)
-        # Behind a router the client may not know yet that a replica has joined.
-        if word == LOAD and (not is_direct or is_replicated(driver.client)):
-            return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms)
-        return (rest[0], Renewal([(*lease, "RENEW", rest[0])], every_ms / 1000)) if word == LOAD else None
+            word, *rest = await driver.call(*lease, "RENEW", rest[0])
+        return (rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms)) if word == LOAD else None
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder)]
 
     async def _give_back(self, driver: Driver, hold: _Hold) -> None:
         try:
-            if isinstance(hold.renewal, PermitRenewal):
-                was_held = await hold.renewal.release(driver)
-            else:
-                (was_held,) = await driver.batch(self._withdrawal(hold.holder), needed=True)
+            assert isinstance(hold.renewal, PermitRenewal)
+            was_held = await hold.renewal.release(driver)
         except ReadOnly as error:
             raise LockLost(f"a permit of {self.name!r:.80} ended when its server became a replica", self.name) from error
-        if not was_held and (self._ttl_ms is not None or is_replicated(driver.client)):
-            raise LockLost(f"a permit of {self.name!r:.80} expired before it was released", self.name)
+        if not was_held:
+            raise LockLost(f"a permit of {self.name!r:.80} expired, or was lost in a restart, before it was released", self.name)
 
 
 class BlockingLock(Lock, _BlockingGuard):

@@ -13,20 +13,21 @@ from .scans import Scan
 from .store import Entry, Store
 
 
-async def _envelopes(store: Store, names: Sequence[bytes], *, needed: bool) -> dict[bytes, Envelope]:
+async def _envelopes(store: Store, names: Sequence[bytes]) -> dict[bytes, Envelope]:
     """The envelopes of the values that are fresh and whose tags are valid. A missing key looks plain."""
     driver, found = store.driver, {}
     commands = [("GETRANGE", name, 0, MAX_ENVELOPE_BYTES - 1) for name in names]
-    for name, data in zip(names, await driver.each(commands, needed=needed), strict=True):
+    for name, data in zip(names, await driver.each(commands), strict=True):
         if data is None or isinstance(data, WrongType):
             continue
         if isinstance(data, Exception):
             raise data
         envelope, at = envelope_of(data)
-        if at or not may_be_reserved(name[len(store.state.prefix) :], data):
+        is_value = at or not may_be_reserved(name[len(store.state.prefix) :], data)
+        if is_value and not store.state.hides(name, None, envelope.tags):
             found[name] = envelope
     tags = list({tag for envelope in found.values() for tag, _ in envelope.tags})
-    valid = set(zip(tags, await driver.batch([("GET", tag) for tag in tags], needed=needed), strict=True))
+    valid = set(zip(tags, await driver.batch([("GET", tag) for tag in tags]), strict=True))
     return {
         name: envelope
         for name, envelope in found.items()
@@ -40,15 +41,13 @@ def key_scan(store: Store, pattern: str | bytes = "*", *, counts: bool = False) 
 
 async def next_keys(store: Store, scan: Scan) -> list[bytes]:
     """One step of a `key_scan`: keys with a value, without the prefix."""
-    return [
-        name[len(store.state.prefix) :] for name in await _envelopes(store, await scan.step(), needed=True)
-    ]
+    return [name[len(store.state.prefix) :] for name in await _envelopes(store, await scan.step())]
 
 
 async def remaining_ttl(store: Store, key: Key) -> float | None:
     name = store.state.name(key)
     try:
-        if (envelope := (await _envelopes(store, [name], needed=False)).get(name)) is None:
+        if (envelope := (await _envelopes(store, [name])).get(name)) is None:
             return None
         left_ms: int | None = await store.driver.call("PTTL", name)
     except UNREACHED as error:

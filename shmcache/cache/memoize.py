@@ -26,7 +26,8 @@ from .arguments import LoadOptions, Rules, Ttl, TtlOf, listed, tag_key, tag_keys
 from .call_keys import SharedSpeller
 from .drivers import plain_result, run
 from .fingerprints.bytecode import digest
-from .fingerprints.functions import Function
+from .fingerprints.contents import VERSION
+from .fingerprints.functions import Function, layers_of, with_release
 from .fingerprints.isolation import Doubles, private_key, shared_key
 from .fingerprints.tracking import Identity, Locator, Tracker
 from .fingerprints.watches import reloads
@@ -52,6 +53,7 @@ _Object = TypeVar("_Object")
 _First = TypeVar("_First", contravariant=True)
 _Value = TypeVar("_Value")
 _Awaited = Coroutine[Any, Any, _Value]
+_RUNNERS = frozenset({"run", "run_until_complete", "run_coroutine_threadsafe", "async_to_sync", "call"})
 
 
 class MemoizeOptions(LoadOptions, total=False):
@@ -398,9 +400,17 @@ def _resolver(state: State, described: Function, plan: _Plan) -> Callable[[], Id
         if not first.captured and first.origin == described.origin:
             first.captured = captured
         name = signature.name if captured == first.captured else f"{signature.name}.{captured}"
-        return Identity(name, fingerprint, reach, reaches_thread_local)
+        return Identity(name, with_release(fingerprint, state.release), reach, reaches_thread_local)
 
     return resolve
+
+
+def _returns_coroutine(function: Any) -> bool:
+    """Whether plain decorators wrap a coroutine function, and none of them runs it."""
+    *outer, inner = layers_of(function)
+    return inspect.iscoroutinefunction(inner) and all(
+        inspect.isfunction(layer) and _RUNNERS.isdisjoint(layer.__code__.co_names) for layer in outer
+    )
 
 
 def memoized(
@@ -421,7 +431,8 @@ def memoized(
         )
     tags = load_options["tags"] = listed(options.get("tags", ()), "tags")
     is_plain = inspect.isfunction(function) and not function.__closure__ and not signature.is_wrapped
-    rules, is_async = cache._state.rules(ttl, load_options), inspect.iscoroutinefunction(function)
+    rules = cache._state.rules(ttl, load_options)
+    is_async = inspect.iscoroutinefunction(function) or (cache._is_async and _returns_coroutine(function))
     mask = options_mask(ttl, rules, tags)
     plan = _Plan(signature, rules, tags, is_async, key is None and not is_plain, mask, copies)
     described = _described(cache._state, function, signature, version)
@@ -472,4 +483,6 @@ def memoized(
     wrapper: Any = update_wrapper(call_async if is_async else call, function)
     for method in (memo.key, memo.delete, memo.refresh, memo.cache_clear, memo.cache_info):
         setattr(wrapper, method.__name__, method)
+    if version is not None:
+        setattr(wrapper, VERSION, str(version))
     return cast(Memoized[Any, Any], wrapper)

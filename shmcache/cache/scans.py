@@ -7,6 +7,7 @@ from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
 from .arguments import key_bytes
 from .drivers import Driver
 from .encoding.keys import is_packed
+from .outages.marks import escaped
 
 
 class Scan:
@@ -24,8 +25,8 @@ class Scan:
         self._driver, self._counts, self._pattern = driver, counts, key_bytes(pattern)
         self.common_start = driver.state.prefix + re.split(rb"[\\*?\[]", self._pattern)[0]
         """All names that match begin with it."""
-        escaped = re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", driver.state.prefix)
-        self._options = ("MATCH", escaped + self._pattern, "COUNT", CACHE_SCAN_KEYS, *options)
+        self.pattern = escaped(driver.state.prefix) + self._pattern
+        self._options = ("MATCH", self.pattern, "COUNT", CACHE_SCAN_KEYS, *options)
         self._cursor = self._restarts = 0
         self._marks: dict[object, object] = {}
         self.is_done = False
@@ -39,7 +40,7 @@ class Scan:
         if self.is_at_start:
             await self._driver.open_all()
             self._marks = self._driver.node()
-        cursor, names = await self._driver.call("SCAN", self._cursor, *self._options, needed=True)
+        cursor, names = await self._driver.call("SCAN", self._cursor, *self._options)
         if all(self._marks.setdefault(name, mark) == mark for name, mark in self._present_marks().items()):
             self._cursor, self.is_done = cursor, not cursor
             # The bytes of a tuple or UUID would match a pattern by chance.

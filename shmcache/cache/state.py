@@ -4,7 +4,7 @@ import logging
 import os
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from functools import partial
 from typing import Any, Final
@@ -13,8 +13,8 @@ from .._engine import EngineError, Fetcher, Reader
 from ..client.blocking import Client
 from ..client.core import ClientCore
 from ..client.routing.url import Address, parse
-from ..errors import ConfigError, DataError, TooStale
-from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
+from ..errors import ConfigError, DataError, ResponseError, TooStale
+from ..limits import CACHE_RECHECK_S, CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
 from ..protocol.shm.search import own_instance
 from ..protocol.wire.needs import Ack
 from . import switch
@@ -22,9 +22,10 @@ from .arguments import LoadOptions, Rules, Seconds, Ttl, TtlOf, key_bytes, milli
 from .background import Command, Pool
 from .encoding import packing, pickle_keys
 from .encoding.tables import table_in
-from .encoding.values import Codec
+from .encoding.values import Codec, Generations
 from .loading.exits import wait_for_refreshes
 from .loading.flights import Flights, Refreshes
+from .loading.reports import Reports
 from .near import NearCache, checked_size
 from .outages.dropped import DroppedWrites, dropped_at
 from .outages.outage import Outage, is_outage
@@ -45,6 +46,9 @@ MISSING: Final[object] = _Marker.MISSING
 UNSURE: Final[object] = _Marker.UNSURE
 """Shared memory alone does not tell: there is none, it is busy, or the value is not a fresh one."""
 
+COUNTED: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL", "KEYSTAMP"})
+"""The reads that a server would count as hits or misses."""
+
 _Read = Callable[..., Any]
 _log = logging.getLogger("shmcache")
 _states: "set[weakref.ref[State]]" = set()
@@ -53,6 +57,10 @@ _states: "set[weakref.ref[State]]" = set()
 
 def system_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def uncounted(command: Command) -> Command:
+    return "UNCOUNTED", command[1], command[0], *command[2:]
 
 
 def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = False) -> Any:
@@ -97,8 +105,10 @@ class State:
     """A key's fresh value, MISSING or UNSURE."""
     fetch_matching: Callable[[Any, bytes], Any]
     """As `fetch`; UNSURE if the value has another fingerprint."""
+    peek: Callable[[Any, bytes | None], Any]
+    """As either of them, but it counts as neither a hit nor a miss."""
     view: Callable[[Any], Any]
-    pin: Callable[[Any, bytes | None], Any]
+    pin: _Read
     """See `Fetcher.pin`."""
     receipt: Callable[[Any, bytes, Any], Any]
     """See `Fetcher.receipt`."""
@@ -118,6 +128,7 @@ class State:
         checks_pickles: bool = True,
         ack: Ack | None = None,
         max_staleness: Seconds | None = None,
+        release: str = "",
     ) -> None:
         if when_down not in ("load", "raise"):
             raise ConfigError(f'when_down must be "load" or "raise", not {when_down!r:.40}')
@@ -129,7 +140,7 @@ class State:
             self.timeout = milliseconds(timeout, "timeout", 0.001) / 1000
         except DataError as error:
             raise ConfigError(str(error)) from None
-        self.url = url
+        self.url, self.release = url, release
         self._has_variable = switch.is_set_in_environment()
         self.is_shared_by_projects = url in (None, f"shm://{own_instance()}") or bool(options.get("start"))
         """Unrelated programs of a user meet in an auto-started instance without knowing of each other."""
@@ -138,16 +149,19 @@ class State:
         self._checks_age = max_staleness is not None
         self.client_options: dict[str, Any] = {"timeout": self.timeout, "options": request_options(ack, max_staleness, self.timeout), **options}
         self.client = Client(url, **self.client_options)
+        self.outage = Outage(self.client)
+        self.counted_until = 0.0
+        """Until then the server is taken to lack UNCOUNTED, and so counts this cache's reads by itself."""
         self.raises_when_down = when_down == "raise"
         self._new_codec = partial(Codec, pickle_keys.secret_keys(pickle), checks_pickles=checks_pickles)
-        self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
+        self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE, bool(self.release))
         self.counts = dict.fromkeys(("hits", "misses", "loads", "waits", "stale", "refused", "dropped"), 0)
         self._warned_at: dict[str, float] = {}
         self.memory = memory = self.client._route.memory
         self.now_ms = system_ms if memory is None else memory.now_ms
         """The Unix time by which values become stale."""
         address = parse(url) if memory is None else Address(url)
-        self._is_local = not address.endpoint
+        self.is_local = not address.endpoint
         self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
         self.closings = 0
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
@@ -163,7 +177,7 @@ class State:
 
     def _leave_memory(self, is_emptied: bool) -> None:
         if is_emptied:
-            self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE)
+            self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE, bool(self.release))
             self.counts.update(dict.fromkeys(self.counts, 0))
             self.flights = Flights()
         self.refreshes = Refreshes(rests=not self.client._route.has_own_clock)
@@ -174,7 +188,7 @@ class State:
         self.flights = Flights()
         self.refreshes = Refreshes(rests=not self.client._route.has_own_clock)
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
-        self.outage = Outage(self.client)
+        self._reports = None if self.is_local else Reports(self.client, self.outage)
         self.renewals = SetRenewals(partial(_send, self.client, self.outage))
         self._owners_version = -1
         if self.near:
@@ -182,9 +196,10 @@ class State:
 
     def _detach(self) -> None:
         self._reader: Reader | None = None
-        self.codec = self._new_codec(awaits_attachment=self._is_local)
+        self.codec = self._new_codec(awaits_attachment=self.is_local)
         source = self.near.table if self.near else self._detached
-        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, self._detached.view, self._detached.pin, self._detached.receipt
+        fetcher = self._detached
+        self._readers: tuple[_Read, ...] = source.fetch, source.fetch_matching, fetcher.peek, fetcher.view, fetcher.pin, fetcher.receipt
         self._expose_readers()
         for listener in self.on_detach.copy():
             if (method := listener()) is not None:
@@ -199,7 +214,7 @@ class State:
             if self.is_disabled:
                 readers, is_guarded = (_missing,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
-            self.fetch, self.fetch_matching, self.view, self.pin, self.receipt = guarded if is_guarded else readers
+            self.fetch, self.fetch_matching, self.peek, self.view, self.pin, self.receipt = guarded if is_guarded else readers
 
     @property
     def is_degraded(self) -> bool:
@@ -215,7 +230,7 @@ class State:
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
             fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.region_paths))
-            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.view, fetcher.pin, fetcher.receipt
+            readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.peek, fetcher.view, fetcher.pin, fetcher.receipt
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
@@ -224,6 +239,8 @@ class State:
     def close(self) -> None:
         wait_for_refreshes(self)
         self.renewals.end_idle_threads()
+        if self._reports:
+            self._reports.flush()
         self.closings += 1
         self.outage.end()
         if self.near:
@@ -237,9 +254,40 @@ class State:
     def local_stamp(self, name: bytes) -> int | None:
         """A key's stamp; None if shared memory cannot be read."""
         try:
-            return None if (reader := self._reader) is None else int(reader.command("KEYSTAMP", name))
+            return None if (reader := self._reader) is None else int(reader.command("UNCOUNTED", name, "KEYSTAMP"))
         except EngineError:
             return None
+
+    def hides(self, name: bytes, stamp: int | None = None, tags: Generations = ()) -> bool:
+        """See `Reader.hides`. The caller reads the generations of the tags afterwards."""
+        return (reader := self._reader) is not None and reader.hides(name, stamp, [tag for tag, _ in tags])
+
+    def was_dropped(self, names: Iterable[bytes], stamp: int) -> bool:
+        """Whether a write of one of these keys was dropped on this host since then, and is not repaired."""
+        return (reader := self._reader) is not None and any(reader.is_marked(name, stamp) for name in names)
+
+    def uncounted(self, commands: Sequence[Command]) -> Sequence[Command]:
+        """The commands to send: the same object, unless some are reads that the server must not count."""
+        if time.monotonic() < self.counted_until or COUNTED.isdisjoint(command[0] for command in commands):
+            return commands
+        return [uncounted(command) if command[0] in COUNTED else command for command in commands]
+
+    def lacks_uncounted(self, error: object) -> bool:
+        """Whether UNCOUNTED may be unknown to the server, as to the previous release, or forbidden to this user."""
+        if is_lacking := isinstance(error, ResponseError) and error.code in ("ERR", "NOPERM"):
+            self.counted_until = time.monotonic() + CACHE_RECHECK_S
+        return is_lacking
+
+    def count(self, name: bytes, hits: int = 0, misses: int = 0, waits: int = 0, loads: int = 0, load_us: int = 0, tag: int = 0) -> None:
+        """Add what the native readers have not counted, for `stats` and for the server."""
+        counts = self.counts
+        counts["hits"] += hits
+        counts["misses"] += misses
+        counts["waits"] += waits
+        if (reader := self._reader) is not None:
+            reader.count(name, (hits, misses, waits, loads, load_us, tag))
+        elif self._reports and (not self.counted_until or time.monotonic() >= self.counted_until):
+            self._reports.add(name, (hits, misses, waits, loads, load_us), tag)
 
     def rules(self, ttl: Ttl | TtlOf[Any], options: LoadOptions) -> Rules:
         if callable(ttl):

@@ -3,7 +3,7 @@
 import contextlib
 import math
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -18,6 +18,7 @@ from .encoding.values import Envelope, Generations, envelope_of, has_buffers
 from .fingerprints.isolation import private_twins
 from .loading.reuse import Reuse
 from .near import NearCache, note_sent
+from .outages.marks import escaped, is_unanswered, mark_pattern
 from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
 from .replica_sets.sets import tag_names
@@ -31,6 +32,8 @@ _OTHER_FINGERPRINT: Final = (
 Stamped = tuple[bytes, int]
 _LASTING_MS_MIN: Final = FUNCTION_TAG_S * 1000 // 2
 """A function's tag is written again when half of its extension is used up."""
+_COUNTED_TOGETHER: Final = 16
+"""In the table of functions, one key of a batch stands for so many."""
 STORED: Final = "stored"
 DROPPED: Final = "dropped"
 
@@ -87,6 +90,10 @@ class Store:
         state, fingerprint = self.state, self.fingerprint
         return state.fetch if fingerprint is None else lambda key: state.fetch_matching(key, fingerprint)
 
+    def peek(self, key: Any) -> Any:
+        """As `fetcher`, but it counts as neither a hit nor a miss."""
+        return self.state.peek(key, self.fingerprint)
+
     def result(self, name: bytes, value: Any, stamp: object = None) -> Any:
         """What the caller of a load gets. `stamp`: the reply to its FILL."""
         return value
@@ -128,16 +135,15 @@ class Store:
     async def filled(self, name: bytes, stamp: int, data: bytes | None = None) -> Entry:
         """The value that a waiter was woken for. On the host the server does not send it."""
         if data is None:
-            value = self.fetcher()(name.removeprefix(self.state.prefix))
+            value = self.peek(self._key(name))
             if value is not MISSING and value is not UNSURE:
-                # The caller's miss is counted already.
-                self.state.counts["hits"] -= 1
                 return Entry(stamp, value)
         return (await self.read_or_miss([name], None if data is None else [(data, stamp)]))[0]
 
     async def _entries(self, names: Sequence[bytes], found: Sequence[Stamped | None], *, tolerant: bool = False) -> list[Entry]:
         """Stored values, decoded. Their tags are read after them, so no deletion of a tag is missed."""
         envelopes = [envelope_of(one[0]) if one else (Envelope(), 0) for one in found]
+        hidden = self._hidden(names, found, envelopes) if self.state.is_local else ()
         tags = list({key for envelope, _ in envelopes for key, _ in envelope.tags})
         reads = [("GET", key) for key in tags]
         generations = self._tolerated(await self.driver.each(reads)) if tolerant else await self.driver.batch(reads)
@@ -148,7 +154,11 @@ class Store:
             if one and name.startswith(self._reserved):
                 reserved.refuse_reserved(self._key(name), one[0])
             other = stored if self.fingerprint and stored != self.fingerprint else None
-            if other and not (self._reuse and self._reuse.is_same_call(other)):
+            if name in hidden:
+                objection = "a write or deletion of the key, or of one of its tags, was dropped during an outage"
+            elif one and self.fingerprint and stored is None and self.state.release:
+                objection = "the value has no fingerprint, so its release is unknown"
+            elif other and not (self._reuse and self._reuse.is_same_call(other)):
                 objection = "the value has another fingerprint: code, settings, captured values, project or the state of an argument differ"
                 if self._warns:
                     self.state.warn(_OTHER_FINGERPRINT, name, math.inf)
@@ -167,14 +177,18 @@ class Store:
                     objection = await self._reuse.objection(self.driver, name, one[1], envelope, value)
                     if not objection and not self.state.near:
                         self._reuse.accept(name, other, one[1])
-            is_rival = bool(other and objection) and standing.issuperset(envelope.tags)
+            is_rival = bool(other and objection) and name not in hidden and standing.issuperset(envelope.tags)
             is_view = one is not None and has_buffers(one[0], envelope, at)
             entries.append(Entry(one[1] if one else 0, MISSING if objection else value, envelope, self.state.now_ms, objection, is_rival, is_view))
             if self.state.near:
                 self._note_near(self.state.near, name, one if entries[-1].is_usable() else None, value)
         return entries
 
-    async def look(self, keys: Sequence[Key], fetched: Sequence[Any]) -> list[Entry]:
+    def _hidden(self, names: Sequence[bytes], found: Sequence[Stamped | None], envelopes: Sequence[tuple[Envelope, int]]) -> Container[bytes]:
+        read = zip(names, found, envelopes, strict=True)
+        return {name for name, one, (envelope, _) in read if one and one[1] and self.state.hides(name, one[1], envelope.tags)}
+
+    async def look(self, keys: Sequence[Key], fetched: Sequence[Any], *, counts_rivals: bool = True) -> list[Entry]:
         """Complete what `State.fetch` said of these keys, and count hits and misses."""
         state = self.state
         # The native readers take a tuple or UUID only as bytes.
@@ -184,14 +198,15 @@ class Store:
         ]
         names = [state.name(key) for key, value in zip(keys, fetched, strict=True) if value is UNSURE]
         read = await self.read_or_miss(names) if names else []
-        hits = sum(entry.is_usable() for entry in read)
-        state.counts["hits"] += hits
-        state.counts["misses"] += len(read) - hits + sum(value is MISSING for value in fetched)
+        for at in range(0, len(read) if counts_rivals or not (read and read[0].is_rival) else 0, _COUNTED_TOGETHER):
+            hits = sum(map(Entry.is_usable, part := read[at : at + _COUNTED_TOGETHER]))
+            state.count(names[at], hits, len(part) - hits)
+        state.counts["misses"] += sum(value is MISSING for value in fetched)
         rest = iter(read)
         return [next(rest) if value is UNSURE else Entry(0, value) for value in fetched]
 
-    async def get(self, key: Key, default: Any) -> Any:
-        (entry,) = await self.look([key], [UNSURE])
+    async def get(self, key: Key, default: Any, fetched: Any = UNSURE) -> Any:
+        (entry,) = await self.look([key], [fetched])
         return entry.value if entry.is_usable() else default
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
@@ -229,7 +244,7 @@ class Store:
         for tag in tags:
             try:
                 # In this order: if the TTL is that of a later generation, the value is invalid anyway.
-                generation, left_ms = reader[tag], reader.command("PTTL", tag)
+                generation, left_ms = reader.command("UNCOUNTED", tag, "GET"), reader.command("UNCOUNTED", tag, "PTTL")
             except (EngineError, CommandError):
                 generation, left_ms = None, 0
             outlasts = left_ms == -1 or left_ms >= (needed_ms + _LASTING_MS_MIN if tag == lasting else needed_ms)
@@ -243,12 +258,13 @@ class Store:
 
     async def _write_tags(self, tags: Sequence[bytes], life_ms: int | None, lasting: bytes | None) -> Generations:
         new = [(tag, reserved.new_generation()) for tag in tags]
-        commands = [("SET", *pair, "NX", "GET", *expiry(self._with_margin(life_ms))) for pair in new]
+        commands = [("SET", *pair, "NX", *expiry(self._with_margin(life_ms))) for pair in new]
         long_ms = None if life_ms is None else life_ms + FUNCTION_TAG_S * 1000
-        commands += [("PTTL", tag) for tag in tags]
+        commands += [(read, tag) for read in ("GET", "PTTL") for tag in tags]
         found, _ = await self.driver.persevere(commands + [self.outlast(tag, long_ms if tag == lasting else life_ms) for tag in tags])
-        generations = [(tag, own if old is None else old) for (tag, own), old in zip(new, found, strict=False)]
-        left = zip(generations, found[len(tags) :], strict=False)
+        written = zip(new, found, found[len(tags) :], strict=False)
+        generations = [(tag, own if is_new or old is None else old) for (tag, own), is_new, old in written]
+        left = zip(generations, found[2 * len(tags) :], strict=False)
         if taken := {tag: left_ms for (tag, data), left_ms in left if not reserved.may_be_reserved(self._key(tag), data)}:
             # `outlast` has prolonged a user's value.
             await self.driver.each([("PEXPIRE", tag, left_ms) for tag, left_ms in taken.items() if left_ms >= 0])
@@ -260,10 +276,10 @@ class Store:
         for name, data in (await self._reserved_starts(names)).items():
             reserved.refuse_reserved(self._key(name), data)
 
-    async def _reserved_starts(self, names: Iterable[bytes], *, needed: bool = False) -> dict[bytes, bytes]:
+    async def _reserved_starts(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
         """The first bytes of the values whose keys begin like those of tags and locks."""
         suspects = [name for name in names if name.startswith(self._reserved)]
-        found = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in suspects], needed=needed)
+        found = await self.driver.each([("GETRANGE", name, 0, reserved.READ_BYTES - 1) for name in suspects])
         return {name: data for name, data in zip(suspects, found, strict=True) if isinstance(data, bytes)}
 
     async def stand(self, tags: Generations | None) -> bool:
@@ -329,6 +345,9 @@ class Store:
         except UNREACHED as error:
             run(self._drop_set(command, error, began))
             return DROPPED
+        except BaseException as error:
+            self.note_failure([command[1]], error, began)
+            raise
         finally:
             note_sent((command,))
         return STORED
@@ -343,19 +362,30 @@ class Store:
             self.state.follow(client)
         except UNREACHED as error:
             await self._drop_set(command, error, began)
+        except BaseException as error:
+            self.note_failure([command[1]], error, began)
+            raise
         finally:
             note_sent((command,))
         return True
 
     async def _drop_set(self, command: Command, error: Exception, began: float) -> None:
-        await self.driver.note_unreached(error, began, [command])
-        self._drop([command[1]], error)
+        try:
+            self._drop([command[1]], error)
+        finally:
+            await self.driver.note_unreached(error, began, [command])
 
     def _drop(self, names: Sequence[bytes], error: Exception) -> None:
         """Go on without these writes, or raise their error, as `when_down` says."""
+        if is_outage(error):
+            self.driver.drop(names)
         self.state.tolerate(error)
         self.state.counts["dropped"] += len(names)
-        self.driver.drop(names)
+
+    def note_failure(self, names: Sequence[bytes], error: BaseException, began: float) -> None:
+        """A call that was to replace or delete these keys raises this error."""
+        if is_unanswered(error, began):
+            self.driver.drop(names, error)
 
     async def set_many(self, values: Mapping[Any, Any], ttl: Ttl, tags: Tags) -> None:
         if not isinstance(values, Mapping):
@@ -366,7 +396,7 @@ class Store:
         """The keys that were dropped because their shard, or that of a tag, is down."""
         state, pairs = self.state, list(items)
         named = [(state.name(key), value) for key, value in pairs]
-        life_ms, keys = ttl_ms(ttl, state.ttl_ms), tag_keys(tags, state.prefix)
+        life_ms, keys, began = ttl_ms(ttl, state.ttl_ms), tag_keys(tags, state.prefix), time.monotonic()
         try:
             if life_ms == 0 or state.is_disabled:
                 commands: list[Command] = [("DEL", name) for name, _ in named]
@@ -377,6 +407,9 @@ class Store:
             results = await self.driver.each(commands)
         except UNREACHED as error:
             results = [error] * len(named)
+        except BaseException as error:
+            self.note_failure([name for name, _ in named], error, began)
+            raise
         if failed := [at for at in failed_at(results) if is_outage(results[at])]:
             self._drop([named[at][0] for at in failed], results[failed[0]])
         self._tolerated(results)
@@ -384,10 +417,7 @@ class Store:
 
     def _is_taken(self, name: bytes) -> bool:
         """Whether the primary's shared memory has a fresh value."""
-        if self.driver.primary_reader() is None or (value := self.fetcher()(self._key(name))) is MISSING or value is UNSURE:
-            return False
-        self.state.counts["hits"] -= 1
-        return True
+        return self.driver.primary_reader() is not None and (value := self.peek(self._key(name))) is not MISSING and value is not UNSURE
 
     async def add(self, key: Key, value: Any, ttl: Ttl, tags: Tags, retries: Callable[[], bool] = bool) -> bool:
         """If the caller `retries` after False, an outage raises, whatever `when_down` says."""
@@ -439,10 +469,10 @@ class Store:
                     return bool(await call("PEXPIRE", name, life_ms))
                 return True
         except UNREACHED as error:
-            self.state.tolerate(error)
             if life_ms is not None:
                 # The value would outlive its new TTL.
                 self._drop([name], error)
+            self.state.tolerate(error)
             if is_writing and isinstance(error, OutcomeUnknown | CacheTimeout):
                 raise OutcomeUnknown(f"touch of {key!r:.80} may have changed the TTL: {error}") from error
         return False
@@ -452,10 +482,12 @@ class Store:
         if type(by) is not int:
             raise DataError(f"the increment must be an int, not {type(by).__name__}")
         ends = expiry(None if life_ms is None else max(life_ms, 1))
+        if self.state.hides(name) and (entry := (await self.read([name]))[0]).stamp and not entry.is_usable():
+            await delete_unchanged(self._send_unless_down, name, entry.stamp)
         with contextlib.suppress(CommandFailed):
             if not ends:
-                return int(await self.driver.call("INCRBY", name, str(by), needed=True))
-            value, applied = await self.driver.call("INCREX", name, "BYINT", str(by), *ends, "ENEW", needed=True)
+                return int(await self.driver.call("INCRBY", name, str(by)))
+            value, applied = await self.driver.call("INCREX", name, "BYINT", str(by), *ends, "ENEW")
             if applied == by:
                 return int(value)
         # The server cannot add to a number in an envelope, or beyond 64 bits.
@@ -469,33 +501,43 @@ class Store:
             if await self.driver.call("SET", name, data, "IFSTAMP", entry.stamp, *(["KEEPTTL"] if is_kept else ends)):
                 return old + by
 
+    async def _send_unless_down(self, *commands: Command) -> object:
+        self.state.outage.check(commands[0][1])
+        return await self.driver.send(*commands)
+
     async def delete(self, names: Sequence[bytes]) -> int:
         """A command for each key: one for all would hold all their shards."""
-        names = [*names, *private_twins(names)]
+        names, began = [*names, *private_twins(names)], time.monotonic()
         try:
-            return sum(await self.driver.batch([("DEL", name) for name in names], needed=True))
-        except UNREACHED as error:
-            if is_outage(error) and not self.state.raises_when_down:
-                self.driver.drop(names)
+            return sum(await self.driver.batch([("DEL", name) for name in names]))
+        except BaseException as error:
+            self.note_failure(names, error, began)
             raise
 
     async def discard(self, name: bytes, stamp: int | None) -> None:
         """Remove a value whose replacement was not stored; with a `stamp`, only if the key still has it."""
         try:
-            self.state.outage.check(name)
             if stamp is None:
                 await self.driver.call("DEL", name)
             else:
-                await delete_unchanged(self.driver.send, name, stamp)
+                await delete_unchanged(self._send_unless_down, name, stamp)
         except ShmcacheError as error:
             if is_outage(error):
                 self.driver.drop([name])
 
     async def pop(self, key: Key, default: Any) -> Any:
-        name = self.state.name(key)
+        name, began = self.state.name(key), time.monotonic()
         await self._spare_reserved([name])
-        data = await self.driver.call("GETDEL", name, needed=True)
+        stamp = self.state.local_stamp(name) or 1
+        try:
+            data = await self.driver.call("GETDEL", name)
+        except BaseException as error:
+            self.note_failure([name], error, began)
+            raise
+        if data is not None and self.state.was_dropped([name, *dict(envelope_of(data)[0].tags)], stamp):
+            data = None
         (entry,) = await self._entries([name], [None if data is None else (data, 0)], tolerant=True)
+        # The server has counted GETDEL.
         self.state.counts["hits" if (is_found := entry.is_usable()) else "misses"] += 1
         return entry.value if is_found else default
 
@@ -507,23 +549,36 @@ class Store:
 
     async def _void_loads(self, scan: Scan) -> None:
         # Keys that are being loaded are not found by SCAN.
-        await self.driver.call("UNLEASE", scan.common_start, needed=True)
+        await self.driver.call("UNLEASE", scan.common_start)
         await self.driver.catch_up()
 
     async def delete_next(self, scan: Scan) -> int:
         """One step of a scan of strings: delete the values, also stale ones, but no tag or lock."""
-        if scan.is_at_start:
-            await self._void_loads(scan)
-        names = await scan.step()
-        starts = await self._reserved_starts(names, needed=True)
-        return await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
-
-    async def clear(self) -> None:
-        if not self.state.prefix:
-            await self.driver.call("FLUSHDB", needed=True)
-            return
-        scan = Scan(self.driver)
-        while not scan.is_done:
+        with self._or_mark(scan.pattern):
             if scan.is_at_start:
                 await self._void_loads(scan)
-            await self.driver.batch([("DEL", name) for name in await scan.step()], needed=True)
+            names = await scan.step()
+            starts = await self._reserved_starts(names)
+            return await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
+
+    async def clear(self) -> None:
+        with self._or_mark(escaped(self.state.prefix) + b"*"):
+            if not self.state.prefix:
+                await self.driver.call("FLUSHDB")
+                return
+            scan = Scan(self.driver)
+            while not scan.is_done:
+                if scan.is_at_start:
+                    await self._void_loads(scan)
+                await self.driver.batch([("DEL", name) for name in await scan.step()])
+
+    @contextlib.contextmanager
+    def _or_mark(self, pattern: bytes) -> Iterator[None]:
+        """The block deletes the keys that match."""
+        began = time.monotonic()
+        try:
+            yield
+        except BaseException as error:
+            if is_unanswered(error, began):
+                mark_pattern(self.driver.client, pattern)
+            raise

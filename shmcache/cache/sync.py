@@ -202,8 +202,8 @@ class Cache(BaseCache):
     def semaphore(self, name: Key, most: int, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> BlockingSemaphore:
         """Return a semaphore: like `lock`, for up to `most` holders. A permit ends with its process.
 
-        With `ttl`, a permit also expires that long after its holder is paused; releasing it then raises
-        LockLost. In a cluster, any permit that was lost raises it.
+        With `ttl`, a permit also expires that long after its holder is paused. Releasing a permit that has
+        expired or was lost raises LockLost.
         """
         return BlockingSemaphore(self._threads.driver, self._loop_driver, name, most, ttl, timeout)
 

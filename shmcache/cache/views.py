@@ -32,15 +32,19 @@ class ViewStore(Store):
     large_copies = 0
     """How often a large value in shared memory could not be pinned."""
 
-    def fetch_matching(self, key: Any, fingerprint: bytes | None = None) -> Any:
+    def fetch_matching(self, key: Any, fingerprint: bytes | None = None, counts: bool = True) -> Any:
         """As `State.fetch_matching`."""
-        found = self.state.pin(key, fingerprint)
+        found = self.state.pin(key, fingerprint, counts)
         if found is MISSING or found is UNSURE:
             return found
         data, stamp, is_hit = found
         value = self._or_default(self.state.name(key), data, stamp, UNSURE) if is_hit else UNSURE
-        self.state.counts["hits"] += value is not UNSURE
+        if is_hit and counts and value is UNSURE:
+            self.state.counts["hits"] -= 1
         return value
+
+    def peek(self, key: Any) -> Any:
+        return self.fetch_matching(key, self.fingerprint, False)
 
     def fetcher(self) -> Callable[[Any], Any]:
         return partial(self.fetch_matching, fingerprint=self.fingerprint)

@@ -11,7 +11,7 @@ from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reade
 from .._engine import LayoutMismatch as EngineLayoutMismatch
 from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
 from .shm.directory import DirectorySnapshot
-from .shm.names import cluster_name
+from .shm.names import caches_name, cluster_name
 from .shm.presence import join
 from .shm.regions import opened, status_of
 
@@ -79,7 +79,11 @@ def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -
         is_node = snapshot.is_sharded or _cluster_inode(snapshot)
         cluster = held.enter_context(opened(cluster_name(snapshot.instance))) if is_node else None
         shards = held.enter_context(contextlib.closing(_descriptors(snapshot, as_client)))
-        return Reader(shards, snapshot.slots, decode, cluster)
+        caches = None
+        # The previous release has no such region.
+        with contextlib.suppress(FileNotFoundError):
+            caches = held.enter_context(opened(caches_name(snapshot.instance), writable=True)) if as_client else None
+        return Reader(shards, snapshot.slots, decode, cluster, caches)
 
 
 def _cluster_inode(snapshot: DirectorySnapshot) -> int:

@@ -14,6 +14,10 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     # Commands that Redis does not have
     ("LEASE, FILL, LEAVE, UNLEASE", "Redis has no such command. See [leases](../internals/leases.md)."),
     (
+        "UNCOUNTED, CACHECOUNT",
+        "Redis has no such command. `Cache` uses them for [its statistics](metrics.md#functions).",
+    ),
+    (
         "GETSTAMP, KEYSTAMP, CHECKSTAMP",
         "Redis has no such command. See [compare-and-set](../guides/client.md#compare-and-set).",
     ),

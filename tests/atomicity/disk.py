@@ -7,7 +7,7 @@ import sys
 from tests.atomicity.clients import Port
 from tests.atomicity.judge import Witness
 from tests.support import preloaded
-from tests.support.instance import running_instance
+from tests.support.instance import running_instance, wait_until
 from tests.support.signals import stopped
 
 OBSERVERS = ("AOF", "export", "snapshot")
@@ -16,8 +16,13 @@ OBSERVERS = ("AOF", "export", "snapshot")
 def copy_files(chain, wait_for_write):
     """While the writer runs, save a snapshot, and copy the files as a crash of the host would leave them."""
     with contextlib.closing(Port(chain.primary.resp_port)) as port:
-        wait_for_write()
-        assert port.call("SAVE") == b"OK"
+
+        def is_saved():
+            wait_for_write()
+            # It fails if SWAPDB of a full cache overruns the log.
+            return port.call("SAVE") == b"OK"
+
+        wait_until(is_saved, 120, "a snapshot")
     wait_for_write()
     with stopped(chain.primary.child_pid("keeper")):
         shutil.copytree(chain.data_dir, chain.folder / "copy" / "data")

@@ -48,6 +48,7 @@ def test_a_stopped_worker_costs_only_its_own_writes(make, instance, client, pref
         assert (cache.view(x), cache.ttl(x), cache.add(c, 1)) == (None, None, True)
         assert cache.get_or_compute_many([z, d], list) == {z: z, d: d}
         assert client.exists(prefix + d) and cache.stats()["dropped"] == 3
+    wait_until(lambda: cache._state.outage.down is None)
     assert (cache.get(x), cache.incr(y)) == (None, 1)
     wait_until(lambda: not client.exists(prefix + x), 30)
     wait_until(lambda: cache.set(x, "newer") or cache.get(x), 30)
@@ -142,11 +143,13 @@ def test_more_dropped_writes_than_the_list_holds(instance, client, prefix, monke
     monkeypatch.setattr("shmcache.cache.outages.dropped.DROPPED_KEYS_MAX", 5)
     down = keys_of(client, 1, prefix)
     *keys, untouched = (next(down) for _ in range(51))
-    with shmcache.Cache(instance.url, prefix=prefix, timeout=TIMEOUT_S) as cache:
+    with shmcache.Cache(instance.tcp, prefix=prefix, timeout=TIMEOUT_S) as cache:
         client.mset({prefix + key: "old" for key in (*keys, untouched)})
+        wait_until(lambda: cache.get(untouched))
         with stopped(instance.worker_pid(1)):
             cache.set_many(dict.fromkeys(keys, "new"))
             assert cache.get_many(keys) == {} and len(cache._state.dropped.versions) == 5
+        wait_until(lambda: cache._state.outage.down is None)
         assert cache.get_many(keys) == {} and cache.incr(keys[-1]) == 1
         wait_until(lambda: not cache._state.is_degraded, 30)
         assert cache.get_many([*keys, untouched]) == {keys[-1]: 1, untouched: "old"}

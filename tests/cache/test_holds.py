@@ -61,7 +61,9 @@ def test_a_lost_lock_is_told_and_left_to_its_new_holder(local):
 
 def test_a_semaphore_admits_so_many(cache, monkeypatch):
     monkeypatch.setattr("shmcache.cache.holds.LEASE_REMOTE_MS", 20_000)
-    permit = cache.semaphore("s", 2, timeout=0.02)
+    with cache.semaphore("s", 2):
+        # A worker that another test has restarted grants no new permit for 2 s.
+        permit = cache.semaphore("s", 2, timeout=0.02)
     for _ in range(2):
         with permit, permit, pytest.raises(LockTimeout), permit:
             pass

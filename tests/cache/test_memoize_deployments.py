@@ -366,3 +366,68 @@ def test_a_thread_local_is_found(project):
         assert Function(project.start().rate, has_project=False).resolve().reaches_thread_local is is_found
     captured = threading.local()
     assert Function(lambda: captured.x, has_project=False).resolve().reaches_thread_local
+
+
+TAXES = "class Taxes:\n def vat(self): return self.base() + @\n def base(self): return 0\n"
+HIDDEN_EDITS = {
+    "a field": "class Shop:\n taxes: Taxes\n @cache.memoize(ignore=['self'])\n"
+    " def total(self): return self.taxes.vat()\n"
+    "def rate():\n shop = Shop(); shop.taxes = Taxes(); return shop.total()",
+    "a constructor's parameter": "class Shop:\n def __init__(self, taxes: 'Taxes | None'):"
+    " self.taxes = taxes\n"
+    " @cache.memoize(key='total', ignore=['self'])\n def total(self): return self.taxes.vat()\n"
+    "def rate(): return Shop(Taxes()).total()",
+    "an ignored argument": "@cache.memoize(ignore=['taxes'])\n"
+    "def total(taxes: Taxes | None): return taxes.vat()\n"
+    "def rate(): return total(Taxes())",
+}
+
+
+@pytest.mark.parametrize("edit", HIDDEN_EDITS)
+def test_a_method_counts_whose_class_only_an_annotation_names(project, local, edit):
+    project.write(prices=f"from caches import cache\nfrom taxes import Taxes\n{HIDDEN_EDITS[edit]}")
+    for vat, loads in ((7, 1), (19, 2), (19, 2)):
+        project.write(taxes=TAXES.replace("@", str(vat)))
+        assert (project.start().rate(), local.stats()["loads"]) == (vat, loads)
+
+
+def test_the_version_of_a_helper_counts(project, monkeypatch):
+    for version in (1, 2):
+        monkeypatch.setenv("RATE", str(version))
+        helper = f"import os\n@cache.memoize(version={version})\ndef helper(): return os.environ['RATE']"
+        project.write(prices=prices(helper, "helper()"))
+        assert project.start().rate() == str(version)
+
+
+def test_flasks_configuration_counts(project):
+    import flask
+
+    project.write(prices=prices("from flask import current_app", "current_app.config['VAT']"))
+    module = project.start()
+    for vat in (7, 19, 7):
+        (app := flask.Flask(__name__)).config["VAT"] = vat
+        with app.app_context():
+            assert module.rate() == module.rate() == vat
+    assert module.rate.cache_info().hits >= 3
+
+
+@pytest.mark.parametrize("version", [None, 1])
+def test_another_release_misses_and_a_deletion_reaches_all(make, monkeypatch, tmp_path, version):
+    source = tmp_path / "rate"
+
+    def deployed(cache):
+        return cache.memoize(key="rate", version=version)(lambda: source.read_text())
+
+    monkeypatch.setenv("SHMCACHE_RELEASE", "b")
+    caches = make(release="a"), make(), make(release="b")
+    old, new, same = map(deployed, caches)
+    for function, rate, found in ((old, "1", "1"), (new, "2", "2"), (same, "3", "2")):
+        source.write_text(rate)
+        assert function() == found
+    assert old() == "3"
+    source.write_text("4")
+    caches[0].delete("rate")
+    assert (new(), old()) == ("4", "4")
+    for value in ("plain", [1]):
+        caches[1].set("rate", value)
+        assert new() == "4"

@@ -2,6 +2,7 @@
 
 import builtins
 import logging
+import os
 import re
 import runpy
 import subprocess
@@ -344,3 +345,24 @@ def test_a_restarted_jupyter_kernel_hits_only_with_the_same_values(instance, pre
     changed = {"instance", "connection"}
     expected = {name: (2, 0) if name in changed else (1, 1) for name in SETTINGS}
     assert run_all([number for number, _ in expected.values()]) == expected
+
+
+def test_autoreload_of_a_helper_is_a_miss(kernel, tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "reloaded_user.py").write_text(
+        "import __main__\nfrom reloaded_helper import vat\n"
+        "@__main__.cache.memoize\ndef rate(): return vat()\n"
+    )
+    (helper := tmp_path / "reloaded_helper.py").write_text("def vat():\n    return 7\n")
+    run = kernel()
+    try:
+        assert (
+            run("%load_ext autoreload", "%autoreload 2", "import reloaded_user", "reloaded_user.rate()") == 7
+        )
+        helper.write_text("def vat():\n    return 19\n")
+        os.utime(helper, (later := helper.stat().st_mtime + 5, later))
+        assert run("reloaded_user.rate()") == 19
+    finally:
+        run("%autoreload 0")
+        for name in ("reloaded_user", "reloaded_helper"):
+            sys.modules.pop(name, None)

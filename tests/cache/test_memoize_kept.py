@@ -324,3 +324,12 @@ def test_a_kept_hit_always_equals_a_decoded_hit():
             getattr(story, step)(number)
             story.check(chance.randrange(2))
         assert min(story.kept_hits[:2]) > len(steps)
+
+
+def test_an_expired_result_is_freed_without_a_call(local):
+    function = local.memoize(ttl=60, copy=False, key="array")(lambda: np.zeros(10))
+    function()
+    result = weakref.ref(function())
+    assert result() is not None
+    local.client.pexpire(local._state.name("array"), 1)
+    wait_until(lambda: result() is None)

@@ -1,12 +1,14 @@
 """`memoize`: recursion, `cache_info`, `ignore`, a function as `key`, and annotations."""
 
 import asyncio
+import functools
 import pickle
 import sys
 import threading
 
 import pytest
 
+import shmcache
 from shmcache.errors import DataError
 
 FIB_300 = 222232244629420445529739893461909967206666939096499764990979600
@@ -131,3 +133,21 @@ def test_an_annotation_may_name_a_class_that_is_defined_later(local):
 
     class Node:
         pass
+
+
+def test_an_asyncio_cache_sees_a_coroutine_function_under_a_plain_decorator(instance, prefix):
+    cache = shmcache.aio.Cache(instance.url, prefix=prefix)
+
+    async def double(number):
+        return 2 * number
+
+    passed = cache.memoize(functools.wraps(double)(lambda number: double(number)))
+    finished = cache.memoize(key="{number}")(
+        functools.wraps(double)(lambda number: asyncio.run(double(number)))
+    )
+
+    async def call():
+        async with cache:
+            return await passed(1), await passed(1)
+
+    assert (finished(2), asyncio.run(call()), passed.cache_info().hits) == (4, (2, 2), 1)

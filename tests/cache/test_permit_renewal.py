@@ -19,11 +19,11 @@ def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_perm
     state: Any = SimpleNamespace(client=client, renewals=SimpleNamespace(withdraw=withdrawn.append))
     renewal = PermitRenewal(state, b"limit:a", b"holder", 1, None)
 
-    async def call(command: str, *_: object, needed: bool) -> list[object]:
+    async def call(command: str, *_: object) -> list[object]:
         if command == answered_during:
             renewal.note([[LOAD, 1]])
         return [None] if withdrawn else [LOAD, 1]
 
-    driver: Any = SimpleNamespace(call=call)
+    driver: Any = SimpleNamespace(call=call, client=client)
     assert run(renewal.release(driver))
     assert len(withdrawn) == withdrawals

@@ -1,4 +1,4 @@
-"""The log only refers to large values. A replica shows no state that lacks one, also around a sweep or drop."""
+"""The log only refers to large values. A replica shows no state that lacks one, also around a flush."""
 
 import contextlib
 import os

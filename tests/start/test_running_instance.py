@@ -10,6 +10,7 @@ import pytest
 
 import shmcache
 import shmcache.aio
+import shmcache.server
 from tests.support.words import in_process
 
 
@@ -102,3 +103,15 @@ def test_the_advice_of_page_works(name, url, capsys, monkeypatch):
         assert in_process(capsys, "stop", name).returncode == 0
         client.set("key", 1)
         assert in_process(capsys, "page", name).stdout.startswith(b"http://127.0.0.1:")
+
+
+def test_a_cache_with_a_data_directory_outlasts_its_server(name, url, tmp_path, caplog):
+    with shmcache.Cache(url, start=True, data_dir=tmp_path / "data", memory="24MB") as cache:
+        cache.set("key", 1)
+        assert cache.client.info()["maxmemory"] == 24 << 20 and not caplog.messages
+        with shmcache.Cache(url, start=True, data_dir=tmp_path / "other", memory="24MB") as other:
+            assert other.get("key") == 1 and "SHMCACHE_DATA_DIR" in caplog.text
+        shmcache.server.stop(name)
+        assert cache.get("key") == 1
+    with pytest.raises(shmcache.errors.ConfigError, match="start=True"):
+        shmcache.Cache(url, memory="1GB")

@@ -157,6 +157,9 @@ class Codec:
         if not fresh_until_ms and not tags and not fingerprint and (data := _plain(value)) is not None and not is_view:
             return data
         try:
+            if not self.checks_pickles and type(value) is bytearray and (self.secrets or self.is_private()):
+                # The frameworks' own backends pickle every value.
+                raise packing.Unpackable(value)
             kind, payload, shape = _payload(value, is_view)
         except packing.NotATree:
             (kind, payload), shape = self._graph(value), None

@@ -30,6 +30,8 @@ SCALARS: Final = frozenset({str, bytes, int, float, complex, bool, type(None), D
 _DATA_PACKAGES: Final = frozenset({"numpy", "pandas", "pyarrow", "polars", "scipy"})
 _MIXIN_MODULES: Final = frozenset({"abc", "typing", "collections.abc", "contextlib"})
 NAMESPACES: Final = frozenset({"argparse.Namespace", "optparse.Values", "types.SimpleNamespace"})
+VERSION: Final = "__shmcache_version__"
+"""The attribute with the `version` of a memoized function. It counts for the function's callers."""
 _IMMUTABLE_TYPE_FLAG: Final = 1 << 8
 _TEXT_CHARACTERS_MAX: Final = 100
 
@@ -238,7 +240,7 @@ class Describer:
     def _function(self, function: FunctionType) -> str:
         code, namespace, attributes = function.__code__, function.__globals__, vars(function)
         if package_of(namespace) == "shmcache" and "__wrapped__" in attributes:
-            return self.text(attributes["__wrapped__"])
+            return self.text(attributes["__wrapped__"]) + str(attributes.get(VERSION, ""))
         if is_mock(function):
             return self.text(attributes["mock"])
         name = f"{module_name(namespace.get('__name__'))}.{code.co_qualname}"

@@ -30,6 +30,10 @@ def fingerprint_of(text: str, base: bytes = b"") -> bytes:
     return hashlib.blake2b(base + text.encode("utf-8", "surrogatepass"), digest_size=16).digest()
 
 
+def with_release(fingerprint: bytes, release: str) -> bytes:
+    return fingerprint_of(f"release {release}", fingerprint) if release else fingerprint
+
+
 def calling_project() -> str:
     """The directory from which the application's nearest module on the stack was imported."""
     for frame, _ in traceback.walk_stack(None):
@@ -103,7 +107,7 @@ class Function:
         root = inner if type(inner) is FunctionType else None
         self._function, self._version, self._numbering = function, version, numbering
         self.package = package_of(namespace)
-        self.code = facts_of(root.__code__).digest if root else ""
+        self._root = root
         self._name = class_name(type(inner))
         if hasattr(inner, "__qualname__"):
             self._name = f"{module_name(getattr(inner, '__module__', None))}.{inner.__qualname__}"
@@ -122,6 +126,11 @@ class Function:
         self._identity = identify(self._name, shallow.objects, numbering)
         self.origin = f"{self._shape} {self._identity.number}"
         """Equal for functions that were decorated with the same constants and objects."""
+
+    @property
+    def code(self) -> str:
+        """IPython's autoreload replaces the code of a function."""
+        return facts_of(self._root.__code__).digest if self._root else ""
 
     def doubles(self, omits_arguments: bool) -> Doubles:
         shallow = self._describer(reads_objects=False)

@@ -13,10 +13,12 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_DEFINITIONS_MAX
+from .annotations import annotated_methods
 from .bytecode import Path, digest, facts_of
 from .contents import SCALARS, Describer, methods_of, namespace_of, wrapped_by
 from .django_state import SETTINGS_MODULE, is_settings, read_settings
 from .doubles import is_mock
+from .flask_state import read_config
 from .imports import RELOADING, imports, is_registered, resolve_lazy
 from .literals import Literal, is_counter, literal_of, may_vary, plain_text
 from .members import Members, has_thread_local, stored_by_methods, tallies_of
@@ -78,7 +80,7 @@ class Reach:
     ) -> None:
         """`omits`: variables of a script or notebook whose values do not count."""
         self.digest = self.values = ""
-        """Of everything; and only of Django's settings and a script's variables, or empty without any."""
+        """Of everything; and only of a framework's settings and a script's variables, or empty if none."""
         self.bindings = Watch()
         """All variables whose values count."""
         self.variables = Watch()
@@ -146,11 +148,20 @@ class Reach:
                     self._add_class(definition)
             elif self._pending:
                 self._add_variable(*self._pending.pop())
+            elif not self._is_input and self._add_annotated(queue[:count]):
+                continue
             elif self._inputs:
                 self._is_input = True
                 self._inputs.pop()()
             else:
                 return
+
+    def _add_annotated(self, definitions: Sequence[Definition]) -> bool:
+        """Add the methods whose classes only annotations name. False if none is new."""
+        count = len(self._parts)
+        for method in annotated_methods(definitions, self.words, self._package):
+            self._parts.add(self._describer.text(method))
+        return len(self._parts) > count
 
     def _source(self, namespace: Namespace) -> Source | None:
         if (address := id(namespace)) not in self._modules:
@@ -337,10 +348,12 @@ class Reach:
 
     def _add_settings(self) -> None:
         """By name, which also covers `getattr(settings, "VAT", 0)` and an import inside a function."""
+        sources = {"config": read_config(self.words)}
         if SETTINGS_MODULE in self.words or any(is_settings(one.get(name)) for one, name in self.places):
-            values, places = read_settings(self.words)
+            sources["settings"] = read_settings(self.words)
+        for source, (values, places) in sources.items():
             for name, value in values.items():
-                self._add_data(f"settings.{name}={read(f'settings.{name}', value, self._package).text}")
+                self._add_data(f"{source}.{name}={read(f'{source}.{name}', value, self._package).text}")
             for variables, name in places:
                 self._watch(variables, name)
 

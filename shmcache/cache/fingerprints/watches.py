@@ -96,12 +96,20 @@ class _Reloads:
 reloads: Final = _Reloads()
 
 
+def _before_cell() -> None:
+    """autoreload changes functions in place, without a reload of their module."""
+    if "IPython.extensions.autoreload" in sys.modules:
+        reloads.announce()
+    else:
+        expire_all()
+
+
 def follow_cells() -> None:
     """In IPython and Jupyter, let all watches expire before each cell."""
     with contextlib.suppress(AttributeError):
         events = getattr(sys.modules.get("IPython"), "get_ipython")().events  # noqa: B009
-        if expire_all not in events.callbacks["pre_execute"]:
-            events.register("pre_execute", expire_all)
+        if _before_cell not in events.callbacks["pre_execute"]:
+            events.register("pre_execute", _before_cell)
 
 
 def cached_while_current(compute: Callable[..., tuple[_Result, Watch]]) -> Callable[..., _Result]:

@@ -73,10 +73,9 @@ class KeptResults:
             while len(self.results) > MEMO_KEPT_RESULTS_MAX:
                 with contextlib.suppress(KeyError):
                     self.results.popitem(last=False)
-            if self.views:
-                if self.views.large_copies != copies:
-                    self._copied.add(key)
-                _sweeper.start()
+            if self.views and self.views.large_copies != copies:
+                self._copied.add(key)
+            _sweeper.start()
         return value
 
     def sweep(self) -> None:
@@ -85,17 +84,17 @@ class KeptResults:
             self.results.pop(key, None)
         for key in list(self.results):
             receipt, _ = self.results.get(key, (None, None))
-            if receipt and (receipt.count_sweep() > MEMO_KEPT_VIEW_SWEEPS_MAX or not receipt.is_valid()):
+            is_unused = receipt and self.views and receipt.count_sweep() > MEMO_KEPT_VIEW_SWEEPS_MAX
+            if receipt and (is_unused or not receipt.is_valid()):
                 self.results.pop(key, None)
 
     def clear(self) -> None:
         self.results.clear()
-        if self.views:
-            _sweeper.stop_if_idle()
+        _sweeper.stop_if_idle()
 
 
 class _Sweeper:
-    """Releases the pins of outdated and unused views. Its thread runs while views are kept."""
+    """Drops outdated results and unused views. Its thread runs while results are kept."""
 
     def __init__(self) -> None:
         self._timer, self._tick = Renewals(self._sweep), Renewal((), MEMO_KEPT_VIEW_SWEEP_S)
@@ -106,12 +105,15 @@ class _Sweeper:
             self._is_running = True
             self._timer.add(self._tick)
 
+    def stop(self) -> None:
+        self._timer.remove(self._tick)
+        self._timer.end_idle_thread()
+        self._is_running = False
+
     def stop_if_idle(self) -> None:
         if not _holders():
-            self._timer.remove(self._tick)
-            self._timer.end_idle_thread()
-            self._is_running = False
-            # Another thread may have kept a view meanwhile.
+            self.stop()
+            # Another thread may have kept a result meanwhile.
             if _holders():
                 self.start()
 
@@ -127,7 +129,7 @@ _sweeper = _Sweeper()
 
 
 def _holders() -> list[KeptResults]:
-    return [kept for reference in _tables.copy() if (kept := reference()) and kept.views and kept.results]
+    return [kept for reference in _tables.copy() if (kept := reference()) and kept.results]
 
 
 def _drop_all() -> None:
@@ -140,8 +142,10 @@ def _drop_all() -> None:
 def _drop_views() -> None:
     """A child would inherit the pins without the thread, and `os.fork` warns about threads."""
     for holder in _holders():
-        holder.results.clear()
-    _sweeper.stop_if_idle()
+        if holder.views:
+            holder.results.clear()
+    # The next result that is kept starts it again.
+    _sweeper.stop()
 
 
 def _begin_process() -> None:

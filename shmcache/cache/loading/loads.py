@@ -14,17 +14,19 @@ from typing import Any, Final
 from ..._engine import is_interrupt
 from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
 from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
+from ...protocol.wire.frames import stamp_before
 from ..arguments import Key, Rules, expiry, listed
 from ..background import Command, Renewal
 from ..call_keys import is_plain_data
 from ..encoding.pickles import Unreadable
 from ..encoding.values import Generations
 from ..failures import Failure
-from ..fingerprints.functions import loader_fingerprint
+from ..fingerprints.functions import loader_fingerprint, with_release
 from ..key_patterns import has_mask, hides_value, refuse_address
 from ..outages.outage import UNREACHED
+from ..replica_sets.acks import is_replicated
 from ..replica_sets.sets import tag_beside
-from ..state import MISSING
+from ..state import MISSING, system_ms
 from ..store import NO_ENTRY, Entry, Store
 from .flights import Outcome
 from .handover import hand_over
@@ -104,12 +106,12 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         store.state.counts["misses"] += 1
         entry = NO_ENTRY
     else:
-        (entry,) = await store.look([key], [fetched])
+        (entry,) = await store.look([key], [fetched], counts_rivals=False)
     if entry.is_rival and (variant := await variant_key(store, str(key), entry.stamp)):
-        # The second lookup counts the call.
-        store.state.counts["misses"] -= 1
         key, name, rules = variant, store.state.name(variant), variant_rules(rules)
         (entry,) = await store.look([key], [store.fetcher()(key)])
+    elif entry.is_rival:
+        store.state.count(name, misses=1)
     if rules.stale_ms and entry.is_usable(rules.stale_ms):
         if entry.is_usable() or (detached := _for_background(load, rules)) is None:
             return (await _Call(store, hand_over if hands_over else loader, rules).refreshed({name: entry}))[name]
@@ -123,7 +125,14 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
 
 async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rules) -> Any:
     """Load anew. Others read the old value meanwhile."""
-    return await _Call(store, _loader_of(store, load), rules).anew(store.state.name(key))
+    name = store.state.name(key)
+    call = _Call(store, _loader_of(store, load), rules)
+    try:
+        return await call.anew(name)
+    except UNREACHED as error:
+        if store.state.raises_when_down:
+            store.note_failure([name], error, time.monotonic())
+        raise
 
 
 def _is_shown(argument: object) -> bool:
@@ -146,7 +155,8 @@ async def compute_many(
         if has_mask(key) and not has_mask(pattern) and not _is_shown(argument):
             raise DataError(f"the key {key!r:.80} hides the value of a {type(argument).__name__}: pass values that identify it")
     if pattern == "{}":
-        store = type(store)(store.driver, loader_fingerprint(load_many, store.state.is_shared_by_projects))
+        fingerprint = loader_fingerprint(load_many, store.state.is_shared_by_projects)
+        store = type(store)(store.driver, with_release(fingerprint, store.state.release))
     name_of = dict(zip(wanted, map(store.state.name, keys), strict=True))
     by_name, keys = {name: argument for argument, name in name_of.items()}, list(dict.fromkeys(keys))
     if pattern in keys or (len(keys) < len(wanted) and any(spelled(one) != spelled(by_name[name_of[one]]) for one in wanted)):
@@ -284,7 +294,7 @@ class _Call:
                     flight.end(outcome._replace(failure=self._failure) if self._failure else outcome)
             if not (left_ms := self._left_ms(name)):
                 return (await self._load_alone([name]))[name].value
-            self._state.counts["waits"] += 1
+            self._state.count(name, waits=1)
             if ended := flight.join():
                 await self._driver.join(ended, min(left_ms, self._rules.load_timeout_ms) / 1000)
             flights.remove(flight_name, flight)
@@ -316,7 +326,7 @@ class _Call:
                 if word == HIT:
                     entry = await self._store.filled(name, *rest)
                 elif word == BUSY and (time.monotonic() - asked_at) * 2000 >= wait_ms:
-                    self._state.counts["waits"] += not has_waited
+                    self._state.count(name, waits=int(not has_waited))
                     has_waited = True
                 elif word == FAILED and not takes_others:
                     await self._driver.join(Future(), REFRESH_REST_MS / 1000)
@@ -364,7 +374,7 @@ class _Call:
     # --- loading ------------------------------------------------------------------------------------
     async def _load(self, names: Sequence[bytes]) -> Sequence[Any]:
         self._state.counts["loads"] += len(names)
-        under_way, outer = set(names), _loading.get()
+        under_way, outer, began = set(names), _loading.get(), time.monotonic()
         _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
         try:
             return await self._loader(names)
@@ -375,6 +385,8 @@ class _Call:
             # Tasks that the load has started have a copy of the context.
             under_way.clear()
             _loading.set(outer)
+            load_us, tag = int((time.monotonic() - began) * 1e6), self._rules.function_tag
+            self._state.count(names[0], 0, 0, 0, len(names), max(0, load_us), int(tag[-12:], 16) if tag else 0)
 
     async def _generations(self, name: bytes) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""
@@ -418,7 +430,7 @@ class _Call:
             self._note_unstored([name], "another caller was still loading it" if self._has_stopped_waiting else refused)
             return None
         if life_ms is not None:
-            life_ms -= int(life_ms * TTL_JITTER * _chance.random())
+            life_ms -= int(life_ms * TTL_JITTER * _chance.random()) if rules.has_jitter else 0
             fresh_until_ms = self._state.now_ms() + life_ms if rules.stale_ms else 0
             life_ms += rules.stale_ms
         try:
@@ -432,11 +444,14 @@ class _Call:
 
     async def _load_leased(self, leases: Leases, rest_ms: int = 0, *, replaces: bool) -> dict[bytes, Outcome]:
         """`rest_ms`: how long nobody tries again after a failure. `replaces`: others are reading an old value."""
-        began, names = time.monotonic(), list(leases.tokens)
+        began, names, began_ms = time.monotonic(), list(leases.tokens), system_ms()
         try:
             tags = await self._generations(names[0])
             self._keep_tags(leases)
             values = await self._load(names)
+            # A worker on this host would void the lease, but one on another host knows of no mark.
+            if is_replicated(self._driver.client) and self._state.was_dropped([*names, *dict(tags or ())], stamp_before(began_ms)):
+                tags = None
             commands: list[Command] = []
             for at, name in enumerate(names):
                 arguments = await self._stored_as(name, values[at], tags)

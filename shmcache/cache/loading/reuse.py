@@ -50,14 +50,14 @@ class Accepted:
         if not self._results or not (found := self._results.get((name := state.name(key), fingerprint))):
             return UNSURE
         stored, stamp = found
-        value = state.fetch_matching(key, stored)
+        value = state.peek(key, stored)
         if value is MISSING or value is UNSURE:
             return UNSURE
         # Stamps only grow, so the value that was read before had this one too.
-        if state.local_stamp(name) == stamp:
-            return value
-        state.counts["hits"] -= 1
-        return UNSURE
+        if state.local_stamp(name) != stamp:
+            return UNSURE
+        state.count(name, hits=1)
+        return value
 
 
 class Reuse(NamedTuple):

@@ -28,8 +28,10 @@ async def variant_key(store: Store, key: str, rival_stamp: int) -> str | None:
     record, replaced = tag_key(caller, store.state.prefix), generation_of(rival_stamp)
     try:
         last = await store.driver.call("GET", record)
-        if last is None:
-            last = await store.driver.call("SET", record, replaced, "NX", "GET", "PX", MEMOIZE_TAKEOVER_MS)
+        if last is None and not await store.driver.call(
+            "SET", record, replaced, "NX", "PX", MEMOIZE_TAKEOVER_MS
+        ):
+            last = await store.driver.call("GET", record)
     except (ShmcacheError, *UNREACHED):
         # The load reports the failure, as `when_down` says.
         return None

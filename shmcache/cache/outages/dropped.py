@@ -1,4 +1,4 @@
-"""Keys whose write was dropped during an outage. No I/O.
+"""Keys whose write was dropped on its way to another host, where `marks.py` cannot reach them. No I/O.
 
 The server may still have their old values, also after a warm restart. This process treats them as missing
 until `repair.py` has deleted them.

@@ -1,20 +1,33 @@
 """What a cache does while its server, a replica set or some shards cannot be reached (`when_down`)."""
 
+import os
 import threading
 import time
+import weakref
 from collections.abc import Iterable, Sequence, Set
 from functools import partial
+from inspect import isawaitable
 from typing import Any, Final, NamedTuple
 
 from ...client.blocking import Client
 from ...client.core import ClientCore
-from ...errors import CacheTimeout, InstanceNotFound, NotAuthorized, StartFailed, TooStale, Unavailable
+from ...client.routing.routes import LocalRoute
+from ...errors import (
+    CacheTimeout,
+    InstanceNotFound,
+    NotAuthorized,
+    ShmcacheError,
+    StartFailed,
+    TooStale,
+    Unavailable,
+)
 from ...limits import OUTAGE_PROBE_S, OUTAGE_PROBE_TIMEOUT_S, OUTAGE_QUIET_S
 from ...protocol.commands import SlotMap, slot_of_key
+from ...protocol.shm.presence import is_running
 from ...protocol.wire.slot_owners import SlotOwners
 from ..background import start_thread
 from ..replica_sets.acks import without_ack
-from ..replica_sets.sets import SetClient, SetName, set_of
+from ..replica_sets.sets import SetClient, SetName, owners_of, set_of
 
 UNREACHED: Final = (Unavailable, CacheTimeout, InstanceNotFound, TooStale)
 
@@ -61,6 +74,8 @@ class Down(NamedTuple):
     slots: SlotMap | None = None
     """None: the whole server or replica set is down."""
     shards: Set[int] = frozenset()
+    workers: Set[object] = frozenset()
+    """Of an instance on this host, when the outage was noticed."""
 
     def covers(self, key: bytes | None) -> bool:
         if self.slots is None or len(self.shards) == self.slots.shards:
@@ -73,11 +88,32 @@ class Down(NamedTuple):
         return self.shards if is_same else set(range(slots.shards))
 
 
+async def _find_down(target: SetClient, keys: Sequence[bytes | None], reason: str, *, is_only_set: bool) -> Down | None:
+    """The silent shards of one set, after a call with these keys has failed."""
+    if (slots := slots_of(target.client)) is None or (slots.shards == 1 and is_only_set):
+        return Down(reason)
+    # If several shards have failed, one of them may have used up the time of the others.
+    failed = {None if key is None else slots.shard_of[slot_of_key(key)] for key in keys}
+    asked = [shard for shard in range(slots.shards) if failed != {shard} or not is_only_set]
+    try:
+        results = probe(target, slots, asked, min(target.client.timeout, OUTAGE_PROBE_TIMEOUT_S))
+        results = await results if isawaitable(results) else results
+    except ShmcacheError:
+        return Down(reason)
+    silent = set(range(slots.shards)) - answering(asked, results)
+    return Down(reason, slots, silent) if silent else None
+
+
 class Outage:
     """After a call has timed out, calls to that shard fail at once. A thread per set polls until it answers."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
+        self._local = client._route if isinstance(client._route, LocalRoute) else None
+        self.begin_process()
+        _outages.add(weakref.ref(self, _outages.discard))
+
+    def begin_process(self) -> None:
         self.down: dict[SetName, Down] | None = None
         """Replaced whole. None while nothing is down."""
         self.owners: SlotOwners | None = None
@@ -98,7 +134,24 @@ class Outage:
         if down is None or not down.covers(key):
             return None
         self._asked_at[name] = time.monotonic()
-        return Unavailable(down.reason)
+        if name not in self._watched:
+            self._start_watch(name)
+        # The thread that polls may take a moment to notice a new worker.
+        is_new = name is None and not self._workers(key) <= down.workers
+        return None if is_new else Unavailable(down.reason)
+
+    def _workers(self, key: bytes | None = None) -> Set[object]:
+        """Those that the directory of a local instance lists: for one key, or all."""
+        if (route := self._local) is None or route.layout is not None:
+            return frozenset()
+        first = route.target(0 if key is None else slot_of_key(key))
+        others = route.attachment.targets if key is None and route.attachment else ()
+        return {first, *others} - {None}
+
+    def error_for_all(self) -> Unavailable | None:
+        """The error for a command that needs every shard."""
+        partial_downs = (down for name, down in (self.down or {}).items() if name or not down.covers(None))
+        return self.error_for(None) or next((Unavailable(down.reason) for down in partial_downs), None)
 
     def is_partial(self, key: bytes | None) -> bool:
         """Whether some, but not all, shards of the key's set are down."""
@@ -110,6 +163,23 @@ class Outage:
         if (error := self.error_for(key)) is not None:
             raise error
 
+    async def note(self, client: ClientCore, error: Exception, began: float, keys: Iterable[bytes | None]) -> None:
+        """A call with these keys has failed. If it has waited long, further calls to the silent shards do not wait."""
+        if not is_outage(error) or time.monotonic() - began <= client.timeout / 2:
+            return
+        owners = owners_of(client)
+        by_set: dict[SetName, list[bytes | None]] = {None: []} if owners is None else {}
+        for key in keys:
+            by_set.setdefault(set_of(owners, key), []).append(key)
+        for name, own in by_set.items():
+            is_known = self.down is not None and all(map(self.error_for, own or [None]))
+            # The failure of a command for all sets does not tell which of them is down.
+            if is_known or (owners is not None and name is None):
+                continue
+            target = SetClient.of(client, name)
+            if down := await _find_down(target, own, str(error), is_only_set=len(by_set) == 1):
+                self.begin(target, down._replace(workers=self._workers()))
+
     def begin(self, target: SetClient, down: Down) -> None:
         name = target.name
         with self._lock:
@@ -117,6 +187,10 @@ class Outage:
                 down = down._replace(shards=down.shards | known.among(down.slots))
             self.owners, self._asked_at[name] = target.owners or self.owners, time.monotonic()
             self._put(name, down)
+            self._start_watch(name)
+
+    def _start_watch(self, name: SetName) -> None:
+        with self._lock:
             if name in self._watched or start_thread(partial(self._watch, name), "outage"):
                 self._watched.add(name)
             else:
@@ -137,7 +211,9 @@ class Outage:
             with self._lock:
                 down = (self.down or {}).get(name)
                 if down is None or time.monotonic() > self._asked_at[name] + OUTAGE_QUIET_S:
-                    self._put(name, None)
+                    # That a local server is still down can be seen without a request.
+                    if self._local is None or is_running(self._local.instance):
+                        self._put(name, None)
                     self._watched.discard(name)
                     return
             try:
@@ -162,4 +238,16 @@ class Outage:
         with self._lock:
             if (known := (self.down or {}).get(name)) is not None:
                 shards = known.among(slots) - answered
-                self._put(name, Down(known.reason, slots, shards) if shards else None)
+                self._put(name, known._replace(slots=slots, shards=shards) if shards else None)
+
+
+_outages: set[weakref.ref[Outage]] = set()
+
+
+def _after_fork() -> None:
+    for reference in _outages.copy():
+        if outage := reference():
+            outage.begin_process()
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -10,7 +10,7 @@ from ..background import Command, Renewal
 from ..drivers import Driver
 from ..loading.leases import LOAD
 from ..state import State
-from .acks import is_replicated
+from .acks import is_replicated, is_standalone
 from .sets import writes_by_line
 
 
@@ -30,7 +30,7 @@ async def confirm_lock(driver: Driver, renew: Command, ttl_ms: int) -> int | Non
     name, holder = renew[1:3]
     for _ in range(LOCK_CONFIRMATIONS_MAX):
         began = time.monotonic()
-        (_, found), _ = await driver.persevere([renew, ("GETSTAMP", name)], transaction=True, needed=True)
+        (_, found), _ = await driver.persevere([renew, ("GETSTAMP", name)], transaction=True)
         if found is None or found[0] != holder:
             return None
         if (time.monotonic() - began) * 2000 < ttl_ms:
@@ -41,7 +41,7 @@ async def confirm_lock(driver: Driver, renew: Command, ttl_ms: int) -> int | Non
 
 
 class PermitRenewal(Renewal):
-    """It also reclaims the permit from a new primary, which knows no permits."""
+    """It also reclaims the permit from a new primary or worker, which knows no permits."""
 
     def __init__(self, state: State, name: bytes, holder: bytes, most: int, ttl_ms: int | None) -> None:
         super().__init__([], min(LEASE_RENEW_MS, ttl_ms / 3 if ttl_ms else LEASE_RENEW_MS) / 1000)
@@ -74,11 +74,15 @@ class PermitRenewal(Renewal):
         try:
             if self._is_lost:
                 return False
+            if is_standalone(driver.client):
+                self._is_released = True
+                if await driver.call(*self._leave):
+                    return True
             # LEAVE cannot tell: it finds nothing at a new primary, or when it is sent again.
-            word, *_ = await driver.call(*self._reclaim(is_direct=False), needed=True)
+            word, *_ = await driver.call(*self._reclaim(is_direct=False))
         finally:
             # Not earlier: `note` would withdraw the permit, and that LEAVE could overtake the check.
             self._is_released = True
         if word == LOAD:
-            await driver.call(*self._leave, needed=True)
+            await driver.call(*self._leave)
         return bool(word == LOAD)

@@ -16,7 +16,8 @@ SetName = str | None
 
 
 def key_of(command: Command) -> bytes | None:
-    return command[1] if command[0] in SINGLE_KEY else None
+    """A cache sends DEL and EXISTS for one key at a time."""
+    return command[1] if command[0] in SINGLE_KEY or command[0] in ("DEL", "EXISTS") else None
 
 
 def owners_of(client: ClientCore) -> SlotOwners | None:

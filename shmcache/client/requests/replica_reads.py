@@ -16,7 +16,7 @@ from .options import RequestOptions
 from .shards import command_steps
 
 _OF_PRIMARY: Final = frozenset(
-    {"CHECKSTAMP", "GETSTAMP", "KEYSTAMP", "XREAD", *CURSOR_AT, *RUN_SCRIPTS}
+    {"CHECKSTAMP", "GETSTAMP", "KEYSTAMP", "UNCOUNTED", "XREAD", *CURSOR_AT, *RUN_SCRIPTS}
     | {"DBSIZE", "ECHO", "INFO", "KEYS", "MEMORY", "PING", "RANDOMKEY", "SCRIPT", "TIME"}
 )
 """Stamps guard later writes, cursors and scripts belong to one node, and the rest describe the node."""

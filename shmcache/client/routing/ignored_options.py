@@ -10,21 +10,25 @@ from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.wire.supervisor_requests import ask_supervisor, socket_folder
 
 _CLIENT_VARIABLES: Final = frozenset(
-    f"SHMCACHE_{name}" for name in ("URL", "CLIENT_KEY", "PICKLE_KEY", "PICKLE_KEY_FILE", "DISABLED")
+    f"SHMCACHE_{name}"
+    for name in ("URL", "CLIENT_KEY", "PICKLE_KEY", "PICKLE_KEY_FILE", "DISABLED", "RELEASE")
 )
 _checked: dict[str, int] = {}
-"""Instance -> pid of the supervisor that this process has asked."""
+"""Instance and arguments -> pid of the supervisor that this process has asked."""
 
 
-def warn_of_ignored_options(snapshot: DirectorySnapshot) -> None:
-    """Once per process and server. The server compares, since only it can parse the options."""
+def warn_of_ignored_options(snapshot: DirectorySnapshot, given: dict[str, str]) -> None:
+    """Once per process and server. The server compares, since only it can parse the options.
+
+    `given`: the variables that the arguments of `Cache` stand for.
+    """
     instance = snapshot.instance
-    if _checked.get(instance) == snapshot.supervisor_pid:
+    if _checked.get(asker := f"{instance} {given}") == snapshot.supervisor_pid:
         return
-    _checked[instance] = snapshot.supervisor_pid
+    _checked[asker] = snapshot.supervisor_pid
     variables = {
         name: value
-        for name, value in os.environ.items()
+        for name, value in (os.environ | given).items()
         if name.startswith("SHMCACHE_") and name not in _CLIENT_VARIABLES
     }
     if not variables:

@@ -45,8 +45,8 @@ def _python() -> str:
     return str(exact if exact.exists() else exact.with_name("python3"))
 
 
-def _environment() -> dict[str, str]:
-    found = {name: value for name, value in os.environ.items() if name not in ("PYTHONINSPECT", "PYTHONWARNINGS")}
+def _environment(given: dict[str, str]) -> dict[str, str]:
+    found = {name: value for name, value in (os.environ | given).items() if name not in ("PYTHONINSPECT", "PYTHONWARNINGS")}
     folder = str(Path(__file__).parents[3])
     # In PYTHONPATH, site-packages would shadow the standard library.
     if folder not in site.getsitepackages():
@@ -61,8 +61,8 @@ def _added_install_directories() -> list[str]:
     return [os.path.abspath(entry) for entry in added if glob.glob("*.dist-info", root_dir=entry)]
 
 
-def _settings_line() -> bytes:
-    variables = sorted(item for item in os.environ.items() if item[0].startswith(("SHMCACHE_", "PYTHON")))
+def _settings_line(given: dict[str, str]) -> bytes:
+    variables = sorted(item for item in (os.environ | given).items() if item[0].startswith(("SHMCACHE_", "PYTHON")))
     return b"%08x\n" % zlib.crc32(ascii((_python(), variables)).encode())
 
 
@@ -78,7 +78,7 @@ class _Interpreter:
     runs the at-fork handlers, which close the start object.
     """
 
-    def __init__(self, command: list[str], stderr_fd: int) -> None:
+    def __init__(self, command: list[str], stderr_fd: int, variables: dict[str, str]) -> None:
         # A daemon may have closed its standard streams, so `stderr_fd` may be one of them.
         spare_fd = 4 if stderr_fd == 3 else 3
         actions = [
@@ -88,7 +88,7 @@ class _Interpreter:
             (os.POSIX_SPAWN_DUP2, 0, 1),
         ]
         # The process group keeps Ctrl-C away until the server has its session; conda's Python lacks `setsid=`.
-        self._pid = posix.posix_spawn(command[0], command, _environment(), file_actions=actions, setpgroup=0)
+        self._pid = posix.posix_spawn(command[0], command, _environment(variables), file_actions=actions, setpgroup=0)
 
     def has_ended(self, options: int = os.WNOHANG) -> bool:
         try:
@@ -112,7 +112,9 @@ class _Interpreter:
 class Launcher:
     """One call's wait for a server. Only `close` may block, while an interpreter starts."""
 
-    def __init__(self) -> None:
+    def __init__(self, variables: dict[str, str] | None = None) -> None:
+        """`variables` take precedence over this process's environment."""
+        self._variables = variables or {}
         self.started: list[_Interpreter] = []
         self._replace_until: float | None = None
 
@@ -147,17 +149,17 @@ class Launcher:
             with contextlib.suppress(FileNotFoundError):
                 unlink_region(start_name(instance))
             return True
-        _raise_recent_failure(instance, fd)
+        _raise_recent_failure(instance, fd, _settings_line(self._variables))
         os.ftruncate(fd, 0)
         try:
-            os.write(fd, _settings_line())
+            os.write(fd, _settings_line(self._variables))
         except OSError:
             raise OSError("/dev/shm is full: free some space or enlarge it (docker run --shm-size=1g)") from None
         if len(self.started) >= START_ATTEMPTS_MAX:
             os.write(fd, b"its server exited %d times without a message; the host may be out of memory\n" % START_ATTEMPTS_MAX)
             return False
         command = [_python(), "-P", "-c", _PROGRAM, instance, _program_name(), str(os.getpid())]
-        self.started.append(_Interpreter(command, fd))
+        self.started.append(_Interpreter(command, fd, self._variables))
         return False
 
     def replace(self, instance: str, mismatch: LayoutMismatch) -> None:
@@ -174,9 +176,9 @@ class Launcher:
             process.close()
 
 
-def _raise_recent_failure(instance: str, fd: int) -> None:
+def _raise_recent_failure(instance: str, fd: int, settings: bytes) -> None:
     """A killed server leaves no reason, and other settings may succeed: both are tried again at once."""
-    status, settings = os.fstat(fd), _settings_line()
+    status = os.fstat(fd)
     if abs(time.time() - status.st_mtime) > START_FAILURE_S or os.pread(fd, len(settings), 0) != settings:
         return
     tail = os.pread(fd, START_REPORT_BYTES_MAX, max(len(settings), status.st_size - START_REPORT_BYTES_MAX))

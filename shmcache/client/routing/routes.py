@@ -145,9 +145,10 @@ class LocalRoute:
     memory: "MemoryInstance | None" = None
     message_bytes = MESSAGE_BYTES_MAX
 
-    def __init__(self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool = False) -> None:
-        """Without `instance` it searches. `as_client`: it keeps the instance from ending idle. `start`: as `connect`."""
-        self._searches, self._as_client, self._start = instance is None, as_client, start
+    def __init__(self, instance: str | None, decode: bool, *, as_client: bool = False, start: bool | dict[str, str] = False) -> None:
+        """Without `instance` it searches. `as_client`: it keeps the instance from ending idle. `start`: as `connect`, or the variables for that server."""
+        self._searches, self._as_client, self._start = instance is None, as_client, bool(start)
+        self._variables = start if isinstance(start, dict) else {}
         instance = instance or (own_instance() if start else DEFAULT_INSTANCE)
         self.where = f"instance {instance!r}"
         self.epoch = self.ahead_us = 0
@@ -169,6 +170,10 @@ class LocalRoute:
         """Whether `slots` are known and up to date."""
         attachment = self.attachment
         return attachment is not None and attachment.directory.version == attachment.version
+
+    @property
+    def instance(self) -> str:
+        return self._instance
 
     @property
     def attached(self) -> Attachment:
@@ -233,8 +238,8 @@ class LocalRoute:
         reader = open_reader(snapshot, self._decode, as_client=self._as_client, replaces=None if old is None else old.reader)
         self._instance, self.where = instance, f"instance {instance!r}"
         self.layout = _local_layout(instance, self.layout) if self._as_client else None
-        if self._start and Trait.BACKGROUND in directory.traits and instance != limits_instance():
-            warn_of_ignored_options(snapshot)
+        if self._variables or (self._start and Trait.BACKGROUND in directory.traits and instance != limits_instance()):
+            warn_of_ignored_options(snapshot, self._variables)
         return self._adopt(directory, snapshot, version, reader, _slot_map(snapshot), mark)
 
     def _find(self) -> str:
@@ -263,7 +268,7 @@ class LocalRoute:
         The deadline moves by the time that this takes. Raises StartFailed, LayoutMismatch.
         """
         began, attempt, reason = time.monotonic(), 0, "its server is still starting or stopping"
-        with contextlib.closing(Launcher()) as launcher:
+        with contextlib.closing(Launcher(self._variables)) as launcher:
             while self._may_start(instance := self._find()):
                 try:
                     if launcher.poll(instance) and self.attach(regions_gone=regions_gone).snapshot.state == "serving":

@@ -132,8 +132,9 @@ def remove_region(name: str) -> None:
         finally:
             # Before it is emptied: after an interruption, the next start would take it for a complete shard.
             unlink_region(name)
-        # Clients of a drained node that was switched off still read the new owners of its slots there.
-        if not name.endswith(".cluster"):
+        # Clients of a drained node that was switched off still read the new owners of its slots there, and
+        # every hit of a cache reads the caches region.
+        if not name.endswith((".cluster", ".caches")):
             give_back(fd, hints_fd)
 
 

@@ -43,7 +43,7 @@ class NearLogs:
         try:
             envelope = read_envelope(read("GETRANGE", name, 0, MAX_ENVELOPE_BYTES))
             tags = dict(envelope[0][2]) if envelope else {}
-            if read("KEYSTAMP", name) != stamp:
+            if read("UNCOUNTED", name, "KEYSTAMP") != stamp:
                 return None
             if any(read("GETRANGE", tag, 0, len(generation)) != generation for tag, generation in tags.items()):
                 return None

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple, get_args
 
 from ...observation.cluster_status import ROLES, eligible_count, move_progress
 from ...observation.cluster_text import unstarted_sets
+from ...observation.functions import functions_in
 from ...protocol.shm.persistence import State
 from ...replication.receiving.link import State as LinkState
 from ..common.gather import Figures
@@ -37,6 +38,7 @@ LABELS: Final = {
     "instance": (),
     "process": ("process", "shard", "gateway"),
     "shard": ("shard",),
+    "function": ("function",),
     "router": (),
     "relay": (),
     "link": ("upstream",),
@@ -74,6 +76,15 @@ FAMILIES: Final = tuple(
             ("process_cpu_user_seconds", "cpu_user_ms", "CPU time in user mode", _MS),
             ("process_cpu_system_seconds", "cpu_system_ms", "CPU time in the kernel", _MS),
         ),
+        *_of(
+            "function",
+            "counter",
+            ("function_hits", "hits", "Hits of a memoized function or key pattern since its first load. Above 500 hits a second in a process, it is estimated from samples"),
+            ("function_loads", "loads", "Loads, including those that failed"),
+            ("function_waits", "waits", "Callers that waited for another caller's load instead of loading"),
+            ("function_load_seconds", "load_s", "Time taken by the loads"),
+        ),
+        Family("function", "function_saved_seconds", "gauge", "saved_s", "Estimate of the time that hits have saved: the hits times the mean load time"),
         Family("shard", "operations", "counter", "", "Commands that the worker executed, plus lookups that local clients made in shared memory"),
         *_of(
             "shard",
@@ -332,6 +343,8 @@ def _scopes(figures: Figures) -> Iterator[tuple[str, dict[str, str], dict[str, A
         yield "process", _who(part, shard), found
     for number, found in figures.shards.items():
         yield "shard", {"shard": str(number)}, found
+    for row in functions_in(figures.shards.values()):
+        yield "function", {"function": row["name"]}, row
     if figures.router:
         yield "router", {}, figures.router
     if figures.hub:

@@ -8,6 +8,7 @@ from ...limits import VIEW_NAME_CELLS_MAX, VIEW_ROWS_MAX
 from ...observation import cluster_text
 from ...observation.backups import backup_troubles
 from ...observation.cluster_status import move_progress
+from ...observation.functions import described_command, described_key, functions_in
 from ...observation.shares import nominal_bytes, total_memory_bytes
 from ...protocol.shown import shown
 from ..common.gather import Figures, Process
@@ -60,6 +61,7 @@ def view(before: Reading, after: Reading) -> Row:
         "tcp_clients": (figures.router or {}).get("tcp_clients"),
         "resp_clients": _sum([gateway["clients"] for gateway in figures.gateways.values()]),
     }
+    functions = functions_in(figures.shards.values())
     found = {
         "instance": shown(figures.instance, VIEW_NAME_CELLS_MAX),
         "time": round(after.time, 3),
@@ -68,7 +70,8 @@ def view(before: Reading, after: Reading) -> Row:
         "uptime_s": None if after.started is None else max(0, round(after.time - after.started)),
         "total": total,
         "shards": shards,
-        "hot_keys": None if after.hot_keys is None else [key | named(key["name"], key.get("database")) for key in after.hot_keys],
+        "hot_keys": None if after.hot_keys is None else [_hot_key(key, functions) for key in after.hot_keys],
+        "functions": [row | {"shown": _short(row["name"].encode())} for row in functions[:VIEW_ROWS_MAX]],
         "slow_commands": _slow_commands(after.slow_logs),
         "replication": list(_replication(figures.relay, figures.cluster)) if figures.relay else [],
         "cluster": figures.cluster and _cluster(figures.cluster, figures),
@@ -82,6 +85,11 @@ def named(name: bytes, database: int | None) -> Row:
     text = name.decode("utf-8", "replace")
     found = {"name": text, "shown": _short(b"(db %d) %s" % (database, name) if database else name) or '""'}
     return found if text.encode() == name else found | {"name_hex": name.hex()}
+
+
+def _hot_key(key: Row, functions: list[Row]) -> Row:
+    for_people = named(described_key(key["name"], functions), key.get("database"))["shown"]
+    return key | named(key["name"], key.get("database")) | {"shown": for_people}
 
 
 def _short(name: bytes) -> str:
@@ -130,7 +138,7 @@ def _shard(number: int, before: Reading, after: Reading) -> Row:
 def _slow_commands(logs: dict[int, Any]) -> list[Row]:
     entries = [(at_us, shard, took_us, words) for shard, log in logs.items() for at_us, took_us, _, _, words in log]
     return [
-        {"time": at_us / 1e6, "shard": shard, "took_s": took_us / 1e6, "command": _short(b" ".join(words))}
+        {"time": at_us / 1e6, "shard": shard, "took_s": took_us / 1e6, "command": _short(described_command(words))}
         for at_us, shard, took_us, words in sorted(entries, reverse=True)[:VIEW_ROWS_MAX]
     ]
 

@@ -16,6 +16,7 @@ from ...protocol.shm.directory import SHARDS_MAX, Directory, _retire
 from ...protocol.shm.names import (
     REGION_KINDS,
     RegionKind,
+    caches_name,
     directory_name,
     history_name,
     instance_of,
@@ -54,7 +55,7 @@ def list_objects(instance: str | None = None) -> list[ShmObject]:
             continue
         with contextlib.suppress(FileNotFoundError, InstanceNotFound), opened("/" + path.name) as fd:
             status = os.fstat(fd)
-            in_use = not path.name.endswith((".hints", ".log", ".replication", ".persistence", ".users")) and is_locked(fd)
+            in_use = not path.name.endswith((".hints", ".log", ".replication", ".persistence", ".users", ".caches")) and is_locked(fd)
             found.append(ShmObject("/" + path.name, owner, status.st_size, status.st_blocks * 512, in_use))
     return found
 
@@ -71,9 +72,10 @@ def supervisor_alive(instance: str) -> bool:
 def remove_regions(instance: str, *, keep_history: bool = False, progress: Callable[[int, int], object] = lambda *_: None) -> int:
     """Remove the regions of an instance, except those that its supervisor holds; returns the bytes of memory given back.
 
+    `keep_history` also keeps the marks of dropped writes, which concern the data on disk too.
     `progress` gets the freed and the total bytes before and after each shard's data are removed.
     """
-    kept = {directory_name(instance), users_name(instance), *([history_name(instance)] if keep_history else [])}
+    kept = {directory_name(instance), users_name(instance), *([history_name(instance), caches_name(instance)] if keep_history else [])}
     items = [item for item in list_objects(instance) if item.name not in kept]
     freed, total = 0, sum(item.allocated_bytes for item in items)
     for item in items:

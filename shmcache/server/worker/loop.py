@@ -19,6 +19,7 @@ from ...limits import (
     WORKER_DRAIN_QUIET_MS,
     WORKER_DRAIN_S_MAX,
 )
+from ...observation.functions import read_functions
 from ...protocol.connections.doorbell import Doorbell
 from ...protocol.shm.directory import Directory
 from ...protocol.shm.replication import RELAY_CALLS
@@ -308,6 +309,8 @@ class Service:
             more["paced_ms"] = int(self._room.paced_s * 1000)
             if self._settings.in_cluster:
                 more["fenced_writes"] = self._doors.lines.fenced_writes
+            if self._settings.shard == 0:
+                more["functions"] = read_functions(self._settings.instance)
             counts_clients = bool(arguments.get("counts_clients", True))
             return worker_stats(self._owner, self._settings.shard, self._doors.connections, counts_clients=counts_clients) | more
         if call == "fsyncs":

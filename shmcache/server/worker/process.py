@@ -17,6 +17,7 @@ from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import WorkerSettings
 from ..common.shard_regions import open_regions, own
 from .board import board_row
+from .caches import open_caches
 from .limit import Limit
 from .loop import Service
 from .peers import PeerLines
@@ -66,6 +67,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
             owner.set_cluster(fd)
     else:
         owner.set_cluster(None)
+    open_caches(owner, settings, log)
     service = Service(owner, directory, settings, Limit(owner, settings, stop, log), log)
     service.bind()
     if settings.core is not None:
@@ -77,6 +79,8 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         memory = {"moves_memory": settings.moves_memory, "pools_memory": settings.pools_memory}
         report(settings, ready=True, generation=owner.generation, recovery=recovery, release=RELEASE, **previous.WORKER_REPORT, **memory)
         log.debug("worker ready", **recovery)
+        if not settings.create:
+            owner.await_permit_holders()
         service.run(stop)
     service.close()
     owner.close()

@@ -144,6 +144,7 @@ commands! {
     Bzmpop      "BZMPOP"      -5 (count 2) [WRITE | BLOCKING] "none" "zset" "sorted-set" "RW access delete" FIRST_MEMBERS "" "<timeout> <numkeys> <key> [<key> ...] (MIN|MAX) [COUNT <count>]" "Like ZMPOP, but block until one of the sorted sets has a member.";
     Bzpopmax    "BZPOPMAX"    -3 (1 -2 1) [WRITE | FAST | BLOCKING] "none" "zset" "sorted-set" "RW access delete" FIRST_MEMBER "zpopmax" "<key> [<key> ...] <timeout>" "Pop the highest-scored member of the first non-empty sorted set, blocking until there is one.";
     Bzpopmin    "BZPOPMIN"    -3 (1 -2 1) [WRITE | FAST | BLOCKING] "none" "zset" "sorted-set" "RW access delete" FIRST_MEMBER "zpopmin" "<key> [<key> ...] <timeout>" "Pop the lowest-scored member of the first non-empty sorted set, blocking until there is one.";
+    Cachecount  "CACHECOUNT"   8 (1 1 1) [READONLY | FAST] "none" "server" "server" "RO" OK "" "<key> <hits> <misses> <waits> <loads> <load-microseconds> <tag>" "Add a cache's own counts for keys like this one to the server's statistics. Cache sends it over TCP.";
     Checkstamp  "CHECKSTAMP"  -3 (1 -1 2) [READONLY | FAST] "none" "read" "server" "" OK "" "<key> <stamp> [<key> <stamp> ...]" "Fail with ABORTED unless each key has the given version. As the first command of a transaction, it aborts all of it.";
     Copy        "COPY"        -3 (1 2 1) [WRITE | DENYOOM] "none" "keyspace" "generic" "RO access, OW update" TRUTH "copy_to" "<source> <destination> [DB <db>] [REPLACE]" "Copy a key with its TTL.";
     Dbsize      "DBSIZE"       1 () [READONLY | FAST | LOCAL | ALL_SHARDS] "sum" "server" "server keyspace" "" PLAIN "" "" "Return the number of keys.";
@@ -286,6 +287,7 @@ commands! {
     Touch       "TOUCH"       -2 (1 -1 1) [READONLY | FAST | LOCAL] "sum" "read" "generic" "RO" PLAIN "" "<key> [<key> ...]" "Mark keys as recently used and return how many exist.";
     Ttl         "TTL"          2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "generic" "" PLAIN "" "<key>" "Return a key's remaining TTL in seconds: -1 without a TTL, -2 if the key is missing.";
     Type        "TYPE"         2 (1 1 1) [READONLY | FAST | LOCAL] "none" "read" "generic" "RO" PLAIN "" "<key>" "Return the data type of a key, or none if it is missing.";
+    Uncounted   "UNCOUNTED"   -3 (1 1 1) [READONLY | LOCAL] "none" "read" "string" "" PLAIN "" "<key> (GET | GETSTAMP | KEYSTAMP | EXISTS | PTTL | GETRANGE <start> <end>)" "Run a read of the key without counting a hit or a miss. Cache reads this way, and counts its own results.";
     Unlease     "UNLEASE"      2 () [WRITE | IDEMPOTENT | ALL_SHARDS] "sum" "keyspace" "server dangerous keyspace" "" PLAIN "" "<prefix>" "Invalidate the load leases of all keys with a prefix and return their number.";
     Unlink      "UNLINK"      -2 (1 -1 1) [WRITE | FAST | IDEMPOTENT] "sum" "keyspace" "generic" "RM delete" PLAIN "" "<key> [<key> ...]" "The same as DEL.";
     Xack        "XACK"        -4 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "stream" "stream" "RW update" PLAIN "" "<key> <group> <id> [<id> ...]" "Acknowledge stream entries for a consumer group and return how many were pending.";

@@ -160,6 +160,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     following::register(module)?;
     reading::stream::register(module)?;
     reading::survey::register(module)?;
+    reading::caches::register(module)?;
     reading::fetcher::register(module)?;
     interrupts::register(module)?;
     owning::decisions::register(module)?;

@@ -30,6 +30,8 @@ pub struct Local<'a> {
     pub failed: Option<Unread>,
     /// The looks at keys that are to belong together; None: each stands for itself.
     moment: Option<Moment<'a>>,
+    /// What a look adds to the hits or misses.
+    weight: u64,
 }
 
 impl View for Local<'_> {
@@ -50,6 +52,13 @@ impl View for Local<'_> {
 
     fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
         self.look_at::<AGAIN>(key, Part::All).map(visit)
+    }
+
+    fn uncounted<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        self.weight = 0;
+        let result = read(self);
+        self.weight = 1;
+        result
     }
 
     fn syncs(&self, slot: u16) -> Syncs {
@@ -81,6 +90,7 @@ impl<'a> Local<'a> {
             scratch,
             failed: None,
             moment: None,
+            weight: 1,
         }
     }
 
@@ -107,11 +117,11 @@ impl<'a> Local<'a> {
         match found {
             Err(unread) => Err(self.fail(unread)),
             Ok(None) => {
-                shard.count(false);
+                shard.count_many(false, self.weight);
                 Ok(None)
             }
             Ok(Some((stamp, deadline, kind_code, total))) => {
-                shard.count(true);
+                shard.count_many(true, self.weight);
                 Ok(Some(Seen {
                     stamp,
                     deadline,

@@ -41,6 +41,7 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
                 Ok(())
             }
         })?,
+        Command::Uncounted => uncounted(view, args, out),
         Command::Digest => view.look(args[1], Part::All, |seen| {
             string_of(seen).map(|value| write_value(value.map(digest).as_ref().map(String::as_bytes), out))
         })?,
@@ -85,6 +86,19 @@ pub fn run<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &
         Command::Pfcount => hyperloglog::count(view, args, out),
         Command::Lcs => lcs::run(view, args, out),
         other => unreachable!("{other:?} is flagged LOCAL and has no reader"),
+    }
+}
+
+#[inline(never)]
+fn uncounted<V: View, S: Sink>(view: &mut V, args: &Args, out: &mut S) -> Result<(), Fail> {
+    use Command::*;
+    let inner = [args[2], args[1], args.get(3).copied().unwrap_or_default(), args.get(4).copied().unwrap_or_default()];
+    let inner = inner.get(..args.len() - 1).ok_or_else(Fail::syntax)?;
+    match (protocol::table::find(inner[0]).map(|spec| spec.command), inner.len()) {
+        (Some(command @ (Get | Getstamp | Keystamp | Exists | Pttl)), 2) | (Some(command @ Getrange), 4) => {
+            view.uncounted(|view| run(view, command, inner, out))
+        }
+        _ => Err(Fail::syntax()),
     }
 }
 

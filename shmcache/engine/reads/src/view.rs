@@ -77,6 +77,10 @@ pub trait View {
     fn look_again<T>(&mut self, key: &[u8], visit: impl FnOnce(Option<Seen>) -> T) -> Result<T, Busy> {
         self.look(key, Part::All, visit)
     }
+
+    /// Run a read whose looks are neither hits nor misses.
+    fn uncounted<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T;
+
     /// Say that these keys come next.
     fn prefetch(&self, _key: &[u8]) {}
 

@@ -6,6 +6,7 @@
 
 pub mod acks;
 pub mod bucket;
+pub mod caches;
 pub mod claims;
 pub mod clock;
 pub mod compact;

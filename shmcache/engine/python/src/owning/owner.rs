@@ -470,6 +470,16 @@ impl PyOwner {
         self.get().map(Owner::finish_sweep)
     }
 
+    fn set_caches(&mut self, fd: i32) -> PyResult<()> {
+        self.get()?.set_caches(shm::caches::Caches::open(borrow_fd(&fd)?)?);
+        Ok(())
+    }
+
+    fn await_permit_holders(&mut self) -> PyResult<()> {
+        self.get()?.await_permit_holders();
+        Ok(())
+    }
+
     fn set_cluster(&mut self, fd: Option<i32>) -> PyResult<()> {
         self.get()?.set_cluster(fd.map(served_slots).transpose()?);
         Ok(())

@@ -9,6 +9,8 @@ use crate::values::envelopes::plain_value;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
 use pyo3::IntoPyObjectExt;
+use shm::caches::functions::Counts;
+use shm::clock::monotonic_coarse_us;
 use shm::envelope::{self, Envelope, Fingerprint};
 use shm::layout::Kind;
 use shm::memory::ReaderMap;
@@ -33,7 +35,38 @@ struct Cache {
     unpack: Py<PyAny>,
     missing: Py<PyAny>,
     unsure: Py<PyAny>,
+    /// A value without a fingerprint matches no reader that has one.
+    needs_fingerprints: bool,
     hits: AtomicU64,
+    draws: Draws,
+}
+
+/// Chooses the hits that go into the table of functions: all of them at low rates, and at least one in `WEIGHT_MAX`.
+#[derive(Default)]
+struct Draws {
+    /// The number of the next chosen hit, and for how many hits it stands, as a power of two.
+    next: AtomicU64,
+    weight_bits: AtomicU64,
+    second: AtomicU64,
+    in_second: AtomicU64,
+}
+
+impl Draws {
+    const WEIGHT_MAX: u64 = 512;
+    /// After so many draws in a second, the weight doubles.
+    const STEP: u64 = 500;
+
+    /// Returns the weight of this draw. A geometric distance to the next one gives each hit the same chance.
+    fn take(&self, hits: u64, random: u64) -> u64 {
+        let second = monotonic_coarse_us() / 1_000_000;
+        let count = if self.second.swap(second, Relaxed) == second { self.in_second.load(Relaxed) + 1 } else { 0 };
+        self.in_second.store(count, Relaxed);
+        let bits = (count / Self::STEP).min(Self::WEIGHT_MAX.ilog2().into());
+        let chance = ((random >> 11) + 1) as f64 / (1u64 << 53) as f64;
+        let skipped = if bits == 0 { 0.0 } else { chance.ln() / (1.0 - 1.0 / f64::from(1 << bits)).ln() };
+        self.next.store(hits + 1 + skipped as u64, Relaxed);
+        1 << self.weight_bits.swap(bits, Relaxed)
+    }
 }
 
 #[pyclass(name = "Fetcher", module = "shmcache._engine", frozen)]
@@ -66,8 +99,15 @@ pub fn copy_envelope(map: &ReaderMap, glimpse: Glimpse, start: &mut [u8]) -> usi
     bytes
 }
 
-/// Whether a value is fresh, and all its tags still have the generations that it names.
-pub fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread> {
+/// A value's key and stamp, if there were marks of dropped writes before it was read.
+pub type Suspect<'a> = Option<(&'a [u8], u64)>;
+
+/// Whether a value is fresh, no dropped write concerns it, and all its tags still have the generations that it names.
+#[inline]
+pub fn is_current(reader: &PyReader, envelope: &Envelope, suspect: Suspect) -> Result<bool, Unread> {
+    if suspect.is_some_and(|(name, stamp)| reader.is_invalid(name, stamp, envelope.tags.iter().map(|tag| tag.0))) {
+        return Ok(false);
+    }
     for &(key, generation) in &envelope.tags {
         let is_same = reader.shard_of(key).read(key, |map, glimpse| {
             glimpse.meta.value_bytes() == 8 && first_bytes(map, glimpse.offset.at() + glimpse.meta.value_at())[..] == generation[..]
@@ -81,11 +121,10 @@ pub fn is_current(reader: &PyReader, envelope: &Envelope) -> Result<bool, Unread
 
 /// None unless the value is current.
 #[inline(never)]
-fn decode_file<'py>(reader: &PyReader, decode: &Bound<'py, PyAny>, name: &[u8], mut file: PyValueFile, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
+fn decode_file<'py>(decode: &Bound<'py, PyAny>, name: &[u8], mut file: PyValueFile, accepts: impl Fn(&Envelope) -> bool) -> PyResult<Option<Bound<'py, PyAny>>> {
     let start = file.read(decode.py(), Some(envelope::BYTES_MAX))?;
     let (envelope, _) = Envelope::read(start.as_bytes()).unwrap_or_default();
-    let is_hit = envelope::matches(envelope.fingerprint, expected) && is_current(reader, &envelope) == Ok(true);
-    is_hit.then(|| decode.call1((name, &start, file))).transpose()
+    accepts(&envelope).then(|| decode.call1((name, &start, file))).transpose()
 }
 
 /// A value that is pinned, or else copied.
@@ -151,16 +190,23 @@ impl PyFetcher {
         }
     }
 
+    #[inline(always)]
+    fn accepts(&self, reader: &PyReader, envelope: &Envelope, expected: Option<&Fingerprint>, suspect: Suspect) -> bool {
+        let lacks_fingerprint = expected.is_some() && envelope.fingerprint.is_none() && self.cache.needs_fingerprints;
+        envelope::matches(envelope.fingerprint, expected) && !lacks_fingerprint && is_current(reader, envelope, suspect) == Ok(true)
+    }
+
     /// None: it is not a plain hit or miss.
     #[inline(always)]
-    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (py, mut name) = (key.py(), Name::new());
         let (Some(Attached { viewers, decode, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
             return Ok(None);
         };
         let (reader, mut small, mut version) = (viewers.reader.get(), [0; SMALL_BYTES], None);
-        let shard = reader.shard_of(&name);
+        let (shard, has_marks, mut suspect) = (reader.shard_of(&name), reader.has_marks(), None);
         let found = shard.read(&name, |map, glimpse| {
+            suspect = has_marks.then(|| (&name[..], map.stamp(glimpse.offset)));
             let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
             let copy = |buffer: &mut [u8]| {
                 map.read(at, buffer);
@@ -179,11 +225,12 @@ impl PyFetcher {
         let (length, large) = match found {
             Ok(Some((true, FILE_BYTES.., _))) => {
                 let file = PyValueFile::new(viewers.reader.clone_ref(py), &name, version.expect("the lookup has set it"));
-                return Ok(decode_file(reader, decode.bind(py), &name, file, expected)?.inspect(|_| self.count_hit(&shard)));
+                let value = decode_file(decode.bind(py), &name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
+                return Ok(value.inspect(|_| self.count_hit(reader, &shard, &name, counts)));
             }
             Ok(Some((true, length, large))) => (length, large?),
             Ok(None) => {
-                shard.count(false);
+                shard.count_many(false, counts.into());
                 return Ok(Some(self.cache.missing.bind(py).clone()));
             }
             _ => return Ok(None),
@@ -191,9 +238,9 @@ impl PyFetcher {
         let data = large.as_ref().map_or_else(|| &small[..length], |large| large.as_bytes());
         let value = match Envelope::read(data) {
             None if self.may_be_reserved(&name, length) => return Ok(None),
+            None if (has_marks || expected.is_some()) && !self.accepts(reader, &Envelope::default(), expected, suspect) => return Ok(None),
             None => plain_value(py, data),
-            Some((envelope, _)) if !envelope::matches(envelope.fingerprint, expected) => return Ok(None),
-            Some((envelope, _)) if is_current(reader, &envelope) != Ok(true) => return Ok(None),
+            Some((envelope, _)) if !self.accepts(reader, &envelope, expected, suspect) => return Ok(None),
             Some((envelope, at)) => match (envelope.kind, &large) {
                 (envelope::BYTES, _) => PyBytes::new(py, &data[at..]).into_any(),
                 (envelope::TEXT, _) => PyString::from_bytes(py, &data[at..])?.into_any(),
@@ -204,7 +251,7 @@ impl PyFetcher {
                 }
             },
         };
-        self.count_hit(&shard);
+        self.count_hit(reader, &shard, &name, counts);
         Ok(Some(value))
     }
 
@@ -215,7 +262,7 @@ impl PyFetcher {
             return Ok(None);
         };
         let (reader, mut start) = (viewers.reader.get(), [0; envelope::BYTES_MAX]);
-        let shard = reader.shard_of(&name);
+        let (shard, has_marks) = (reader.shard_of(&name), reader.has_marks());
         let miss = || {
             shard.count(false);
             Ok(Some(self.cache.missing.bind(py).clone()))
@@ -229,7 +276,7 @@ impl PyFetcher {
         if at == 0 && self.may_be_reserved(&name, found.length) {
             return Ok(None);
         }
-        match is_current(reader, &envelope) {
+        match is_current(reader, &envelope, has_marks.then_some((&name, found.stamp))) {
             Ok(true) => {}
             Ok(false) => return miss(),
             Err(_) => return Ok(None),
@@ -239,34 +286,35 @@ impl PyFetcher {
             envelope::ARROW => Some(table_in.bind(py).call1((payload,))?),
             _ => wrap(&payload, &envelope)?,
         };
-        Ok(value.inspect(|_| self.count_hit(&shard)))
+        Ok(value.inspect(|_| self.count_hit(reader, &shard, &name, true)))
     }
 
-    fn find_pinned<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    fn find_pinned<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (py, mut name) = (key.py(), Name::new());
         let (Some(Attached { viewers, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
             return Ok(None);
         };
         let (reader, mut start) = (viewers.reader.get(), [0; envelope::BYTES_MAX]);
-        let shard = reader.shard_of(&name);
+        let (shard, has_marks) = (reader.shard_of(&name), reader.has_marks());
         let found = match InPlace::find(py, viewers, shard, &name, &mut start) {
             Ok(Some(Some(found))) if !self.may_be_reserved(&name, found.length) => found,
             Ok(None) => {
-                shard.count(false);
+                shard.count_many(false, counts.into());
                 return Ok(Some(self.cache.missing.bind(py).clone()));
             }
             _ => return Ok(None),
         };
-        shard.count(true);
         let ((envelope, _), stamp) = (Envelope::read(&start[..found.envelope_bytes]).unwrap_or_default(), found.stamp);
-        let is_hit = envelope::matches(envelope.fingerprint, expected) && is_current(reader, &envelope) == Ok(true);
+        let is_hit = self.accepts(reader, &envelope, expected, has_marks.then_some((&name, stamp)));
+        self.count_hit(reader, &shard, &name, counts && is_hit);
         (PyMemoryView::from(&found.buffer(py, 0)?)?, stamp, is_hit).into_bound_py_any(py).map(Some)
     }
 
     fn find_receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &Fingerprint, known: Option<&Bound<'py, PyReceipt>>) -> Option<PyResult<Bound<'py, PyAny>>> {
         let (viewers, mut name) = (&self.attached.as_ref()?.viewers, Name::new());
         if let Some(known) = known {
-            self.count_hit(known.get().confirm::<true>(viewers.reader.get(), fingerprint)?.shard);
+            let (reader, receipt) = (viewers.reader.get(), known.get());
+            self.count_hit(reader, receipt.confirm::<true>(reader, fingerprint)?.shard, &receipt.name, true);
             return Some(Ok(known.clone().into_any()));
         }
         self.name(key, &mut name)?;
@@ -274,10 +322,22 @@ impl PyFetcher {
     }
 
     #[inline]
-    fn count_hit(&self, shard: &ShardReader) {
-        shard.count(true);
-        // The interpreter's lock is held: no atomic addition is needed.
-        self.cache.hits.store(self.cache.hits.load(Relaxed) + 1, Relaxed);
+    fn count_hit(&self, reader: &PyReader, shard: &ShardReader, name: &[u8], counts: bool) {
+        if counts {
+            shard.count(true);
+            // The interpreter's lock is held: no atomic addition is needed.
+            let hits = self.cache.hits.load(Relaxed) + 1;
+            self.cache.hits.store(hits, Relaxed);
+            if hits >= self.cache.draws.next.load(Relaxed) {
+                self.draw(reader, shard, name, hits);
+            }
+        }
+    }
+
+    #[cold]
+    fn draw(&self, reader: &PyReader, shard: &ShardReader, name: &[u8], hits: u64) {
+        let hits = self.cache.draws.take(hits, shard.random());
+        reader.caches.iter().for_each(|caches| caches.count(name, Counts { hits, ..Counts::default() }));
     }
 
     #[inline]
@@ -294,13 +354,16 @@ impl PyFetcher {
 #[pymethods]
 impl PyFetcher {
     #[new]
-    fn new(prefix: Vec<u8>, unpack: Py<PyAny>, missing: Py<PyAny>, unsure: Py<PyAny>) -> PyFetcher {
+    #[pyo3(signature = (prefix, unpack, missing, unsure, needs_fingerprints = false))]
+    fn new(prefix: Vec<u8>, unpack: Py<PyAny>, missing: Py<PyAny>, unsure: Py<PyAny>, needs_fingerprints: bool) -> PyFetcher {
         let cache = Cache {
             prefix,
             unpack,
             missing,
             unsure,
+            needs_fingerprints,
             hits: AtomicU64::new(0),
+            draws: Draws::default(),
         };
         PyFetcher {
             cache: Arc::new(cache),
@@ -318,12 +381,17 @@ impl PyFetcher {
 
     #[pyo3(signature = (key, /))]
     fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find(key, None))
+        self.or_unsure(py, self.find(key, None, true))
     }
 
     #[pyo3(signature = (key, fingerprint, /))]
     fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8]) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?)))
+        self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?), true))
+    }
+
+    #[pyo3(signature = (key, fingerprint, /))]
+    fn peek<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find(key, fingerprint.map(TryInto::try_into).transpose()?, false))
     }
 
     #[pyo3(signature = (key, fingerprint, known, /))]
@@ -336,9 +404,9 @@ impl PyFetcher {
         self.or_unsure(py, self.find_view(key))
     }
 
-    #[pyo3(signature = (key, fingerprint, /))]
-    fn pin<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find_pinned(key, fingerprint.map(TryInto::try_into).transpose()?))
+    #[pyo3(signature = (key, fingerprint, counts = false, /))]
+    fn pin<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>, counts: bool) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find_pinned(key, fingerprint.map(TryInto::try_into).transpose()?, counts))
     }
 
     #[getter]

@@ -1,5 +1,6 @@
 //! Classes that read shared memory without a lock.
 
+pub mod caches;
 pub mod changes;
 pub mod collections;
 pub mod curve;

@@ -6,11 +6,14 @@ use crate::regions::header_dict;
 use protocol::{resolve, table, Fail, ASK_OWNER};
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use reads::local::{Local, ShardWalk};
 use reads::scan;
 use reads::shards::Shards;
 use reads::view::Busy;
+use shm::caches::functions::Counts;
+use shm::caches::Caches;
 use shm::layout::{header, Kind};
 use shm::memory::ReaderMap;
 use shm::reader::digest::SlotEntry;
@@ -26,6 +29,7 @@ use std::ops::Deref;
 pub struct PyReader {
     pub(crate) all: Shards,
     pub(super) decode: bool,
+    pub(super) caches: Option<Caches>,
 }
 
 impl Deref for PyReader {
@@ -179,8 +183,9 @@ fn copy_value(map: &ReaderMap, glimpse: Glimpse) -> Vec<u8> {
 #[pymethods]
 impl PyReader {
     #[new]
-    #[pyo3(signature = (shards, slots, decode = false, cluster_fd = None))]
-    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool, cluster_fd: Option<i32>) -> PyResult<PyReader> {
+    #[pyo3(signature = (shards, slots, decode = false, cluster_fd = None, caches_fd = None))]
+    fn new(shards: &Bound<PyAny>, slots: &[u8], decode: bool, cluster_fd: Option<i32>, caches_fd: Option<i32>) -> PyResult<PyReader> {
+        let caches = caches_fd.as_ref().map(borrow_fd).transpose()?.and_then(|fd| Caches::open(fd).ok());
         let served = cluster_fd.map(served_slots).transpose()?;
         let open = |pair: PyResult<Bound<PyAny>>| {
             let (data, hints) = pair?.extract()?;
@@ -192,7 +197,26 @@ impl PyReader {
         };
         let shards = shards.try_iter()?.map(open).collect::<PyResult<Vec<_>>>()?;
         let slots = slot_table(slots, shards.len())?;
-        Ok(PyReader { all: Shards { shards: shards.into(), slots: slots.into() }, decode })
+        Ok(PyReader { all: Shards { shards: shards.into(), slots: slots.into() }, decode, caches })
+    }
+
+    #[pyo3(signature = (key, stamp, tags, /))]
+    fn hides(&self, key: &[u8], stamp: Option<u64>, tags: Vec<PyBackedBytes>) -> bool {
+        let stamp = stamp.or_else(|| self.has_marks().then(|| self.stamp_of(key).unwrap_or(Some(1)))?);
+        stamp.is_some_and(|stamp| self.is_invalid(key, stamp, tags.iter().map(Deref::deref)))
+    }
+
+    #[pyo3(signature = (key, stamp, /))]
+    fn is_marked(&self, key: &[u8], stamp: u64) -> bool {
+        self.caches.as_ref().is_some_and(|caches| caches.marks_key(key, stamp) || caches.marks_pattern(key, stamp))
+    }
+
+    #[pyo3(signature = (key, counts, /))]
+    fn count(&self, key: &[u8], counts: [u64; 6]) {
+        let (shard, counts) = (self.shard_of(key), Counts::from(counts));
+        shard.count_many(true, counts.hits);
+        shard.count_many(false, counts.misses);
+        self.caches.iter().for_each(|caches| caches.count(key, counts));
     }
 
     #[pyo3(signature = (key, /))]

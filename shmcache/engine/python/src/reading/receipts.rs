@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 pub struct PyReceipt {
     /// Weak, so that a kept result does not keep a stopped server's memory mapped.
     viewers: Weak<Viewers>,
-    name: Vec<u8>,
+    pub(super) name: Vec<u8>,
     /// The caller's. The decoded hit that follows shows whether this version matches it.
     fingerprint: Fingerprint,
     writer: [u64; 3],
@@ -66,7 +66,7 @@ impl PyReceipt {
     /// The key's shard, if this version is still a hit. `IS_USE`: eviction sees a read of the key.
     #[inline]
     pub fn confirm<'a, const IS_USE: bool>(&self, reader: &'a PyReader, fingerprint: &Fingerprint) -> Option<Route<'a>> {
-        let shard = reader.shard_of(&self.name);
+        let (shard, has_marks) = (reader.shard_of(&self.name), reader.has_marks());
         let version = match IS_USE {
             true => {
                 self.idle_sweeps.store(0, Relaxed);
@@ -80,7 +80,7 @@ impl PyReceipt {
             tags: self.tags.iter().map(|(key, generation)| (&key[..], generation)).collect(),
             ..Envelope::default()
         };
-        (is_same && is_current(reader, &envelope) == Ok(true)).then_some(shard)
+        (is_same && is_current(reader, &envelope, has_marks.then_some((&self.name, self.version.0))) == Ok(true)).then_some(shard)
     }
 }
 

@@ -18,7 +18,7 @@ use shm::reader::Glimpse;
 const STEP_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq)]
-pub struct Version(u64, Meta);
+pub struct Version(pub u64, Meta);
 
 impl Version {
     #[inline]

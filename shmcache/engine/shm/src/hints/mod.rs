@@ -314,9 +314,9 @@ impl Hints {
 
     /// Add to a client's counter. Not an atomic addition: two threads may lose a count, but no reader ever waits for another.
     #[inline(always)]
-    pub fn count(&self, place: u64, field: u64) {
+    pub fn count(&self, place: u64, field: u64, amount: u64) {
         let word = self.map.word(place + field);
-        word.store(word.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
+        word.store(word.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
     }
 }
 

@@ -64,11 +64,18 @@ pub fn merge(frames: &[(usize, &[u8])], repeated: u64, slots: &[u16], shards: us
             true => atomic_end(&groups, start, &last_parts),
             false => start + groups[start..].iter().take_while(|group| !group.is_atomic).count(),
         };
-        let mut records = groups[start..end].iter().map(|group| group.bytes).collect::<Vec<_>>().concat();
+        let mut records = groups[start..end]
+            .iter()
+            .map(|group| group.bytes)
+            .collect::<Vec<_>>()
+            .concat();
         if is_atomic && groups[start..end].iter().any(|group| group.is_drop) {
             let drops;
             (drops, records) = drops_first(&records);
-            steps.push(Step { stamp: None, parts: split(&drops, slots, shards, 0)? });
+            steps.push(Step {
+                stamp: None,
+                parts: split(&drops, slots, shards, 0)?,
+            });
         }
         steps.push(Step {
             stamp: is_atomic.then_some(groups[end - 1].order.0),

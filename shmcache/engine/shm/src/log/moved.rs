@@ -15,7 +15,9 @@ pub fn count_keys(entries: &[u8]) -> usize {
 
 /// The slots that a move empties with these records, if any.
 pub fn dropped_slots(data: &[u8]) -> Option<SlotSet> {
-    skim_all(data).filter_map(|record| record.dropped_slots()).reduce(|all, slots| all.or(&slots))
+    skim_all(data)
+        .filter_map(|record| record.dropped_slots())
+        .reduce(|all, slots| all.or(&slots))
 }
 
 /// The drops among these groups, and the other groups without the records that a later drop undoes.

@@ -408,7 +408,7 @@ impl ShardReader {
 
     #[cold]
     fn wait(&self, attempt: u32) {
-        self.hints.count(self.registration.place(), hints::CLIENT_RETRIES);
+        self.hints.count(self.registration.place(), hints::CLIENT_RETRIES, 1);
         if attempt < SPINS {
             std::hint::spin_loop();
         } else {
@@ -429,8 +429,13 @@ impl ShardReader {
 
     #[inline]
     pub fn count(&self, hit: bool) {
+        self.count_many(hit, 1);
+    }
+
+    #[inline]
+    pub fn count_many(&self, hit: bool, amount: u64) {
         self.hints
-            .count(self.registration.place(), if hit { hints::CLIENT_HITS } else { hints::CLIENT_MISSES });
+            .count(self.registration.place(), if hit { hints::CLIENT_HITS } else { hints::CLIENT_MISSES }, amount);
     }
 
     /// A number that changes from call to call. Threads may get the same one.

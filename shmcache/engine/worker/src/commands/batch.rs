@@ -216,6 +216,7 @@ impl Owner {
         }
         self.set_time();
         self.refresh_served();
+        self.follow_invalidations();
         job.view_number = self.view_number();
         self.advance(job, &mut Watch::begin(latencies, self.time(), self.counters.errors));
         if let Some(former) = self.leases.parked.take() {

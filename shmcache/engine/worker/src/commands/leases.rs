@@ -1,4 +1,4 @@
-//! LEASE, FILL, LEAVE, UNLEASE, and SET with WAIT (docs/internals/leases.md).
+//! LEASE, FILL, LEAVE, UNLEASE, CACHECOUNT, and SET with WAIT (docs/internals/leases.md).
 //!
 //! A command that parks its request also writes the reply for a caller that cannot wait.
 
@@ -12,6 +12,7 @@ use protocol::reply::Sink;
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail, Refused};
 use reads::view::expect_string;
+use shm::caches::functions::Counts;
 use shm::clock::next_stamp;
 use shm::layout::{Kind, MAX_KEY_BYTES};
 use std::ops::RangeInclusive;
@@ -22,6 +23,7 @@ pub const MAX_HOLDER_BYTES: usize = 64;
 pub const MAX_FAILURE_MS: u64 = 60_000;
 pub const MAX_FAILURE_BYTES: usize = 1024;
 pub const MAX_DETAIL_BYTES: usize = 16 << 10;
+const COUNT_MAX: u64 = 1 << 30;
 const ANY: RangeInclusive<u64> = 0..=i64::MAX as u64;
 
 /// An abandoned group does not undo these commands.
@@ -46,6 +48,19 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
         Command::Unlease => out.int(owner.leases.void_prefix(key) as i64),
         other => unreachable!("{other:?} is no command of leases"),
     }
+    Ok(())
+}
+
+pub fn count(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+    let mut numbers = [0; 6];
+    for (at, (text, most)) in args[2..].iter().zip([COUNT_MAX, COUNT_MAX, COUNT_MAX, COUNT_MAX, 1 << 48, 1 << 48]).enumerate() {
+        numbers[at] = number(text, "a count", 0..=most)?;
+    }
+    let counts = Counts::from(numbers);
+    owner.counters.hits += counts.hits;
+    owner.counters.misses += counts.misses;
+    owner.caches().inspect(|caches| caches.count(args[1], counts));
+    out.ok();
     Ok(())
 }
 
@@ -189,7 +204,7 @@ fn say_loaded(owner: &mut Owner, key: &[u8], options: &Options, out: &mut impl S
         out.int(owner.stamp(&entry) as i64);
         if !options.no_value {
             out.bytes(owner.value(&entry));
-            owner.access(key);
+            owner.use_key(key);
         }
         return Ok(true);
     }

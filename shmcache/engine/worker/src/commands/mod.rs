@@ -150,6 +150,7 @@ impl Owner {
             Command::Sort | Command::SortRo => sort::run(self, args, out),
             Command::Dump | Command::Restore => dump::run(self, spec.command, args, out),
             Command::Lease | Command::Fill | Command::Leave | Command::Unlease => leases::run(self, spec.command, args, out),
+            Command::Cachecount => leases::count(self, args, out),
             Command::Checkstamp => stamps::check(self, args, out),
             _ => write::run(self, spec.command, args, out),
         }

@@ -38,6 +38,13 @@ impl View for Owner {
         Ok(visit(entry.map(|entry| seen_of(self, &entry, Part::Nothing))))
     }
 
+    fn uncounted<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let before = (self.counters.hits, self.counters.misses);
+        let result = read(self);
+        (self.counters.hits, self.counters.misses) = before;
+        result
+    }
+
     #[inline]
     fn prefetch(&self, key: &[u8]) {
         Owner::prefetch(self, key);

@@ -186,6 +186,7 @@ impl Owner {
             hidden: Default::default(),
             leases: super::lease_table::LeaseTable::new(),
             parked: Default::default(),
+            invalidations: Default::default(),
             dropped: Default::default(),
             spare_buckets: Vec::new(),
             compact_limits: CompactLimits::default(),

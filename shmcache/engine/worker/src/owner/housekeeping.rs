@@ -26,6 +26,7 @@ impl Owner {
             }
         }
         self.lease_epoch();
+        self.review_invalidations();
         // Each kind of work gets at least one slice.
         let mut repeat = |owner: &mut Owner, work: Work, slice: fn(&mut Owner) -> bool| {
             while allows(work) && slice(owner) {

@@ -4,7 +4,7 @@
 
 use shm::clock::monotonic_us;
 use shm::databases::is_shown;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,9 @@ pub const SHARED_LINE: u64 = 1 << 62;
 pub const OWN_LINE: u64 = 1 << 61;
 /// The ticket of a request that is passed on to the worker if it has to wait.
 pub const TICKET_LATER: u64 = u64::MAX;
+
+/// A waiter for a lock or permit that asks again within this time after its wait keeps its place.
+const PLACE_KEPT_US: u64 = 2_000_000;
 
 type Bytes = Arc<[u8]>;
 /// A waiter's group, and its number in the order of arrival.
@@ -128,6 +131,9 @@ pub struct LeaseTable {
     due: BTreeSet<(u64, u64)>,
     /// (line, ticket)
     line_tickets: BTreeSet<(u64, u64)>,
+    /// By holder: the places of such waiters, and until when each is kept.
+    kept_places: HashMap<Bytes, (u64, u64)>,
+    kept_order: VecDeque<(u64, Bytes)>,
     keys_bytes: usize,
     last_token: u64,
     last_place: u64,
@@ -494,12 +500,14 @@ impl LeaseTable {
         let known_us = self.waiters.get(&ticket).map(|waiter| waiter.until_us);
         let until_us = known_us.unwrap_or(now_us + wait_ms * 1000);
         if ticket == 0 || until_us <= now_us {
-            return;
+            return self.keep_place(ticket, now_us);
         }
         self.parked = Some(0);
         if ticket == TICKET_LATER {
             return;
         }
+        // A waiter that returns to the front may have missed its wake-up.
+        let free_in_ms = if known_us.is_none() && self.kept_places.contains_key(claim.holder) { Some(0) } else { free_in_ms };
         if known_us.is_none() {
             self.parked = Some(self.enqueue(claim, until_us));
         }
@@ -509,12 +517,27 @@ impl LeaseTable {
         self.set_due(ticket, until_us.min(now_us + look_in_ms * 1000));
     }
 
+    fn keep_place(&mut self, ticket: u64, now_us: u64) {
+        let Some(waiter) = self.waiters.get(&ticket).filter(|waiter| matches!(waiter.want, Want::Permit | Want::Lock)) else {
+            return;
+        };
+        self.kept_places.insert(waiter.holder.clone(), (waiter.place.1, now_us + PLACE_KEPT_US));
+        self.kept_order.push_back((now_us + PLACE_KEPT_US, waiter.holder.clone()));
+        while self.kept_order.len() > MAX_LEASES || self.kept_order[0].0 <= now_us {
+            let (until_us, holder) = self.kept_order.pop_front().expect("the newest one stays");
+            if self.kept_places.get(&holder).is_some_and(|kept| kept.1 == until_us) {
+                self.kept_places.remove(&holder);
+            }
+        }
+    }
+
     /// A holder that waits already keeps its place: returns its former ticket, else 0.
     fn enqueue(&mut self, claim: Claim, until_us: u64) -> u64 {
         let Caller { line, ticket } = self.caller;
         let former = self.ticket_of(claim).unwrap_or(0);
         self.last_place += 1;
-        let number = self.waiters.get(&former).map_or(self.last_place, |waiter| waiter.place.1);
+        let kept = self.kept_places.remove(claim.holder).filter(|kept| kept.1 > self.now_us());
+        let number = self.waiters.get(&former).map_or(kept.map_or(self.last_place, |kept| kept.0), |waiter| waiter.place.1);
         let place = (Bytes::from(claim.group), number);
         self.end_wait(former);
         let holder = Bytes::from(claim.holder);

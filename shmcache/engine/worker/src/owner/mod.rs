@@ -113,6 +113,7 @@ pub struct Owner {
     deadlines: Deadlines,
     evictor: Evictor,
     sampling: sampling::Sampling,
+    invalidations: role::invalidations::Invalidations,
     group: Option<Group>,
     /// The buffers for the next group.
     spare_overlay: overlay::Overlay,

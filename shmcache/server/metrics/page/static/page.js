@@ -281,6 +281,14 @@ function drawTraffic(now) {
     ["Refaults/s", (row) => count(row.refaults_per_s), "wide"],
     ["Released", (row) => size(row.released_bytes), "wide"],
   ]));
+  fill("functions", table(now.functions ?? [], "No memoized function or get_or_compute has loaded a value.", [
+    ["Function or pattern", (row) => row.shown, "name"],
+    ["Hits", (row) => count(row.hits)],
+    ["Loads", (row) => count(row.loads)],
+    ["Waits", (row) => count(row.waits)],
+    ["Mean load", (row) => duration(row.mean_load_s)],
+    ["Saved", (row) => duration(row.saved_s)],
+  ]));
   fill("hot", table(now.hot_keys ?? [], now.hot_keys ? "No hot keys." : "This instance provides no samples.", [
     ["Key", (row) => row.shown, "name"],
     ["Ops/s", (row) => count(row.ops_per_s)],

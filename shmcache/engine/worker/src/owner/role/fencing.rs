@@ -62,6 +62,11 @@ impl Owner {
         self.role.fence.epoch_at(self.slots.cluster_region(), |checked_us| checked_us)
     }
 
+    /// A new worker knows none of its predecessor's permits.
+    pub fn await_permit_holders(&mut self) {
+        self.role.fence.note_promotion();
+    }
+
     /// The node has begun to serve these slots.
     pub(in crate::owner) fn note_gained_slots(&mut self, slots: &SlotSet) {
         let now_us = boot_us();

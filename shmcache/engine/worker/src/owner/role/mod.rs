@@ -3,6 +3,7 @@
 mod displacing;
 mod fencing;
 mod import_lock;
+pub(super) mod invalidations;
 mod replica;
 pub(super) mod stale;
 mod syncing;

@@ -1,0 +1,51 @@
+"""Tells all processes of this host, and the next server, of a dropped write (docs/internals/outages.md)."""
+
+import re
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from ... import _engine
+from ...client.core import ClientCore
+from ...client.routing.routes import LocalRoute
+from ...errors import ShmcacheError
+from ...limits import OUTAGE_PROBE_S
+from ...protocol.shm.names import caches_name
+from ...protocol.shm.regions import opened
+from ..encoding.reserved import TAG
+from .outage import is_outage
+
+
+def is_unanswered(error: BaseException, began: float) -> bool:
+    """Whether a write has met an outage. A cancellation or a signal may end its wait before the timeout."""
+    if isinstance(error, ShmcacheError):
+        return is_outage(error)
+    return time.monotonic() - began > OUTAGE_PROBE_S
+
+
+def escaped(text: bytes) -> bytes:
+    """The glob pattern that matches only this text."""
+    return re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", text)
+
+
+def mark_keys(client: ClientCore, prefix: bytes, names: Iterable[bytes]) -> bool:
+    """False if this host has no caches region for the client's instance."""
+    keys = [(name, name.startswith(prefix + TAG)) for name in names]
+    return _mark(client, partial(_engine.mark_keys, keys=keys, all=escaped(prefix) + b"*"))
+
+
+def mark_pattern(client: ClientCore, pattern: bytes) -> bool:
+    return _mark(client, partial(_engine.mark_pattern, pattern=pattern))
+
+
+def _mark(client: ClientCore, write: Callable[[int, _engine.Reader | None], None]) -> bool:
+    route = client._route
+    if not isinstance(route, LocalRoute) or route.memory is not None:
+        return False
+    attachment = route.attachment
+    try:
+        with opened(caches_name(route.instance), writable=True) as fd:
+            write(fd, attachment.reader if attachment else None)
+    except (OSError, ShmcacheError):
+        return False
+    return True

@@ -1,0 +1,99 @@
+//! The owner deletes the keys whose writes were dropped during an outage (`shm/src/caches/invalidations.rs`).
+
+use crate::owner::Owner;
+use shm::caches::invalidations::{Kind, Mark};
+use shm::caches::Caches;
+use shm::layout;
+use shm::slots::slot_of;
+use std::sync::Arc;
+
+/// How often marks that have stayed are examined again.
+const REVIEW_MS: u64 = 5000;
+
+#[derive(Default)]
+pub(in crate::owner) struct Invalidations {
+    region: Option<Arc<Caches>>,
+    /// The shard's counter there.
+    changes: u64,
+    /// Some marks have not been examined while this shard could write.
+    is_due: bool,
+    reviewed_ms: u64,
+}
+
+impl Owner {
+    /// Before the worker serves.
+    pub fn set_caches(&mut self, region: Caches) {
+        self.invalidations.region = Some(Arc::new(region));
+        self.set_time();
+        self.refresh_served();
+        self.lease_epoch();
+        self.review_invalidations();
+    }
+
+    pub fn caches(&self) -> Option<&Caches> {
+        self.invalidations.region.as_deref()
+    }
+
+    /// Before each batch, and after the clock was read. So a batch that comes before a mark has stamps within the mark's range.
+    #[inline]
+    pub(crate) fn follow_invalidations(&mut self) {
+        let Some(changes) = self.caches().map(|region| region.changes(self.shard().0)) else {
+            return;
+        };
+        if changes != self.invalidations.changes {
+            (self.invalidations.changes, self.invalidations.is_due) = (changes, true);
+            // A load may have read its source before the dropped deletion.
+            self.leases.void_where(|_| true);
+        }
+        if self.invalidations.is_due && self.removes_keys() {
+            self.settle_invalidations();
+        }
+    }
+
+    pub(in crate::owner) fn review_invalidations(&mut self) {
+        self.follow_invalidations();
+        if self.now_ms.abs_diff(self.invalidations.reviewed_ms) >= REVIEW_MS {
+            self.invalidations.reviewed_ms = self.now_ms;
+            self.settle_invalidations();
+        }
+    }
+
+    #[cold]
+    fn settle_invalidations(&mut self) {
+        let is_busy = self.in_group() || self.prepared() != 0 || self.has_drafts();
+        self.invalidations.is_due = is_busy || !self.removes_keys();
+        if let Some(region) = self.invalidations.region.clone().filter(|_| !is_busy) {
+            region.settle(self.last_stamp, |mark| self.settle_mark(&region, mark));
+            self.publish_gauges();
+        }
+    }
+
+    /// True if no reader needs the mark any more.
+    fn settle_mark(
+        &mut self,
+        region: &Caches,
+        &Mark {
+            kind,
+            text: key,
+            ref stamps,
+        }: &Mark,
+    ) -> bool {
+        let slot = slot_of(key);
+        if !self.owns_slot(slot) {
+            return false;
+        }
+        let entry = self.lookup(key);
+        if !self.removes_keys() || !self.serves_slot(slot) {
+            // The primary is another host. An old version may still arrive from there.
+            let is_replaced = kind == Kind::Key && entry.is_some_and(|entry| self.stamp(&entry) > *stamps.end());
+            return is_replaced || kind == Kind::Key && [1, *stamps.end()].iter().all(|&stamp| region.marks_pattern(key, stamp));
+        }
+        let entry = entry.filter(|entry| entry.meta.kind_code() == layout::Kind::String as u8);
+        if entry.is_none_or(|entry| kind == Kind::Key && !stamps.contains(&self.stamp(&entry))) {
+            return true;
+        }
+        let args: [&[u8]; 2] = [b"DEL", key];
+        self.run(protocol::resolve(&args).expect("DEL takes a key"), &args, &mut Vec::new());
+        self.lookup(key).is_none()
+    }
+}

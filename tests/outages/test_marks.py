@@ -1,0 +1,264 @@
+"""A write that was dropped in one process hides the old value from all others, and from the next server."""
+
+import asyncio
+import contextlib
+import mmap
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import limits
+import pytest
+from limits.errors import StorageError
+
+import shmcache
+import shmcache.ratelimit
+from shmcache import _engine
+from shmcache.errors import Unavailable
+from shmcache.protocol.shm.names import caches_name
+from shmcache.protocol.shm.regions import opened
+from tests.outages import oracle
+from tests.replication.pairs import pair, wait_equal
+from tests.support.instance import running_instance, wait_until
+from tests.support.seeds import run_seed
+from tests.support.signals import stopped
+
+TIMEOUT_S = 0.3
+
+
+@pytest.fixture
+def instance():
+    with running_instance(ephemeral=False, worker_timeout=0) as found:
+        yield found
+
+
+@pytest.fixture
+def make():
+    """The caches share no dropped writes, as those of different processes do."""
+    with contextlib.ExitStack() as made:
+
+        def one(url, **options):
+            cache = made.enter_context(shmcache.Cache(url, **{"timeout": TIMEOUT_S} | options))
+            cache._state.dropped = type(cache._state.dropped)()
+            wait_until(lambda: not cache.client.exists("attached") and not cache.get("attached"))
+            return cache
+
+        yield one
+
+
+def fill(url, values):
+    with shmcache.connect(url) as client:
+        client.mset(values)
+
+
+@pytest.mark.slow
+def test_no_hit_returns_a_value_that_a_client_has_tried_to_replace():
+    findings, counts = oracle.run(oracle.FAULTS, run_seed(), calls=60)
+    assert not findings
+    assert counts["failed writes"] and counts["hits in outages"]
+
+
+def test_the_next_server_deletes_only_the_marked_versions_before_it_serves(instance, make):
+    writer, reader = make(instance.url), make(instance.url)
+    fill(instance.url, {"set": 1, "deleted": 1, "untouched": 1})
+    with shmcache.connect(instance.url) as client:
+        client.rpush("queue", "job")
+    instance.kill()
+    writer.set("set", 2)
+    for key in ("deleted", "queue"):
+        with pytest.raises(Unavailable):
+            writer.delete(key)
+    writer.close()
+    assert reader.get_many(["set", "deleted", "untouched"]) == {"untouched": 1}
+    instance.start(workers=2)
+    with shmcache.connect(instance.tcp) as client:
+        assert sorted(client.keys()) == [b"queue", b"untouched"]
+        client.set("set", 3)
+    assert reader.get("set") == 3
+
+
+def test_a_load_from_before_a_dropped_deletion_is_not_stored(instance, make):
+    loader, writer = make(instance.url, timeout=30), make(instance.url)
+
+    def load():
+        with stopped(instance.worker_pid()), pytest.raises(Unavailable):
+            writer.delete("key")
+        return "old"
+
+    assert loader.get_or_compute("key", load) == "old"
+    assert loader.get("key") is None
+
+
+def test_a_cancelled_write_counts_as_dropped(instance, make):
+    async def write():
+        async with shmcache.aio.Cache(instance.url, timeout=30) as cache:
+            await cache.set("key", "old")
+            instance.kill()
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(cache.delete("key"), 0.2)
+
+    reader = make(instance.url)
+    asyncio.run(write())
+    assert reader.get("key") is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("are_stored", [True, False])
+def test_a_full_table_costs_only_that_caches_values(instance, make, are_stored):
+    writer, reader = make(instance.url, prefix="a:"), make(instance.url, prefix="a:")
+    keys, other = range(70_000), make(instance.url, prefix="b:")
+    fill(
+        instance.url,
+        {"a:untouched": 1, "a:counter": 5, "b:0": 1} | {f"a:{key}": 1 for key in keys if are_stored},
+    )
+    instance.kill()
+    writer.set_many(dict.fromkeys(keys, 2))
+    for _ in range(2):
+        assert reader.get_many(keys) == {}
+        assert (reader.get("untouched"), other.get(0)) == (None if are_stored else 1, 1)
+        if instance.process is None:
+            instance.start()
+    assert reader.client.mget("a:untouched", "b:0") == [b"1", b"1"]
+    writer = make(instance.url, prefix="a:", timeout=30)
+    assert all(writer.add(key, 3) for key in keys[-100:]) and writer.incr("counter") == (
+        1 if are_stored else 6
+    )
+    assert reader.get_many(keys) == dict.fromkeys(keys[-100:], 3)
+
+
+def test_many_failed_patterns_all_stay_hidden(instance, make):
+    writer, reader = make(instance.url), make(instance.url)
+    fill(instance.url, {f"user:{number}:cart": 1 for number in range(200)})
+    instance.kill()
+    with pytest.raises(Unavailable):
+        writer.delete_matching("user:0:*")
+    assert [reader.get(f"user:{number}:cart") for number in range(2)] == [None, 1]
+    for number in range(200):
+        with pytest.raises(Unavailable):
+            writer.delete_matching(f"user:{number}:*")
+    instance.start()
+    assert not list(reader.keys()) and reader.pop("user:7:cart") is None
+    reader.set("user:0:cart", 2)
+    assert reader.get("user:0:cart") == 2
+
+
+def test_a_corrupt_mark_causes_only_misses(instance, make):
+    writer, reader = make(instance.url), make(instance.url)
+    fill(instance.url, {"victim-1": 1, "victim-2": 1})
+    instance.kill()
+    writer.set("victim-1", 2)
+    with opened(caches_name(instance.name), writable=True) as fd, mmap.mmap(fd, 0) as region:
+        at = _engine.CACHES_FIXED_BYTES
+        while (found := region.find(b"victim-1", at := os.lseek(fd, at, os.SEEK_DATA), at + 4096)) < 0:
+            at += 4096
+        region[found : found + 8] = b"victim-2"
+    assert reader.get("victim-1") is None
+    instance.start()
+    assert reader.get("victim-1") is None and reader.client.get("victim-2") == b"1"
+    reader.set("victim-1", 3)
+    assert reader.get("victim-1") == 3
+
+
+@pytest.mark.slow
+def test_a_replica_hides_a_value_until_it_is_replaced(make):
+    with pair({"ephemeral": False}, {"forward_writes": True}) as (primary, replica):
+        remote, writer, reader = make(primary.url, timeout=30), make(replica.url), make(replica.url)
+        remote.set_many({"key": "old", "untouched": "old"})
+        remote.set("tagged", "old", ttl=600, tags=["tag"])
+        wait_equal(primary, replica)
+        primary.stop()
+        writer.set("key", "new")
+        with pytest.raises(shmcache.errors.ShmcacheError):
+            writer.delete_tag("tag")
+        writer.close()
+        primary.start()
+        # It extends the tag's TTL, which changes the tag's stamp.
+        remote.set("later", "new", ttl=6000, tags=["tag"])
+        wait_equal(primary, replica)
+        assert reader.get_many(["key", "tagged", "untouched", "later"]) == {
+            "untouched": "old",
+            "later": "new",
+        }
+        remote.set("key", "newer")
+        wait_until(lambda: reader.get("key") == "newer")
+
+
+@pytest.mark.parametrize("when_down", ["load", "raise"])
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_no_call_waits_for_a_known_outage(instance, make, way, when_down):
+    """A call that waits takes the whole timeout."""
+    cache = make(getattr(instance, way), prefix="p:", when_down=when_down, timeout=1)
+    storage = shmcache.ratelimit.Storage(getattr(instance, way).replace("tcp", "shm+tcp"), timeout=1)
+    limiters = [strategy(storage) for strategy in limits.strategies.STRATEGIES.values()]
+    calls = [lambda limiter=limiter: limiter.hit(limits.parse("9/hour")) for limiter in limiters]
+    calls += [cache.lock("l").acquire, cache.semaphore("s", 1).acquire, cache.clear, cache.count]
+    named = cache.incr, cache.delete, cache.delete_tag, cache.pop, cache.delete_matching
+    calls += [lambda method=method: method("k") for method in named]
+    assert limiters[0].hit(limits.parse("9/hour"))
+    with stopped(instance.worker_pid()):
+        for first in (calls[0], calls[-1]):
+            with pytest.raises((StorageError, shmcache.errors.ShmcacheError)):
+                first()
+        for call in calls:
+            began = time.monotonic()
+            with pytest.raises((StorageError, Unavailable)):
+                call()
+            assert time.monotonic() - began < 0.9
+    wait_until(lambda: cache._state.outage.down is None and storage.storage._outage.down is None)
+    assert cache.incr("k") == 1 and limiters[0].hit(limits.parse("9/hour"))
+
+
+def test_a_local_call_notices_the_next_server_at_once(instance, make, monkeypatch):
+    monkeypatch.setattr("shmcache.cache.outages.outage.Outage._poll", lambda *_: None)
+    cache = make(instance.url)
+    instance.stop()
+    cache.set("key", 1)
+    instance.start()
+    assert cache._state.outage.down is not None
+    cache._state.timeout = 30
+    assert cache.incr("key") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_a_restarted_worker_admits_no_extra_holder(instance, make, way):
+    holder, other = (make(getattr(instance, way), timeout=30) for _ in range(2))
+    with holder.semaphore("s", 1):
+        instance.wait_healed(0, instance.kill_worker())
+        assert not other.semaphore("s", 1).acquire(timeout=3)
+    assert other.semaphore("s", 1).acquire(timeout=30)
+
+
+def test_a_permit_that_was_not_reclaimed_is_reported(instance, make):
+    permit = make(instance.url, timeout=30).semaphore("s", 1)
+    permit.acquire()
+    instance.stop()
+    instance.start(cold=True)
+    with pytest.raises(shmcache.errors.LockLost):
+        permit.release()
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore"])
+def test_a_waiter_keeps_its_place_when_it_asks_again(instance, make, monkeypatch, kind):
+    cache, order, asked = make(instance.url, timeout=30), [], threading.Semaphore(0)
+    guard = (lambda: cache.lock("l")) if kind == "lock" else lambda: cache.semaphore("s", 1)
+
+    def begin_wait(wait_ms):
+        is_first = threading.current_thread().name.endswith("_0")
+        asked.release()
+        return 400 if is_first else wait_ms
+
+    def wait(name):
+        with guard():
+            order.append(name)
+
+    monkeypatch.setattr(cache._threads.driver, "begin_wait", begin_wait)
+    with ThreadPoolExecutor(2) as pool, guard():
+        for name in ("first", "second"):
+            pool.submit(wait, name)
+            assert asked.acquire(timeout=30)
+            time.sleep(0.1)
+        assert asked.acquire(timeout=30) and asked.acquire(timeout=30)
+        time.sleep(0.1)
+    assert order == ["first", "second"]
