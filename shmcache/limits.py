@@ -1177,6 +1177,8 @@ CACHE_RECHECK_S: Final = 60.0
 CACHE_REPORT_S: Final = 0.25
 """Over TCP, a cache sends its hits, misses and loads this long after the first one that it has not sent."""
 CACHE_REPORT_TIMEOUT_S: Final = 1.0
+CACHE_REPORT_CALLS_MAX: Final = 100_000
+"""Calls whose counts wait to be sent. Beyond them the oldest are dropped."""
 CACHE_REPORT_ROWS_MAX: Final = 256
 """Key patterns in one report. The hits and misses of further ones count only in the totals."""
 OUTAGE_PROBE_S: Final = 0.05

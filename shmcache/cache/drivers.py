@@ -83,6 +83,8 @@ def _execute(commands: Sequence[Command], transaction: bool, client: ClientCore)
 
 def failed_at(results: Sequence[Any]) -> list[int]:
     """The positions of errors. It is quick if there are none."""
+    if len(results) == 1:
+        return [0] if isinstance(results[0], ShmcacheError) else []
     if not any(issubclass(kind, ShmcacheError) for kind in set(map(type, results))):
         return []
     return [at for at, result in enumerate(results) if isinstance(result, ShmcacheError)]

@@ -25,7 +25,7 @@ from .encoding.tables import table_in
 from .encoding.values import Codec, Generations
 from .loading.exits import wait_for_refreshes
 from .loading.flights import Flights, Refreshes
-from .loading.reports import Reports
+from .loading.reports import Counts, Reports
 from .near import NearCache, checked_size
 from .outages.dropped import DroppedWrites, dropped_at
 from .outages.outage import Outage, is_outage
@@ -112,6 +112,8 @@ class State:
     """See `Fetcher.pin`."""
     receipt: Callable[[Any, bytes, Any], Any]
     """See `Fetcher.receipt`."""
+    report: Callable[[bytes, Counts], object]
+    """Tells the server of a key's counts."""
     is_disabled: bool
     """Whether reads miss and values are not stored (`switch`)."""
 
@@ -163,6 +165,7 @@ class State:
         address = parse(url) if memory is None else Address(url)
         self.is_local = not address.endpoint
         self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
+        self._reports = None if self.is_local else Reports(self.client, self.outage)
         self.closings = 0
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
         self.near: NearCache | None = None
@@ -188,14 +191,16 @@ class State:
         self.flights = Flights()
         self.refreshes = Refreshes(rests=not self.client._route.has_own_clock)
         self.pool = Pool(REFRESH_THREADS_MAX, "refresh")
-        self._reports = None if self.is_local else Reports(self.client, self.outage)
         self.renewals = SetRenewals(partial(_send, self.client, self.outage))
         self._owners_version = -1
+        if self._reports:
+            self._reports.begin_process()
         if self.near:
             self.near.begin_process()
 
     def _detach(self) -> None:
         self._reader: Reader | None = None
+        self.report = self._reports.add if self._reports else _missing
         self.codec = self._new_codec(awaits_attachment=self.is_local)
         source = self.near.table if self.near else self._detached
         fetcher = self._detached
@@ -234,7 +239,7 @@ class State:
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
-            self._reader = attachment.reader
+            self._reader, self.report = attachment.reader, attachment.reader.count
 
     def close(self) -> None:
         wait_for_refreshes(self)
@@ -276,18 +281,17 @@ class State:
         """Whether UNCOUNTED may be unknown to the server, as to the previous release, or forbidden to this user."""
         if is_lacking := isinstance(error, ResponseError) and error.code in ("ERR", "NOPERM"):
             self.counted_until = time.monotonic() + CACHE_RECHECK_S
+            if self._reports:
+                self._reports.unwanted_until = self.counted_until
         return is_lacking
 
-    def count(self, name: bytes, hits: int = 0, misses: int = 0, waits: int = 0, loads: int = 0, load_us: int = 0, tag: int = 0) -> None:
+    def count(self, name: bytes, hits: int = 0, misses: int = 0, waits: int = 0) -> None:
         """Add what the native readers have not counted, for `stats` and for the server."""
         counts = self.counts
         counts["hits"] += hits
         counts["misses"] += misses
         counts["waits"] += waits
-        if (reader := self._reader) is not None:
-            reader.count(name, (hits, misses, waits, loads, load_us, tag))
-        elif self._reports and (not self.counted_until or time.monotonic() >= self.counted_until):
-            self._reports.add(name, (hits, misses, waits, loads, load_us), tag)
+        self.report(name, (hits, misses, waits, 0, 0, 0))
 
     def rules(self, ttl: Ttl | TtlOf[Any], options: LoadOptions) -> Rules:
         if callable(ttl):

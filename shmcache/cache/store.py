@@ -4,6 +4,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from itertools import compress
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -144,10 +145,11 @@ class Store:
         """Stored values, decoded. Their tags are read after them, so no deletion of a tag is missed."""
         envelopes = [envelope_of(one[0]) if one else (Envelope(), 0) for one in found]
         hidden = self._hidden(names, found, envelopes) if self.state.is_local else ()
-        tags = list({key for envelope, _ in envelopes for key, _ in envelope.tags})
-        reads = [("GET", key) for key in tags]
-        generations = self._tolerated(await self.driver.each(reads)) if tolerant else await self.driver.batch(reads)
-        standing = set(zip(tags, generations, strict=True))
+        standing: set[tuple[bytes, Any]] = set()
+        if tags := list({key for envelope, _ in envelopes for key, _ in envelope.tags}):
+            reads = [("GET", key) for key in tags]
+            generations = self._tolerated(await self.driver.each(reads)) if tolerant else await self.driver.batch(reads)
+            standing.update(zip(tags, generations, strict=True))
         entries = []
         for name, one, (envelope, at) in zip(names, found, envelopes, strict=True):
             value, objection, stored = MISSING, "", envelope.fingerprint
@@ -188,7 +190,7 @@ class Store:
         read = zip(names, found, envelopes, strict=True)
         return {name for name, one, (envelope, _) in read if one and one[1] and self.state.hides(name, one[1], envelope.tags)}
 
-    async def look(self, keys: Sequence[Key], fetched: Sequence[Any], *, counts_rivals: bool = True) -> list[Entry]:
+    async def look(self, keys: Sequence[Key], fetched: Sequence[Any]) -> list[Entry]:
         """Complete what `State.fetch` said of these keys, and count hits and misses."""
         state = self.state
         # The native readers take a tuple or UUID only as bytes.
@@ -198,15 +200,27 @@ class Store:
         ]
         names = [state.name(key) for key, value in zip(keys, fetched, strict=True) if value is UNSURE]
         read = await self.read_or_miss(names) if names else []
-        for at in range(0, len(read) if counts_rivals or not (read and read[0].is_rival) else 0, _COUNTED_TOGETHER):
+        for at in range(0, len(read), _COUNTED_TOGETHER):
             hits = sum(map(Entry.is_usable, part := read[at : at + _COUNTED_TOGETHER]))
             state.count(names[at], hits, len(part) - hits)
         state.counts["misses"] += sum(value is MISSING for value in fetched)
         rest = iter(read)
         return [next(rest) if value is UNSURE else Entry(0, value) for value in fetched]
 
+    async def look_at(self, key: Key, fetched: Any, *, counts_rival: bool = True) -> Entry:
+        """`look` for one key, which is quicker."""
+        if fetched is UNSURE and isinstance(key, (tuple, UUID)):
+            fetched = self.fetcher()(key_bytes(key))
+        if fetched is not UNSURE:
+            self.state.counts["misses"] += fetched is MISSING
+            return Entry(0, fetched)
+        (entry,) = await self.read_or_miss([name := self.state.name(key)])
+        if counts_rival or not entry.is_rival:
+            self.state.count(name, is_hit := int(entry.is_usable()), 1 - is_hit)
+        return entry
+
     async def get(self, key: Key, default: Any, fetched: Any = UNSURE) -> Any:
-        (entry,) = await self.look([key], [fetched])
+        entry = await self.look_at(key, fetched)
         return entry.value if entry.is_usable() else default
 
     async def get_many(self, keys: Iterable[Key]) -> dict[Any, Any]:
@@ -239,7 +253,7 @@ class Store:
             return ()
         if (reader := self.driver.primary_reader()) is None:
             return await self._write_tags(tags, life_ms, lasting)
-        found, unsettled = [], []
+        found, missing, unsettled = [], [], []
         needed_ms = self._with_margin(life_ms) or math.inf
         for tag in tags:
             try:
@@ -250,8 +264,14 @@ class Store:
             outlasts = left_ms == -1 or left_ms >= (needed_ms + _LASTING_MS_MIN if tag == lasting else needed_ms)
             if outlasts and generation and reserved.is_generation(generation):
                 found.append((tag, generation))
+            elif left_ms == -2 and tag != lasting:
+                missing.append((tag, reserved.new_generation()))
             else:
                 unsettled.append(tag)
+        if missing:
+            created = await self.driver.batch([("SET", *pair, "NX", *expiry(self._with_margin(life_ms))) for pair in missing])
+            found += compress(missing, created)
+            unsettled += [tag for (tag, _), is_new in zip(missing, created, strict=True) if not is_new]
         if unsettled:
             found += await self._write_tags(unsettled, life_ms, lasting)
         return found

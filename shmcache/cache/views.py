@@ -183,7 +183,7 @@ async def private_view(store: Store, key: Key, private: object) -> Any:
 
 
 async def _strict_view(store: _StrictViewStore, key: Key) -> Any:
-    (entry,) = await store.look([key], [store.fetch_matching(key)])
+    entry = await store.look_at(key, store.fetch_matching(key))
     if not entry.is_usable():
         return None
     if entry.value is NotViewable:

@@ -28,19 +28,21 @@ def test_every_kind_of_call_has_its_slowest():
 @pytest.mark.slow
 def test_a_release_is_compared_with_another():
     found = bench("against", sys.executable, "--pairs", "2")
-    assert [row["work"] for row in found["rows"]][:5] == [
+    assert [row["work"] for row in found["rows"]][:7] == [
         "SET",
         "GET",
         "Cache.set",
         "Cache.get",
+        "Cache.get miss",
         "memoize hit",
+        "memoize miss",
     ]
     assert found["rows"][-1]["work"] == "ZADD and ZREM"
     assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
     if scaled(False, True):
         for words in ["--roles"], ["--tcp", "plain"], ["--tcp", "curve"]:
             rows = bench("against", sys.executable, "--pairs", "2", *words)["rows"]
-            assert len(rows) == (8 if "--tcp" in words else 6) and all(row["ratio"] > 0 for row in rows)
+            assert len(rows) == (13 if "--tcp" in words else 6) and all(row["ratio"] > 0 for row in rows)
 
 
 @pytest.mark.slow

@@ -60,6 +60,20 @@ def member_batches(client: Any) -> dict[str, Callable[[], Any]]:
     }
 
 
+def cache_reads(url: str) -> dict[str, Callable[[], Any]]:
+    cache, numbers = shmcache.Cache(url, when_down="raise"), count()
+    memoized, missing = cache.memoize(3600)(price), cache.memoize(1, key="price:{key}")(price)
+    tagged = cache.memoize(1, key="tagged:{key}", tags=["{key}"])(price)
+    cache.set_many({key: key for key in KEYS})
+    return {
+        "Cache.get": lambda: map(cache.get, KEYS),
+        "Cache.get miss": lambda: map(cache.get, range(len(KEYS))),
+        "memoize hit": lambda: map(memoized, KEYS),
+        "memoize miss": lambda: map(missing, [str(next(numbers)) for _ in KEYS]),
+        "memoize miss, new tag": lambda: map(tagged, [str(next(numbers)) for _ in KEYS]),
+    }
+
+
 def batches(url: str) -> dict[str, Callable[[], Any]]:
     """Each batch is one call per key. `map` loops in C, so the loop hardly counts."""
     client = shmcache.connect(url)
@@ -69,11 +83,9 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
     }
     if hasattr(shmcache, "Cache"):
         cache = shmcache.Cache(url, when_down="raise")
-        memoized, of_dict = cache.memoize(3600)(price), cache.memoize(3600)(total)
-        closure = cache.memoize(3600)(discounted(2))
+        of_dict, closure = cache.memoize(3600)(total), cache.memoize(3600)(discounted(2))
         found["Cache.set"] = lambda: map(cache.set, KEYS, KEYS)
-        found["Cache.get"] = lambda: map(cache.get, KEYS)
-        found["memoize hit"] = lambda: map(memoized, KEYS)
+        found |= cache_reads(url)
         found["memoize hit, dict"] = lambda: map(of_dict, ORDERS)
         found["memoize hit, closure"] = lambda: map(closure, KEYS)
     return found | member_batches(client)
@@ -177,6 +189,7 @@ def tcp_batches(url: str) -> dict[str, Callable[[], Any]]:
         "GET, pipeline": lambda: map(pipeline, [range(0)]),
         "GET and 10 % SET, pipeline": lambda: map(pipeline, [range(0, len(KEYS), 10)]),
     }
+    found |= cache_reads(url) if hasattr(shmcache, "Cache") else {}
     return found | {name + ROUTER_CPU: found[name] for name in ("SET", "GET")}
 
 

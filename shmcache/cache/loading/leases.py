@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping, Sequence
+from itertools import count
 from typing import Any, Final, Self
 
 from ...errors import NotDurable, NotEnoughReplicas, ReadOnly, ShmcacheError
@@ -24,13 +25,21 @@ def new_holder() -> bytes:
     return os.urandom(12).hex().encode()
 
 
+_numbers = count(int.from_bytes(os.urandom(12)))
+"""With the pid, a cheaper holder for each load. uWSGI forks without Python's handlers."""
+
+
 class Leases:
     """A context manager: at its end the caller holds no lease and waits in no queue."""
+
+    are_direct = False
+    """Whether the workers on this host have granted them."""
 
     def __init__(self, driver: Driver, load_timeout_ms: int) -> None:
         self._driver, self._state = driver, driver.state
         self._load_timeout_ms = load_timeout_ms
-        self._holder, self._pid = new_holder(), os.getpid()
+        self._pid = os.getpid()
+        self._holder = b"%x.%x" % (next(_numbers), self._pid)
         self._open: set[bytes] = set()
         """Keys at which the server may know this holder."""
         self.tokens: dict[bytes, int] = {}
@@ -39,7 +48,7 @@ class Leases:
     async def ask(self, seen: Mapping[bytes, int], wait_ms: int = 0) -> list[list[Any]]:
         """The answer for each key, of which the caller has seen this stamp. Only one key may be waited for."""
         # A worker notices the end of a process at its line. All other holders have to renew.
-        is_direct = writes_by_line(self._driver.client, seen)
+        is_direct = self.are_direct = writes_by_line(self._driver.client, seen)
         scale = 1 + len(seen) // _KEYS_PER_RENEWAL
         hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
         # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.

@@ -24,7 +24,6 @@ from ..failures import Failure
 from ..fingerprints.functions import loader_fingerprint, with_release
 from ..key_patterns import has_mask, hides_value, refuse_address
 from ..outages.outage import UNREACHED
-from ..replica_sets.acks import is_replicated
 from ..replica_sets.sets import tag_beside
 from ..state import MISSING, system_ms
 from ..store import NO_ENTRY, Entry, Store
@@ -106,10 +105,10 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         store.state.counts["misses"] += 1
         entry = NO_ENTRY
     else:
-        (entry,) = await store.look([key], [fetched], counts_rivals=False)
+        entry = await store.look_at(key, fetched, counts_rival=False)
     if entry.is_rival and (variant := await variant_key(store, str(key), entry.stamp)):
         key, name, rules = variant, store.state.name(variant), variant_rules(rules)
-        (entry,) = await store.look([key], [store.fetcher()(key)])
+        entry = await store.look_at(key, store.fetcher()(key))
     elif entry.is_rival:
         store.state.count(name, misses=1)
     if rules.stale_ms and entry.is_usable(rules.stale_ms):
@@ -385,8 +384,8 @@ class _Call:
             # Tasks that the load has started have a copy of the context.
             under_way.clear()
             _loading.set(outer)
-            load_us, tag = int((time.monotonic() - began) * 1e6), self._rules.function_tag
-            self._state.count(names[0], 0, 0, 0, len(names), max(0, load_us), int(tag[-12:], 16) if tag else 0)
+            load_us, tag = abs(int((time.monotonic() - began) * 1e6)), self._rules.function_tag
+            self._state.report(names[0], (0, 0, 0, len(names), load_us, int(tag[-12:], 16) if tag else 0))
 
     async def _generations(self, name: bytes) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""
@@ -444,14 +443,15 @@ class _Call:
 
     async def _load_leased(self, leases: Leases, rest_ms: int = 0, *, replaces: bool) -> dict[bytes, Outcome]:
         """`rest_ms`: how long nobody tries again after a failure. `replaces`: others are reading an old value."""
-        began, names, began_ms = time.monotonic(), list(leases.tokens), system_ms()
+        began, names = time.monotonic(), list(leases.tokens)
         try:
             tags = await self._generations(names[0])
             self._keep_tags(leases)
             values = await self._load(names)
             # A worker on this host would void the lease, but one on another host knows of no mark.
-            if is_replicated(self._driver.client) and self._state.was_dropped([*names, *dict(tags or ())], stamp_before(began_ms)):
-                tags = None
+            if not leases.are_direct and self._state.is_local:
+                began_ms = system_ms() - int((time.monotonic() - began) * 1000) - 1
+                tags = None if self._state.was_dropped([*names, *dict(tags or ())], stamp_before(began_ms)) else tags
             commands: list[Command] = []
             for at, name in enumerate(names):
                 arguments = await self._stored_as(name, values[at], tags)

@@ -2,21 +2,22 @@
 
 import atexit
 import contextlib
-import operator
 import os
-import threading
+import time
 import weakref
+from collections import defaultdict, deque
+from collections.abc import Iterator
 
 from ..._engine import function_of
 from ...client.blocking import Client
 from ...errors import ShmcacheError
-from ...limits import CACHE_REPORT_ROWS_MAX, CACHE_REPORT_S, CACHE_REPORT_TIMEOUT_S
-from ..background import Renewal, Renewals
+from ...limits import CACHE_REPORT_CALLS_MAX, CACHE_REPORT_ROWS_MAX, CACHE_REPORT_S, CACHE_REPORT_TIMEOUT_S
+from ..background import Command, Renewal, Renewals
 from ..outages.outage import Outage
 from ..replica_sets.acks import without_ack
 
-Counts = tuple[int, ...]
-"""Hits, misses, waits, loads, and the microseconds of these loads."""
+Counts = tuple[int, int, int, int, int, int]
+"""The numbers of CACHECOUNT. The last is a function's tag."""
 
 
 class Reports:
@@ -24,32 +25,46 @@ class Reports:
 
     def __init__(self, client: Client, outage: Outage) -> None:
         self._client, self._outage = client, outage
-        self._rows: dict[bytes, tuple[bytes, Counts, int]] = {}
-        """By function: its latest key, which chooses the shard, its counts and its tag."""
-        self._lock = threading.RLock()
-        self._timer, self._tick = Renewals(self._send), Renewal((), CACHE_REPORT_S, 0)
+        self.unwanted_until = 0.0
+        """Until then the server counts the cache's reads by itself."""
+        self.begin_process()
         _all_reports.add(weakref.ref(self, _all_reports.discard))
 
-    def add(self, name: bytes, counts: Counts, tag: int) -> None:
-        function = function_of(name)
-        with self._lock:
-            rows = self._rows
-            if not rows:
-                self._timer.add(self._tick)
-            elif len(rows) >= CACHE_REPORT_ROWS_MAX and function not in rows and not any(counts[2:]):
-                function = name = b""
-            if known := rows.get(function):
-                counts, tag = tuple(map(operator.add, counts, known[1])), tag or known[2]
-            rows[function] = name, counts, tag
+    def begin_process(self) -> None:
+        self._counts: deque[tuple[bytes, Counts]] = deque(maxlen=CACHE_REPORT_CALLS_MAX)
+        self._is_due = False
+        self._timer, self._tick = Renewals(self._send), Renewal((), CACHE_REPORT_S, 0)
+
+    def add(self, name: bytes, counts: Counts) -> None:
+        self._counts.append((name, counts))
+        if not self._is_due:
+            self._is_due = True
+            self._timer.add(self._tick)
+
+    def _take(self) -> Iterator[Command]:
+        """A command for each function. Its latest key chooses the shard."""
+        names: dict[bytes, bytes] = {}
+        rows: defaultdict[bytes, list[Counts]] = defaultdict(list)
+        with contextlib.suppress(IndexError):
+            for _ in range(len(self._counts)):
+                name, counts = self._counts.popleft()
+                function = function_of(name)
+                if len(rows) >= CACHE_REPORT_ROWS_MAX and function not in rows and not any(counts[2:]):
+                    function = name = b""
+                names[function] = name
+                rows[function].append(counts)
+        for function, row in rows.items():
+            *numbers, tags = zip(*row, strict=True)
+            yield "CACHECOUNT", names[function], *map(sum, numbers), max(tags)
 
     def _send(self, _: object = None) -> tuple[()]:
-        with self._lock:
-            rows, self._rows = self._rows, {}
-        if rows := {one: row for one, row in rows.items() if self._outage.error_for(row[0]) is None}:
+        self._is_due = False
+        commands = [one for one in self._take() if self._outage.error_for(one[1]) is None]
+        if commands and time.monotonic() >= self.unwanted_until:
             with contextlib.suppress(ShmcacheError, OSError):
                 pipeline = without_ack(self._client).pipeline()
-                for name, counts, tag in rows.values():
-                    pipeline._run(("CACHECOUNT", name, *counts, tag))
+                for command in commands:
+                    pipeline._run(command)
                 pipeline.execute(raise_on_error=False, timeout=CACHE_REPORT_TIMEOUT_S)
         return ()
 
@@ -70,4 +85,4 @@ def _flush_all() -> None:
 
 
 atexit.register(_flush_all)
-os.register_at_fork(before=_flush_all, after_in_child=_all_reports.clear)
+os.register_at_fork(before=_flush_all)

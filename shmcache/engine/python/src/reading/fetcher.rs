@@ -53,15 +53,16 @@ struct Draws {
 
 impl Draws {
     const WEIGHT_MAX: u64 = 512;
-    /// After so many draws in a second, the weight doubles.
-    const STEP: u64 = 500;
+    /// So many hits in a second are all chosen. Then the weight doubles after each `STEP` draws.
+    const EXACT: u64 = 500;
+    const STEP: u64 = 100;
 
     /// Returns the weight of this draw. A geometric distance to the next one gives each hit the same chance.
     fn take(&self, hits: u64, random: u64) -> u64 {
         let second = monotonic_coarse_us() / 1_000_000;
         let count = if self.second.swap(second, Relaxed) == second { self.in_second.load(Relaxed) + 1 } else { 0 };
         self.in_second.store(count, Relaxed);
-        let bits = (count / Self::STEP).min(Self::WEIGHT_MAX.ilog2().into());
+        let bits = ((count + Self::STEP).saturating_sub(Self::EXACT) / Self::STEP).min(Self::WEIGHT_MAX.ilog2().into());
         let chance = ((random >> 11) + 1) as f64 / (1u64 << 53) as f64;
         let skipped = if bits == 0 { 0.0 } else { chance.ln() / (1.0 - 1.0 / f64::from(1 << bits)).ln() };
         self.next.store(hits + 1 + skipped as u64, Relaxed);
