@@ -245,17 +245,21 @@ class Driver(ABC):
     async def open(self, key: bytes) -> None:
         """Connect to the key's set."""
         is_sharded = self.owners is not None
-        self.state.outage.check(key if is_sharded else None)
+        await self._raise_if(self.state.outage.error_for(key if is_sharded else None))
         await self._ask(lambda client: client.open(), [("GET", key)] if is_sharded else ())
 
     async def open_all(self) -> None:
         """Connect to every set."""
-        if error := self.state.outage.error_for_all():
-            raise error
+        await self._raise_if(self.state.outage.error_for_all())
         await self._ask(lambda client: client.open())
         if self.owners is not None:
             for target in set_clients(self.client):
                 await self.result(target.client.open())  # type: ignore[attr-defined]
+
+    async def _raise_if(self, error: Unavailable | None) -> None:
+        if error:
+            await self.give_way()
+            raise error
 
     async def _each(self, commands: Sequence[Command]) -> list[Any]:
         answers = await self._answered_here(commands)

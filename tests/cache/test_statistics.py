@@ -57,6 +57,17 @@ def test_only_the_applications_reads_count(cache, client):
         assert cache.view("other") and cache.pop("other") and not cache.pop("other")
 
 
+def test_the_commands_refuse_bad_arguments(client):
+    client.set("text", "abc")
+    assert client.execute_command("UNCOUNTED", "text", "getrange", 1, 2) == b"bc"
+    for words in (["DEL"], ["GET", "more"], ["GETRANGE", 0], ["GETRANGE", 0, 1, 2], ["UNCOUNTED", "GET"]):
+        with pytest.raises(shmcache.errors.CommandFailed, match="syntax"):
+            client.execute_command("UNCOUNTED", "text", *words)
+    for hits in (-1, 1 << 62, "many"):
+        with pytest.raises(shmcache.errors.CommandFailed, match="a count must be"):
+            client.execute_command("CACHECOUNT", "text", hits, 0, 0, 0, 0, 0)
+
+
 def test_memoized_functions_have_rows(make, client, instance, prefix):
     def function(number):
         time.sleep(0.01)

@@ -16,8 +16,8 @@ I64 = range(-(2**63), 2**63)
 Handler = Callable[["Model", list[bytes]], Any]
 HANDLERS: dict[str, Handler] = {}
 ARITY: dict[str, int] = {}
-OF_LEASES = {"DELEX", "FILL", "LEASE", "LEAVE", "UNLEASE"}
-"""Tested in tests/leases."""
+OF_LEASES = {"CACHECOUNT", "DELEX", "FILL", "LEASE", "LEAVE", "UNCOUNTED", "UNLEASE"}
+"""Tested in tests/leases and tests/cache."""
 COMPARED_WITH_REDIS = {
     "DELIFEQ", "DIGEST", "INCREX", "MSETEX", "XACKDEL", "XDELEX",
     "BITCOUNT", "BITFIELD", "BITFIELD_RO", "BITOP", "BITPOS", "BLMOVE", "BLMPOP", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZMPOP", "BZPOPMAX", "BZPOPMIN",

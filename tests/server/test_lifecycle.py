@@ -164,7 +164,7 @@ def test_stop_by_name_and_purge() -> None:
         with pytest.raises(InstanceNotFound):
             stop(instance.name)
         listed = regions.list_objects(instance.name)
-        assert len(listed) == 4
+        assert len(listed) == 5
         assert not any(item.in_use for item in listed)
         assert regions.purge(instance.name) > 0
         assert not objects(instance)

@@ -6,6 +6,7 @@ from typing import Any
 
 from ...client import aio
 from ...client.blocking import Client, Pipeline
+from ...client.transport.turns import end_turn, is_turn_over
 from ...protocol.commands import SINGLE_KEY
 from ..drivers import run
 from .outage import UNREACHED, Outage
@@ -51,6 +52,8 @@ class AsyncGuardedClient(aio.Client[bytes]):
 
     async def _run_guarded(self, args: tuple[Any, ...], timeout: float | None) -> Any:
         if self._outage.down is not None:
+            if is_turn_over():
+                await end_turn()
             self._outage.check(_first_key(args))
         began = time.monotonic()
         try:

@@ -45,8 +45,8 @@ def _python() -> str:
     return str(exact if exact.exists() else exact.with_name("python3"))
 
 
-def _environment(given: dict[str, str]) -> dict[str, str]:
-    found = {name: value for name, value in (os.environ | given).items() if name not in ("PYTHONINSPECT", "PYTHONWARNINGS")}
+def _environment(given: dict[str, str] | None = None) -> dict[str, str]:
+    found = {name: value for name, value in (os.environ | (given or {})).items() if name not in ("PYTHONINSPECT", "PYTHONWARNINGS")}
     folder = str(Path(__file__).parents[3])
     # In PYTHONPATH, site-packages would shadow the standard library.
     if folder not in site.getsitepackages():
