@@ -1865,7 +1865,8 @@ CACHES_FIXED_BYTES: int
 def mark_keys(fd: int, reader: Reader | None, keys: Sequence[tuple[bytes, bool]], all: bytes) -> None:
     """Mark keys in the caches region; each with whether it is a tag. `all`: the pattern of all their cache's keys. Raises OSError."""
 
-def mark_pattern(fd: int, reader: Reader | None, pattern: bytes) -> None: ...
+def mark_pattern(fd: int, reader: Reader | None, pattern: bytes, all: bytes) -> None: ...
+def has_marks(fd: int) -> bool: ...
 def function_rows(fd: int) -> list[tuple[bytes, list[int]]]:
     """Each used row of the table of functions: its name, and its hits, waits, loads, microseconds of loading and tag."""
 

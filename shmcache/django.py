@@ -159,14 +159,11 @@ class Cache(RedisExtras):
         # Another caller's load has failed. Views expect the exception of their own function, such as Http404.
         return super().get_or_set(key, default, timeout, version)
 
-    def set(
-        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool | None = None
-    ) -> bool | None:
-        """With `nx`, as in django-redis: return whether the value was stored, and if it is true, do not replace one."""
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False) -> bool:
+        """As in django-redis, return whether the value was stored. With `nx`, it replaces no value."""
         if nx:
             return self.add(key, value, timeout, version)
-        is_stored = self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
-        return None if nx is None else is_stored
+        return self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
 
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         """Store the values and return the keys that were not stored."""
@@ -203,8 +200,8 @@ class Cache(RedisExtras):
         return self._cache.delete(self.make_and_validate_key(key, version))
 
     @tolerant
-    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        self._cache.delete_many(self._names(keys, version))
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> int:
+        return self._cache.delete_many(self._names(keys, version))
 
     @tolerant
     def clear(self) -> None:

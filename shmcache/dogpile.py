@@ -11,7 +11,7 @@ from .client.routing.url import OPTIONS
 
 __all__ = ["Backend"]
 
-_ARGUMENTS: Final = {"url", "prefix", "ttl", "start", "when_down", "pickle", "near", "timeout", "ack", "max_staleness", *OPTIONS}
+_ARGUMENTS: Final = {"url", "prefix", "ttl", "start", "when_down", "pickle", "near", "timeout", "ack", "max_staleness", "data_dir", "memory", *OPTIONS}
 
 
 def _stored(value: Any) -> Any:

@@ -600,5 +600,5 @@ class Store:
             yield
         except BaseException as error:
             if is_unanswered(error, began):
-                mark_pattern(self.driver.client, pattern)
+                mark_pattern(self.driver.client, self.state.prefix, pattern)
             raise

@@ -42,6 +42,7 @@ def results_of(cache):
         yield change("user:1", argument), change("missing", argument), hundreds("user:1")
     yield cache.set("new", 1, nx=True), cache.set("new", 2, nx=True), cache.get("new")
     yield cache.incr("counter", 2, ignore_key_check=True), cache.ttl("counter")
+    yield cache.set("gone", 1), cache.delete_many(["gone", "missing"])
     yield cache.expire("new", 0), cache.get("new")
     with cache.lock("job", timeout=100) as lock:
         yield lock.locked(), lock.owned(), cache.lock("job").acquire(blocking=False), lock.extend(100)

@@ -399,13 +399,14 @@ def test_the_version_of_a_helper_counts(project, monkeypatch):
         assert project.start().rate() == str(version)
 
 
-def test_flasks_configuration_counts(project):
+@pytest.mark.parametrize(("alias", "name"), [("current_app", "VAT"), ("app", "vat")])
+def test_flasks_configuration_counts(project, alias, name):
     import flask
 
-    project.write(prices=prices("from flask import current_app", "current_app.config['VAT']"))
+    project.write(prices=prices(f"from flask import current_app as {alias}", f"{alias}.config[{name!r}]"))
     module = project.start()
     for vat in (7, 19, 7):
-        (app := flask.Flask(__name__)).config["VAT"] = vat
+        (app := flask.Flask(__name__)).config[name] = vat
         with app.app_context():
             assert module.rate() == module.rate() == vat
     assert module.rate.cache_info().hits >= 3

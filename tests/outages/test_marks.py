@@ -128,8 +128,8 @@ def test_a_full_table_costs_only_that_caches_values(instance, make, are_stored):
 
 
 def test_many_failed_patterns_all_stay_hidden(instance, make):
-    writer, reader = make(instance.url), make(instance.url)
-    fill(instance.url, {f"user:{number}:cart": 1 for number in range(200)})
+    writer, reader, other = (make(instance.url, prefix=prefix) for prefix in ("a:", "a:", "b:"))
+    fill(instance.url, {f"a:user:{number}:cart": 1 for number in range(200)} | {"b:counter": 7})
     instance.kill()
     with pytest.raises(Unavailable):
         writer.delete_matching("user:0:*")
@@ -140,7 +140,27 @@ def test_many_failed_patterns_all_stay_hidden(instance, make):
     instance.start()
     assert not list(reader.keys()) and reader.pop("user:7:cart") is None
     reader.set("user:0:cart", 2)
-    assert reader.get("user:0:cart") == 2
+    assert reader.get("user:0:cart") == 2 and other.incr("counter") == 8
+
+
+def test_a_long_key_hides_only_keys_that_begin_like_it(instance, make):
+    cache, long = make(instance.url), "[*\\" * 300
+    fill(instance.url, {long: 1, "untouched": 1})
+    instance.kill()
+    cache.set(long, 2)
+    assert cache.get_many([long, "untouched"]) == {"untouched": 1}
+
+
+@pytest.mark.slow
+def test_a_stop_that_removes_the_regions_keeps_the_marks_for_the_data_on_disk(make, tmp_path):
+    with running_instance(data_dir=tmp_path, aof="everysec", worker_timeout=0) as instance:
+        cache = make(instance.url)
+        fill(instance.url, {"user:1": 1, "untouched": 1})
+        with stopped(instance.worker_pid()), pytest.raises(shmcache.errors.ShmcacheError):
+            cache.delete_matching("user:*")
+        instance.stop()
+        instance.start()
+        assert make(instance.url).get_many(["user:1", "untouched"]) == {"untouched": 1}
 
 
 def test_a_corrupt_mark_causes_only_misses(instance, make):
@@ -166,11 +186,12 @@ def test_a_replica_hides_a_value_until_it_is_replaced(make):
         remote, writer, reader = make(primary.url, timeout=30), make(replica.url), make(replica.url)
         remote.set_many({"key": "old", "untouched": "old"})
         remote.set("tagged", "old", ttl=600, tags=["tag"])
+        remote.set("for ever", "old", tags=["lasting"])
         wait_equal(primary, replica)
         primary.stop()
         writer.set("key", "new")
         with pytest.raises(shmcache.errors.ShmcacheError):
-            writer.delete_tag("tag")
+            writer.delete_tag("tag", "lasting")
         writer.close()
         primary.start()
         # It extends the tag's TTL, which changes the tag's stamp.
@@ -180,8 +201,8 @@ def test_a_replica_hides_a_value_until_it_is_replaced(make):
             "untouched": "old",
             "later": "new",
         }
-        remote.set("key", "newer")
-        wait_until(lambda: reader.get("key") == "newer")
+        remote.set_many({"key": "newer", "for ever": "newer"}, tags=["lasting"])
+        wait_until(lambda: reader.get("key") == reader.get("for ever") == "newer")
 
 
 @pytest.mark.parametrize("when_down", ["load", "raise"])

@@ -348,7 +348,7 @@ class Reach:
 
     def _add_settings(self) -> None:
         """By name, which also covers `getattr(settings, "VAT", 0)` and an import inside a function."""
-        sources = {"config": read_config(self.words)}
+        sources = {"config": read_config(self.words, (one.get(name) for one, name in self.places))}
         if SETTINGS_MODULE in self.words or any(is_settings(one.get(name)) for one, name in self.places):
             sources["settings"] = read_settings(self.words)
         for source, (values, places) in sources.items():

@@ -34,8 +34,8 @@ def mark_keys(client: ClientCore, prefix: bytes, names: Iterable[bytes]) -> bool
     return _mark(client, partial(_engine.mark_keys, keys=keys, all=escaped(prefix) + b"*"))
 
 
-def mark_pattern(client: ClientCore, pattern: bytes) -> bool:
-    return _mark(client, partial(_engine.mark_pattern, pattern=pattern))
+def mark_pattern(client: ClientCore, prefix: bytes, pattern: bytes) -> bool:
+    return _mark(client, partial(_engine.mark_pattern, pattern=pattern, all=escaped(prefix) + b"*"))
 
 
 def _mark(client: ClientCore, write: Callable[[int, _engine.Reader | None], None]) -> bool:

@@ -30,6 +30,8 @@ from ..replica_sets.acks import without_ack
 from ..replica_sets.sets import SetClient, SetName, owners_of, set_of
 
 UNREACHED: Final = (Unavailable, CacheTimeout, InstanceNotFound, TooStale)
+_LISTED_S: Final = 0.005
+"""A stopped server's directory is slow to read, so the keys of a batch share one reading."""
 
 
 def is_outage(error: object) -> bool:
@@ -118,6 +120,7 @@ class Outage:
         """Replaced whole. None while nothing is down."""
         self.owners: SlotOwners | None = None
         self._lock = threading.RLock()
+        self._listed: tuple[float, Set[object]] = 0, frozenset()
         self._watched: set[SetName] = set()
         self._asked_at: dict[SetName, float] = {}
 
@@ -137,16 +140,17 @@ class Outage:
         if name not in self._watched:
             self._start_watch(name)
         # The thread that polls may take a moment to notice a new worker.
-        is_new = name is None and not self._workers(key) <= down.workers
+        is_new = name is None and not self._workers(_LISTED_S) <= down.workers
         return None if is_new else Unavailable(down.reason)
 
-    def _workers(self, key: bytes | None = None) -> Set[object]:
-        """Those that the directory of a local instance lists: for one key, or all."""
+    def _workers(self, age_s_max: float = 0) -> Set[object]:
+        """Those that the directory of a local instance lists."""
         if (route := self._local) is None or route.layout is not None:
             return frozenset()
-        first = route.target(0 if key is None else slot_of_key(key))
-        others = route.attachment.targets if key is None and route.attachment else ()
-        return {first, *others} - {None}
+        if time.monotonic() - self._listed[0] >= age_s_max:
+            first, attachment = route.target(0), route.attachment
+            self._listed = time.monotonic(), {first, *(attachment.targets if attachment else ())} - {None}
+        return self._listed[1]
 
     def error_for_all(self) -> Unavailable | None:
         """The error for a command that needs every shard."""

@@ -79,7 +79,7 @@ FAMILIES: Final = tuple(
         *_of(
             "function",
             "counter",
-            ("function_hits", "hits", "Hits of a memoized function or key pattern since its first load. Above 500 hits a second in a process, it is estimated from samples"),
+            ("function_hits", "hits", "Hits of a memoized function or key pattern since its first load. Above 2,000 hits a second in a process, it is estimated from samples"),
             ("function_loads", "loads", "Loads, including those that failed"),
             ("function_waits", "waits", "Callers that waited for another caller's load instead of loading"),
             ("function_load_seconds", "load_s", "Time taken by the loads"),

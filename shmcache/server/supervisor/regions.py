@@ -69,13 +69,16 @@ def supervisor_alive(instance: str) -> bool:
         return False
 
 
-def remove_regions(instance: str, *, keep_history: bool = False, progress: Callable[[int, int], object] = lambda *_: None) -> int:
+def remove_regions(instance: str, *, keep_history: bool = False, keep_marks: bool = False, progress: Callable[[int, int], object] = lambda *_: None) -> int:
     """Remove the regions of an instance, except those that its supervisor holds; returns the bytes of memory given back.
 
-    `keep_history` also keeps the marks of dropped writes, which concern the data on disk too.
+    `keep_marks`: the caches region stays if it has marks of dropped writes, which concern the data on disk too.
     `progress` gets the freed and the total bytes before and after each shard's data are removed.
     """
     kept = {directory_name(instance), users_name(instance), *([history_name(instance), caches_name(instance)] if keep_history else [])}
+    if keep_marks:
+        with contextlib.suppress(OSError), opened(caches_name(instance), writable=True) as fd:
+            kept |= {caches_name(instance)} if _engine.has_marks(fd) else set()
     items = [item for item in list_objects(instance) if item.name not in kept]
     freed, total = 0, sum(item.allocated_bytes for item in items)
     for item in items:

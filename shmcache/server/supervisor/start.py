@@ -340,7 +340,8 @@ def _leave(config: Config, plan: Plan, log: Any, steps: Steps, *, has_unsaved: b
     """After the stop: keep the regions for a warm start, or remove them, unless they hold writes that the disk should have."""
     if config.instance.ephemeral and not has_unsaved:
         LibrariesFile(plan.folder, plan.instance, plan.gid).remove()
-        log.info("stopped, regions removed", freed_bytes=remove_regions(plan.instance, progress=steps.begin("cleanup")))
+        freed = remove_regions(plan.instance, keep_marks=bool(config.persistence.data_dir), progress=steps.begin("cleanup"))
+        log.info("stopped, regions removed", freed_bytes=freed)
         return
     sign_off(config, plan, log)
     kept = sum(item.allocated_bytes for item in list_objects(plan.instance))

@@ -30,14 +30,25 @@ impl PyReader {
         let Some(caches) = &self.caches else { return false };
         // A worker may have deleted this version and freed its mark since it was read.
         let is_gone = || self.stamp_of(key).is_ok_and(|present| present != Some(stamp));
-        let oldest = |tag| self.stamp_of(tag).ok().flatten().map_or(stamp, |own| own.min(stamp));
-        caches.was_ever_marked(stamp) && (caches.marks_key(key, stamp) || caches.marks_pattern(key, stamp) || is_gone())
-            || caches.has_marks() && tags.any(|tag| caches.marks_key(tag, oldest(tag)))
+        caches.was_ever_marked(stamp)
+            && (caches.marks_key(key, stamp)
+                || caches.marks_pattern(key, stamp)
+                || is_gone()
+                || tags.any(|tag| caches.marks_key(tag, stamp)))
     }
 }
 
-fn last_stamp(shard: &ShardReader) -> u64 {
-    shard.header_acquire(header::LAST_STAMP)
+/// Make a shard, or all, void their load leases. Returns the last stamp that they have given.
+///
+/// After this no earlier load is stored, and all earlier batches have read their clock.
+fn announce(caches: &Caches, reader: Option<&PyReader>, shard: Option<&ShardReader>) -> u64 {
+    caches.announce(shard.map(|shard| shard.header(header::SHARD)));
+    let shards = shard.map_or_else(|| reader.map_or(&[][..], |reader| &reader.shards), std::slice::from_ref);
+    shards
+        .iter()
+        .map(|shard| shard.header_acquire(header::LAST_STAMP))
+        .max()
+        .unwrap_or(0)
 }
 
 #[pyfunction]
@@ -45,29 +56,30 @@ fn mark_keys(fd: i32, reader: Option<&PyReader>, keys: Vec<(PyBackedBytes, bool)
     let fd = borrow_fd(&fd)?;
     let caches = Caches::open(fd)?;
     for (key, is_tag) in keys {
-        let found = reader
-            .map(|reader| (reader, reader.shard_of(&key).shard))
-            .filter(|(_, shard)| !shard.is_retired());
-        let number = found.map(|(_, shard)| shard.header(header::SHARD));
-        // After this no earlier load is stored, and all earlier batches have read their clock.
-        caches.announce(number);
-        let stamp = found.map_or(0, |(_, shard)| last_stamp(shard));
-        let is_missing = !is_tag && found.is_some_and(|(reader, _)| reader.stamp_of(&key) == Ok(None));
+        // The values of a tag are in any shard.
+        let shard = reader
+            .map(|reader| reader.shard_of(&key).shard)
+            .filter(|shard| !is_tag && !shard.is_retired());
+        let stamp = announce(&caches, reader, shard);
+        let is_missing = shard.and(reader).is_some_and(|reader| reader.stamp_of(&key) == Ok(None));
         let kind = if is_tag { Kind::Tag } else { Kind::Key };
         caches.mark_key(fd, kind, &key, present_stamp(stamp), is_missing.then_some(stamp), all);
-        caches.announce(number);
+        announce(&caches, reader, shard);
     }
     Ok(())
 }
 
 #[pyfunction]
-fn mark_pattern(fd: i32, reader: Option<&PyReader>, pattern: &[u8]) -> PyResult<()> {
+fn mark_pattern(fd: i32, reader: Option<&PyReader>, pattern: &[u8], all: &[u8]) -> PyResult<()> {
     let fd = borrow_fd(&fd)?;
     let caches = Caches::open(fd)?;
-    caches.announce(None);
-    let stamp = reader.and_then(|reader| reader.shards.iter().map(last_stamp).max());
-    caches.mark_pattern(fd, pattern, 0..=present_stamp(stamp.unwrap_or(0)));
+    caches.mark_pattern(fd, pattern, present_stamp(announce(&caches, reader, None)), all);
     Ok(())
+}
+
+#[pyfunction]
+fn has_marks(fd: i32) -> PyResult<bool> {
+    Ok(Caches::open(borrow_fd(&fd)?)?.has_marks())
 }
 
 #[pyfunction]
@@ -89,6 +101,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("CACHES_FIXED_BYTES", FIXED_BYTES)?;
     module.add_function(wrap_pyfunction!(mark_keys, module)?)?;
     module.add_function(wrap_pyfunction!(mark_pattern, module)?)?;
+    module.add_function(wrap_pyfunction!(has_marks, module)?)?;
     module.add_function(wrap_pyfunction!(function_rows, module)?)?;
     module.add_function(wrap_pyfunction!(function_of, module)?)
 }

@@ -54,8 +54,8 @@ struct Draws {
 impl Draws {
     const WEIGHT_MAX: u64 = 512;
     /// So many hits in a second are all chosen. Then the weight doubles after each `STEP` draws.
-    const EXACT: u64 = 500;
-    const STEP: u64 = 100;
+    const EXACT: u64 = 2000;
+    const STEP: u64 = 500;
 
     /// Returns the weight of this draw. A geometric distance to the next one gives each hit the same chance.
     fn take(&self, hits: u64, random: u64) -> u64 {

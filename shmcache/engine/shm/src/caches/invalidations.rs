@@ -177,6 +177,9 @@ impl Caches {
 
     /// Store a mark in one of the first `usable` places, and free the marks that it includes. False if there is no room.
     fn insert(&self, fd: BorrowedFd, places: Range<u64>, usable: u64, mark: &Mark) -> bool {
+        if commit(fd, WORDS_AT, MARKS_AT - WORDS_AT).is_err() {
+            return false;
+        }
         let claims = |place: &u64| self.word(*place).compare_exchange(0, CLAIMED, SeqCst, SeqCst).is_ok();
         let Some(own) = places
             .clone()
@@ -204,15 +207,9 @@ impl Caches {
         );
         self.map.word(KEY_MARKS).fetch_add(u64::from(own < PATTERNS.start), SeqCst);
         self.word(own).store(checksum(&bytes), SeqCst);
-        self.each(places, |place, word, other| {
-            // Of two equal marks, exactly one stays.
-            let is_included = |other: Mark| {
-                other.text == mark.text && first <= *other.stamps.start() && (*other.stamps.end(), place) < (last, own)
-            };
-            if other.is_some_and(is_included) {
-                self.map.word(REPLACEMENTS).fetch_add(1, SeqCst);
-                self.free(place, word);
-            }
+        // Of two equal marks, exactly one stays.
+        self.free_replaced(places, |place, other| {
+            other.text == mark.text && first <= *other.stamps.start() && (*other.stamps.end(), place) < (last, own)
         });
         true
     }
@@ -222,8 +219,9 @@ impl Caches {
     /// `missing_at`: the shard's stamp, if the key is missing there. After a miss most applications write, so such marks get only half
     /// of the table. Their pattern covers only the versions that are still to come.
     pub fn mark_key(&self, fd: BorrowedFd, kind: Kind, key: &[u8], last: u64, missing_at: Option<u64>, all: &[u8]) {
-        if commit(fd, WORDS_AT, MARKS_AT - WORDS_AT).is_err() {
-            return self.raise_floor(last);
+        if key.len() > TEXT_BYTES_MAX && kind == Kind::Key {
+            let start = key[..TEXT_BYTES_MAX / 2 - 1].iter().flat_map(|&byte| [b'\\', byte]);
+            return self.mark_pattern(fd, &start.chain(*b"*").collect::<Vec<_>>(), last, all);
         }
         let usable = if missing_at.is_some() { PLACES / 2 } else { PLACES };
         if !self.insert(
@@ -236,23 +234,37 @@ impl Caches {
                 stamps: 0..=last,
             },
         ) {
-            self.mark_pattern(fd, all, missing_at.map_or(0, |stamp| stamp + 1)..=last);
+            self.mark_cache(fd, all, missing_at.map_or(0, |stamp| stamp + 1)..=last);
+        }
+    }
+
+    /// As `mark_key`. Half of the places for patterns are kept for those of whole caches.
+    pub fn mark_pattern(&self, fd: BorrowedFd, text: &[u8], last: u64, all: &[u8]) {
+        if !self.insert(
+            fd,
+            PATTERNS,
+            PLACES / 2,
+            &Mark {
+                kind: Kind::Pattern,
+                text,
+                stamps: 0..=last,
+            },
+        ) {
+            self.mark_cache(fd, all, 0..=last);
         }
     }
 
     /// Without room, the oldest pattern is widened to all keys.
-    pub fn mark_pattern(&self, fd: BorrowedFd, text: &[u8], stamps: RangeInclusive<u64>) {
+    fn mark_cache(&self, fd: BorrowedFd, all: &[u8], stamps: RangeInclusive<u64>) {
         let (mut first, last) = stamps.into_inner();
-        if commit(fd, WORDS_AT, MARKS_AT - WORDS_AT).is_err() {
-            return self.raise_floor(last);
-        }
         let (mut used, mut oldest) = (0, (u64::MAX, 0, 0));
-        self.each(PATTERNS, |place, word, mark| {
+        let places = if self.header(NEWEST_PATTERN) == 0 { 0..0 } else { PATTERNS };
+        self.each(places, |place, word, mark| {
             (used, oldest) = (
                 used + 1,
                 oldest.min((mark.as_ref().map_or(last, |mark| *mark.stamps.end()), place, word)),
             );
-            if let Some(mark) = mark.filter(|mark| mark.text == text && *mark.stamps.end() >= first) {
+            if let Some(mark) = mark.filter(|mark| mark.text == all && *mark.stamps.end() >= first) {
                 first = first.min(*mark.stamps.start());
             }
         });
@@ -266,12 +278,24 @@ impl Caches {
             PLACES,
             &Mark {
                 kind: Kind::Pattern,
-                text,
+                text: all,
                 stamps: first..=last,
             },
         ) {
             self.raise_floor(last);
+        } else if first == 0 {
+            let prefix = all.strip_suffix(b"*").unwrap_or(all);
+            self.free_replaced(PATTERNS, |_, mark| mark.text.starts_with(prefix) && *mark.stamps.end() < last);
         }
+    }
+
+    fn free_replaced(&self, places: Range<u64>, is_replaced: impl Fn(u64, &Mark) -> bool) {
+        self.each(places, |place, word, mark| {
+            if mark.is_some_and(|mark| is_replaced(place, &mark)) {
+                self.map.word(REPLACEMENTS).fetch_add(1, SeqCst);
+                self.free(place, word);
+            }
+        });
     }
 
     /// For a worker: free the marks of keys and tags for which `is_done` is true, and replace corrupt marks.

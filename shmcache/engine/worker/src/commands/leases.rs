@@ -56,10 +56,7 @@ pub fn count(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
     for (at, (text, most)) in args[2..].iter().zip([COUNT_MAX, COUNT_MAX, COUNT_MAX, COUNT_MAX, 1 << 48, 1 << 48]).enumerate() {
         numbers[at] = number(text, "a count", 0..=most)?;
     }
-    let counts = Counts::from(numbers);
-    owner.counters.hits += counts.hits;
-    owner.counters.misses += counts.misses;
-    owner.caches().inspect(|caches| caches.count(args[1], counts));
+    owner.count_for_cache(args[1], Counts::from(numbers));
     out.ok();
     Ok(())
 }

@@ -1,9 +1,10 @@
 //! The owner deletes the keys whose writes were dropped during an outage (`shm/src/caches/invalidations.rs`).
 
 use crate::owner::Owner;
+use shm::caches::functions::Counts;
 use shm::caches::invalidations::{Kind, Mark};
 use shm::caches::Caches;
-use shm::layout;
+use shm::layout::{self, hints};
 use shm::slots::slot_of;
 use std::sync::Arc;
 
@@ -30,8 +31,15 @@ impl Owner {
         self.review_invalidations();
     }
 
-    pub fn caches(&self) -> Option<&Caches> {
+    fn caches(&self) -> Option<&Caches> {
         self.invalidations.region.as_deref()
+    }
+
+    /// A router has made these reads in shared memory, so they count as local ones.
+    pub(crate) fn count_for_cache(&self, key: &[u8], counts: Counts) {
+        self.hints.count(hints::COMMON_PLACE, hints::CLIENT_HITS, counts.hits);
+        self.hints.count(hints::COMMON_PLACE, hints::CLIENT_MISSES, counts.misses);
+        self.caches().inspect(|caches| caches.count(key, counts));
     }
 
     /// Before each batch, and after the clock was read. So a batch that comes before a mark has stamps within the mark's range.
