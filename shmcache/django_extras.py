@@ -126,4 +126,4 @@ class RedisExtras(BaseCache):  # type: ignore[misc]
         """Return a lock with the methods of redis-py's, which expires after `timeout` seconds."""
         cache = self._cache
         name = cache._state.name(self.make_and_validate_key(key, version))
-        return Lock(cache.guarded_client, name, timeout, sleep, blocking, blocking_timeout, thread_local)
+        return Lock(cache.lock_client, name, timeout, sleep, blocking, blocking_timeout, thread_local)

@@ -25,7 +25,7 @@ from .fingerprints.functions import calling_project, fingerprint_of
 from .fingerprints.sources import file_of
 from .holds import Semaphore
 from .loading.loads import compute
-from .outages.guarded import GuardedClient
+from .outages.guarded import LockClient
 from .outages.outage import UNREACHED
 from .state import MISSING, UNSURE
 from .store import STORED, Store
@@ -104,8 +104,8 @@ class BackendCache(Cache):
         return entry.value if entry.is_usable() else default
 
     @cached_property
-    def guarded_client(self) -> GuardedClient:
-        return GuardedClient(self._state.outage, url=self._state.url, **self._state.client_options)
+    def lock_client(self) -> LockClient:
+        return LockClient(self._state.outage, url=self._state.url, **self._state.client_options)
 
     def sealed_with(self, keys: list[bytes]) -> "BackendCache":
         """A cache with the same settings, but for `pickle`."""

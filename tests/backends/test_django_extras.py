@@ -66,6 +66,16 @@ def test_get_or_set_keeps_the_whole_timeout(url):
     assert cache._cache.stats()["hits"] == 0
 
 
+def test_a_lock_is_neither_a_hit_nor_a_miss(url, client):
+    def lookups():
+        return client.info()["keyspace_hits"], client.info()["keyspace_misses"]
+
+    before = lookups()
+    with Cache(url, {}).lock("job", timeout=100) as lock:
+        assert lock.owned() and lock.extend(1)
+    assert not lock.locked() and lookups() == before
+
+
 def test_ignore_exceptions():
     with running_instance(ephemeral=False) as instance:
         options = {"timeout": 0.3}

@@ -1,14 +1,18 @@
 """Clients that do not wait for an outage twice, for rate limits and for the locks of Django's backend."""
 
+import contextlib
 import time
 from collections.abc import Coroutine
 from typing import Any
 
 from ...client import aio
 from ...client.blocking import Client, Pipeline
+from ...client.requests.arguments import Key
 from ...client.transport.turns import end_turn, is_turn_over
+from ...errors import CommandFailed
 from ...protocol.commands import SINGLE_KEY
 from ..drivers import run
+from ..state import COUNTED, uncounted
 from .outage import UNREACHED, Outage
 
 
@@ -40,6 +44,20 @@ class GuardedClient(Client[bytes]):
         if transaction:
             self._outage.check()
         return super().pipeline(transaction)
+
+
+class LockClient(GuardedClient):
+    """The reads of a lock are neither hits nor misses."""
+
+    def get(self, name: Key, *, timeout: float | None = None) -> Any:
+        return self._run(("GET", name), timeout)
+
+    def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Any:
+        if args[0] in COUNTED:
+            # The previous release lacks the command.
+            with contextlib.suppress(CommandFailed):
+                return super()._run(uncounted(args), timeout)
+        return super()._run(args, timeout)
 
 
 class AsyncGuardedClient(aio.Client[bytes]):
