@@ -170,7 +170,7 @@ class State:
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
         self.near: NearCache | None = None
         if checked_size(near) and address.endpoint:
-            self.near = NearCache(near, self.prefix, UNSURE, partial(Client, url, **self.client_options), self.warn)
+            self.near = NearCache(near, self.prefix, UNSURE, partial(Client, url, **self.client_options), self.warn, has_release=bool(release))
         self._detach()
         self.dropped.listen(self._expose_readers)
         self.begin_process()

@@ -183,6 +183,14 @@ def test_copies_end_on_time_without_the_hub(cache, instance):
     wait_until(lambda: cache.get("stale") == 2)
 
 
+def test_a_release_refuses_a_copy_without_a_fingerprint(instance, prefix):
+    with shmcache.Cache(instance.tcp, prefix=prefix, near=20, release="a", timeout=20) as cache:
+        double = cache.memoize(ttl=30)(lambda number: 2 * number)
+        cache.set(double.key(1), "of an unknown release")
+        warm(cache, double.key(1))
+        assert double(1) == 2
+
+
 def test_new_results_of_a_memoized_function_leave_the_others_near(cache, client, prefix):
     double = cache.memoize(ttl=30)(lambda number: 2 * number)
     double(1)
