@@ -335,10 +335,13 @@ def test_an_outage_concerns_only_its_set(caches, cluster, way, silent):
         assert not waiter.acquire(timeout=PERMIT_CLUSTER_MS / 1000)
         with pytest.raises((Unavailable, CacheTimeout)):
             cache.clear()
+    wait_until(lambda: not cache._state.is_degraded, SETTLE_S, "the end of the outage")
     with contextlib.suppress(shmcache.errors.LockLost):
         lost_permit.release()
-    wait_until(lambda: not cache._state.is_degraded, SETTLE_S, "the end of the outage")
-    assert rival.get_many([kept, lost, tagged]) == {kept: "new", tagged: "old"}
+    stored = caches.at(caches.url(healthy, "tcp")).get_many([kept, lost, tagged])
+    assert stored == {kept: "new", tagged: "old"}
+    # A local client's failed `clear` hides the values on its host.
+    assert rival.get_many([kept, lost, tagged]) == ({} if way == "url" else stored)
 
 
 def test_a_silent_hub_ends_only_the_copies_of_its_set(caches, cluster):
