@@ -70,7 +70,7 @@ def test_data_survives_a_stop_and_a_restart() -> None:
         set_key(instance, b"k", b"v")
         assert "empty" in instance.ready_line
         assert instance.stop() == exit_codes.STOPPED
-        assert [path.name.rpartition(".")[2] for path in objects(instance)] == ["data", "hints", "log", "history"]
+        assert [path.name.rpartition(".")[2] for path in objects(instance)] == ["data", "hints", "log", "caches", "history"]
         instance.start()
         assert "warm with 1 keys" in instance.ready_line
         assert get_key(instance, b"k") == b"v"
@@ -292,6 +292,6 @@ def test_access_for_a_group() -> None:
     with running_instance() as alone, running_instance(group=group) as shared:
         assert {path.stat().st_mode & 0o777 for path in objects(alone)} == {0o600}
         modes = {path.name.rpartition(".")[2]: path.stat().st_mode & 0o777 for path in objects(shared)}
-        assert modes == {"data": 0o640, "hints": 0o660, "log": 0o660, "directory": 0o640, "history": 0o640}
+        assert modes == {"data": 0o640, "hints": 0o660, "log": 0o660, "directory": 0o640, "caches": 0o660, "history": 0o640}
         sockets = {path.stat().st_mode & 0o777 for path in shared.folder.glob("*.sock")}
         assert sockets == {0o660}

@@ -53,7 +53,7 @@ def test_more_and_fewer_workers() -> None:
                 client.set("key1", f"of {workers}")
                 client.set("key1", "value1")
             instance.kill()
-            assert len(regions(instance)) == 3 * workers + 2 + (workers > 1)
+            assert len(regions(instance)) == 3 * workers + 3 + (workers > 1)
 
 
 @pytest.mark.slow
@@ -75,7 +75,7 @@ def test_killed_in_the_middle() -> None:
         check(instance)
         with shmcache.connect(instance.url) as client:
             assert all(client.get(f"more{n}") == b"m" * 10_000 for n in range(4_000))
-        assert len(regions(instance)) == 12
+        assert len(regions(instance)) == 13
 
 
 @pytest.mark.slow
@@ -89,7 +89,7 @@ def test_killed_while_a_shard_was_set_aside(kinds: list[str]) -> None:
             Path(f"/dev/shm/shmcache.{instance.name}.1.{kind}").rename(f"/dev/shm/shmcache.{instance.name}.{SHARDS_MAX}.{kind}")
         instance.start(workers=3)
         check(instance)
-        assert len(regions(instance)) == 12
+        assert len(regions(instance)) == 13
 
 
 @pytest.mark.slow
