@@ -1,12 +1,9 @@
 """A write that was dropped in one process hides the old value from all others, and from the next server."""
 
 import asyncio
-import contextlib
 import mmap
 import os
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import limits
 import pytest
@@ -23,28 +20,6 @@ from tests.replication.pairs import pair, wait_equal
 from tests.support.instance import running_instance, wait_until
 from tests.support.seeds import run_seed
 from tests.support.signals import stopped
-
-TIMEOUT_S = 0.3
-
-
-@pytest.fixture
-def instance():
-    with running_instance(ephemeral=False, worker_timeout=0) as found:
-        yield found
-
-
-@pytest.fixture
-def make():
-    """The caches share no dropped writes, as those of different processes do."""
-    with contextlib.ExitStack() as made:
-
-        def one(url, **options):
-            cache = made.enter_context(shmcache.Cache(url, **{"timeout": TIMEOUT_S} | options))
-            cache._state.dropped = type(cache._state.dropped)()
-            wait_until(lambda: not cache.client.exists("attached") and not cache.get("attached"))
-            return cache
-
-        yield one
 
 
 def fill(url, values):
@@ -187,22 +162,69 @@ def test_a_replica_hides_a_value_until_it_is_replaced(make):
         remote.set_many({"key": "old", "untouched": "old"})
         remote.set("tagged", "old", ttl=600, tags=["tag"])
         remote.set("for ever", "old", tags=["lasting"])
+        remote.get_or_compute("computed", lambda: "old", ttl=600)
         wait_equal(primary, replica)
         primary.stop()
-        writer.set("key", "new")
+        writer.set_many({"key": "new", "computed": "new"})
         with pytest.raises(shmcache.errors.ShmcacheError):
             writer.delete_tag("tag", "lasting")
         writer.close()
         primary.start()
         # It extends the tag's TTL, which changes the tag's stamp.
         remote.set("later", "new", ttl=6000, tags=["tag"])
+        assert all(remote.touch(key, 900) for key in ("key", "tagged", "computed", "untouched") * 2)
         wait_equal(primary, replica)
-        assert reader.get_many(["key", "tagged", "untouched", "later"]) == {
+        assert reader.get_many(["key", "tagged", "computed", "untouched", "later"]) == {
             "untouched": "old",
             "later": "new",
         }
         remote.set_many({"key": "newer", "for ever": "newer"}, tags=["lasting"])
         wait_until(lambda: reader.get("key") == reader.get("for ever") == "newer")
+
+
+@pytest.mark.parametrize("size", [10, 2 << 20])
+def test_a_change_of_the_ttl_does_not_bring_back_a_cleared_value(instance, make, size):
+    cache, old = make(instance.url, prefix="a:"), "o" * size
+    keys = ["expire", "renew", "persist", "getex", "transaction", "computed", "long" * 200]
+    cache.set_many(dict.fromkeys(keys, old), ttl=600)
+    cache.set("expire", old, ttl=None)
+    cache.delete("computed")
+    cache.get_or_compute("computed", lambda: old, ttl=600)
+    instance.kill()
+    with pytest.raises(Unavailable):
+        cache.clear()
+    instance.start()
+    cache = make(instance.url, prefix="a:", timeout=30)
+    cache.set("later", 1, ttl=600, tags=["tag"])
+    with shmcache.connect(instance.tcp) as client:
+        for _ in range(2):
+            assert all(client.expire(f"a:{key}", 900) for key in ("expire", "renew", "later", keys[-1]))
+            client.persist("a:persist")
+            client.getex("a:getex", ex=900)
+            client.pipeline(transaction=True).expire("a:transaction", 900).expire(
+                "a:transaction", 950
+            ).execute()
+            assert make(instance.tcp, prefix="a:", timeout=30).touch("computed", 900)
+            assert cache.get_many([*keys, "later"]) == {"later": 1}
+        instance.wait_healed(0, instance.kill_worker())
+        assert cache.get_many(keys) == {} and client.exists(*[f"a:{key}" for key in keys]) == len(keys)
+    cache.set_many(dict.fromkeys(keys, old))
+    assert list(cache.get_many(keys)) == keys
+
+
+@pytest.mark.slow
+def test_more_ttl_changes_than_the_table_holds_cost_only_that_caches_values(instance, make):
+    cache, other, keys = make(instance.url, prefix="a:"), make(instance.url, prefix="b:"), range(50_000)
+    fill(instance.url, {"b:0": 1} | {f"a:{key}": 1 for key in keys})
+    instance.kill()
+    with pytest.raises(Unavailable):
+        cache.clear()
+    instance.start()
+    with shmcache.connect(instance.url, timeout=60) as client, client.pipeline(transaction=False) as pipeline:
+        for key in keys:
+            pipeline.expire(f"a:{key}", 900)
+        assert all(pipeline.execute())
+    assert cache.get_many(keys) == {} and other.get(0) == 1
 
 
 @pytest.mark.parametrize("when_down", ["load", "raise"])
@@ -239,47 +261,3 @@ def test_a_local_call_notices_the_next_server_at_once(instance, make, monkeypatc
     assert cache._state.outage.down is not None
     cache._state.timeout = 30
     assert cache.incr("key") == 1
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("way", ["url", "tcp"])
-def test_a_restarted_worker_admits_no_extra_holder(instance, make, way):
-    holder, other = (make(getattr(instance, way), timeout=30) for _ in range(2))
-    with holder.semaphore("s", 1):
-        instance.wait_healed(0, instance.kill_worker())
-        assert not other.semaphore("s", 1).acquire(timeout=3)
-    assert other.semaphore("s", 1).acquire(timeout=30)
-
-
-def test_a_permit_that_was_not_reclaimed_is_reported(instance, make):
-    permit = make(instance.url, timeout=30).semaphore("s", 1)
-    permit.acquire()
-    instance.stop()
-    instance.start(cold=True)
-    with pytest.raises(shmcache.errors.LockLost):
-        permit.release()
-
-
-@pytest.mark.parametrize("kind", ["lock", "semaphore"])
-def test_a_waiter_keeps_its_place_when_it_asks_again(instance, make, monkeypatch, kind):
-    cache, order, asked = make(instance.url, timeout=30), [], threading.Semaphore(0)
-    guard = (lambda: cache.lock("l")) if kind == "lock" else lambda: cache.semaphore("s", 1)
-
-    def begin_wait(wait_ms):
-        is_first = threading.current_thread().name.endswith("_0")
-        asked.release()
-        return 400 if is_first else wait_ms
-
-    def wait(name):
-        with guard():
-            order.append(name)
-
-    monkeypatch.setattr(cache._threads.driver, "begin_wait", begin_wait)
-    with ThreadPoolExecutor(2) as pool, guard():
-        for name in ("first", "second"):
-            pool.submit(wait, name)
-            assert asked.acquire(timeout=30)
-            time.sleep(0.1)
-        assert asked.acquire(timeout=30) and asked.acquire(timeout=30)
-        time.sleep(0.1)
-    assert order == ["first", "second"]

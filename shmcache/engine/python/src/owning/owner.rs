@@ -471,8 +471,7 @@ impl PyOwner {
     }
 
     fn set_caches(&mut self, fd: i32) -> PyResult<()> {
-        self.get()?.set_caches(shm::caches::Caches::open(borrow_fd(&fd)?)?);
-        Ok(())
+        Ok(self.get()?.set_caches(borrow_fd(&fd)?)?)
     }
 
     fn await_permit_holders(&mut self) -> PyResult<()> {

@@ -26,15 +26,11 @@ impl PyReader {
 
     /// Whether a dropped write concerns this version of a value. The caller reads the generations of its tags afterwards.
     #[cold]
-    pub(super) fn is_invalid<'a>(&self, key: &[u8], stamp: u64, mut tags: impl Iterator<Item = &'a [u8]>) -> bool {
+    pub(super) fn is_invalid<'a>(&self, key: &[u8], stamp: u64, tags: impl Iterator<Item = &'a [u8]>) -> bool {
         let Some(caches) = &self.caches else { return false };
         // A worker may have deleted this version and freed its mark since it was read.
         let is_gone = || self.stamp_of(key).is_ok_and(|present| present != Some(stamp));
-        caches.was_ever_marked(stamp)
-            && (caches.marks_key(key, stamp)
-                || caches.marks_pattern(key, stamp)
-                || is_gone()
-                || tags.any(|tag| caches.marks_key(tag, stamp)))
+        caches.was_ever_marked(stamp) && (caches.hides(key, stamp, tags) || is_gone())
     }
 }
 

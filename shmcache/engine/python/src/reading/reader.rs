@@ -208,7 +208,7 @@ impl PyReader {
 
     #[pyo3(signature = (key, stamp, /))]
     fn is_marked(&self, key: &[u8], stamp: u64) -> bool {
-        self.caches.as_ref().is_some_and(|caches| caches.marks_key(key, stamp) || caches.marks_pattern(key, stamp))
+        self.caches.as_ref().is_some_and(|caches| caches.hides(key, stamp, std::iter::empty()))
     }
 
     #[pyo3(signature = (key, counts, /))]

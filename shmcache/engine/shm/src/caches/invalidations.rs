@@ -52,6 +52,8 @@ pub enum Kind {
     /// A tag's stamp changes with its TTL, so a later stamp does not show that it was replaced.
     Tag,
     Pattern,
+    /// A hidden value has got a new stamp with its TTL. This mark deletes nothing, as the one before it may be a pattern.
+    Renewed,
 }
 
 pub struct Mark<'a> {
@@ -68,6 +70,11 @@ pub fn present_stamp(last_stamp: u64) -> u64 {
 fn bucket_of(key: &[u8]) -> Range<u64> {
     let first = xxh3_64(key) % BUCKETS * PLACES;
     first..first + PLACES
+}
+
+fn pattern_of_long(key: &[u8]) -> Vec<u8> {
+    let start = key[..TEXT_BYTES_MAX / 2 - 1].iter().flat_map(|&byte| [b'\\', byte]);
+    start.chain(*b"*").collect()
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
@@ -93,7 +100,7 @@ impl Caches {
             let (first, last, form) = (self.map.load(at), self.map.load(at + 8), self.map.load(at + 16));
             let bytes = &mut bytes[..HEAD_BYTES + ((form >> 16) as usize).min(TEXT_BYTES_MAX)];
             self.map.read(at, bytes);
-            let kind = [Kind::Key, Kind::Tag, Kind::Pattern]
+            let kind = [Kind::Key, Kind::Tag, Kind::Pattern, Kind::Renewed]
                 .get(form as u16 as usize)
                 .filter(|_| checksum(bytes) == word);
             std::sync::atomic::fence(SeqCst);
@@ -135,8 +142,16 @@ impl Caches {
         stamp <= self.header(NEWEST) && self.header(NEWEST) != 0
     }
 
-    pub fn marks_key(&self, key: &[u8], stamp: u64) -> bool {
-        self.header(KEY_MARKS) != 0 && self.any(bucket_of(key), |mark| mark.stamps.contains(&stamp) && mark.text == key)
+    /// Whether this version of a key, which has these tags, is hidden.
+    pub fn hides<'a>(&self, key: &[u8], stamp: u64, mut tags: impl Iterator<Item = &'a [u8]>) -> bool {
+        self.marks_key(key, stamp, |_| true)
+            || self.marks_pattern(key, stamp)
+            || tags.any(|tag| self.marks_key(tag, stamp, |kind| kind != Kind::Renewed))
+    }
+
+    fn marks_key(&self, key: &[u8], stamp: u64, counts: impl Fn(Kind) -> bool) -> bool {
+        let covers = |mark: &Mark| counts(mark.kind) && mark.stamps.contains(&stamp) && mark.text == key;
+        self.header(KEY_MARKS) != 0 && self.any(bucket_of(key), covers)
     }
 
     pub fn marks_pattern(&self, key: &[u8], stamp: u64) -> bool {
@@ -177,9 +192,10 @@ impl Caches {
 
     /// Store a mark in one of the first `usable` places, and free the marks that it includes. False if there is no room.
     fn insert(&self, fd: BorrowedFd, places: Range<u64>, usable: u64, mark: &Mark) -> bool {
-        if commit(fd, WORDS_AT, MARKS_AT - WORDS_AT).is_err() {
+        if !self.has_words.load(SeqCst) && commit(fd, WORDS_AT, MARKS_AT - WORDS_AT).is_err() {
             return false;
         }
+        self.has_words.store(true, SeqCst);
         let claims = |place: &u64| self.word(*place).compare_exchange(0, CLAIMED, SeqCst, SeqCst).is_ok();
         let Some(own) = places
             .clone()
@@ -220,8 +236,7 @@ impl Caches {
     /// of the table. Their pattern covers only the versions that are still to come.
     pub fn mark_key(&self, fd: BorrowedFd, kind: Kind, key: &[u8], last: u64, missing_at: Option<u64>, all: &[u8]) {
         if key.len() > TEXT_BYTES_MAX && kind == Kind::Key {
-            let start = key[..TEXT_BYTES_MAX / 2 - 1].iter().flat_map(|&byte| [b'\\', byte]);
-            return self.mark_pattern(fd, &start.chain(*b"*").collect::<Vec<_>>(), last, all);
+            return self.mark_pattern(fd, &pattern_of_long(key), last, all);
         }
         let usable = if missing_at.is_some() { PLACES / 2 } else { PLACES };
         if !self.insert(
@@ -235,6 +250,27 @@ impl Caches {
             },
         ) {
             self.mark_cache(fd, all, missing_at.map_or(0, |stamp| stamp + 1)..=last);
+        }
+    }
+
+    /// For a worker: hide a key up to the stamp `last`. Without room, extend a pattern that matches it.
+    pub fn mark_renewed(&self, fd: BorrowedFd, text: &[u8], last: u64) {
+        // It begins at 1, so that it does not replace a client's mark.
+        let mark = Mark {
+            kind: Kind::Renewed,
+            text,
+            stamps: 1..=last,
+        };
+        if text.len() > TEXT_BYTES_MAX {
+            self.mark_pattern(fd, &pattern_of_long(text), last, b"*");
+        } else if !self.insert(fd, bucket_of(text), PLACES / 2, &mark) {
+            let mut pattern = b"*".to_vec();
+            self.each(PATTERNS, |_, _, mark| {
+                if let Some(mark) = mark.filter(|mark| mark.text.len() > pattern.len() && glob::matches(mark.text, text)) {
+                    pattern = mark.text.to_vec();
+                }
+            });
+            self.mark_pattern(fd, &pattern, last, b"*");
         }
     }
 

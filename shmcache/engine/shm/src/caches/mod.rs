@@ -13,12 +13,15 @@ pub mod invalidations;
 use crate::memory::{object_bytes, SharedMap};
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::sync::atomic::AtomicBool;
 
 pub const FIXED_BYTES: u64 = functions::END.next_multiple_of(4096);
 pub const BYTES: u64 = invalidations::END;
 
 pub struct Caches {
     map: SharedMap,
+    /// This process knows that the words of the marks have their memory.
+    has_words: AtomicBool,
 }
 
 impl Caches {
@@ -27,6 +30,9 @@ impl Caches {
         if object_bytes(fd)? < BYTES {
             return Err(io::Error::other("the caches region is not ready"));
         }
-        SharedMap::fixed(fd, BYTES).map(|map| Caches { map })
+        SharedMap::fixed(fd, BYTES).map(|map| Caches {
+            map,
+            has_words: AtomicBool::new(false),
+        })
     }
 }

@@ -67,6 +67,9 @@ impl Owner {
             self.stage_delete(key, Effect::Delete, origin, true);
         }
         head.origin = self.next_origin();
+        if !renames {
+            self.keep_hidden(key, None, head.origin.stamp);
+        }
         let is_new = renames && !self.is_there(self.index.find(&self.map, self.index.hash(to), to).as_ref());
         let mut reference = [0; 16];
         reference[..8].copy_from_slice(&offset.0.to_le_bytes());

@@ -229,6 +229,7 @@ impl Owner {
     #[inline]
     fn stage_entry(&mut self, key: &[u8], value: &[u8], has_value: bool, (offset, origin, deadline, flags): (Offset, Origin, u64, u8)) {
         self.tell_leases(key, Effect::Set);
+        self.keep_hidden(key, Some(value), origin.stamp);
         let record = Record {
             kind: self.map.meta(offset).kind(),
             more: flags & FLAG_MORE != 0,
@@ -499,6 +500,7 @@ impl Owner {
     pub(super) fn stage_change(&mut self, key: &[u8], kind: Kind, deadline: Option<u64>, origin: Origin) {
         let effect = deadline.map_or(Effect::Changed, |_| Effect::Deadline);
         self.tell_leases(key, effect);
+        self.keep_hidden(key, None, origin.stamp);
         self.log.stage(Record { kind, deadline: deadline.unwrap_or(0), ..self.record(effect, origin, key) });
     }
 

@@ -289,6 +289,7 @@ impl Owner {
             Some(entry) => self.stage_patch(record, change.at, &change.bytes, entry),
             None => {
                 self.tell_leases(key, Effect::Deadline);
+                self.keep_hidden(key, None, pending.origin.stamp);
                 self.log.stage(record);
             }
         }

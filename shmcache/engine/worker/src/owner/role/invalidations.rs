@@ -4,16 +4,23 @@ use crate::owner::Owner;
 use shm::caches::functions::Counts;
 use shm::caches::invalidations::{Kind, Mark};
 use shm::caches::Caches;
+use shm::envelope::Envelope;
+use shm::events::event;
 use shm::layout::{self, hints};
 use shm::slots::slot_of;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 /// How often marks that have stayed are examined again.
 const REVIEW_MS: u64 = 5000;
+const SET: u8 = event("set");
 
 #[derive(Default)]
 pub(in crate::owner) struct Invalidations {
     region: Option<Arc<Caches>>,
+    /// A new mark needs it to take memory.
+    fd: Option<OwnedFd>,
     /// The shard's counter there.
     changes: u64,
     /// Some marks have not been examined while this shard could write.
@@ -23,12 +30,14 @@ pub(in crate::owner) struct Invalidations {
 
 impl Owner {
     /// Before the worker serves.
-    pub fn set_caches(&mut self, region: Caches) {
-        self.invalidations.region = Some(Arc::new(region));
+    pub fn set_caches(&mut self, fd: BorrowedFd) -> io::Result<()> {
+        self.invalidations.fd = Some(fd.try_clone_to_owned()?);
+        self.invalidations.region = Some(Arc::new(Caches::open(fd)?));
         self.set_time();
         self.refresh_served();
         self.lease_epoch();
         self.review_invalidations();
+        Ok(())
     }
 
     fn caches(&self) -> Option<&Caches> {
@@ -40,6 +49,34 @@ impl Owner {
         self.hints.count(hints::COMMON_PLACE, hints::CLIENT_HITS, counts.hits);
         self.hints.count(hints::COMMON_PLACE, hints::CLIENT_MISSES, counts.misses);
         self.caches().inspect(|caches| caches.count(key, counts));
+    }
+
+    /// Before a key's version with this stamp is logged. `value` is None if only the TTL changes.
+    #[inline]
+    pub(in crate::owner) fn keep_hidden(&self, key: &[u8], value: Option<&[u8]>, stamp: u64) {
+        if let Some(region) = self.caches().filter(|region| region.has_marks()) {
+            self.mark_if_renewed(region, key, value, stamp);
+        }
+    }
+
+    #[cold]
+    fn mark_if_renewed(&self, region: &Caches, key: &[u8], value: Option<&[u8]>, stamp: u64) {
+        let found = self.index.find(&self.map, self.index.hash(key), key);
+        let old = found.filter(|old| old.meta.kind_code() == layout::Kind::String as u8);
+        let Some(old) = old.filter(|old| region.was_ever_marked(self.map.stamp(old.offset))) else {
+            return;
+        };
+        let envelope_of = |value| Envelope::read(value).unwrap_or_default().0;
+        let (old_stamp, old_value) = (self.map.stamp(old.offset), self.value(&old.into()));
+        let envelope = envelope_of(old_value);
+        // A TTL change can also arrive as the whole value: in a full sync, or when `touch` removes the time of the refresh.
+        let is_renewed = value.is_none_or(|value| {
+            self.event() != SET && value == old_value || envelope.fresh_until_ms != 0 && envelope_of(value).fresh_until_ms == 0
+        });
+        if is_renewed && region.hides(key, old_stamp, envelope.tags.iter().map(|tag| tag.0)) {
+            let fd = self.invalidations.fd.as_ref().expect("it is set with the region");
+            region.mark_renewed(fd.as_fd(), key, stamp);
+        }
     }
 
     /// Before each batch, and after the clock was read. So a batch that comes before a mark has stamps within the mark's range.
@@ -91,6 +128,9 @@ impl Owner {
             return false;
         }
         let entry = self.lookup(key);
+        if kind == Kind::Renewed {
+            return entry.is_none_or(|entry| self.stamp(&entry) > *stamps.end());
+        }
         if !self.removes_keys() || !self.serves_slot(slot) {
             // The primary is another host. An old version may still arrive from there.
             let is_replaced = kind == Kind::Key && entry.is_some_and(|entry| self.stamp(&entry) > *stamps.end());
