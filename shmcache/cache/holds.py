@@ -257,15 +257,16 @@ class Semaphore(_Guard):
             await driver.open(self.name)
             is_direct = writes_by_line(driver.client, [self.name])
         remote_ms = PERMIT_CLUSTER_MS if is_replicated(driver.client) else LEASE_REMOTE_MS
-        hold_ms, every_ms = (LOCK_WAIT_MS, LOCK_WAIT_MS // 10) if is_direct else (remote_ms, LEASE_RENEW_MS)
-        if self._ttl_ms is not None:
-            hold_ms, every_ms = self._ttl_ms, self._ttl_ms // 3
+        hold_ms = self._ttl_ms or (LOCK_WAIT_MS if is_direct else remote_ms)
         lease, began = ("LEASE", self.name, holder, hold_ms), real_seconds()
         word, *rest = await driver.call(*lease, "PERMITS", self._most, "WAIT", wait_ms, wait_ms=wait_ms)
-        if word == LOAD and (real_seconds() - began) * 1000 > every_ms:
+        if word == LOAD and (real_seconds() - began) * 1000 > min(LEASE_RENEW_MS, hold_ms // 3):
             # The grant may be old, if this process was stopped or its event loop was blocked.
+            began = real_seconds()
             word, *rest = await driver.call(*lease, "RENEW", rest[0])
-        return (rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms)) if word == LOAD else None
+        if word != LOAD:
+            return None
+        return rest[0], PermitRenewal(self._state, self.name, holder, self._most, self._ttl_ms, rest[0], began)
 
     def _withdrawal(self, holder: bytes) -> list[Command]:
         return [("LEAVE", self.name, 0, "HOLDER", holder)]

@@ -17,7 +17,7 @@ def test_a_late_renewal_is_withdrawn_only_after_the_release_has_checked_the_perm
     withdrawn: list[object] = []
     client = SimpleNamespace(_standalone=None, _route=SimpleNamespace(is_replicated=True))
     state: Any = SimpleNamespace(client=client, renewals=SimpleNamespace(withdraw=withdrawn.append))
-    renewal = PermitRenewal(state, b"limit:a", b"holder", 1, None)
+    renewal = PermitRenewal(state, b"limit:a", b"holder", 1, None, 7, 0)
 
     async def call(command: str, *_: object) -> list[object]:
         if command == answered_during:

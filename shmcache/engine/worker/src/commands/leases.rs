@@ -111,6 +111,10 @@ impl<'a> Options<'a> {
                 b"RENEW" if args.len() == 2 => options.renew = Some(value("a token", ANY)?),
                 b"PERMITS" => options.permits = Some(value("PERMITS", 1..=MAX_LEASES as u64)?),
                 b"RECLAIM" if args.len() == 3 && options.permits.is_some() => options.reclaim = true,
+                b"RECLAIM" if args.len() == 4 && options.permits.is_some() && args[3].eq_ignore_ascii_case(b"detail") => {
+                    (options.reclaim, options.detail) = (true, true);
+                    return Ok(options);
+                }
                 b"UNTIL" => options.until = Some(Condition::parse(&mut words.by_ref().copied())?),
                 _ => return Err(Fail::syntax()),
             }
@@ -161,7 +165,14 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
         say_token((is_held || is_released).then_some(token), "VOID", out);
     } else if options.reclaim {
         let most = owner.reclaim_ms(claim.key).and(options.permits).unwrap_or(0);
-        say_token(owner.leases.reclaim(claim, most as usize, hold_ms), "VOID", out);
+        match owner.leases.reclaim(claim, most as usize, hold_ms) {
+            Some(token) if options.detail => {
+                say("LOAD", 2, out);
+                out.int(token as i64);
+                out.int(owner.renewal_age_ms_max(hold_ms) as i64);
+            }
+            token => say_token(token, "VOID", out),
+        }
     } else if let Some(dismissal) = owner.leases.dismissal() {
         match dismissal {
             Dismissal::Withdrawn => say("BUSY", 0, out),
@@ -180,6 +191,7 @@ fn lease(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
             .grant(claim, options.permits.unwrap_or(1) as usize, hold_ms, stamp);
         match token {
             Some(token) if options.keep => owner.leases.keep(token),
+            Some(_) if claim.want == Want::Permit => owner.log_permit_gap(claim.key),
             Some(_) => {}
             None => owner.leases.wait(claim, options.wait_ms, None),
         }

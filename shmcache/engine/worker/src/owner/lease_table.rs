@@ -114,6 +114,8 @@ pub struct LeaseTable {
     pub keeps_value: bool,
     /// The token of the running FILL. Its write does not void later tokens, whose loads saw newer data.
     pub filling: Option<u64>,
+    /// Since `Owner::log_permit_gap`, a permit may have ended without its holder's release.
+    pub has_permit_gap: bool,
     /// Tests move the clock by this.
     pub ahead_us: u64,
     queues: HashMap<Bytes, [Queue; 4]>,
@@ -144,6 +146,7 @@ impl LeaseTable {
         LeaseTable {
             // Apart from other owners' tokens whatever the clocks do, and exact as a double (Lua, JavaScript).
             last_token: shm::entropy::random_u64() >> 12,
+            has_permit_gap: true,
             ..Default::default()
         }
     }
@@ -199,6 +202,7 @@ impl LeaseTable {
 
     /// End a hold, so that the next waiter loads. A kept token stays valid.
     fn release(&mut self, token: u64) {
+        self.has_permit_gap |= self.leases.get(&token).is_some_and(|lease| lease.want == Want::Permit);
         let Some(lease) = self.leases.get(&token).filter(|lease| lease.is_kept) else {
             return self.end(token);
         };
@@ -416,6 +420,7 @@ impl LeaseTable {
     /// End permits too, and have every queue try again.
     pub fn end_all(&mut self) {
         self.void_where(|_| true);
+        self.has_permit_gap = true;
         while let Some(&(_, token)) = self.ends.first() {
             self.end(token);
         }

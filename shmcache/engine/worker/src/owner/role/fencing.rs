@@ -5,7 +5,9 @@
 
 use crate::owner::Owner;
 use shm::clock::boot_us;
+use shm::log::Effect;
 use shm::memory::Pages;
+use shm::parts::part_key;
 use shm::served::{LEASE_EPOCH_AT, LEASE_UNTIL_AT};
 use shm::slots::{slot_of, SlotSet};
 
@@ -13,6 +15,8 @@ use shm::slots::{slot_of, SlotSet};
 const UNFENCED: u64 = 1;
 /// How long a shard that resumes writing, or gains a slot, grants permits only to their former holders.
 const RECLAIM_US: u64 = 2_000_000;
+/// The name of the subkey that `log_permit_gap` deletes. Notices, libraries and sweeps have other names.
+const PERMIT_GAP: [u8; 1] = [0xf2];
 
 #[derive(Default)]
 pub(super) struct Fence {
@@ -26,11 +30,20 @@ pub(super) struct Fence {
     resumed_us: u64,
     /// Slots that the node has lately begun to serve, and when it gained the last of them.
     gained: Option<(SlotSet, u64)>,
+    /// The shard's last stamp before it resumed writing or gained slots.
+    stamp_before: u64,
 }
 
 impl Fence {
+    pub fn new(last_stamp: u64) -> Fence {
+        Fence {
+            stamp_before: last_stamp,
+            ..Fence::default()
+        }
+    }
+
     #[inline]
-    fn epoch_at(&mut self, region: Option<&Pages>, now_us: impl FnOnce(u64) -> u64) -> u64 {
+    fn epoch_at(&mut self, region: Option<&Pages>, last_stamp: u64, now_us: impl FnOnce(u64) -> u64) -> u64 {
         let Some(region) = region else { return UNFENCED };
         self.checked_us = now_us(self.checked_us);
         let epoch = region.word(LEASE_EPOCH_AT);
@@ -38,13 +51,24 @@ impl Fence {
         self.is_closed = self.checked_us >= region.word(LEASE_UNTIL_AT) || region.word(LEASE_EPOCH_AT) != epoch;
         let epoch = if self.is_closed { 0 } else { epoch };
         if epoch != self.epoch {
-            (self.epoch, self.resumed_us) = (epoch, self.checked_us);
+            self.epoch = epoch;
+            self.note_resumption(last_stamp, self.checked_us);
+            self.resumed_us = self.checked_us;
         }
         epoch
     }
 
+    /// A promotion has several steps, and the writes between them are this shard's own.
+    #[cold]
+    fn note_resumption(&mut self, last_stamp: u64, now_us: u64) {
+        if now_us >= self.resumed_us + RECLAIM_US {
+            self.stamp_before = last_stamp;
+        }
+    }
+
     /// The shard leaves replica mode. A paused primary is in that mode, and keeps its lease.
-    pub fn note_promotion(&mut self) {
+    pub fn note_promotion(&mut self, last_stamp: u64) {
+        self.stamp_before = last_stamp;
         self.resumed_us = boot_us();
     }
 }
@@ -53,23 +77,55 @@ impl Owner {
     /// The epoch in which the shard may write now; 0 if it is fenced.
     #[inline]
     pub fn lease_epoch(&mut self) -> u64 {
-        self.role.fence.epoch_at(self.slots.cluster_region(), |_| boot_us())
+        self.role
+            .fence
+            .epoch_at(self.slots.cluster_region(), self.last_stamp, |_| boot_us())
     }
 
     /// The same by the clock of the latest exact check. That is enough before a batch, because the check after it is exact.
     #[inline]
     pub fn recent_lease_epoch(&mut self) -> u64 {
-        self.role.fence.epoch_at(self.slots.cluster_region(), |checked_us| checked_us)
+        self.role
+            .fence
+            .epoch_at(self.slots.cluster_region(), self.last_stamp, |checked_us| checked_us)
     }
 
     /// A new worker knows none of its predecessor's permits.
     pub fn await_permit_holders(&mut self) {
-        self.role.fence.note_promotion();
+        self.role.fence.resumed_us = boot_us();
+    }
+
+    /// Before a new permit: log a record if it may take the place of a permit that was not released.
+    ///
+    /// Successors then know from the last stamp until when other holders may have had permits. The record deletes a subkey
+    /// that never exists.
+    pub fn log_permit_gap(&mut self, key: &[u8]) {
+        if !self.leases.has_permit_gap {
+            return;
+        }
+        let (subkey, origin) = (part_key(slot_of(key), 0, &PERMIT_GAP), self.next_origin());
+        if self.in_group() {
+            // The group may be abandoned.
+            return self.pend(&subkey, None, origin, Effect::Delete);
+        }
+        self.leases.has_permit_gap = false;
+        self.stage_delete(&subkey, Effect::Delete, origin, false);
+        self.log.commit();
+        self.applied();
+    }
+
+    /// If a permit was renewed within this time, no predecessor has given it to another holder.
+    ///
+    /// The worker that renewed it waited for `hold_ms`, and any later one for `RECLAIM_US`.
+    pub fn renewal_age_ms_max(&self, hold_ms: u64) -> u64 {
+        (self.now_ms + hold_ms.min(RECLAIM_US / 1000)).saturating_sub((self.role.fence.stamp_before >> 16) + 2)
     }
 
     /// The node has begun to serve these slots.
     pub(in crate::owner) fn note_gained_slots(&mut self, slots: &SlotSet) {
         let now_us = boot_us();
+        self.role.fence.note_resumption(self.last_stamp, now_us);
+        self.leases.has_permit_gap = true;
         let recent = self.role.fence.gained.take().filter(|(_, at_us)| now_us < at_us + RECLAIM_US);
         self.role.fence.gained = Some((recent.map_or_else(|| slots.clone(), |(recent, _)| recent.or(slots)), now_us));
     }

@@ -38,6 +38,7 @@ impl Role {
     pub fn load(map: &OwnerMap) -> Role {
         Role {
             replica: map.load(header::REPLICA) != 0,
+            fence: fencing::Fence::new(map.load(header::LAST_STAMP)),
             import_lock: map.load(header::IMPORT_LOCK),
             epoch: map.load(header::EPOCH) as u32,
             node: map.load(header::NODE).min(MAX_NODE as u64) as u16,
