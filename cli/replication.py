@@ -72,6 +72,8 @@ def as_text(found: dict[str, Any]) -> str:
 
 def role_lines(found: dict[str, Any]) -> list[str]:
     lines = [f"  CONFLICT with {shown(one['instance'])}: {one['reason']}" for one in found.get("conflicts", ())]
+    if peers := shown(", ".join(found.get("unreached_peers", ()))):
+        lines.append(f"  peer    {'NOT READY: catching up with' if found.get('catching_up') else 'serving without the data of'} {peers}")
     if found.get("role_error"):
         lines.append(f"  role    NOT STORED in the data directory: {shown(found['role_error'])}")
     for split in found.get("splits", ()):

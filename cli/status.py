@@ -72,7 +72,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
             for record in snapshot.shards
         ],
     }
-    found |= {field: relay[field] for field in ("splits", "conflicts", "role_error") if relay.get(field)}
+    found |= {field: relay[field] for field in ("splits", "conflicts", "role_error", "unreached_peers", "catching_up") if relay.get(field)}
     if found["running"] and (cluster := read_status(name)):
         found["cluster"] = cluster
     if found["state"] == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:

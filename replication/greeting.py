@@ -11,6 +11,10 @@ class LinkError(ShmcacheError):
     """The link gives its connection up, and tries again later."""
 
 
+class Resync(LinkError):
+    """A peer's full sync needs a new handshake, which tells what that peer has seen by now."""
+
+
 class Refusal(LinkError):
     """This upstream must not be followed now."""
 

@@ -17,6 +17,7 @@ from shmcache.protocol.wire.moves import MoveReport
 
 from .succession.ancestry import U32, U64, Address, Members, Name, Term, Terms, adapter
 from .succession.rules import Copy, Meeting
+from .succession.seen import Seen
 
 T = TypeVar("T")
 Shard = Annotated[int, Field(ge=0, lt=SHARDS_MAX)]
@@ -125,6 +126,9 @@ class Welcome(Message):
     """See `Word.CURRENT_AS_OF_MS`."""
     release: U32 = 0
     """Of the sender's oldest process."""
+    seen: Seen | None = None
+    """Of an active-active peer, for another one."""
+    is_catching_up: bool | None = None
 
     def __post_init__(self) -> None:
         tables = self.heads, self.oldest, (self.fork or self).heads

@@ -12,6 +12,7 @@ from .backlog import Backlog
 from .context import Context
 from .copying import CopyPool
 from .libraries import Libraries, Store
+from .peers import Peers
 from .receiving.applying import Applier, Batch
 from .receiving.arrivals import Arrivals
 from .settings import RelayOptions
@@ -45,6 +46,7 @@ class Node:
         at_start = unpack(Stored, settings.ancestry.encode())
         self.state.ancestry = self._first_ancestry(at_start)
         self.role_file = RoleFile(context, self.state, at_start)
+        self.peers = Peers(self)
         self.pool = CopyPool(context, compress=settings.compress, libraries=store.paths)
         self.backlog = Backlog() if settings.in_cluster else None
         self.memory = logs.cluster.memory() if logs.cluster else Memory()
@@ -93,6 +95,10 @@ class Node:
     def heads(self) -> dict[int, int]:
         """The ends of the own logs."""
         return self.publisher.log_ends()
+
+    def version(self) -> tuple[dict[int, int], list[int]]:
+        """It changes with every record that the workers apply."""
+        return self.heads(), self.logs.figures("last_stamp")
 
     @property
     def has_never_synced(self) -> bool:

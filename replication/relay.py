@@ -18,6 +18,7 @@ from shmcache.limits import (
     IDENTITY_SAVE_MS,
     MOVE_TAIL_MS,
     PACING_POLL_MS,
+    PEER_WAIT_S,
     READY_PATIENCE_S,
     RELAY_IDLE_MS,
     REVIEW_MS,
@@ -42,7 +43,7 @@ from .slot_moves.move_durability import Disk
 class Relay:
     def __init__(self, node: Node, disk: Disk) -> None:
         self.node, self._context, self._state = node, node.context, node.state
-        self.roles, self.followers = Roles(node), Followers(node)
+        self.roles, self.followers = Roles(node, disk), Followers(node)
         self.restarts = Restarts(node)
         cluster = node.logs.cluster
         self.steering = Steering(node, self.roles, self.followers, cluster, disk) if cluster else None
@@ -90,6 +91,8 @@ class Relay:
     def lacks_data(self) -> str:
         """Why a replica has neither its upstream's data nor any of its own; otherwise empty."""
         state = self._state
+        if self.node.peers.is_catching_up:
+            return "it is catching up with its peers"
         if state.is_primary or state.followed or (not state.is_syncing and any(self.node.logs.keys())):
             return ""
         if (link := self.roles.links.get(state.upstream)) and link.last_error:
@@ -156,6 +159,7 @@ class Relay:
         node.libraries.tick(stream, now)
         self._report_readiness(now)
         self.roles.tick(now)
+        node.peers.tick(now)
         self._lineage.tick()
         self.restarts.tick([link.stream for link in self.roles.links.values() if link.stream], now)
         if now >= self._review_at:
@@ -171,7 +175,9 @@ class Relay:
             return
         reason, stream = self.lacks_data, self.roles.stream
         is_long = self._ready_by < inf and stream is not None and stream.sync.is_long
-        if not reason or is_long or now >= self._ready_by:
+        # A peer that reaches no other one serves after its wait.
+        wait_s = PEER_WAIT_S if self.node.peers.is_catching_up else 0
+        if not reason or is_long or now >= self._ready_by + wait_s:
             self._ready_by = inf if reason else None
             self._context.emit(Ready(reason))
 
@@ -227,6 +233,7 @@ class Relay:
                 # With the links closed, the positions are exact once the workers have answered.
                 self.roles.close_links()
                 self._state.note_positions()
+                self.node.peers.save()
                 self.node.role_file.update(is_last=True)
                 for follower in self.node.acks.followers.values() if self.steering and not is_drained else ():
                     # Otherwise it notices the next relay only when that refuses an acknowledgement.

@@ -17,6 +17,7 @@ from shmcache.protocol.shm.replication import Completeness, Word
 from shmcache.protocol.wire.membership import Orders
 
 from . import lineage
+from .cluster_node.reloading import HasFiles, Reload
 from .effects import Answer, Caller, Future, Ready
 from .greeting import Cycle, TooOld, Vacancy
 from .messages import Ancestors, Confirm, Confirmed, Detach, Promote, Promoted
@@ -24,7 +25,6 @@ from .node import Node
 from .receiving.applying import Batch
 from .receiving.link import Link
 from .receiving.stream import Stream
-from .receiving.walks import Walk
 from .state import Primary, Promotion, Replica
 from .succession import rules
 from .succession.ancestry import Ancestry, Term, usable
@@ -43,13 +43,13 @@ class CycleCheck(NamedTuple):
 
 
 class Roles:
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, disk: HasFiles) -> None:
         self._node, self._state, self._context, self._log = node, node.state, node.context, node.context.log
         self.links: dict[str, Link] = {}
         self.check: CycleCheck | None = None
         self._replies: list[tuple[Caller | str, Batch, float]] = []
         """They wait for the workers and the disk, but only until then: neither may prevent a change."""
-        self.switchovers = Switchovers(node)
+        self.switchovers, self.reload = Switchovers(node), Reload(node, disk)
         self._handover: tuple[int, Future[Confirmed]] | None = None
         self.announcer = Announcer(node, self._yield_to)
 
@@ -71,6 +71,7 @@ class Roles:
     def start(self) -> None:
         state, settings = self._state, self._node.settings
         role, address = state.settled_role, settings.replica_of
+        self._node.peers.start(settings.peers[:PEERS_MAX])
         if settings.in_cluster:
             # Until the agent's orders arrive, the workers keep their role.
             state.role, state.configured = Primary() if state.is_primary else role, ""
@@ -144,6 +145,7 @@ class Roles:
 
     def _drop_links(self) -> None:
         self.close_links()
+        self.reload.cancel()
         self.links, self._handover = {}, None
 
     def obey(self, orders: Orders, *, reconnects: bool) -> None:
@@ -372,8 +374,11 @@ class Roles:
     def _continue_promotion(self, promotion: Promotion) -> None:
         node, state, in_cluster = self._node, self._state, self._node.settings.in_cluster
         # Only an operator can accept incomplete data.
-        if state.is_syncing and not promotion.callers and not self._empty(promotion):
-            return
+        if state.is_syncing and not promotion.callers:
+            if not self.reload.advance():
+                return
+            state.forget_positions()
+            state.begin_history(Completeness.COMPLETE)
         if state.is_syncing:
             self._log.warning("promoted in the middle of a full sync: the data are a mixture of old and new")
         if self._is_split(promotion):
@@ -396,13 +401,3 @@ class Roles:
         node.tell_workers()
         for caller in promotion.callers:
             self.reply_when_told(caller)
-
-    def _empty(self, promotion: Promotion) -> bool:
-        """By a sync that confirms no entry. Returns whether that has ended."""
-        if promotion.emptying is None:
-            self._log.warning("promoted during a full sync: the incomplete data are deleted")
-            promotion.emptying = Walk(self._node.applier, ["mark", "sweep"], None)
-        if promotion.emptying.advance():
-            self._state.forget_positions()
-            self._state.begin_history(Completeness.COMPLETE)
-        return not self._state.is_syncing

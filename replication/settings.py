@@ -12,6 +12,7 @@ class RelayOptions:
     replica_of: str
     peers: tuple[str, ...]
     node: int
+    tombstone_life_ms: int = 3_600_000
     announce: str
     """Address of the own router, as others reach it."""
     host: str = ""

@@ -15,7 +15,6 @@ from shmcache.protocol.shm.replication import (
 from .effects import Caller, Future
 from .greeting import followed_directly
 from .receiving.positions import Positions
-from .receiving.walks import Walk
 from .succession.ancestry import Ancestry, Term, Terms, unpack
 
 
@@ -40,8 +39,6 @@ class Promotion:
     until: float
     callers: list[Caller | str] = field(default_factory=list)
     """Operators, or the address of the primary in a switchover."""
-    emptying: Walk | None = None
-    """Without callers: deletes the data of an unfinished sync."""
     term: Term | None = None
     """The one that a switchover has granted."""
     detach: list[Future[object]] = field(default_factory=list)
@@ -62,6 +59,8 @@ class State:
         self.contained_history = region.word(Word.CONTAINED_HISTORY)
         self.completeness, self.history, self.fork = region.completeness(), stored.history, stored.fork
         self.followed = stored.followed
+        self.before_sync: object = None
+        """In a cluster: `Node.version` of the complete data on which the present sync began."""
         self._sources: dict[str, Positions] = {}
         """By address: where the data came from. They outlive their links."""
 
@@ -126,6 +125,7 @@ class State:
             self.completeness, self.history = completeness, new_identity().history
             self.followed, self.fork = {}, None
         if completeness is Completeness.COMPLETE:
+            self.before_sync = None
             self.note_positions()
 
     def take_over(self, epoch: int, heads: dict[int, int]) -> None:

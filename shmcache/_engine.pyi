@@ -1167,6 +1167,16 @@ class Owner:
         """Evicts down to the limit. False if all records have to be applied once more. The shard is empty then."""
     def enlarge_for_peers(self) -> None:
         """Make the collections large that are compact only by their total size, unless that was done before. Raises NoRoom."""
+    def unmark_stale(self, cursor: int, budget_us: int) -> int:
+        """Clear the marks of `mark_stale`, with a cursor as there."""
+    def mark_seen(self, cursor: int, slots: bytes, seen: Sequence[Sequence[int]], budget_us: int) -> int:
+        """As `mark_stale`, at an active-active peer: only entries within these spans of node, first and last Unix ms."""
+    def sweep_seen(self, cursor: int, slots: bytes, seen: Sequence[Sequence[int]], budget_us: int) -> tuple[int, int]:
+        """As `sweep_stale`, after `mark_seen`. Other peers ignore these deletions."""
+    def apply_unseen(self, records: bytes, seen: Sequence[Sequence[int]]) -> int:
+        """As `apply`, but a write within these spans does not create its key."""
+    def set_catching_up(self, is_catching_up: bool) -> None:
+        """While it is set, lock-free readers leave all reads to the worker."""
     def mark_stale(self, cursor: int, slots: bytes | None, budget_us: int) -> int:
         """Mark the entries of these slots (None: all) as not confirmed, for about `budget_us`. Begin with cursor 0 and go on with what is
         returned until that is 0. Entries written meanwhile are not marked. A marked entry is served as ever, loses against any set or delete that

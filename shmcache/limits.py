@@ -562,6 +562,17 @@ ASKED_MAX: Final = 1_000
 """Requests to an upstream whose answers are remembered to be waited for."""
 READY_PATIENCE_S: Final = 2.0
 """A replica that starts without data has so long to get them before it says that it is there, without them."""
+PEER_WAIT_S: Final = 3.0
+"""A starting active-active peer serves without the data of a peer that it cannot follow for so long."""
+PEER_CONNECTIONS_MAX: Final = 5
+"""It also does so if that many connections have ended before it had caught up."""
+SEEN_SAVE_S: Final = 1.0
+"""How often a peer that takes writes stores its version vector."""
+SEEN_LAG_MS: Final = 1_000
+"""A crash makes a peer forget that it has seen the last writes of so long. Older ones count as late."""
+SEEN_SLACK_MS: Final = 2_000
+"""A running peer that has missed at most so much of a returning one deletes no key for its absence there."""
+SEEN_SPANS_MAX: Final = 512
 IDENTITY_SAVE_MS: Final = 100
 """How often a replica notes how far it has come. What it applied since then it applies again: that changes nothing."""
 REPLICATION_LOOK_S: Final = 1.0
@@ -842,6 +853,10 @@ ARCHIVE_PARTS_AT_ONCE: Final = 4
 """Parts of one object that are under way together."""
 ARCHIVE_CLAIM_S: Final = 3600.0
 """Somebody who began to send something, and has not finished it after this time, does not keep others from it any more."""
+ARCHIVE_OWNER_MISSES_MAX: Final = 3
+"""An archive's owner counts as dead when it has missed so many renewals."""
+ARCHIVE_RIVAL_SILENCE_S: Final = 86_400.0
+"""The same, for an instance whose data directory existed while that owner still ran."""
 ARCHIVE_FETCHES_AT_ONCE: Final = 4
 """Objects that a restore fetches together."""
 ARCHIVE_TIMEOUT_S: Final = 120.0

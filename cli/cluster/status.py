@@ -101,6 +101,7 @@ def _describe_set(
         "is_added": not survey.is_outside(name),
         "has_started": state.version > 0,
         "epoch": state.epoch,
+        "began_empty": state.began_empty,
         "primary": name_of(state.primary) or None,
         "standby": name_of(state.standby) or None,
         "awaited": (health == "no_primary" and survey.awaited(name)) or None,
@@ -277,6 +278,7 @@ def as_text(found: dict[str, Any]) -> str:
             roles = f"{slots}, {roles if one['has_started'] else 'not started'}"
         lines.append(f"set {one['name']}: {_HEALTH[one['health']]} ({roles})")
         lines += [f"  cause: {one['cause']}"] if one["cause"] else []
+        lines += ["  it came back empty: no running node had complete data"] if one["began_empty"] else []
         rows = [list(_COLUMNS), *map(_cells, one["nodes"])] if one["nodes"] else []
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines += ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]

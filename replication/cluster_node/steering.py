@@ -141,12 +141,15 @@ class Steering:
         """`RelayReport.stamp`, from the workers' replies to the previous report's request."""
         if not is_wanted:
             self._stamp, self._stamps = -1, None
+            self._roles.reload.forget_rank()
         elif self._stamps is None or self._stamps.is_done:
             self._stamp = 1 + self._stamps.stamp if self._stamps else -1
             self._stamps = self._node.applier.everywhere("nothing")
-        # An empty node has 1. An unfinished sync is worth less, because a promotion deletes its data.
-        most = {Completeness.SYNCING: 0, Completeness.MIXED: PARTIAL_STAMP}.get(self._node.state.completeness)
-        return self._stamp if most is None else min(self._stamp, most)
+        # An empty node has 1. An unfinished sync that a promotion would delete has 0.
+        if self._node.state.is_syncing and self._stamp >= 0:
+            return self._roles.reload.rank(self._stamp)
+        is_mixed = self._node.state.completeness is Completeness.MIXED
+        return min(self._stamp, PARTIAL_STAMP) if is_mixed else self._stamp
 
     def _is_drained(self, close: list[str], heads: dict[int, int], now: float) -> bool:
         """Other close replicas get a moment, too: with every write they need no full sync afterwards."""

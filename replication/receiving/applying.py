@@ -38,7 +38,7 @@ _CALL_BYTES: Final = 64
 """What a call counts for."""
 _PIECE_BYTES_MAX: Final = 16 << 20
 
-WorkerCall = Literal["role", "nothing", "mark", "sweep", "reserve", "barrier", "import", "drop", "log_libraries"]
+WorkerCall = Literal["role", "nothing", "mark", "sweep", "unmark", "mark_seen", "sweep_seen", "reserve", "barrier", "import", "drop", "log_libraries"]
 _MAY_FAIL: Final = ("reserve", "barrier", "import", "drop", "log_libraries")
 """A refusal of these becomes `Batch.error`. Any other one fails the links."""
 
@@ -174,6 +174,8 @@ class Applier:
         """The workers get nothing until `release`."""
         self.repeated = 0
         """Records up to this stamp may have been applied before the link resumed."""
+        self.seen: Sequence[Sequence[int]] = ()
+        """At an active-active peer: the writes that a slice must not bring back."""
         self._barriers = 0
         self._gathered: list[tuple[int, bytes]] = []
         """The frames behind the barriers: the upstream's shard and the records."""
@@ -262,6 +264,8 @@ class Applier:
         This instance's own writes stay in it, because it may have lost them.
         """
         head = _APPLY if moving is None else codec.encode_control("import", {"slots": moving, "records": b""})[:-2]
+        if self.seen:
+            head = codec.encode_control("apply", {"seen": [*map(list, self.seen)], "records": b""})[:-2]
         step_bytes = min(STEP_BYTES_MAX, max(0, self.message_bytes - len(head) - _BYTES.size))
         return Steps(*self._splitter.steps(records, head, step_bytes))
 

@@ -169,6 +169,8 @@ class Handshake:
         except ReleaseMismatch as error:
             raise TooOld(str(error)) from None
         check(welcome, own)
+        if node.state.merges:
+            node.peers.check(self._remote.address, welcome)
         differs = len(positions_to_follow(welcome, own, node.heads())) < welcome.shards
         catch_up = CatchUp.plan(welcome, own) if differs and self._catch_ups_left > 0 else None
         check_orders(node, welcome, needs_sync=differs and catch_up is None)

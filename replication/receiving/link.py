@@ -15,7 +15,7 @@ from shmcache.limits import AWAY_MS, CLUSTER_LINK_RETRY_MS, LINK_RETRY_MS, LINK_
 
 from ..context import Remote
 from ..events import Corrupted, PeerEvent, Replied, Unreachable
-from ..greeting import LinkError, Refusal
+from ..greeting import LinkError, Refusal, Resync
 from ..messages import Locate, Welcome
 from ..node import Node
 from ..succession.adopting import adopt
@@ -126,8 +126,11 @@ class Link:
         if must_save and not state.is_syncing:
             node.region.count_empty_sync()
         node.splits.remove(self.remote.address, welcome.router or welcome.instance)
-        node.conflicts.clear()
-        if not state.merges:
+        if state.merges:
+            node.conflicts.remove(self.remote.address)
+            node.peers.follow(self.remote.address, welcome, self.latest.positions)
+        else:
+            node.conflicts.clear()
             node.arrivals.follow(welcome, self.latest.positions)
             if welcome.epoch != state.epoch:
                 state.epoch = welcome.epoch
@@ -135,6 +138,8 @@ class Link:
 
     def _go_down(self, error: LinkError) -> None:
         node, self.failure = self._node, type(error)
+        if isinstance(error, Resync):
+            return self._disconnect(Down(node.context.now), str(error))
         first_ms = CLUSTER_LINK_RETRY_MS if node.settings.in_cluster else LINK_RETRY_MS
         retry_at = node.context.now + min(first_ms << min(self._failures, 8), LINK_RETRY_MS_MAX) / 1000
         self._failures += 1

@@ -3,7 +3,8 @@
     marking -> copying -> sweeping -> following
 
 The mark flags the entries of its slots as stale, slices clear the flags, and the sweep deletes what is still
-flagged. So reads meanwhile get old values, not misses. Active-active peers mark and delete nothing.
+flagged. So reads meanwhile get old values, not misses. An active-active peer marks only what the other one
+has seen, and only if that one may have deleted it without a tombstone.
 
 A walk visits every entry, however few slots it is for. So one runs at a time, for all shards that wait for
 it, and the sweep waits until no shard is copying. The copies end at different moments, so they may split a
@@ -21,10 +22,11 @@ from shmcache.protocol.shm.slots import slot_bitmap
 from shmcache.protocol.wire.slot_owners import bitmap_of
 
 from ..context import Remote
-from ..greeting import LinkError
+from ..greeting import LinkError, Resync
 from ..messages import GetSyncSlice, SyncSlice, Welcome
 from ..node import Node
 from ..siblings import PartialSync
+from ..succession.seen import Span
 from .applying import WorkerCall
 from .handshake import check_orders
 from .positions import Phase, Positions
@@ -61,6 +63,9 @@ class Sync:
         """The end of the upstream's first round that is not before `_received`, else of its latest."""
         self._received: list[int] = []
         """How far the logs had arrived when the last copy ended."""
+        self._removable: tuple[Span, ...] = ()
+        self._has_gap = False
+        """At a peer: `Peers.removable` for these copies, and whether a log was overrun during them."""
         self._began_at = 0.0
         self.finished = self.size = 0
         self.last_error = ""
@@ -117,12 +122,17 @@ class Sync:
             node.context.log.info("partial sync started", upstream=address, shards=[*shards], slots=slots)
         elif not node.state.merges:
             node.context.log.info("full sync started", upstream=address, shards=[*shards], reason=reason)
+        if node.state.completeness is Completeness.COMPLETE:
+            node.state.before_sync = node.version() if node.settings.in_cluster else None
         node.state.begin_history(Completeness.SYNCING)
 
     def restart(self, number: int, error: Exception) -> None:
         """After a refused request. If the upstream's log was overrun, only this shard takes a full sync."""
         if not isinstance(error, ResponseError) or error.code != "GONE":
             raise LinkError(f"full sync of shard {number}: {error}" if number in self.copies else str(error))
+        if self._node.state.merges and not self.copies:
+            raise Resync(f"log overrun in shard {number}")
+        self._has_gap = True
         if number in self.copies:
             self.last_error = f"full sync of shard {number}: {error}"
         check_orders(self._node, self._welcome, needs_sync=True)
@@ -182,14 +192,21 @@ class Sync:
             phase == "sweeping" and ("copying" in phases or not self._splits_no_transaction())
         ):
             return
+        merges, peers = self._node.state.merges, self._node.peers
+        if merges and phase == "marking":
+            if not peers.take_turn(self._remote.address):
+                return
+            self._removable = peers.removable(self._welcome, has_gap=self._has_gap) or self._removable
         numbers, mask = [n for n, shard in enumerate(self._shards) if shard.phase == phase], 0
         for n in numbers:
             mask |= int.from_bytes(self.copies[n].call.slots or slot_bitmap(self._welcome.slots, n), "little")
         entries = self._welcome.entries if phase == "marking" else ()
         if len(entries) != applier.shards:
             entries = (sum(entries) // applier.shards,) * applier.shards
-        call: WorkerCall = "nothing" if self._node.state.merges else "mark" if phase == "marking" else "sweep"
-        self._walk = Walk(applier, [call], bitmap_of(mask), entries), phase, numbers
+        call: WorkerCall = "mark" if phase == "marking" else "sweep"
+        if merges:
+            call = "nothing" if not self._removable else "mark_seen" if phase == "marking" else "sweep_seen"
+        self._walk = Walk(applier, [call], bitmap_of(mask), entries, self._removable), phase, numbers
 
     def _end_walk(self, walk: Walk, phase: Phase, numbers: list[int]) -> list[int]:
         # A shard whose log was overrun during the sweep waits for the next mark.
@@ -205,7 +222,7 @@ class Sync:
                 "full sync of a shard finished", upstream=self._remote.address, **counts
             )
         if not self._positions.is_copying:
-            self.copies, self.last_error = {}, ""
+            self.copies, self.last_error, self._removable, self._has_gap = {}, "", (), False
             self.puller.close()
             self._node.state.begin_history(Completeness.COMPLETE)
         return numbers

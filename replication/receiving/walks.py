@@ -9,10 +9,16 @@ class Walk:
     """Each worker repeats each of the calls until it is finished, with a cursor of its own."""
 
     def __init__(
-        self, applier: Applier, calls: list[WorkerCall], slots: bytes | None, entries: Sequence[int] = ()
+        self,
+        applier: Applier,
+        calls: list[WorkerCall],
+        slots: bytes | None,
+        entries: Sequence[int] = (),
+        seen: Sequence[Sequence[int]] = (),
     ) -> None:
         """`entries`: by worker, for how many it then grows its index in advance."""
         self._applier, self._slots, self._entries = applier, slots, entries
+        self._seen = {"seen": [*map(list, seen)]} if seen else {}
         self._running: dict[int, tuple[list[WorkerCall], Batch]] = {}
         self.steps = self.deleted = 0
         self.error: ApplyFailed | None = None
@@ -39,5 +45,7 @@ class Walk:
         if calls:
             self.steps += 1
             keys = self._entries[worker] if self._entries else 0
-            batch = self._applier.call([worker], calls[0], cursor=cursor, slots=self._slots, keys=keys)
+            batch = self._applier.call(
+                [worker], calls[0], cursor=cursor, slots=self._slots, keys=keys, **self._seen
+            )
             self._running[worker] = calls, batch

@@ -10,13 +10,14 @@ from shmcache.protocol.wire.moves import SaveReport
 from shmcache.protocol.wire.needs import needed, parse_ack
 
 from ..acks import Follower
+from ..cluster_node.reloading import HasFiles
 from ..effects import Future
 from ..messages import SaveMove
 from ..node import Node
 from .move_throttle import Ends, standbys_of
 
 
-class Disk(Protocol):
+class Disk(HasFiles, Protocol):
     """This node's keeper (`server/relay/move_disk.py`)."""
 
     @property

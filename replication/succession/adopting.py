@@ -52,6 +52,16 @@ def _save_tail(node: Node, address: str, welcome: Welcome, terms: Terms) -> None
     if lost:
         node.context.emit(SaveLost(address, lost))
     elif (
+        node.state.epoch < node.memory.state.empty_epoch
+        and node.persistence() is None
+        and any(node.logs.keys())
+    ):
+        # With files, the keeper saves these data.
+        node.context.log.warning(
+            "the set has come back empty, which replaces this copy", keys=sum(node.logs.keys())
+        )
+        node.context.emit(SaveLost(address, {}, 0))
+    elif (
         lost is None
         and terms
         and node.state.terms

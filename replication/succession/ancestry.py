@@ -11,6 +11,8 @@ from shmcache.errors import ConfigError
 from shmcache.limits import ADDRESS_CHARS_MAX, MEMBERS_MAX, TERMS_MAX
 from shmcache.protocol.shm.names import check_address
 
+from .seen import Seen
+
 T = TypeVar("T")
 _MAGIC: Final = b"shmcache ancestry 1"
 
@@ -101,6 +103,8 @@ class Ancestry:
     is_tentative: bool = False
     """It was the primary, and is that again if the upstream turns out to follow it."""
     splits: tuple[Split, ...] = ()
+    seen: Seen | None = None
+    """Of an active-active peer."""
 
     def with_term(self, term: Term) -> Self:
         """At the limit, restarts are forgotten first, so that reboots never displace a promotion."""
@@ -130,6 +134,7 @@ class Place(NamedTuple):
     """Tells a data directory from its copies."""
 
     inode: int
+    """The directory's birth time in Unix ns, if the file system has that."""
     host: str
     """The instance's name and addresses."""
 
@@ -147,6 +152,8 @@ class Stored:
     """`--replica-of` at the latest start."""
     has_relay: bool = False
     """Otherwise no other instance knows these terms."""
+    files_at_stop: U64 = 0
+    """After a graceful stop whose AOF has every write: `newest_files`."""
 
 
 adapter: Any = cache(TypeAdapter)

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 
 from ..limits import ETCD_PUT_RETRY_MS, SWITCHOVER_S_MAX
 from ..protocol.shm.cluster import FOREVER_US, Pending
-from ..protocol.wire.membership import ALONE, NO_STANDBY, Orders, Report, name_of
+from ..protocol.wire.membership import ALONE, NO_STANDBY, PARTIAL_STAMP, Orders, Report, name_of
 from .copies import descends, is_outdated
 from .standbys import awaits_read, is_fit, wanted_standby
 from .timing import Timing
@@ -310,6 +310,8 @@ def _take_over(view: View, now_us: int) -> None:
     is_election = state.version and state.standby != view.id
     stamp = view.relay.stamp if view.eligible_others() else 0
     fork = state.choice(view.memory.node.name, stamp) if is_election else {}
+    if is_election and view.relay.stamp < PARTIAL_STAMP:
+        fork |= {"empty_epoch": epoch}
     _propose(view, now_us, epoch=epoch, primary=view.id, standby=standby, cause=_cause(view), **fork)
 
 

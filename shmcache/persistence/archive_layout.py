@@ -5,6 +5,7 @@ the newest one: on a new disk, or after a restore to an earlier state.
 
     snapshots/, log/        the first history
     histories/TIME/         a later one, named by the Unix millisecond of its start
+    owner                   who may write (archive_owner.py)
     complete/TIME           put when that history has a backup with keys
 """
 
@@ -121,15 +122,21 @@ class HistoryEnd:
         """Its writer's name. Empty if it has only segments of an earlier release."""
         return next((one.instance for one in (self._segment, self._manifest) if one and one.instance), "")
 
+    @property
+    def written_ms(self) -> int:
+        return max(
+            self._manifest.ended_ms if self._manifest else 0, self._segment.created_ms if self._segment else 0
+        )
+
     def supersedes(self, other: "HistoryEnd") -> bool:
         """Whether only this history has files, or it has a snapshot with keys from after the other's end."""
         if other.is_empty:
             return not self.is_empty
-        end_ms = max(
-            other._manifest.ended_ms if other._manifest else 0,
-            other._segment.created_ms if other._segment else 0,
+        return (
+            self._manifest is not None
+            and self._manifest.keys > 0
+            and self._manifest.ended_ms > other.written_ms
         )
-        return self._manifest is not None and self._manifest.keys > 0 and self._manifest.ended_ms > end_ms
 
     def is_continued_by(self, folder: Path) -> bool:
         """Whether a data directory has these files, or their successors. Raises DamagedFile, OSError."""

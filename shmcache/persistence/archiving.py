@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
-from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
+from ..limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
 from .archive import Archive, NoSuchObject, file_crc32
 from .archive_layout import (
     HEADER_BYTES,
@@ -31,6 +31,7 @@ from .archive_layout import (
     segment_name,
     snapshot_name,
 )
+from .archive_owner import Ownership, Right, read_owner
 from .archived_slots import outdated_slots, send_slots
 from .files import held_open
 from .libraries import changes_among, logged_changes
@@ -87,6 +88,9 @@ class Archiver:
         self._doing = ""
         self.uploaded = self.uploaded_bytes = self.skipped = self.failures = self.last_ms = 0
         self.last_error = ""
+        self._every_s = check_s or ARCHIVE_CHECK_S_MIN
+        self._ownership, self._has_ended = Ownership(folder, instance, self._every_s), threading.Event()
+        threading.Thread(target=self._renew, name="archive owner", daemon=True).start()
         self._thread = threading.Thread(target=self._run, name="archive", daemon=True)
         self._thread.start()
 
@@ -137,8 +141,27 @@ class Archiver:
         }
 
     # --- the thread ---------------------------------------------------------------------------------
+    def _renew(self) -> None:
+        while not self._has_ended.wait(self._every_s):
+            try:
+                self._ownership.renew()
+            except (ArchiveError, OSError):
+                # The other thread finds the cause, and reports it.
+                with self._condition:
+                    self._is_new = True
+                    self._condition.notify_all()
+
     def _run(self) -> None:
         self._prepare()
+        try:
+            self._upload()
+            with contextlib.suppress(ArchiveError, OSError):
+                self._has_ended.set()
+                self._ownership.leave()
+        finally:
+            self._has_ended.set()
+
+    def _upload(self) -> None:
         pause = ARCHIVE_RETRY_S
         while True:
             needs_listing = self._may_have_lost_files()
@@ -152,7 +175,11 @@ class Archiver:
                 wanted, self._is_new, self._working = self._wanted, False, True
                 self._taken_at, self._offered_at = self._taken_at or self._offered_at, None
             try:
-                self._carry_out(wanted)
+                while not self._carry_out(wanted):
+                    with self._condition:
+                        if self._condition.wait_for(lambda: self._stopping, self._every_s / 4):
+                            self._is_new = True
+                            return
                 if self.last_error:
                     self._log.info("archive uploads work again", url=self._url)
                 self.last_error, self._taken_at, pause = "", None, ARCHIVE_RETRY_S
@@ -186,10 +213,18 @@ class Archiver:
         own = (name for name in self._there if name.startswith(("log/", "snapshots/")) and not name.endswith(".claim"))
         return [name for name in own if name not in listing]
 
-    def _carry_out(self, wanted: Wanted) -> None:
+    def _carry_out(self, wanted: Wanted) -> bool:
+        """False while the archive's owner may still be alive."""
         if self._archive is None:
             self._root = Archive(self._url, retries=1, create=True)
-            self._history = self._choose_history() if self._history is None else self._history
+        if (right := self._ownership.judge(self._root)) is Right.WAITS:
+            self._doing = "waiting until the former owner counts as dead"
+            return False
+        if self._history is None or right is Right.INHERITS:
+            self._history, self._archive, self._there = self._choose_history(inherits=right is Right.INHERITS), None, {}
+            self._segments, self._snapshots, self._orphans = frozenset(), {}, frozenset()
+        self._ownership.take(self._root)
+        if self._archive is None:
             archive = Archive(history_url(self._url, self._history), retries=1, create=True)
             if missing := self._missing_from(listing := archive.list()):
                 self._log.warning("files were deleted from the archive; uploading those on disk again", count=len(missing), first=missing[0])
@@ -204,12 +239,16 @@ class Archiver:
         self._send_files(self._archive, wanted)
         is_restorable = wanted.snapshots[-1] in self._snapshots if wanted.snapshots else 1 in self._segments
         if history > newest and wanted.has_keys and is_restorable:
+            # The upload may have taken long.
+            if self._ownership.judge(self._root) is not Right.OWNS:
+                return False
             self._send_slots()
             mark_complete(self._root, history)
             self.is_superseding = False
         self._retire(self._archive)
         if history < newest:
             raise ArchiveError(f"another instance named {self._instance!r} has begun a newer history in {self._url}: give each instance its own prefix")
+        return True
 
     def _send_files(self, archive: Archive, wanted: Wanted) -> None:
         """A snapshot goes directly after its first segment, because the next compaction waits for it."""
@@ -250,17 +289,21 @@ class Archiver:
             return False
         return segment < min(self._first_segments(snapshot_numbers(self._folder)), default=0)
 
-    def _choose_history(self) -> int:
+    def _choose_history(self, *, inherits: bool) -> int:
         """The newest, if the files on disk continue it, else a new one. Raises ArchiveError for another instance's archive."""
         begun, complete = last_begun(self._root), history_at(self._root)
         for history in dict.fromkeys([begun, complete]):
             end = HistoryEnd(Archive(history_url(self._url, history), retries=1, create=True))
-            if end.is_continued_by(self._folder) or (end.is_empty and history == complete):
+            if (end.is_continued_by(self._folder) and not inherits) or (end.is_empty and history == complete):
+                self._ownership.judge(self._root, end)
                 return history
-        if not end.instance or end.instance != self._instance:
+        if read_owner(self._root) is None and (not end.instance or end.instance != self._instance):
             raise _of_others(self._root, "")
         history = max(self._started_ms, begun + 1)
-        self._log.warning("the data on disk do not continue the archive: beginning a new history", url=history_url(self._url, history))
+        if inherits and end.is_continued_by(self._folder):
+            self._log.info("taking the archive over from its former owner, in a new history", url=history_url(self._url, history))
+        else:
+            self._log.warning("the data on disk do not continue the archive: beginning a new history", url=history_url(self._url, history))
         return history
 
     def _send_slots(self) -> None:

@@ -289,6 +289,11 @@ def load(
     return loaded
 
 
+def records_of(restore: Restore, shard: int, shards: int, slots: bytes, cipher: Cipher | None) -> Iterator[bytes]:
+    """What `load` applies. Raises DamagedFile, OSError."""
+    return (piece[0] for piece in _Sources(restore, shard, shards, slots, cipher).pieces() if piece[0])
+
+
 def expected_keys(restore: Restore, shard: int, shards: int, slots: bytes) -> int:
     """The shard's keys in the snapshot. If it was written with another slot table, keys count as spread evenly over slots."""
     if (snapshot := restore.snapshot) is None:

@@ -62,6 +62,7 @@ class Node(Instance):
         self.acks, self.held = self.region.acks(is_in_cluster=True), []
         """The writes whose replies wait for the standby."""
         self.disk, self.has_lost_shard = (b"", 0), False
+        self.has_reloaded, self.saved_memory = False, None
 
     @property
     def has_lease(self):
@@ -73,16 +74,30 @@ class Node(Instance):
 
     @property
     def stamp(self):
-        """An incomplete copy ranks below every complete one."""
-        return (
-            0
-            if self.is_syncing or self.has_lost_shard
-            else 1 + max(owner.last_stamp for owner in self.owners)
-        )
+        """An incomplete copy ranks below every complete one. During a sync, the files count."""
+        if self.is_syncing and self.relay and self.relay.node.state.before_sync == self.relay.node.version():
+            return 1 + max(owner.last_stamp for owner in self.owners)
+        if self.is_syncing:
+            return 1 + self.disk[1] if self.disk[1] else 0
+        return 0 if self.has_lost_shard else 1 + max(owner.last_stamp for owner in self.owners)
 
     def save(self):
         if self.runs and not (self.is_syncing or self.has_full_disk):
             self.disk = self.dump()
+
+    def files(self):
+        def records(_logs, shard):
+            self.has_reloaded = True
+            return iter([self.disk[0]] if self.disk[0] and not shard else [])
+
+        def save_memory(_logs):
+            self.saved_memory = not self.has_reloaded and self.dump()
+
+        return (
+            SimpleNamespace(stamp=self.disk[1], records=records, save_memory=save_memory)
+            if self.disk[1]
+            else None
+        )
 
     def do_store(self, identity, *words):
         self.has_lost_shard &= not identity.syncing

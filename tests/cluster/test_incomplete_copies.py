@@ -17,7 +17,7 @@ from tests.cluster.simulation import settled
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.support import preloaded
 from tests.support.instance import running_instance, wait_until
-from tests.support.replica_set import SETTLE_S, agent_call, replica_set
+from tests.support.replica_set import SETTLE_S, agent_call, memory_of, replica_set
 from tests.support.signals import suspend
 
 KEYS = 40_000
@@ -41,7 +41,7 @@ def is_syncing(instance):
     return identity.syncing
 
 
-def stall_sync(source, target, begin):
+def stall_sync(source, target, begin, keys_max=KEYS):
     """Stop the source's relay while the target has a part of the keys and the newest write.
 
     This races with the sync, and an agent replaces a stopped relay after 5 s, so its tests run alone.
@@ -63,7 +63,7 @@ def stall_sync(source, target, begin):
             os.kill(relay, signal.SIGCONT)
             os.sched_yield()
             os.kill(relay, signal.SIGSTOP)
-            if reader.dbsize() > 1_000:
+            if is_syncing(target) and reader.dbsize() > 1_000:
                 writer.set("during", 1, nx=True)
             return reader.get("during")
 
@@ -72,7 +72,7 @@ def stall_sync(source, target, begin):
         # The relay runs only during a poll, so longer pauses would starve it.
         wait_until(is_partial, SETTLE_S, "a part of the keys", pause_s_max=0.005)
     assert is_syncing(target)
-    assert size(target) < KEYS
+    assert size(target) < keys_max
     return relay
 
 
@@ -104,6 +104,38 @@ def test_a_node_that_was_syncing_does_not_win_after_a_restart_of_all(etcd, endin
         assert len(keys_on_disk(a.folder / "data")) == 0
         nodes.start()
         assert size(nodes.primary()) == KEYS + 1
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize("has_files", [True, False])
+def test_an_election_during_a_sync_takes_the_last_complete_state(etcd, has_files):
+    with replica_set(etcd, (1, 2), starts=False, **{"aof": "always"} if has_files else {}) as nodes:
+        for node in nodes.nodes.values() if has_files else ():
+            node.options["data_dir"] = node.folder / "data"
+        b, a = nodes.nodes.values()
+        nodes.start(b)
+        nodes.start(a)
+        fill(b)
+        with shmcache.connect(b.url, timeout=SETTLE_S) as client:
+            client.hset("large", mapping=dict.fromkeys(range(2_000), 1))
+        wait_equal(a, b)
+        wait_until(lambda: not has_files or len(keys_on_disk(a.folder / "data")) == KEYS + 1, SETTLE_S)
+        nodes.kill_host(a)
+        with shmcache.connect(b.url, timeout=SETTLE_S) as client:
+            wait_until(lambda: not memory_of(b).state.has_standby, SETTLE_S)
+            client.delete("large")
+        stall_sync(b, a, a.start, keys_max=KEYS * 2)
+        nodes.kill_host(b)
+        b.options |= {"data_dir": b.folder / "new"} if has_files else {}
+        b.start()
+        elected = nodes.primary()
+        assert size(elected) == (KEYS + 1) * has_files
+        assert memory_of(elected).state.began_empty != has_files
+        if has_files:
+            with shmcache.connect(a.url, timeout=SETTLE_S) as client:
+                assert (elected, client.hlen("large"), client.get("during")) == (a, 2_000, None)
+            assert any(b"during" in keys_on_disk(saved) for saved in (a.folder / "data/aside").glob("[!.]*"))
+            wait_equal(a, b)
 
 
 @pytest.mark.slow

@@ -174,10 +174,14 @@ class Deployment(Hosts):
             node.keeps_role = False
             self.oracle.note_lost_files(node.host, keeps_sets=True)
 
-    def _restore(self, host):
+    @told
+    def restore_newest(self, name):
+        self._restore(self.down[name].host, -1)
+
+    def _restore(self, host, which=0):
         self.enter(host)
         numbers = snapshot_numbers(host.data_dir)
-        return numbers and prepare(host.data_dir, numbers[0], lambda _: None)
+        return numbers and prepare(host.data_dir, numbers[which], lambda _: None)
 
     @told
     def copy(self, name, to, *, restores=False):

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import posix_ipc
 
+from shmcache.persistence import birth
 from shmcache.protocol.shm import directory, regions, rounds
 from shmcache.replication.node import Node
 from shmcache.server.supervisor import regions as supervisor_regions
@@ -54,6 +55,13 @@ class Hosts(Network):
         clock.strftime = lambda form, at=None: time.strftime(form, at or clock.gmtime())
         self.slept_s, clock.sleep = 0.0, self._sleep
         clock.monotonic = lambda: self.t / 1000 + self.slept_s
+        self._births, real_birth_ns = {}, birth.birth_ns
+
+        def birth_ns(folder):
+            real = real_birth_ns(folder), (folder / "snapshots").stat().st_ino
+            return self._births.setdefault(real, clock.time_ns() + len(self._births))
+
+        self.patch(birth, birth_ns=birth_ns)
         self.patch(rounds, ROUND_LOOKS=1)
         for name, module in [*sys.modules.items()]:
             if name.startswith(_READ_THE_CLOCK) and vars(module).get("time") is time:

@@ -171,6 +171,9 @@ class Instance:
         records = b"".join(part for shard in range(len(self.owners)) for part in walk(reader, shard=shard))
         return records, max(owner.last_stamp for owner in self.owners)
 
+    def files(self):
+        """As `Disk.files`."""
+
     def load(self, records, stamp):
         parts = _engine.RecordSplitter(self.snapshot.slots, len(self.owners)).split(records)
         for owner, part in zip(self.owners, parts, strict=True):
@@ -185,7 +188,7 @@ class Instance:
             return
         if self.relay is None and t >= self.starts_at:
             logs = OwnLogs(self.snapshot, self.cluster)
-            self.relay = Relay(Node(Context(self), self.options, self.region, logs, NO_LIBRARIES), None)
+            self.relay = Relay(Node(Context(self), self.options, self.region, logs, NO_LIBRARIES), self)
             self.calls = RelayCalls(self.relay, self)
             self.step(events.Started(self.address, self.address))
             for shard in range(len(self.owners)):

@@ -16,7 +16,7 @@ from shmcache.server.common.shard_regions import open_regions, own
 from shmcache.server.relay.process import store_ancestry
 from shmcache.server.supervisor.plan import keeper_settings, make_plan, relay_settings, worker_settings
 from shmcache.server.supervisor.progress import Steps
-from shmcache.server.supervisor.startup_data.data_source import begin_worker, sign_off, start_data
+from shmcache.server.supervisor.startup_data.data_source import begin_worker, note_saved, sign_off, start_data
 from shmcache.server.worker.replication import Replicating
 from shmcache.server.worker.restore import begin_restoring, restore_shard
 from tests.simulation.data import shard_of
@@ -117,6 +117,7 @@ class Server(Instance):
         if self.keeper:
             self.directory.update(state="stopping")
             assert self.keeper.stop() == 0
+        note_saved(self.config, self.plan)
         sign_off(self.config, self.plan, self)
         self.destroy()
 

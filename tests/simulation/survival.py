@@ -1,6 +1,6 @@
 """Random histories of a deployment, judged by `promises.py`.
 
-`python -m tests.simulation.survival FIRST COUNT [STEP ...]` prints each finding with its story.
+`python -m tests.simulation.survival FIRST COUNT [WORLD] [STEP ...]` prints each finding with its story.
 """
 
 import sys
@@ -8,7 +8,8 @@ import time
 import traceback
 from collections import defaultdict
 
-from tests.simulation import network
+from tests.cluster import simulated_syncs
+from tests.simulation import archives, network, peers
 from tests.simulation.deployment import HOUR_MS, Deployment
 
 STEPS = tuple(
@@ -231,6 +232,19 @@ def history(seed, steps=STEPS, storages=STORAGES):
     return world
 
 
+WORLDS = {"peers": peers.act, "archives": archives.act, "syncs": simulated_syncs.act}
+"""The other kinds of deployment. Each has its own steps and promises."""
+
+
+def other_history(kind, seed, steps=()):
+    world, act = WORLDS[kind](seed, steps)
+    try:
+        act()
+    except Exception as error:
+        world.oracle.find(f"crash: {type(error).__name__}", traceback.format_exc())
+    return world
+
+
 def report(world):
     findings = [f"{kind} ({case})" for kind, case in world.oracle.findings.items()]
     return "\n".join([*findings, *(f"    {line}" for line in world.story)])
@@ -240,7 +254,8 @@ def main(first, count, *steps):
     seeds, began = defaultdict(list), time.process_time()
     for seed in range(int(first), int(first) + int(count)):
         with network.current:
-            world = history(seed, steps or STEPS)
+            is_other = steps and steps[0] in WORLDS
+            world = other_history(steps[0], seed, steps[1:]) if is_other else history(seed, steps or STEPS)
         for kind in world.oracle.findings:
             seeds[kind].append(seed)
         if world.oracle.findings:

@@ -315,6 +315,29 @@ def test_random_histories_keep_the_promises():
     assert not reports, "\n".join(reports)
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(180 + HISTORIES * 5)
+@pytest.mark.parametrize("kind", survival.WORLDS)
+def test_syncs_archives_and_peers_keep_their_promises(kind):
+    first, reports = int(os.environ.get("HISTORY_SEED", 0)), []
+    for seed in range(first, first + HISTORIES // 2):
+        if (world := survival.other_history(kind, seed)).oracle.findings:
+            reports.append(f"seed {seed}\n{survival.report(world)}")
+    assert not reports, "\n".join(reports)
+
+
+def test_a_graceful_reboot_of_a_primary_with_everysec_sets_no_files_aside():
+    world = Deployment()
+    for name, upstream in ("a", ""), ("b", "a"):
+        world.add(name, upstream, aof="everysec")
+    keys = written(world, "a", "b")
+    world.run(1_200)
+    world.stop("a")
+    world.reboot("a")
+    leads_alone(world, "a", keys)
+    assert not saved(world, "b")
+
+
 def drop_aof_records(monkeypatch):
     """Now and then, the file gets a frame without its records."""
     append = Appender.append

@@ -32,6 +32,7 @@ _NEVER_RAN: Final = "UNAVAILABLE", "the connection broke; not executed"
 _MAY_HAVE_RUN: Final = "the write may or may not have been executed"
 _UNKNOWN: Final = "OUTCOMEUNKNOWN", f"the connection broke before the reply arrived; {_MAY_HAVE_RUN}"
 _FORGOTTEN: Final = FORGOTTEN, f"the connection broke, and the router has not kept the reply; {_MAY_HAVE_RUN}"
+_ELSEWHERE: Final = FORGOTTEN, f"the connection broke, and now leads to another node; {_MAY_HAVE_RUN}"
 _ERROR: Final = frames.ERROR
 
 
@@ -43,6 +44,12 @@ class Receiver(Protocol):
 class _Session(NamedTuple):
     token: bytes
     router: bytes
+    node: str
+    epoch: int
+
+    def may_run_beside(self, peer: Peer[Any]) -> bool:
+        """Whether the new link leads to another node, and no failover has ended this one's writes."""
+        return self.node != peer.node and peer.epoch <= self.epoch
 
 
 def _call(link: Link, name: str, arguments: dict[str, Any]) -> int:
@@ -259,7 +266,9 @@ class Connection(Generic[L]):
             peer.link.close()
             return self._refuse("RELEASE", str(error), now)
         self.peer, self._refused_until = peer, -math.inf
-        self._end((number for number, one in self._doubts.items() if one.router != peer.router), *_UNKNOWN)
+        unknown = {number: one for number, one in self._doubts.items() if one.router != peer.router}
+        self._end((number for number, one in unknown.items() if one.may_run_beside(peer)), *_ELSEWHERE)
+        self._end(unknown, *_UNKNOWN)
         for message in self._probes.values():
             peer.link.send(message)
         self.liveness.restart(now if self.waiting else math.inf)
@@ -271,7 +280,10 @@ class Connection(Generic[L]):
         self.liveness.restart(math.inf)
         peer.link.close()
         if peer.router is not None:
-            self._doubts = dict.fromkeys(self.waiting, _Session(peer.token, peer.router)) | self._doubts
+            self._doubts = (
+                dict.fromkeys(self.waiting, _Session(peer.token, peer.router, peer.node, peer.epoch))
+                | self._doubts
+            )
         elif not self.is_probe:
             self._end(self.waiting, *_UNKNOWN)
 

@@ -60,6 +60,9 @@ class Peer(Generic[L]):
     clock: ServerClock | None = None
     router: bytes | None = None
     """Identifies the router process. None: the server keeps no session."""
+    node: str = ""
+    """Identifies the instance among those behind one address. Empty: it has not said."""
+    epoch: int = 0
     message_bytes: int = 0
     """A larger request ends the link. 0: the server has not said."""
     release: int = RELEASE
@@ -137,6 +140,7 @@ class Dialer(Generic[L]):
         if (theirs_us := clock_in(result)) is not None:
             peer.clock = ServerClock(theirs_us, peer.began_at, self._clock())
             peer.router, peer.message_bytes = result.get("router"), result.get("message_bytes", 0)
+            peer.node, peer.epoch = result.get("node", ""), result.get("epoch", 0)
         if isinstance(result, dict):
             peer.release = result.get("release") or previous.release_if("router" in result)
         return True

@@ -6,6 +6,7 @@ removed the originals. It gets its name when all of it is on disk.
 
 import contextlib
 import json
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -50,11 +51,25 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes:
         "has_own_writes": not upstream_of(directory),
     }
     names = [one.name for one in versions] + [Path(name) for name in (libraries.NAME, *KEPT_ASIDE)]
-    path = _write_set(files, directory, names, json.dumps(record).encode())
+    path = _write_set(files, directory, UNFINISHED, names, lambda _: record)
     log.warning("other data replace those on disk; the former files are kept", path=str(path), reason=reason)
     for old in plan_retention(Stored(sets=automatic_sets(directory)), Policy()).sets:
         log.warning("deleting an older set of replaced files", path=str(old.path))
         delete_set(files, old)
+
+
+def add_written_set(
+    files: Files, directory: Path, reason: str, used_bytes: int, write: Callable[[Path], None]
+) -> Path:
+    """`write` gets an empty data directory. The keeper may make another set meanwhile. Raises OSError."""
+
+    def fill(new: Path) -> dict[str, Any]:
+        write(new)
+        number = max((one.number for one in automatic_sets(directory)), default=0) + 1
+        sizes = {"data_bytes": used_bytes, "file_bytes": sum(one.size for one in file_versions(new))}
+        return {"reason": reason, "number": number, "is_memory_size": True, "has_own_writes": True} | sizes
+
+    return _write_set(files, directory, ".written", [], fill)
 
 
 def complete_restore_sets(files: Files, directory: Path, manifest: snapshots.Manifest) -> None:
@@ -78,11 +93,14 @@ def complete_restore_sets(files: Files, directory: Path, manifest: snapshots.Man
                 files.sync_folder(target)
 
 
-def _write_set(files: Files, directory: Path, names: list[Path], record: bytes) -> Path:
+def _write_set(
+    files: Files, directory: Path, hidden: str, names: list[Path], fill: Callable[[Path], dict[str, Any]]
+) -> Path:
+    """`fill` returns the set's record."""
     with contextlib.suppress(FileExistsError):
         files.make_folder(directory / ASIDE)
     files.sync_folder(directory)
-    new = directory / ASIDE / UNFINISHED
+    new = directory / ASIDE / hidden
     folders = sorted({new / snapshots.FOLDER, new / segments.FOLDER, *(new / name.parent for name in names)})
     files.remove_tree(new)
     try:
@@ -91,7 +109,7 @@ def _write_set(files: Files, directory: Path, names: list[Path], record: bytes) 
         for name in names:
             if (directory / name).is_file():
                 files.link(directory / name, new / name)
-        write_synced(files, new / RECORD, record)
+        write_synced(files, new / RECORD, json.dumps(fill(new)).encode())
         # Loading a set is a restore, so data in /dev/shm must not win over it.
         say_restored(files, new)
         for folder in folders:

@@ -43,7 +43,7 @@ from .regions import mapped, opened, taken
 from .slot_table import SlotTable
 
 REPLICATION_LAYOUT_VERSION: Final = 1
-RELAY_CALLS: Final = frozenset({"apply", "together", "piece", "reserve", "mark", "sweep", "role", "nothing", "barrier", "import", "drop", "log_libraries"})
+RELAY_CALLS: Final = frozenset({"apply", "together", "piece", "reserve", "mark", "sweep", "unmark", "mark_seen", "sweep_seen", "role", "nothing", "barrier", "import", "drop", "log_libraries"})
 """Control calls of a relay to the workers of its instance; the router lets none of them in."""
 _MAGIC: Final = b"SHMCREPL"
 _HEADER: Final = struct.Struct("<8sII48x")
@@ -109,6 +109,10 @@ class Word(IntEnum):
     """1 at a replica that does not follow its upstream, or is in a sync. Relays of earlier releases leave it alone."""
     REFUSES_STALE = 29
     """1 with `replica-serve-stale-data no`. A gateway stores it."""
+    CATCHES_UP = 19
+    """1 from the start of an active-active peer until its relay has the other peers' data. Workers serve nothing meanwhile."""
+    PEERS_KNOWN_MS = ACKS_LAYOUT["PEERS_KNOWN_MS"]
+    """The instance has all that its active-active peers wrote until then."""
 
 
 class Pause(NamedTuple):

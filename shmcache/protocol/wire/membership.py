@@ -81,6 +81,8 @@ class SetState(Record):
     """The `RelayReport.stamp` of these data."""
     restored: str = ""
     """The chosen node, if its data are a restore."""
+    empty_epoch: int = 0
+    """The latest epoch for which an election found no data."""
     text: str = ""
     """Exactly as in etcd: puts compare it, and keep the fields that this release does not know."""
 
@@ -98,6 +100,8 @@ class SetState(Record):
         changes |= {"version": self.version + 1, "put_id": put_id}
         kept = json.loads(self.text or "{}") | known
         del kept["stop_stamp"], kept["stop_version"]
+        if not self.empty_epoch:
+            del kept["empty_epoch"]
         new = kept | changes | {"fork_version": self.version + 1}
         return self.parse(canonical(new if new["fork_nodes"] else _unforked(new)))
 
@@ -106,6 +110,10 @@ class SetState(Record):
         if self.restored and name in self.fork_nodes:
             return {}
         return {"fork_nodes": (name,) if stamp > PARTIAL_STAMP else (), "fork_stamp": stamp, "restored": ""}
+
+    @property
+    def began_empty(self) -> bool:
+        return self.empty_epoch == self.epoch > 0
 
     @property
     def is_deposed(self) -> bool:

@@ -135,6 +135,8 @@ class WorkerSettings(Settings):
 class RouterSettings(Settings):
     listen: tuple[str, ...]
     message_bytes: int
+    node: str = ""
+    """Tells this instance from the others behind one address, also after a restart."""
     outstanding_per_client: int
     outstanding_per_shard: int
     unavailable_wait_ms: int
@@ -156,6 +158,7 @@ class RelaySettings(RelayOptions, Settings):
     log_listen: str = ""
     """Empty: beside `relay_listen`."""
     data_dir: str = ""
+    data_key_file: str = ""
     outlives_workers: bool = False
     """At a stop, the supervisor ends the workers without waiting for the relay."""
     security: dict[str, str]

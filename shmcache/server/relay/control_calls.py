@@ -113,6 +113,8 @@ class RelayCalls:
             "log_bytes": sum(node.heads().values()),
             "upstream": identity.upstream,
             "lacks_data": relay.lacks_data,
+            "unreached_peers": node.peers.unreached,
+            "catching_up": node.peers.is_catching_up,
             "never_synced": node.has_never_synced,
             "splits": [split._asdict() for split in node.splits.latest],
             "conflicts": (conflicts := node.conflicts.rows()),

@@ -9,14 +9,16 @@ from ...limits import MOVE_KEEPER_CALL_S
 from ...protocol.shm.persistence import PersistenceRegion, Row, State
 from ...protocol.wire import control
 from ...protocol.wire.moves import SaveReport
+from ...replication.cluster_node.reloading import Files
 from ...replication.slot_moves.move_throttle import Ends
 
 
 class Disk:
     """No method waits for the keeper. The caller repeats its call until the result is there."""
 
-    def __init__(self, instance: str, keeper: str) -> None:
+    def __init__(self, instance: str, keeper: str, data_dir: str = "", key_file: str = "") -> None:
         """`keeper`: its endpoint."""
+        self._data_dir, self._key_file = data_dir, key_file
         self._instance, self._keeper = instance, keeper
         self._region: PersistenceRegion | None = None
         self._pool = ThreadPoolExecutor(1, "keeper calls")
@@ -30,6 +32,13 @@ class Disk:
             with contextlib.suppress(InstanceNotFound, LayoutMismatch):
                 self._region = PersistenceRegion.open(self._instance)
         return self._region
+
+    def files(self) -> Files | None:
+        """Unlike the other methods, it blocks. Raises ShmcacheError, OSError."""
+        # Few relays ever need the readers of the files.
+        from .own_files import OwnFiles
+
+        return OwnFiles.find(self._data_dir, self._key_file)
 
     def _call(self, name: str, **arguments: Any) -> Future[Any]:
         return self._pool.submit(control.call, self._keeper, name, arguments, MOVE_KEEPER_CALL_S)

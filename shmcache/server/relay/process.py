@@ -175,7 +175,7 @@ class RelayProcess:
         context = Context(self._log)
         context.unix_lead_s = time.time() - time.monotonic()
         node = Node(context, settings, region, OwnLogs(snapshot, self._cluster), libraries)
-        self.relay = Relay(node, Disk(name, ipc_endpoint(Path(folder), name, "keeper")))
+        self.relay = Relay(node, Disk(name, ipc_endpoint(Path(folder), name, "keeper"), settings.data_dir, settings.data_key_file))
         self._calls = RelayCalls(self.relay, self._log)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)

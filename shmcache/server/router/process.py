@@ -101,7 +101,13 @@ class Router:
         )
         self._observers = Observers(snapshot, fronts.tcp_since)
         self._questions = Questions(
-            native, self._view, self._observers, settings.public, self._figures, self._start_relay
+            native,
+            self._view,
+            self._observers,
+            settings.public,
+            self._figures,
+            self._start_relay,
+            settings.node,
         )
         self._relay_starter: threading.Thread | None = None
         self._start_bytes, self._shrink_at = private_bytes(), 0.0

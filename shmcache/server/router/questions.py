@@ -29,6 +29,8 @@ class Questions:
     """`Settings.public`."""
     figures: Callable[[], dict[str, int]]
     start_relay: Callable[[], None]
+    node: str = ""
+    """`RouterSettings.node`."""
     run: bytes = field(default_factory=lambda: os.urandom(8))
     """Tells this router process from its successors."""
 
@@ -70,6 +72,7 @@ class Questions:
         elif call == "clock":
             snapshot = self.view.snapshot
             session = {"router": self.run, "message_bytes": snapshot.shards[0].message_bytes}
+            session |= {"node": self.node, "epoch": self.view.replication.epoch}
             tell({"us": now_us(), "release": snapshot.release, **(session if has_session else {})})
         elif call == "outcomes":
             tell(self._outcomes(arguments.get("token"), arguments.get("ids"), curve_key))

@@ -70,6 +70,11 @@ class ReplicationView:
         return self._word(Word.IS_REPLICA) != 0
 
     @property
+    def epoch(self) -> int:
+        self.open()
+        return max(1, self._word(Word.EPOCH))
+
+    @property
     def primary_table(self) -> SlotTable:
         """Without shards until the relay's handshake."""
         return SlotTable(0) if self._region is None else self._region.upstream_table()

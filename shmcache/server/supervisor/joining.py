@@ -250,6 +250,11 @@ def check_cluster(config: Config, settings: AgentSettings, steps: Steps, log: An
         if registry.owners.mask(memory.set) != restored.owners.mask(memory.set):
             raise moved_since(memory.set)
         restored = replace(restored, owners=registry.owners)
+    if restored and restored.cluster != memory.cluster and restored.cluster_id:
+        # All nodes of a clone derive the same id. A cluster that has another one keeps its own slots.
+        clone_id = hashlib.sha256(f"{restored.cluster_id}/{memory.cluster}".encode()).hexdigest()[:16]
+        if memory.cluster_id in ("", clone_id):
+            restored = replace(restored, cluster=memory.cluster, cluster_id=clone_id)
     stored = restored or Provenance.load(config.persistence.data_dir)
     initial = SlotOwners.initial(config.cluster.initial_sets or [memory.set])
     if stored and stored.owners.is_sharded and (stored.owners.version > 1 or stored.owners == initial):

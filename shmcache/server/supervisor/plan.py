@@ -158,6 +158,7 @@ def router_settings(config: Config, plan: Plan) -> RouterSettings:
     return RouterSettings(
         **common_settings(config, plan),
         listen=(*config.network.listen, ipc_endpoint(plan.folder, plan.instance, "router")),
+        node=f"{plan.instance} {_host_digest(config)}",
         message_bytes=config.limits.message_size,
         outstanding_per_client=config.limits.outstanding_per_client,
         outstanding_per_shard=config.limits.outstanding_per_shard,
@@ -227,7 +228,9 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         endpoint=ipc_endpoint(plan.folder, plan.instance, "relay"),
         relay_listen=options.relay_listen or _relay_address(config),
         data_dir=config.persistence.data_dir and os.path.abspath(config.persistence.data_dir),
+        data_key_file=config.persistence.data_key_file and os.path.abspath(config.persistence.data_key_file),
         replica_of=options.replica_of,
+        tombstone_life_ms=options.tombstone_life,
         peers=tuple(options.peers),
         node=options.node,
         announce=options.announce or (f"tcp://{config.cluster.advertise}" if config.cluster.advertised_port else ""),

@@ -58,6 +58,7 @@ from .sizing import existing_sizes
 from .startup_data.data_source import (
     add_region,
     begin_worker,
+    note_saved,
     sign_off,
     start_data,
     why_empty,
@@ -338,6 +339,8 @@ def _check_space(config: Config, plan: Plan, other_processes: int, limit_bytes: 
 
 def _leave(config: Config, plan: Plan, log: Any, steps: Steps, *, has_unsaved: bool) -> None:
     """After the stop: keep the regions for a warm start, or remove them, unless they hold writes that the disk should have."""
+    if not has_unsaved:
+        note_saved(config, plan)
     if config.instance.ephemeral and not has_unsaved:
         LibrariesFile(plan.folder, plan.instance, plan.gid).remove()
         freed = remove_regions(plan.instance, keep_marks=bool(config.persistence.data_dir), progress=steps.begin("cleanup"))

@@ -41,7 +41,7 @@ class Replicating:
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         self.import_lock = ImportLock(owner)
         self._pieces = bytearray()
-        self.paused = False
+        self.paused = self._is_catching_up = False
         self._grace_until = 0.0
         """The end of the pause of a demoted worker whose instance forwards writes; 0: there is none."""
         self.is_rung = False
@@ -55,6 +55,8 @@ class Replicating:
         self._note_needs()
 
     def _note_needs(self) -> None:
+        self._is_catching_up = self._region is not None and bool(self._region.word(Word.CATCHES_UP))
+        self._owner.set_catching_up(self._is_catching_up)
         found = self._region.replicas_needed() if self._region is not None else None
         self._min_replicas = self._settings.min_replicas if found is None else found[0] if found[1] else 0
         self.watches_writes = self.ack != 0 or self._min_replicas > 0 or self.disk.holds or self.disk.refuses
@@ -88,6 +90,8 @@ class Replicating:
     # --- before a batch -----------------------------------------------------------------------------
     def refuse(self, flags: int, slot: int, options: dict[str, Any]) -> Refusal | None:
         """Why a batch must not be executed now; None if it may."""
+        if self._is_catching_up:
+            return "UNAVAILABLE", "this peer is catching up with the others; not executed"
         if not flags & frames.READ_ONLY:
             if self.paused:
                 return "UNAVAILABLE", "a switchover is in progress; not executed"
@@ -172,7 +176,8 @@ class Replicating:
         """Carry out one of RELAY_CALLS. Raises EngineError, KeyError, TypeError, ValueError."""
         match name:
             case "apply":
-                effective = self._owner.apply(arguments["records"])
+                records, seen = arguments["records"], arguments.get("seen")
+                effective = self._owner.apply_unseen(records, seen) if seen else self._owner.apply(records)
                 self.ring_tailers()
                 return {"effective": effective}
             case "together":
@@ -191,6 +196,13 @@ class Replicating:
                 return {"cursor": self._owner.mark_stale(arguments["cursor"], arguments["slots"], MARK_SLICE_US)}
             case "sweep":
                 cursor, deleted = self._owner.sweep_stale(arguments["cursor"], arguments["slots"], MARK_SLICE_US)
+                return {"cursor": cursor, "deleted": deleted}
+            case "unmark":
+                return {"cursor": self._owner.unmark_stale(arguments["cursor"], MARK_SLICE_US)}
+            case "mark_seen":
+                return {"cursor": self._owner.mark_seen(arguments["cursor"], arguments["slots"], arguments["seen"], MARK_SLICE_US)}
+            case "sweep_seen":
+                cursor, deleted = self._owner.sweep_seen(arguments["cursor"], arguments["slots"], arguments["seen"], MARK_SLICE_US)
                 return {"cursor": cursor, "deleted": deleted}
             case "import":
                 self._owner.raise_stamp(int(arguments.get("stamp", 0)))

@@ -152,6 +152,7 @@ pub fn header_dict(py: Python<'_>, load: impl Fn(u64) -> u64) -> PyResult<Bound<
         ("viewed_bytes", header::VIEWED_BYTES),
         ("epoch", header::EPOCH),
         ("last_stamp", header::LAST_STAMP),
+        ("forgotten_ms", header::FORGOTTEN_MS),
         ("samples", header::SAMPLES),
         ("lfu_log_factor", header::LFU_LOG_FACTOR),
         ("lfu_decay_ms", header::LFU_DECAY_MS),

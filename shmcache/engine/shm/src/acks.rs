@@ -24,6 +24,7 @@ pub const REPLICAS_KNOWN: u64 = 6;
 pub const STANDBY_ROWS: u64 = 11;
 pub const FULL_SYNCS: u64 = 21;
 pub const PAUSE: u64 = 22;
+pub const PEERS_KNOWN_MS: u64 = 30;
 pub const OFFLINE_ROWS: u64 = 31;
 /// The first of the words with a bit for each waiter.
 const WAITING: u64 = 32;
@@ -86,6 +87,11 @@ impl Acks {
 
     pub fn is_replica(&self) -> bool {
         self.word(IS_REPLICA) != 0
+    }
+
+    /// The instance has all that its active-active peers wrote until this Unix ms.
+    pub fn peers_known_ms(&self) -> u64 {
+        self.word(PEERS_KNOWN_MS)
     }
 
     #[inline]

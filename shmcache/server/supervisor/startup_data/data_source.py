@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, assert_never
 
 from ....config import Config
-from ....errors import ConfigError, LayoutMismatch, NoSpace
+from ....errors import ConfigError, InstanceNotFound, LayoutMismatch, NoSpace
 from ....persistence.aside.saving import save_aside
 from ....persistence.blocks import open_cipher
 from ....persistence.files import OS_FILES
@@ -27,6 +27,7 @@ from ....protocol.shm.names import persistence_name, replication_name
 from ....protocol.shm.persistence import PersistenceRegion, State, Word
 from ....protocol.shm.regions import unlink_region
 from ....protocol.shm.replication import ReplicationRegion
+from ....protocol.shm.replication import Word as ReplicationWord
 from ...common.foreign_keys import refuse_foreign_keys
 from ...common.function_libraries import NONE, LibrariesFile
 from ...common.settings import AgentSettings, RestoreSettings, WorkerSettings
@@ -38,7 +39,7 @@ from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove
 from .partial_data import check_partial_data, disown_data, forbidden_in_memory
 from .resharding import repair, reshard, undo_half_set_aside
 from .restored_slots import backup_url, has_no_backup_yet
-from .role import restore_role
+from .role import note_clean_stop, restore_role
 
 
 def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
@@ -62,6 +63,8 @@ def start_data(
         log.warning(warning, data_dir=config.persistence.data_dir)
     for step in start.steps:
         start = executor.execute(step, start)
+    if config.replication.peers:
+        ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid).store(ReplicationWord.CATCHES_UP, 1)
     if found := start.restore:
         snapshot = found.snapshot.number if found.snapshot else None
         log.info(
@@ -307,6 +310,13 @@ def _join(region: PersistenceRegion, folder: Path, log: Any) -> None:
     except OSError as error:
         # The disk is full, say: what the two have in common stays valid.
         log.warning("the data directory is not writable", data_dir=str(folder), reason=str(error))
+
+
+def note_saved(config: Config, plan: Plan) -> None:
+    """At a graceful stop, after the keeper has saved everything."""
+    with contextlib.suppress(InstanceNotFound, LayoutMismatch):
+        if config.persistence.data_dir and PersistenceRegion.open(plan.instance).state == State.GOOD:
+            note_clean_stop(Path(config.persistence.data_dir))
 
 
 def sign_off(config: Config, plan: Plan, log: Any) -> None:

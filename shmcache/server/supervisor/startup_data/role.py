@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from ....config import Config
-from ....persistence import snapshots
+from ....persistence import birth, snapshots
 from ....persistence.files import OS_FILES
 from ....persistence.lifecycle import markers
 from ....persistence.lifecycle.start import Start
 from ....protocol.shm.replication import ReplicationRegion, new_identity
+from ....replication.succession import seen
 from ....replication.succession.ancestry import Ancestry, Kind, Place, Stored, Term, pack, unpack
 from ....replication.succession.rules import Boot, after_boot
 from ..plan import Plan
@@ -28,6 +29,10 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
     folder, replica_of = Path(config.persistence.data_dir), config.replication.replica_of
     data, place = b"" if config.cluster.cluster else markers.read_ancestry(folder), _place(config)
     found = unpack(Stored, data)
+    if found and found.place.inode == _inode(folder):
+        # An earlier release has stored it.
+        found = replace(found, place=found.place._replace(inode=place.inode))
+    is_clean = found is not None and found.files_at_stop == markers.newest_files(folder) > 0
     if data and found is None:
         log.warning("the file `ancestry` is corrupt: the options decide the role", data_dir=str(folder))
     if found is None or (start.warm and found.has_relay and not start.needs_relay):
@@ -37,7 +42,16 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
         # The replication region has the role, or etcd has.
         stored = replace(found, place=place) if found else Stored(Ancestry(), place, start.epoch)
     else:
-        stored = after_boot(found, Boot(_term(config, start), place, replica_of, config.instance.cold))
+        is_clean &= bool(start.restore and start.restore.last_segment)
+        term = _term(config, replace(start, is_exact=start.is_exact or is_clean))
+        stored = after_boot(found, Boot(term, place, replica_of, config.instance.cold))
+        own = found.ancestry.seen if found and found.place.inode == place.inode else None
+        files_ms = seen.OPEN_MS if is_clean else start.stamp >> 16
+        vector = seen.after_boot(own, files_ms, is_restored=bool(start.rewound_ms))
+        stored = replace(
+            stored, ancestry=replace(stored.ancestry, seen=vector if config.replication.peers else None)
+        )
+    stored = replace(stored, files_at_stop=0)
     if stored != found and stored.ancestry.terms:
         # A relay repeats this, and reports a failure.
         with contextlib.suppress(OSError):
@@ -60,9 +74,18 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
     return replace(start, upstream=upstream, needs_relay=True)
 
 
+def note_clean_stop(folder: Path) -> None:
+    """The AOF has every write, whatever its fsync policy. So the replicas have none that a reboot loses."""
+    if (found := unpack(Stored, markers.read_ancestry(folder))) and found.has_relay:
+        with contextlib.suppress(OSError):
+            stored = replace(found, files_at_stop=markers.newest_files(folder))
+            markers.save_ancestry(OS_FILES, folder, pack(stored))
+
+
 def _place(config: Config) -> Place:
     addresses = config.replication.announce or " ".join([socket.gethostname(), *config.network.listen])
-    return Place(_inode(Path(config.persistence.data_dir)), f"{config.instance.name} {addresses}")
+    folder = Path(config.persistence.data_dir)
+    return Place(birth.birth_ns(folder) or _inode(folder), f"{config.instance.name} {addresses}")
 
 
 def _inode(folder: Path) -> int:

@@ -20,7 +20,7 @@ use worker::commands::suspended::Outcome;
 use worker::cross::{Answer, Peers};
 use worker::owner::budget::limit::Goal;
 use worker::owner::lease_table::Caller;
-use worker::owner::{Options, Owner};
+use worker::owner::{Options, Owner, Seen};
 
 const DEFAULT_LOG_BYTES: u64 = 16 << 20;
 
@@ -537,6 +537,29 @@ impl PyOwner {
     #[getter]
     fn last_stamp(&mut self) -> PyResult<u64> {
         Ok(self.get()?.last_stamp())
+    }
+
+    fn unmark_stale(&mut self, cursor: u64, budget_us: u64) -> PyResult<u64> {
+        Ok(self.get()?.unmark_stale(cursor, Duration::from_micros(budget_us)))
+    }
+
+    fn mark_seen(&mut self, cursor: u64, slots: &[u8], seen: Vec<[u64; 3]>, budget_us: u64) -> PyResult<u64> {
+        let (scope, budget) = (scope(Some(slots))?, Duration::from_micros(budget_us));
+        Ok(self.get()?.mark_seen(cursor, scope, &Seen::of(&seen), budget))
+    }
+
+    fn sweep_seen(&mut self, cursor: u64, slots: &[u8], seen: Vec<[u64; 3]>, budget_us: u64) -> PyResult<(u64, u64)> {
+        let (scope, budget) = (scope(Some(slots))?, Duration::from_micros(budget_us));
+        Ok(self.get()?.sweep_seen(cursor, scope, &Seen::of(&seen), budget))
+    }
+
+    fn apply_unseen(&mut self, records: &[u8], seen: Vec<[u64; 3]>) -> PyResult<u64> {
+        self.get()?.with_seen(Seen::of(&seen), |owner| owner.apply(records)).map_err(errors::apply)
+    }
+
+    fn set_catching_up(&mut self, is_catching_up: bool) -> PyResult<()> {
+        self.get()?.set_catching_up(is_catching_up);
+        Ok(())
     }
 
     #[pyo3(signature = (records, *, is_logged = true))]

@@ -19,6 +19,8 @@ pub const FIXED_MS: u64 = 88;
 pub const IMPORT_LOCK: u64 = 96;
 /// The digest of the function libraries that were logged last; 0 = none were (`log/libraries.rs`).
 pub const LIBRARIES: u64 = 104;
+/// An active-active peer has kept neither entry nor tombstone of a version up to this Unix ms (`owner/role/peers.rs`).
+pub const FORGOTTEN_MS: u64 = 112;
 /// 1: the instance gives neighbouring slots to different shards (`protocol/shm/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 

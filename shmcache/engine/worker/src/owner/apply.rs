@@ -174,6 +174,9 @@ impl Owner {
         }
         self.prepare_for_root(record);
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
+        if self.ignores(record, found.as_ref()) {
+            return Ok(false);
+        }
         if let Some(found) = &found {
             if self.confirms(found, record) {
                 self.clear_stale(found);
@@ -217,10 +220,16 @@ impl Owner {
             }
             Effect::Delete | Effect::Expired | Effect::Evicted => match found {
                 Some(found) if self.overrules(&found, origin) => self.erase(&found, record.effect),
-                Some(found) => self.erase_as(&found, record.effect, origin, self.buries()),
+                Some(found) => {
+                    let buries = self.buries_for(record.effect) || self.is_active_active() && !self.is_loading();
+                    if self.buries() && !buries {
+                        self.note_forgotten(self.map.stamp(found.offset));
+                    }
+                    self.erase_as(&found, record.effect, origin, buries);
+                }
                 None => {
                     self.tell_leases(record.key, record.effect);
-                    return Ok(self.buries() && self.bury_unknown(record));
+                    return Ok(self.buries_for(record.effect) && self.bury_unknown(record));
                 }
             },
             Effect::Deadline => match found {
@@ -273,7 +282,7 @@ impl Owner {
     /// True if an entry yields to a record of its key: it is older, or stale and thereby worth nothing.
     #[inline]
     pub(super) fn gives_way(&self, found: &Found, record: &Record) -> bool {
-        if found.meta.is_stale() {
+        if self.is_void(found.meta) {
             !record.effect.keeps_value()
         } else {
             let origin = self.origin_of(found);
@@ -293,7 +302,8 @@ impl Owner {
             meta: found.meta,
             place: None,
         };
-        entry.meta.kind_code() == record.kind as u8
+        // Peers never give one origin to two values, but may store one value in two forms.
+        self.is_active_active() || entry.meta.kind_code() == record.kind as u8
             && self.value(&entry) == record.value
             && self.deadline(&entry) == record.deadline
     }
@@ -383,6 +393,7 @@ impl Owner {
         let hash = self.index.hash(record.key);
         let (pending, found) = (self.pending_write(hash, record.key), self.index.find(&self.map, hash, record.key));
         match (&pending, &found) {
+            (None, found) if self.ignores(record, found.as_ref()) => return Ok(false),
             (Some(pending), _) if pending.origin >= origin => return Ok(false),
             (None, Some(found)) if self.confirms(found, record) => {
                 self.clear_stale(found);

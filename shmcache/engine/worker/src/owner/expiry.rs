@@ -18,6 +18,9 @@ const GATHER_MS: u64 = 512;
 /// Due buckets that are visited together.
 const GROUP: usize = 32;
 
+/// Peers send ten heartbeats a second.
+const RENEWAL_POLL_MS: u64 = 200;
+
 /// Index words with their buckets.
 type Words = Vec<(u64, IndexWord)>;
 
@@ -47,6 +50,7 @@ impl Owner {
         for (bucket, word) in expired {
             // A deletion moves words within the chain, and can move, delete or write other entries.
             match self.found_word(bucket, word) {
+                Some(found) if self.awaits_renewal(&found) => self.deadlines.note(bucket, self.now_ms + RENEWAL_POLL_MS),
                 Some(found) if self.is_expired(&found.into()) => self.expire_entry(&found),
                 _ => self.deadlines.note(bucket, self.now_ms),
             }
@@ -106,6 +110,7 @@ impl Owner {
     fn expire_entry(&mut self, found: &Found) {
         if found.word.is_tombstone() {
             // Every node drops its own tombstones, without a record.
+            self.note_forgotten(self.map.stamp(found.offset));
             return self.unlink(found);
         }
         if let Some(id) = self.erase_expired(found).filter(|_| !self.in_group()) {

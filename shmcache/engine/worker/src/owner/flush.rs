@@ -102,12 +102,7 @@ impl Owner {
     }
 
     fn is_flushed(&self, word: IndexWord, origin: Origin, scope: &[u8]) -> bool {
-        let offset = word.offset();
-        let written = Origin {
-            stamp: self.map.stamp(offset),
-            node: self.map.meta(offset).node(),
-        };
-        written < origin && in_scope(scope, slot_of(self.key_at(offset)))
+        self.origin_at(word.offset()) < origin && in_scope(scope, slot_of(self.key_at(word.offset())))
     }
 
     /// Replay a flush. `newest` is the largest stamp seen before it. One that would change nothing is not logged again.

@@ -50,6 +50,7 @@ pub use budget::release::taken_bytes_max;
 pub use create::{Options, MIN_CAPACITY_BYTES};
 pub use prepared::Decisions;
 pub use recovery::Recovery;
+pub use role::peers::Seen;
 pub use stats::figures_in;
 
 use crate::cross::Peers;
@@ -231,6 +232,12 @@ impl Owner {
     /// The live entry of a key. An expired one is deleted on the way (but see `replica.rs`).
     #[inline]
     pub fn lookup(&mut self, key: &[u8]) -> Option<Entry> {
+        self.look_up::<false>(key)
+    }
+
+    /// `REPLACES`: a write of the key follows.
+    #[inline]
+    fn look_up<const REPLACES: bool>(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.index.hash(key);
         if let Some(pending) = self.pending_write(hash, key) {
             let entry = self.pending_entry(pending.offset?);
@@ -243,7 +250,7 @@ impl Owner {
         }
         if found.meta.has_deadline() && self.is_expired(&entry) {
             // A replica deletes when its primary says so.
-            if self.removes_keys() && !self.is_foreign(found.offset) {
+            if self.removes_keys() && !self.is_foreign(found.offset) && (REPLACES || !self.awaits_renewal(&found)) {
                 self.erase_expired(&found);
             }
             return None;
@@ -256,7 +263,7 @@ impl Owner {
     pub fn expire_if_due(&mut self, key: &[u8]) {
         // Until the walk after an attach ends, the count is an estimate.
         if self.tally.expires != 0 || self.walk.is_some() {
-            self.lookup(key);
+            self.look_up::<true>(key);
         }
     }
 

@@ -23,6 +23,7 @@ impl Owner {
 
     /// Have these in shared memory, and no others.
     pub(crate) fn set_intents(&mut self, intents: Intents) {
+        let intents = if self.is_catching_up() { Intents::ALL } else { intents };
         let words = |number: usize| self.map.word(header::INTENTS + number as u64 * WORD);
         intents::publish(self.map.word(header::READER_FLAGS), words, &self.intents, &intents);
         self.intents = intents;

@@ -34,6 +34,12 @@ impl Owner {
         self.node() != 0
     }
 
+    /// An expiry or eviction does not keep a later write out, whatever its stamp is.
+    #[inline]
+    pub(super) fn buries_for(&self, effect: Effect) -> bool {
+        self.buries() && effect == Effect::Delete
+    }
+
     /// Remember the deletion of a key that has no entry any more.
     pub(super) fn bury(&mut self, key: &[u8], origin: Origin) {
         if let Some(offset) = self.new_tombstone(key, origin) {
@@ -72,13 +78,14 @@ impl Owner {
     pub(super) fn new_tombstone(&mut self, key: &[u8], origin: Origin) -> Option<Offset> {
         let deadline = (origin.stamp >> 16).saturating_add(self.tombstone_life_ms);
         if deadline <= self.now_ms {
+            self.note_forgotten(origin.stamp);
             return None;
         }
         let meta = Meta::new(Kind::Tombstone, key.len(), 0, true).with_node(origin.node);
         let bytes = meta.entry_bytes();
         let room = self.try_draw(entry_footprint(bytes) + BUCKET_BYTES) || self.cache_has_room(0);
         let Some(offset) = room.then(|| self.heap.allocate(&mut self.map, bytes).ok()).flatten() else {
-            self.counters.tombstones_dropped += 1;
+            self.lose_tombstone(self.index.hash(key), origin.stamp);
             return None;
         };
         self.map.write_header(offset, meta, deadline);
@@ -100,11 +107,16 @@ impl Owner {
         match place {
             Ok(place) => self.link(place, key, offset),
             Err(_) => {
+                self.lose_tombstone(hash, self.map.stamp(offset));
                 self.free_entry(offset);
-                self.counters.tombstones_dropped += 1;
             }
         }
         pass(FailPoint::TombstoneLinked);
+    }
+
+    fn lose_tombstone(&mut self, hash: u64, stamp: u64) {
+        self.counters.tombstones_dropped += 1;
+        self.forget_version(hash, stamp);
     }
 
     /// Forget a deletion to make room, if one is found in `probes` buckets. The search goes on where the last one ended.
@@ -122,8 +134,8 @@ impl Owner {
                 }
             });
             if let Some(found) = word.and_then(|word| self.found_word(bucket, word)) {
+                self.lose_tombstone(self.index.hash(self.key_at(found.offset)), self.map.stamp(found.offset));
                 self.unlink(&found);
-                self.counters.tombstones_dropped += 1;
                 return true;
             }
             self.tombstone_bucket = bucket + 1;

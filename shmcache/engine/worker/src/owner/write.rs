@@ -57,6 +57,14 @@ impl Owner {
         }
     }
 
+    #[inline]
+    pub(super) fn origin_at(&self, offset: Offset) -> Origin {
+        Origin {
+            stamp: self.map.stamp(offset),
+            node: self.map.meta(offset).node(),
+        }
+    }
+
     /// Give a key this value. `deadline` unix ms, 0 = none. Returns the stamp of the write.
     #[inline]
     pub fn put(&mut self, key: &[u8], kind: Kind, value: &[u8], deadline: u64) -> Result<u64, Refused> {
@@ -373,6 +381,9 @@ impl Owner {
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.tell_leases(key, Effect::Delete);
         let is_there = self.lookup(key).is_some();
+        if !is_there && self.buries() {
+            self.expire_if_due(key);
+        }
         if !(is_there || self.buries() && is_storable(key)) {
             return false;
         }
@@ -394,6 +405,9 @@ impl Owner {
 
     /// Delete an entry of the index, for the reason that the log will tell.
     pub(super) fn erase(&mut self, found: &Found, effect: Effect) {
+        if effect != Effect::Delete && self.is_active_active() {
+            return self.erase_version(found, effect);
+        }
         let origin = self.next_origin();
         self.erase_as(found, effect, origin, self.buries());
     }

@@ -165,6 +165,9 @@ impl Owner {
         let collection = rooted_at(&self.map, found.offset.0);
         if self.is_loading() {
             self.counters.evicted += 1;
+            if self.buries() {
+                self.forget_version(self.index.hash(self.key_at(found.offset)), self.map.stamp(found.offset));
+            }
             self.unlink(found);
             // The other peers keep the collection, so it gets no tombstone.
             self.removed.roots.clear();

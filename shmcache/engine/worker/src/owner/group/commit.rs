@@ -221,7 +221,7 @@ impl Owner {
                     if let Some(found) = self.index.find(&self.map, self.index.hash(key), key) {
                         self.unlink(&found);
                     }
-                    if self.buries() {
+                    if self.buries_for(pending.effect) || self.is_active_active() && !self.is_loading() {
                         self.bury(key, pending.origin);
                     }
                 }

@@ -197,7 +197,7 @@ impl Owner {
             self.index.for_each(&self.map, bucket, |_, word| {
                 let (offset, key) = (word.offset(), self.key_at(word.offset()));
                 let meta = self.map.meta(offset);
-                let is_key = !(meta.is_part() || meta.is_tombstone() || meta.is_stale());
+                let is_key = !(meta.is_part() || meta.is_tombstone() || self.is_void(meta));
                 let is_swept = is_key && numbers.contains(&(number_of(key) as u8)) && self.map.stamp(offset) < sweep.stamp;
                 if is_swept && in_scope(sweep.scope(), slot_of(key)) {
                     visit(key, meta);
@@ -208,7 +208,7 @@ impl Owner {
 
     fn older(&self, key: &[u8], sweep: &Sweep) -> Option<Found> {
         let found = self.index.find(&self.map, self.index.hash(key), key)?;
-        (!found.meta.is_tombstone() && !found.meta.is_stale() && self.map.stamp(found.offset) < sweep.stamp).then_some(found)
+        (!found.meta.is_tombstone() && !self.is_void(found.meta) && self.map.stamp(found.offset) < sweep.stamp).then_some(found)
     }
 
     /// A key that is refused stays where it is, and the others go on.

@@ -70,7 +70,7 @@ impl Owner {
                     self.unlink(&found);
                 }
                 // A sweep of stale entries buries none.
-                if newer && self.buries() && !found.is_some_and(|found| found.meta.is_stale()) {
+                if newer && self.buries_for(record.effect) && !found.is_some_and(|found| self.is_void(found.meta)) {
                     self.bury(record.key, origin);
                 }
             }

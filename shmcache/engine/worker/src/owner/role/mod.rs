@@ -4,6 +4,7 @@ mod displacing;
 mod fencing;
 mod import_lock;
 pub(super) mod invalidations;
+pub(super) mod peers;
 mod replica;
 pub(super) mod stale;
 mod syncing;
@@ -24,6 +25,7 @@ pub(super) struct Role {
     epoch: u32,
     /// Own number among several writers; 0 = there is one.
     node: u16,
+    peer: peers::Peer,
     /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
     stale_to: u64,
     /// No entry is stale, as far as this owner has seen all marking.
@@ -74,6 +76,7 @@ impl Owner {
             return Err(format!("node is {node}, it must be 0 to {MAX_NODE}"));
         }
         self.role.node = node as u16;
+        self.recall_forgotten();
         self.map.store(header::NODE, node);
         Ok(())
     }

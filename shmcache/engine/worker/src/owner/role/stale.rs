@@ -7,6 +7,7 @@
 //! Both walks go up the bucket numbers. A split moves entries only to the index's end, so what is there from the first step to the
 //! last is met however the index grows. It does not shrink meanwhile.
 
+use super::peers::Seen;
 use crate::index::Found;
 use crate::owner::Owner;
 use shm::clock::now_ms;
@@ -74,6 +75,53 @@ impl Owner {
         }
         self.publish_gauges();
         (next, deleted)
+    }
+
+    /// Undo a sync that has only marked entries. The next cursor, 0 when all is done.
+    pub fn unmark_stale(&mut self, cursor: u64, budget: Duration) -> u64 {
+        let next = self.walk_buckets(cursor, budget, |owner, bucket| {
+            for word in owner.words_where(bucket, &[], Meta::is_stale) {
+                owner.map.set_stale(word.offset(), false);
+            }
+        });
+        if next == 0 {
+            self.collections.set_syncing(&[], false);
+            self.end_displacing(&[]);
+        }
+        next
+    }
+
+    /// At an active-active peer: mark the entries whose writes the other peer has seen. It takes writes meanwhile.
+    pub fn mark_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> u64 {
+        self.walk_buckets(cursor, budget, |owner, bucket| {
+            for word in owner.words_where(bucket, simplified(scope), |meta| !meta.is_stale()) {
+                if seen.has(owner.origin_at(word.offset())) {
+                    owner.map.set_stale(word.offset(), true);
+                }
+            }
+        })
+    }
+
+    /// As `sweep_stale`, after `mark_seen`. A mark may be left from a sync with another peer.
+    pub fn sweep_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> (u64, u64) {
+        self.set_time();
+        let mut deleted = 0;
+        let next = self.walk_buckets(cursor, budget, |owner, bucket| {
+            for word in owner.words_where(bucket, simplified(scope), Meta::is_stale) {
+                if let Some(found) = owner.found_word(bucket, word).filter(|found| seen.has(owner.origin_of(found))) {
+                    owner.erase_absent(&found);
+                    deleted += 1;
+                }
+            }
+        });
+        self.publish_gauges();
+        (next, deleted)
+    }
+
+    /// Whether an entry is worth nothing until a sync confirms it. At an active-active peer, a marked entry counts as ever.
+    #[inline]
+    pub(in crate::owner) fn is_void(&self, meta: Meta) -> bool {
+        meta.is_stale() && !self.is_active_active()
     }
 
     /// It leaves no tombstone: what the sync does not have may yet come from another node.

@@ -1,0 +1,186 @@
+"""An active-active peer: what it has seen of the others, and when it serves (docs/internals/peers.md)."""
+
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from shmcache.limits import PEER_CONNECTIONS_MAX, PEER_WAIT_S, SEEN_SAVE_S
+from shmcache.protocol.shm.replication import Word
+
+from .greeting import Refusal
+from .messages import Welcome
+from .receiving.positions import Positions
+from .succession.seen import OPEN_MS, Seen, Span
+
+if TYPE_CHECKING:
+    from .node import Node
+
+_HEARTBEAT_LEAD_MS = 50
+"""A worker may take so long from reading its clock to logging the write."""
+_SAME_NUMBER = "both have --node {}, so they ignore each other's writes: restart one with another number"
+_RESTORED = (
+    "one of them was restored to an earlier state, which the other would undo: restore both, or start the "
+    "one whose data are not wanted with --cold and an empty data directory"
+)
+
+
+@dataclass(slots=True)
+class _Other:
+    heard_at: float
+    connections: int = 0
+    welcome: Welcome | None = None
+    """Of the present connection."""
+    positions: Positions | None = None
+    is_merged: bool = False
+    """All that it had at this handshake has arrived."""
+    was_merged: bool = False
+    known_ms: int = 0
+
+
+class Peers:
+    def __init__(self, node: "Node") -> None:
+        self._node, self._state, self._context = node, node.state, node.context
+        self._others: dict[str, _Other] = {}
+        self._seen = node.state.ancestry.seen or Seen()
+        self._turn = ""
+        """Syncs take turns, because an entry has only one mark."""
+        self._saved_heads: dict[int, int] = {}
+        self._save_at, self._newest_ms, self._evicts = 0.0, 0, 0
+        self.is_catching_up = bool(node.region.word(Word.CATCHES_UP))
+
+    def start(self, addresses: tuple[str, ...]) -> None:
+        self._others = {address: _Other(self._context.now) for address in addresses}
+        if not addresses:
+            self._state.ancestry, self.is_catching_up = replace(self._state.ancestry, seen=None), False
+            self._node.region.store(Word.CATCHES_UP, 0)
+            self._node.region.store(Word.PEERS_KNOWN_MS, OPEN_MS)
+        else:
+            self.save()
+
+    @property
+    def unreached(self) -> list[str]:
+        """The peers that this one has not caught up with since its relay started."""
+        return [address for address, other in self._others.items() if not other.was_merged]
+
+    @property
+    def _now_ms(self) -> int:
+        """As in the next stamp."""
+        return max(self._context.unix_ms, self._newest_ms)
+
+    # --- handshakes ---------------------------------------------------------------------------------
+    def offer(self) -> Seen | None:
+        """For the handshake. The policy may begin to evict during the sync that follows."""
+        if not self._others:
+            return None
+        self.save()
+        return replace(self._seen, evicts=max(self._seen.evicts, self._evicts))
+
+    def check(self, address: str, other: Welcome) -> None:
+        """Raises Refusal if the data must not be merged."""
+        if other.node and other.node == self._node.settings.node:
+            reason = _SAME_NUMBER.format(other.node)
+        elif other.seen and self._seen.undoes_restore(other.seen):
+            reason = _RESTORED
+        else:
+            return
+        self._node.conflicts.add(address, reason)
+        raise Refusal(reason)
+
+    def follow(self, address: str, welcome: Welcome, positions: Positions) -> None:
+        other = self._others[address]
+        other.welcome, other.positions, other.is_merged = welcome, positions, False
+        other.connections += 1
+        if self._seen.restores is None:
+            self._seen = replace(self._seen, restores=(welcome.seen and welcome.seen.restores) or 0)
+            self.save()
+
+    # --- syncs --------------------------------------------------------------------------------------
+    def take_turn(self, address: str) -> bool:
+        """Whether this link's sync may begin."""
+        self._turn = self._turn or address
+        self._node.applier.seen = self._seen.spans
+        return self._turn == address
+
+    def removable(self, welcome: Welcome, *, has_gap: bool) -> tuple[Span, ...]:
+        """The writes whose keys a sync deletes if the other peer lacks them. `has_gap`: since the handshake."""
+        if (other := welcome.seen) is None or other.evicts > self._evicts:
+            return ()
+        has_returned = bool(welcome.is_catching_up) and not self.is_catching_up
+        if not (has_gap or self._seen.may_keep_removed(other, has_returned=has_returned)):
+            return ()
+        return (*other.spans, Span(welcome.node, other.open_ms, OPEN_MS)) if other.open_ms else other.spans
+
+    # --- time ---------------------------------------------------------------------------------------
+    def tick(self, now: float) -> None:
+        if not self._others:
+            return
+        for address, other in self._others.items():
+            if other.welcome and other.positions and other.positions.is_open:
+                other.heard_at = now
+                self._advance(other, other.welcome, other.positions)
+            else:
+                other.is_merged = False
+            if self._turn == address and (other.heard_at < now or not self._lacks_sync(other)):
+                self._turn = ""
+        life_s = self._node.settings.tombstone_life_ms / 1000
+        awaited = [other.known_ms for other in self._others.values() if now < other.heard_at + life_s]
+        self._node.region.store(Word.PEERS_KNOWN_MS, min(awaited, default=OPEN_MS))
+        if self.is_catching_up and not any(self._is_awaited(one, now) for one in self._others.values()):
+            self._serve()
+        if now >= self._save_at and self._node.heads() != self._saved_heads:
+            self.save()
+
+    @staticmethod
+    def _lacks_sync(other: _Other) -> bool:
+        return not other.is_merged or (other.positions is not None and other.positions.is_copying)
+
+    def _advance(self, other: _Other, welcome: Welcome, positions: Positions) -> None:
+        if not other.is_merged and positions.has_applied(welcome.heads):
+            other.is_merged = other.was_merged = True
+            if welcome.seen:
+                self._seen = self._seen.merged(welcome.seen, self._evicts, self._now_ms)
+                self._saved_heads = {}
+        if not self._lacks_sync(other):
+            other.known_ms = max(other.known_ms, positions.current_as_of_ms - _HEARTBEAT_LEAD_MS)
+            # Its earlier writes count only by its own vector, because it may have lost some.
+            first_ms = welcome.seen and welcome.seen.as_of_ms
+            if first_ms and first_ms < other.known_ms:
+                span = Span(welcome.node, first_ms, other.known_ms)
+                self._seen = self._seen.with_spans((span,), self._now_ms)
+
+    @staticmethod
+    def _is_awaited(other: _Other, now: float) -> bool:
+        is_reached = now < other.heard_at + PEER_WAIT_S and other.connections <= PEER_CONNECTIONS_MAX
+        return is_reached and not other.was_merged
+
+    def _serve(self) -> None:
+        self.is_catching_up = False
+        self.save()
+        self._node.region.store(Word.CATCHES_UP, 0)
+        self._node.tell_workers()
+        if self.unreached:
+            self._context.log.warning("serving without the data of some peers", peers=self.unreached)
+
+    def save(self) -> None:
+        """Bring the vector up to date, and have it stored with the ancestry."""
+        if not self._others:
+            return
+        node, seen = self._node, self._seen
+        infos = [node.logs.reader.shard_info(shard) for shard in range(node.logs.shards)]
+        regions_ms, policy = max(info["created_ms"] for info in infos), infos[0]["policy"]
+        self._newest_ms = max(info["last_stamp"] for info in infos) >> 16
+        self._evicts = 0 if policy == "noeviction" else 1 if policy.startswith("volatile") else 2
+        if seen.regions_ms not in (0, regions_ms):
+            seen = Seen(restores=seen.restores)
+        seen = replace(
+            seen,
+            open_ms=seen.open_ms or (0 if self.is_catching_up else self._now_ms + 1),
+            forgotten_ms=max(seen.forgotten_ms, *(info["forgotten_ms"] for info in infos)),
+            evicts=max(seen.evicts, self._evicts * any(info["evicted"] for info in infos)),
+            regions_ms=regions_ms,
+        )
+        own = Span(node.settings.node, seen.open_ms, self._now_ms)
+        # The own writes are here at once, so they are never late.
+        seen = seen.with_spans((own,) if 0 < own.first_ms <= own.last_ms else (), self._now_ms)
+        self._seen = replace(seen, late_ms=self._seen.late_ms)
+        self._state.ancestry = replace(self._state.ancestry, seen=self._seen)
+        self._saved_heads, self._save_at = node.heads(), self._context.now + SEEN_SAVE_S

@@ -1,0 +1,177 @@
+//! What an active-active peer removes for itself, and what it must not take back (docs/internals/peers.md).
+//!
+//! An expiry or eviction concerns only the version that this shard has. Other peers ignore its record, except for the eviction
+//! of a large collection, whose later subkeys could not rebuild it.
+
+use crate::index::Found;
+use crate::owner::Owner;
+use shm::layout::policy::Policy;
+use shm::layout::roots::root_id;
+use shm::layout::*;
+use shm::log::{Effect, Record};
+use shm::parts::is_part_key;
+use smallvec::SmallVec;
+
+/// A write that shares its cell with a newer forgotten version counts as evicted too.
+const CELLS: usize = 1 << 16;
+/// Readers load the header's line all the time, so `header::FORGOTTEN_MS` changes in such steps.
+const FORGOTTEN_STEP_MS: u64 = 64;
+
+/// The writes that a peer has had: node, first and last Unix ms of their stamps.
+#[derive(Default)]
+pub struct Seen(Vec<[u64; 3]>);
+
+impl Seen {
+    pub fn of(spans: &[[u64; 3]]) -> Seen {
+        Seen(spans.to_vec())
+    }
+
+    pub(super) fn has(&self, origin: Origin) -> bool {
+        let covers =
+            |&[node, first, last]: &[u64; 3]| node == u64::from(origin.node) && (first..=last).contains(&(origin.stamp >> 16));
+        self.0.iter().any(covers)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Peer {
+    /// By key hash: the newest stamp of a version that was dropped for lack of memory. Empty before the first.
+    forgotten: Vec<u64>,
+    /// The same for all keys, under earlier owners.
+    forgotten_before: u64,
+    /// The own one, while the records of a full sync are applied.
+    seen: Seen,
+    /// Readers are sent to the worker, because the instance has not caught up with its peers.
+    pub is_catching_up: bool,
+}
+
+impl Owner {
+    /// Before the worker serves.
+    pub(super) fn recall_forgotten(&mut self) {
+        if self.counters.evicted + self.counters.tombstones_dropped > 0 {
+            self.role.peer.forgotten_before = self.map.load(header::FORGOTTEN_MS) << 16;
+        }
+    }
+
+    pub fn set_catching_up(&mut self, is_catching_up: bool) {
+        if std::mem::replace(&mut self.role.peer.is_catching_up, is_catching_up) != is_catching_up && self.prepared() == 0 {
+            self.set_intents(Default::default());
+        }
+    }
+
+    #[inline]
+    pub(in crate::owner) fn is_catching_up(&self) -> bool {
+        self.role.peer.is_catching_up
+    }
+
+    /// Run `apply` for a slice of another peer. A key that is missing here stays so, if `seen` has the slice's version.
+    pub fn with_seen<T>(&mut self, seen: Seen, apply: impl FnOnce(&mut Owner) -> T) -> T {
+        self.role.peer.seen = seen;
+        let result = apply(self);
+        self.role.peer.seen = Seen::default();
+        result
+    }
+
+    /// Nothing here shows any more that a key had this version.
+    pub(in crate::owner) fn note_forgotten(&mut self, stamp: u64) {
+        let forgotten_ms = ((stamp >> 16) + 1).next_multiple_of(FORGOTTEN_STEP_MS);
+        if forgotten_ms > self.map.load(header::FORGOTTEN_MS) {
+            self.map.store(header::FORGOTTEN_MS, forgotten_ms);
+        }
+    }
+
+    /// The same for lack of memory, so an older write may still be on its way.
+    pub(in crate::owner) fn forget_version(&mut self, hash: u64, stamp: u64) {
+        self.note_forgotten(stamp);
+        self.role.peer.forgotten.resize(CELLS, 0);
+        let cell = &mut self.role.peer.forgotten[cell_of(hash)];
+        *cell = stamp.max(*cell);
+    }
+
+    /// Whether a peer leaves another peer's record out. `found` is the key's entry.
+    #[inline]
+    pub(in crate::owner) fn ignores(&self, record: &Record, found: Option<&Found>) -> bool {
+        if !self.is_active_active() || self.is_loading() {
+            return false;
+        }
+        match record.effect {
+            Effect::Expired => true,
+            Effect::Evicted => !found.is_some_and(|found| self.is_large_root(found)),
+            Effect::Set if found.is_none() => self.role.peer.seen.has(record.origin()) || self.may_be_replaced(record),
+            _ => false,
+        }
+    }
+
+    /// Whether this shard may have forgotten a later version, and its policy could evict the record's.
+    fn may_be_replaced(&self, record: &Record) -> bool {
+        let Peer {
+            forgotten,
+            forgotten_before,
+            ..
+        } = &self.role.peer;
+        let cell = if forgotten.is_empty() {
+            0
+        } else {
+            forgotten[cell_of(self.index.hash(record.key))]
+        };
+        let policy = self.evictor.policy;
+        record.stamp <= cell.max(*forgotten_before)
+            && policy != Policy::NoEviction
+            && (record.deadline != 0 || !policy.volatile_only())
+            && !is_part_key(record.key)
+            && !(record.kind.is_collection() && root_id(record.value).is_some())
+    }
+
+    /// Whether an expired entry has to stay. A peer may have renewed it, and that record of a large collection has no elements.
+    #[inline]
+    pub(in crate::owner) fn awaits_renewal(&self, found: &Found) -> bool {
+        let region = self
+            .role
+            .region
+            .as_ref()
+            .filter(|_| self.is_active_active() && self.is_large_root(found));
+        region.is_some_and(|region| self.map.stored_deadline(found.offset) > region.peers_known_ms())
+    }
+
+    /// Expire or evict an entry at a peer.
+    pub(in crate::owner) fn erase_version(&mut self, found: &Found, effect: Effect) {
+        let (version, is_root) = (self.origin_of(found), self.is_large_root(found));
+        let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(found.offset));
+        // A root's record has to cover its subkeys.
+        let origin = if is_root {
+            self.next_origin()
+        } else {
+            self.origin_after(version)
+        };
+        if effect == Effect::Evicted {
+            self.forget_version(self.index.hash(&key), version.stamp);
+            return self.erase_as(found, effect, origin, is_root);
+        }
+        self.erase_as(found, effect, origin, false);
+        // With the root's own origin, it would pass for a hidden root.
+        let stamp = version.stamp + u64::from(is_root);
+        self.bury(&key, Origin { stamp, ..version });
+    }
+
+    /// Remove an entry that another peer has had, and no longer has.
+    pub(super) fn erase_absent(&mut self, found: &Found) {
+        let (origin, evicted) = (self.origin_after(self.origin_of(found)), self.counters.evicted);
+        self.note_forgotten(origin.stamp);
+        self.erase_as(found, Effect::Evicted, origin, false);
+        self.counters.evicted = evicted;
+    }
+
+    /// It beats this version, and no later write.
+    fn origin_after(&mut self, version: Origin) -> Origin {
+        self.note_stamp(version.stamp + 1);
+        Origin {
+            stamp: version.stamp + 1,
+            node: self.node(),
+        }
+    }
+}
+
+/// The low bits of a hash choose the bucket.
+fn cell_of(hash: u64) -> usize {
+    (hash >> 24) as usize % CELLS
+}

@@ -1,0 +1,160 @@
+"""A returning active-active peer neither deletes nor replaces the healthy peer's keys."""
+
+import contextlib
+import time
+
+import pytest
+
+import shmcache
+from cli.replication import as_text
+from shmcache.persistence.lifecycle.restore import prepare
+from tests.persistence.calls import keeper_call
+from tests.replication.pairs import status, wait_caught_up
+from tests.support.instance import remove_objects, running_instance, wait_until
+from tests.support.ports import free_port
+
+pytestmark = pytest.mark.slow
+FILLER = bytes(4_000)
+
+
+@contextlib.contextmanager
+def peers(folder=None, numbers=(1, 2), **options):
+    addresses = [f"tcp://127.0.0.1:{free_port()}" for _ in numbers]
+    with contextlib.ExitStack() as stack:
+        found = []
+        for at, number in enumerate(numbers):
+            own = {"listen": addresses[at], "peers": addresses[1 - at], "node": number, "workers": 1 + at}
+            own |= {"data_dir": folder / str(at), "aof": "everysec"} if folder else {}
+            found.append(stack.enter_context(running_instance(**own | {"ephemeral": False} | options)))
+        yield found
+
+
+def connect(instance):
+    return shmcache.connect(instance.url, timeout=60)
+
+
+def settle(*instances):
+    """Each has the others' writes, and has stored its version vector."""
+    for _ in range(2):
+        for instance in instances:
+            wait_caught_up(instance)
+        time.sleep(1.2)
+
+
+def power_off(instance):
+    instance.kill()
+    remove_objects(instance.name)
+
+
+def fill(client, name, count):
+    for first in range(0, count, 50):
+        client.mset({f"{{{first}}}{name}{number}": FILLER for number in range(first, first + 50)})
+        time.sleep(0.002)
+
+
+def test_keys_that_were_renewed_while_a_peer_was_away_stay():
+    with peers() as (a, b), connect(a) as client:
+        keys = [f"s{number}" for number in range(200)]
+        client.hset("large", mapping=dict.fromkeys(range(2_000), 1))
+        client.mset(dict.fromkeys(keys, "old"))
+        settle(a, b)
+        assert all(client.expire(key, 5) for key in [*keys, "large"])
+        wait_caught_up(b)
+        b.stop()
+        assert all(client.persist(key) for key in ["large", *keys[:100]])
+        client.mset(dict.fromkeys(keys[100:], "new"))
+        time.sleep(5)
+        b.start()
+        settle(a, b)
+        for instance in (a, b):
+            with connect(instance) as reader:
+                assert (reader.exists(*keys), reader.hlen("large")) == (200, 2_000)
+
+
+def test_a_writer_does_not_evict_the_hot_keys_of_a_reader():
+    with peers(memory="16MB", workers=1) as (a, b), connect(a) as writer, connect(b) as reader:
+        reader.mset(hot := dict.fromkeys(map(str, range(100)), FILLER))
+        wait_until(lambda: writer.dbsize() == 100)
+        for turn in range(40):
+            assert all(reader.get(key) for key in hot)
+            fill(writer, f"cold{turn}.", 250)
+        assert writer.exists(*hot) < 100
+
+
+def test_a_peer_without_files_catches_up_before_it_takes_writes():
+    with peers() as (a, b), connect(a) as client:
+        client.sadd("set", *range(1_000))
+        client.set("counter", 41)
+        fill(client, "filler", 5_000)
+        power_off(b)
+        b.process = b.launch(**b.options)
+        with wait_until(lambda: _try(b), 60) as early:
+            assert (early.incr("counter"), early.sadd("set", "new")) == (42, 1)
+        wait_until(lambda: (client.scard("set"), client.get("counter")) == (1_001, b"42"))
+
+
+def _try(instance):
+    with contextlib.suppress(shmcache.ShmcacheError):
+        client = connect(instance)
+        client.exists("probe")
+        return client
+
+
+def test_a_peer_that_reaches_no_other_serves_and_says_so():
+    other = f"tcp://127.0.0.1:{free_port()}"
+    with running_instance(peers=other, node=1) as alone, connect(alone) as client:
+        assert client.set("key", 1)
+        assert f"serving without the data of {other}" in as_text(status(alone))
+
+
+def test_keys_that_a_full_peer_has_deleted_do_not_return(tmp_path):
+    with peers(tmp_path, memory="16MB", workers=1) as (a, b), connect(a) as client:
+        fill(client, "filler", 5_000)
+        client.mset(dict.fromkeys(keys := [f"key{number}" for number in range(500)], 1))
+        settle(a, b)
+        power_off(b)
+        assert client.delete(*keys) > 400
+        fill(client, "later", 500)
+        kept = client.keys()
+        b.start()
+        settle(a, b)
+        with connect(b) as returned:
+            assert client.exists(*keys) == returned.exists(*keys) == 0
+        assert client.exists(*kept) > 0.95 * len(kept)
+
+
+@pytest.mark.parametrize("remedy", ["restore both", "empty the other"])
+def test_a_restore_is_not_undone_by_the_other_peer(tmp_path, remedy):
+    with peers(tmp_path) as (a, b):
+        with connect(a) as client:
+            client.set("precious", 1)
+            settle(a, b)
+            numbers = [keeper_call(one, "save")["number"] for one in (a, b)]
+            client.flushall()
+            settle(a, b)
+        for one in (a, b):
+            one.stop()
+        prepare(a.options["data_dir"], numbers[0], lambda _: None)
+        for one in (a, b):
+            one.start()
+        assert all(
+            "restore both" in wait_until(lambda one=one: status(one)["conflicts"])[0]["reason"]
+            for one in (a, b)
+        )
+        b.stop()
+        if remedy == "restore both":
+            prepare(b.options["data_dir"], numbers[1], lambda _: None)
+            b.start()
+        else:
+            b.start(cold=True, data_dir=tmp_path / "empty")
+        settle(a, b)
+        for one in (a, b):
+            with connect(one) as client:
+                assert client.get("precious") == b"1" and not status(one)["conflicts"]
+
+
+def test_two_peers_with_one_number_show_a_conflict():
+    with peers(numbers=(1, 1)) as instances:
+        for one in instances:
+            assert "--node 1" in wait_until(lambda one=one: status(one)["conflicts"])[0]["reason"]
+            assert not status(one)["links"][0]["caught_up"]
