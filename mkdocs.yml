@@ -94,6 +94,7 @@ nav:
       - internals/transactions.md
       - internals/leases.md
       - internals/outages.md
+      - internals/peers.md
       - internals/scripting.md
       - internals/protocol.md
       - internals/client.md

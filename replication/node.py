@@ -12,7 +12,6 @@ from .backlog import Backlog
 from .context import Context
 from .copying import CopyPool
 from .libraries import Libraries, Store
-from .peers import Peers
 from .receiving.applying import Applier, Batch
 from .receiving.arrivals import Arrivals
 from .settings import RelayOptions
@@ -20,6 +19,7 @@ from .shipping import OwnLogs, Publisher
 from .state import Promotion, State
 from .succession.ancestry import Ancestry, Kind, Stored, Term, unpack, usable
 from .succession.findings import Conflicts, Splits
+from .succession.peers import Peers
 from .succession.role_file import RoleFile
 from .succession.rules import Copy
 from .succession.unknown import ancestry_of

@@ -853,6 +853,8 @@ ARCHIVE_PARTS_AT_ONCE: Final = 4
 """Parts of one object that are under way together."""
 ARCHIVE_CLAIM_S: Final = 3600.0
 """Somebody who began to send something, and has not finished it after this time, does not keep others from it any more."""
+ARCHIVE_OWNER_RENEW_S: Final = 20.0
+"""A keeper shows so often that it still owns its archive, or at each listing if those are more frequent."""
 ARCHIVE_OWNER_MISSES_MAX: Final = 3
 """An archive's owner counts as dead when it has missed so many renewals."""
 ARCHIVE_RIVAL_SILENCE_S: Final = 86_400.0

@@ -340,7 +340,7 @@ class ReplicationConfig(Group):
     tombstone_life: Duration = Field(
         default=3_600_000,
         ge=1_000,
-        description="How long active-active peers remember a deletion; a longer partition can bring deleted keys back.",
+        description="How long active-active peers remember a deletion, and wait for a silent peer before a large collection expires.",
         json_schema_extra={"unit": "ms"},
     )
     announce: str = Field(

@@ -67,7 +67,7 @@ class Ownership:
         directory = born_ns or (self._folder / snapshots.FOLDER).stat().st_ino
         return Owner(self._instance, directory, now_ms, self._every_ms), born_ns // 10**6 or self._started_ms
 
-    def judge(self, root: Archive, end: "HistoryEnd | None" = None) -> Right:
+    def judge(self, root: Archive, end: HistoryEnd | None = None) -> Right:
         """Raises ArchiveError instead of REFUSED. `end`: of the newest history, if the archive has no owner."""
         (own, born_ms), owner = self._own(), read_owner(root)
         if owner is not None:
@@ -91,7 +91,10 @@ class Ownership:
         with self._lock:
             own, _ = self._own()
             if self._root is None or abs(own.seen_ms - self._renewed_ms) >= self._every_ms // 2:
-                root.put(NAME, json.dumps(own._asdict()).encode())
+                data = json.dumps(own._asdict()).encode()
+                if self._root is None and not root.create(NAME, data) and self.judge(root) is Right.WAITS:
+                    raise ArchiveError(f"another instance has just taken {root.url}")
+                root.put(NAME, data)
                 self._renewed_ms = own.seen_ms
             self._root = root
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
-from ..limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_CLAIM_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
+from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_OWNER_RENEW_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
 from .archive import Archive, NoSuchObject, file_crc32
 from .archive_layout import (
     HEADER_BYTES,
@@ -88,7 +88,7 @@ class Archiver:
         self._doing = ""
         self.uploaded = self.uploaded_bytes = self.skipped = self.failures = self.last_ms = 0
         self.last_error = ""
-        self._every_s = check_s or ARCHIVE_CHECK_S_MIN
+        self._every_s = min(check_s or ARCHIVE_OWNER_RENEW_S, ARCHIVE_OWNER_RENEW_S)
         self._ownership, self._has_ended = Ownership(folder, instance, self._every_s), threading.Event()
         threading.Thread(target=self._renew, name="archive owner", daemon=True).start()
         self._thread = threading.Thread(target=self._run, name="archive", daemon=True)

@@ -223,6 +223,15 @@ def test_archives_alone_restore_a_cluster_after_a_move(etcd, tmp_path, aof):
         assert (cluster.owners.count("s0"), data.state(cluster.nodes["s1a"])) == (0, expected)
 
 
+def test_a_clone_under_another_name_takes_the_archived_owners(etcd, tmp_path):
+    with archived_move(etcd, tmp_path, aof="everysec") as (cluster, expected, _):
+        for node in cluster.nodes.values():
+            node.start(restore=node.options["archive"], archive="", cluster=f"{cluster.name}x")
+        source, target = cluster.nodes.values()
+        wait_until(lambda: memory_of(target).role == memory_of(source).role == "primary", SETTLE_S)
+        assert (memory_of(target).owners.count("s0"), data.state(target)) == (0, expected)
+
+
 def test_a_node_starts_with_the_newest_owners_under_the_shared_prefix(etcd, tmp_path):
     """Snapshots alone then restore the whole cluster."""
     with archived_move(etcd, tmp_path, aof="off") as (cluster, expected, _):

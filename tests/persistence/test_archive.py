@@ -126,11 +126,11 @@ def test_last_words(tmp_path: Path, s3: S3) -> None:
             assert (tmp_path / "elsewhere/log/0000000001.aof").stat().st_mode & 0o777 == 0o600
             # The old host is gone for good: the new one goes on in its place, at the same prefix.
             other.stop()
-            other.start(archive=s3.url)
-            fill(other, "second")
-            keeper_call(other, "save")
-            wait_archived(other, snapshot=1)
-            assert "log/0000000002.aof" in s3.names()
+            instance.start(data_dir=str(tmp_path / "elsewhere"), cold=True)
+            fill(instance, "second")
+            keeper_call(instance, "save")
+            wait_archived(instance, snapshot=1)
+            assert any(name.startswith("histories/") and name.endswith("log/0000000002.aof") for name in s3.names())
         with restored(tmp_path / "third", s3.url, environment=s3.environment) as third:
             assert has(third)
             assert has(third, "second")
@@ -403,7 +403,7 @@ def test_each_endpoint_variable_allows_http(s3: S3, monkeypatch: pytest.MonkeyPa
 def test_slot_owners_go_only_to_the_archive_of_their_data(copied: Path, tmp_path: Path) -> None:
     """A new node that is pointed at an old archive must not change whose data those are."""
     folder = tmp_path / "new"
-    folder.mkdir()
+    (folder / "snapshots").mkdir(parents=True)
     (folder / "slots").write_text("of another cluster")
     for archive, is_sent in (copied, False), (tmp_path / "empty", True):
         archiver = Archiver(folder, f"file://{archive}", keep=2, verify=False, log=structlog.get_logger())

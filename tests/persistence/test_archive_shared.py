@@ -61,33 +61,24 @@ def contents(url: str) -> dict[str, bytes]:
 
 @pytest.mark.slow_after_first
 def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both have seen an empty archive. Who comes second, in the middle of the other's upload or after it, changes nothing and says why."""
-    monkeypatch.setattr(archiving, "ARCHIVE_RETRY_S", 0.01)
-    monkeypatch.setattr(archiving, "ARCHIVE_RETRY_S_MAX", 0.01)
-    first, second = (archiver(folder, f"{url}/race") for folder in folders)
-    for each in (first, second):
-        each.offer(Wanted())
-        wait_until(lambda each=each: each.status()["state"] == "idle", 60)
-    put_file, seen = Archive.put_file, []
+    """Both see an empty archive. The one that comes second changes nothing, and says why."""
+    options = {"keep": 3, "verify": False, "log": structlog.get_logger()}
+    first, second = (Archiver(folder, f"{url}/race", instance=folder.name, **options) for folder in folders)
+    create = Archive.create
 
-    def put_slowly(self: Archive, name: str, path: Path) -> None:
-        if path.is_relative_to(folders[0]) and name not in seen:
-            seen.append(name)
-            failures = second.status()["failures"]
-            second.offer(wanted(folders[1]))
-            wait_until(lambda: second.status()["failures"] > failures, 60)
-            assert "belongs to other data" in second.status()["last_error"]
-        put_file(self, name, path)
+    def create_late(self: Archive, name: str, data: bytes) -> bool:
+        if folders[1].name.encode() in data and not first.status()["snapshot"]:
+            first.offer(wanted(folders[0]))
+            wait_until(lambda: first.status()["snapshot"] == 1 and first.status()["state"] == "idle", 60)
+        return create(self, name, data)
 
-    monkeypatch.setattr(Archive, "put_file", put_slowly)
-    first.offer(wanted(folders[0]))
-    wait_until(lambda: first.status()["snapshot"] == 1 and first.status()["state"] == "idle", 60)
+    monkeypatch.setattr(Archive, "create", create_late)
     second.offer(wanted(folders[1]))
-    failures = second.status()["failures"]
-    wait_until(lambda: second.status()["failures"] > failures, 60)
+    assert "belongs to other data" in wait_until(lambda: second.status()["last_error"], 60)
     for each in (first, second):
         each.stop(60)
     found = contents(f"{url}/race")
+    del found["owner"]
     assert "snapshots/0000000001/manifest.json" in found
     assert {name: (folders[0] / name).read_bytes() for name in found} == found
 

@@ -59,7 +59,7 @@ class Hosts(Network):
 
         def birth_ns(folder):
             real = real_birth_ns(folder), (folder / "snapshots").stat().st_ino
-            return self._births.setdefault(real, clock.time_ns() + len(self._births))
+            return real[0] and self._births.setdefault(real, clock.time_ns() + len(self._births))
 
         self.patch(birth, birth_ns=birth_ns)
         self.patch(rounds, ROUND_LOOKS=1)

@@ -2,10 +2,13 @@
 
 import errno
 import fcntl
+import itertools
 
 import pytest
 
-from tests.simulation import survival
+from shmcache.persistence import birth
+from shmcache.server.supervisor.startup_data import role as stored_role
+from tests.simulation import network, survival
 from tests.simulation.test_survival import deployed, leads_alone, saved, written
 
 
@@ -55,6 +58,7 @@ def test_a_copy_with_the_originals_inode_number_does_not_get_its_role(before, af
         return generation.to_bytes(len(buffer), "little")
 
     monkeypatch.setattr(fcntl, "ioctl", ioctl)
+    monkeypatch.setattr(birth, "birth_ns", lambda _: 0)
     generation = before
     world = deployed("ba")
     world.switchover("a", "b")
@@ -64,3 +68,21 @@ def test_a_copy_with_the_originals_inode_number_does_not_get_its_role(before, af
     generation, world.down["x"] = after, world.down.pop("a")
     world.start("x")
     assert world.nodes["x"].status()["role"] == role
+    network.current.close()
+
+
+@pytest.mark.parametrize("system", ["btrfs", "overlayfs"])
+def test_the_birth_time_tells_a_copy_where_inodes_do_not(system, monkeypatch):
+    """Fresh btrfs volumes repeat their inodes, and overlayfs changes them at each mount."""
+    inodes = itertools.repeat(7) if system == "btrfs" else itertools.count(7)
+    monkeypatch.setattr(stored_role, "_inode", lambda _: next(inodes))
+    world = deployed("ba")
+    world.switchover("a", "b")
+    written(world, "b", "a")
+    if system == "btrfs":
+        world.copy("a", "x")
+    else:
+        world.power_off("a")
+        world.down["x"] = world.down.pop("a")
+        world.start("x")
+    assert world.nodes["x"].status()["role"] == ("primary" if system == "btrfs" else "replica")

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 from shmcache.limits import PEER_CONNECTIONS_MAX, PEER_WAIT_S, SEEN_SAVE_S
 from shmcache.protocol.shm.replication import Word
 
-from .greeting import Refusal
-from .messages import Welcome
-from .receiving.positions import Positions
-from .succession.seen import OPEN_MS, Seen, Span
+from ..greeting import Refusal
+from ..messages import Welcome
+from ..receiving.positions import Positions
+from .seen import OPEN_MS, Seen, Span
 
 if TYPE_CHECKING:
-    from .node import Node
+    from ..node import Node
 
 _HEARTBEAT_LEAD_MS = 50
 """A worker may take so long from reading its clock to logging the write."""
