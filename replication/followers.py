@@ -74,7 +74,7 @@ class Followers:
             members=node.state.ancestry.members,
             current_ms=node.region.word(Word.CURRENT_AS_OF_MS),
             release=node.logs.snapshot.release,
-            seen=node.peers.offer() if hello.merge else None,
+            seen=node.peers.offer(hello.node) if hello.merge else None,
             is_catching_up=node.peers.is_catching_up or None,
         )
 

@@ -256,6 +256,8 @@ class Relay:
             case messages.Fetch(shard=shard) | messages.GetSlice(shard=shard) if shard >= node.logs.shards:
                 raise ResponseError("PROTOCOL", f"there is no shard {shard}")
             case messages.Hello():
+                for link in roles.links.values() if call.merge and state.merges else ():
+                    link.retry_if_from(call.node)
                 return self.followers.welcome(caller.route, call)
             case messages.Fetch(shard, position, most, start):
                 return node.publisher.fetches.fetch(shard, position, most, start, state.history, state.epoch)

@@ -114,6 +114,17 @@ class Link:
         if isinstance(self._stage, (Stream, Handshake)):
             self._go_down(LinkError(reason))
 
+    def retry_if_from(self, node: int) -> None:
+        """An active-active peer has returned, and waits for this link."""
+        is_closed = self._stage == Down(inf)
+        if (
+            self.state in ("down", "resolving")
+            and not is_closed
+            and self.latest
+            and self.latest.welcome.node == node
+        ):
+            self._disconnect(Down(self._node.context.now), self._error)
+
     def close(self) -> None:
         """Records that the workers already have still count for the positions."""
         self._disconnect(Down(inf), "the role of this instance is changing")

@@ -32,7 +32,8 @@ class _Other:
     positions: Positions | None = None
     is_merged: bool = False
     """All that it had at this handshake has arrived."""
-    was_merged: bool = False
+    merged_at: float | None = None
+    """When that first happened."""
     known_ms: int = 0
 
 
@@ -41,6 +42,8 @@ class Peers:
         self._node, self._state, self._context = node, node.state, node.context
         self._others: dict[str, _Other] = {}
         self._seen = node.state.ancestry.seen or Seen()
+        self._greeted: set[int] = set()
+        """The nodes that have connected while this one was catching up."""
         self._turn = ""
         """Syncs take turns, because an entry has only one mark."""
         self._saved_heads: dict[int, int] = {}
@@ -59,7 +62,7 @@ class Peers:
     @property
     def unreached(self) -> list[str]:
         """The peers that this one has not caught up with since its relay started."""
-        return [address for address, other in self._others.items() if not other.was_merged]
+        return [address for address, other in self._others.items() if other.merged_at is None]
 
     @property
     def _now_ms(self) -> int:
@@ -67,10 +70,12 @@ class Peers:
         return max(self._context.unix_ms, self._newest_ms)
 
     # --- handshakes ---------------------------------------------------------------------------------
-    def offer(self) -> Seen | None:
-        """For the handshake. The policy may begin to evict during the sync that follows."""
+    def offer(self, node: int) -> Seen | None:
+        """For that node's handshake. The policy may begin to evict during the sync that follows."""
         if not self._others:
             return None
+        if self.is_catching_up:
+            self._greeted.add(node)
         self.save()
         return replace(self._seen, evicts=max(self._seen.evicts, self._evicts))
 
@@ -101,7 +106,7 @@ class Peers:
         return self._turn == address
 
     def removable(self, welcome: Welcome, *, has_gap: bool) -> tuple[Span, ...]:
-        """The writes whose keys a sync deletes if the other peer lacks them. `has_gap`: since the handshake."""
+        """The writes whose keys a sync deletes if the other peer lacks them. `has_gap`: a log overrun."""
         if (other := welcome.seen) is None or other.evicts > self._evicts:
             return ()
         has_returned = bool(welcome.is_catching_up) and not self.is_catching_up
@@ -135,7 +140,8 @@ class Peers:
 
     def _advance(self, other: _Other, welcome: Welcome, positions: Positions) -> None:
         if not other.is_merged and positions.has_applied(welcome.heads):
-            other.is_merged = other.was_merged = True
+            other.is_merged = True
+            other.merged_at = other.merged_at or self._context.now
             if welcome.seen:
                 self._seen = self._seen.merged(welcome.seen, self._evicts, self._now_ms)
                 self._saved_heads = {}
@@ -147,10 +153,11 @@ class Peers:
                 span = Span(welcome.node, first_ms, other.known_ms)
                 self._seen = self._seen.with_spans((span,), self._now_ms)
 
-    @staticmethod
-    def _is_awaited(other: _Other, now: float) -> bool:
-        is_reached = now < other.heard_at + PEER_WAIT_S and other.connections <= PEER_CONNECTIONS_MAX
-        return is_reached and not other.was_merged
+    def _is_awaited(self, other: _Other, now: float) -> bool:
+        if other.merged_at is None or other.welcome is None:
+            return now < other.heard_at + PEER_WAIT_S and other.connections <= PEER_CONNECTIONS_MAX
+        # A peer that connected later would have missed writes, and its sync might sweep what this one evicts.
+        return other.welcome.node not in self._greeted and now < other.merged_at + PEER_WAIT_S
 
     def _serve(self) -> None:
         self.is_catching_up = False

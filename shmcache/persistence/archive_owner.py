@@ -68,7 +68,7 @@ class Ownership:
         return Owner(self._instance, directory, now_ms, self._every_ms), born_ns // 10**6 or self._started_ms
 
     def judge(self, root: Archive, end: HistoryEnd | None = None) -> Right:
-        """Raises ArchiveError instead of REFUSED. `end`: of the newest history, if the archive has no owner."""
+        """Raises ArchiveError instead of REFUSED. `end`: of the history that it would continue."""
         (own, born_ms), owner = self._own(), read_owner(root)
         if owner is not None:
             right, name = right_of(own, born_ms, owner), owner.instance

@@ -123,6 +123,21 @@ def test_keys_that_a_full_peer_has_deleted_do_not_return(tmp_path):
         assert client.exists(*kept) > 0.95 * len(kept)
 
 
+def test_a_large_peer_keeps_the_keys_that_a_returning_small_one_has_evicted(tmp_path):
+    with peers(tmp_path, workers=1) as (a, b), connect(a) as client:
+        b.stop()
+        b.start(memory="16MB", cold=True)
+        fill(client, "filler", 8_000)
+        settle(a, b)
+        power_off(b)
+        fill(client, "later", 500)
+        time.sleep(4)
+        b.start()
+        fill(client, "last", 500)
+        settle(a, b)
+        assert client.dbsize() == 9_000
+
+
 @pytest.mark.parametrize("remedy", ["restore both", "empty the other"])
 def test_a_restore_is_not_undone_by_the_other_peer(tmp_path, remedy):
     with peers(tmp_path) as (a, b):

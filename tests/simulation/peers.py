@@ -24,11 +24,12 @@ from tests.simulation.promises import Oracle
 
 STEPS = tuple(
     "write write write renew renew flood hot count count outage outage outage isolate isolate recover "
-    "overrun save relay stop".split()
+    "overrun save relay stop absence".split()
 )
 ENDINGS = *["none"] * 8, "restore", "twins"
 KNOWN_AFTER_MS = 2_400
 TTL_MS = 4_000
+TOMBSTONE_LIFE_MS = 120_000
 FIELDS = 6
 FILLER = bytes(6_000)
 
@@ -166,7 +167,8 @@ class Operator:
     def begin(self, *, has_twins):
         world, is_full = self.world, self.choice((False, True))
         options = {"memory": "4MB", "hash_compact_entries": 2, "instance": "peer"}
-        options |= {"tombstone_life": self.choice((3_600_000, 3_600_000, 30_000))}
+        options |= {"tombstone_life": TOMBSTONE_LIFE_MS}
+        options |= {} if is_full else self.choice(({}, {"policy": "noeviction"}))
         for number, name in enumerate(self.names):
             storage = "aof" if name == "a" else self.choice(("aof", "aof", "snapshots", "memory"))
             peers = [address(other) for other in self.names if other != name]
@@ -256,6 +258,16 @@ class Operator:
             if name != "a" and self.choice((False, False, True)):
                 world.lose(name)
                 world.lose_disk(name)
+
+    def absence(self):
+        """It outlasts the tombstones."""
+        self.meet()
+        self.outage()
+        self.write()
+        self.world.run(600)
+        self.world.t += TOMBSTONE_LIFE_MS
+        self.world.run(1_200)
+        self.meet()
 
     def stop(self):
         if (name := self.choice(self.names)) in self.world.nodes and len(self.world.nodes) > 1:

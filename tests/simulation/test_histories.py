@@ -72,7 +72,7 @@ FAULTS = {
         (operators.history, 0),
     ),
     "b3418a14: a node that has lost a shard ranks like a complete one": (
-        (Steering, "_rank", ", Completeness.MIXED: PARTIAL_STAMP", ""),
+        (Steering, "_rank", "if is_mixed else", "if False else"),
         (cluster, 12),
     ),
 }

@@ -30,6 +30,7 @@ from ...common.options import Json
 from ..bulk.usage import role_of
 from ..common import temporary
 from ..common.cores import on_cores
+from ..common.launcher import free_port
 from ..common.plot import Plot
 from ..common.results import Row, emit
 from .against_roles import role_times
@@ -46,6 +47,7 @@ class Durability(StrEnum):
     AOF = "aof"
     ACK = "ack"
     FULL = "full"
+    PEERS = "peers"
 
 
 class Tcp(StrEnum):
@@ -71,7 +73,7 @@ def against(
         typer.Option(
             "--pipelines",
             help="Compare pipelines on four workers instead: in memory, with `--aof always`, with `--ack 1`, "
-            "or of new keys in a full cache.",
+            "of new keys in a full cache, or with an active-active peer.",
         ),
     ] = None,
     roles: Annotated[
@@ -169,6 +171,11 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
             options |= {"data_dir": f"{directory}/data", "aof": "always"}
         if pipelines is Durability.ACK:
             options |= {"listen": "tcp://127.0.0.1:0", "ack": 1}
+        if pipelines is Durability.PEERS:
+            own, other = (f"tcp://127.0.0.1:{free_port()}" for _ in range(2))
+            options |= {"listen": own, "peers": other, "node": 1}
+            peer = {"name": f"{name}-peer", "listen": other, "peers": own, "node": 2, "memory": 256 << 20}
+            running.enter_context(temporary.instance(prefix, python, workers=1, pin="false", **peer))
         query = ""
         if tcp or pipelines is Durability.MEMORY:
             options |= {"listen": "tcp://127.0.0.1:0"}
@@ -186,6 +193,8 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
             running.enter_context(
                 temporary.replica_of(name, prefix, python, workers=1, memory=256 << 20, pin="false")
             )
+        for one in (name, f"{name}-peer") if pipelines is Durability.PEERS else ():
+            temporary.wait_caught_up(one)
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             probe = _Probe(process)
             if not pipelines:

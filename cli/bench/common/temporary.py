@@ -63,16 +63,21 @@ def tcp_endpoint(name: str) -> str:
     return next(one for one in snapshot_of(name).router_endpoints if one.startswith("tcp:"))
 
 
+def wait_caught_up(name: str) -> None:
+    """Raises Unavailable."""
+
+    def link() -> Any:
+        return relay_call(name, "replicas", timeout=SYNC_S_MAX)["links"][0]
+
+    try:
+        wait_for("the replica", lambda: link()["caught_up"], 0.05, SYNC_S_MAX)
+    except Unavailable as error:
+        raise Unavailable(f"{error}: {link()['last_error']}") from None
+
+
 @contextlib.contextmanager
 def replica_of(primary: str, *launch: Any, **options: Any) -> Iterator[str]:
     """A replica of that instance, once it has caught up. `launch`: as for `instance`. Raises Unavailable."""
     with instance(*launch, name=f"{primary}-replica", replica_of=tcp_endpoint(primary), **options) as name:
-
-        def link() -> Any:
-            return relay_call(name, "replicas", timeout=SYNC_S_MAX)["links"][0]
-
-        try:
-            wait_for("the replica", lambda: link()["caught_up"], 0.05, SYNC_S_MAX)
-        except Unavailable as error:
-            raise Unavailable(f"{error}: {link()['last_error']}") from None
+        wait_caught_up(name)
         yield name

@@ -64,7 +64,7 @@ class PermitRenewal(Renewal):
         return (*lease, "PERMITS", self._most, "RECLAIM", *self._detail)
 
     def _confirm(self, reply: Sequence[Any], sent_at: float) -> bool:
-        """Whether the holder has a permit now. One with a new token may have been another holder's meanwhile."""
+        """Whether the holder has a permit now. One with a new token may have been another holder's."""
         token, confirmed_at = self._confirmed
         is_late = len(reply) > 2 and reply[1] != token and (real_seconds() - confirmed_at) * 1000 > reply[2]
         if reply[0] != LOAD or is_late:
