@@ -14,6 +14,7 @@ from shmcache.errors import ConfigError
 from shmcache.protocol.shm.persistence import PersistenceRegion, State
 from shmcache.protocol.shm.replication import ReplicationRegion
 from tests.cluster.simulation import settled
+from tests.persistence.calls import keeper_call
 from tests.replication.pairs import primary, wait_caught_up, wait_equal
 from tests.support import preloaded
 from tests.support.instance import running_instance, wait_until
@@ -119,7 +120,8 @@ def test_an_election_during_a_sync_takes_the_last_complete_state(etcd, has_files
         with shmcache.connect(b.url, timeout=SETTLE_S) as client:
             client.hset("large", mapping=dict.fromkeys(range(2_000), 1))
         wait_equal(a, b)
-        wait_until(lambda: not has_files or len(keys_on_disk(a.folder / "data")) == KEYS + 1, SETTLE_S)
+        if has_files:
+            keeper_call(a, "save")
         nodes.kill_host(a)
         with shmcache.connect(b.url, timeout=SETTLE_S) as client:
             wait_until(lambda: not memory_of(b).state.has_standby, SETTLE_S)

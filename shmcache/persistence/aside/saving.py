@@ -101,7 +101,9 @@ def _write_set(
         files.make_folder(directory / ASIDE)
     files.sync_folder(directory)
     new = directory / ASIDE / hidden
-    folders = sorted({new / snapshots.FOLDER, new / segments.FOLDER, *(new / name.parent for name in names)})
+    folders = sorted(
+        {new, new / snapshots.FOLDER, new / segments.FOLDER, *(new / name.parent for name in names)}
+    )
     files.remove_tree(new)
     try:
         for folder in folders:
