@@ -196,7 +196,10 @@ def test_a_time_whose_history_has_expired(tmp_path):
 @pytest.mark.slow
 def test_a_bucket_rule_has_deleted_all_before_the_newest_snapshot(tmp_path, folder):
     url = expired(tmp_path, "complete", "log", "snapshots").as_uri()
-    with running_instance(data_dir=folder, restore=url, archive=url, aof="always") as node:
+    # Only the name of the fixture's writer may take its archive over.
+    with running_instance(
+        name="tecb5c3c9ed", data_dir=folder, restore=url, archive=url, aof="always"
+    ) as node:
         assert execute(node, "MGET", "snapshot", "log") == [b"second", b"second"]
         wait_saved(node)
     assert not (tmp_path / "archive/log").exists()
