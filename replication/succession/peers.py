@@ -9,7 +9,7 @@ from shmcache.protocol.shm.replication import Word
 from ..greeting import Refusal
 from ..messages import Welcome
 from ..receiving.positions import Positions
-from .seen import OPEN_MS, Seen, Span
+from .seen import OPEN_MS, Base, Seen, Span
 
 if TYPE_CHECKING:
     from ..node import Node
@@ -94,15 +94,19 @@ class Peers:
         other = self._others[address]
         other.welcome, other.positions, other.is_merged = welcome, positions, False
         other.connections += 1
+        if welcome.seen:
+            self._seen = self._seen.with_bases(welcome.seen.bases, (), self._now_ms)
         if self._seen.restores is None:
             self._seen = replace(self._seen, restores=(welcome.seen and welcome.seen.restores) or 0)
-            self.save()
+        self.save()
 
     # --- syncs --------------------------------------------------------------------------------------
     def take_turn(self, address: str) -> bool:
         """Whether this link's sync may begin."""
         self._turn = self._turn or address
-        self._node.applier.seen = self._seen.spans
+        # A peer of an earlier release does not name its bases.
+        is_unknown = any(other.welcome and not other.welcome.seen for other in self._others.values())
+        self._node.applier.seen = self._seen.covers(() if is_unknown else self._seen.bases)
         return self._turn == address
 
     def removable(self, welcome: Welcome, *, has_gap: bool) -> tuple[Span, ...]:
@@ -112,7 +116,8 @@ class Peers:
         has_returned = bool(welcome.is_catching_up) and not self.is_catching_up
         if not (has_gap or self._seen.may_keep_removed(other, has_returned=has_returned)):
             return ()
-        return (*other.spans, Span(welcome.node, other.open_ms, OPEN_MS)) if other.open_ms else other.spans
+        spans = other.covers(self._seen.bases)
+        return (*spans, Span(welcome.node, other.open_ms, OPEN_MS)) if other.open_ms else spans
 
     # --- time ---------------------------------------------------------------------------------------
     def tick(self, now: float) -> None:
@@ -177,7 +182,11 @@ class Peers:
         self._newest_ms = max(info["last_stamp"] for info in infos) >> 16
         self._evicts = 0 if policy == "noeviction" else 1 if policy.startswith("volatile") else 2
         if seen.regions_ms not in (0, regions_ms):
-            seen = Seen(restores=seen.restores)
+            seen = Seen(restores=seen.restores, bases=seen.bases)
+        if not (seen.spans or seen.bases) and any(node.logs.keys()):
+            base = Base(self._now_ms, node.settings.node)
+            seen = seen.with_bases((base,), (base,), self._now_ms)
+        late_ms = max(seen.late_ms, self._seen.late_ms)
         seen = replace(
             seen,
             open_ms=seen.open_ms or (0 if self.is_catching_up else self._now_ms + 1),
@@ -188,6 +197,6 @@ class Peers:
         own = Span(node.settings.node, seen.open_ms, self._now_ms)
         # The own writes are here at once, so they are never late.
         seen = seen.with_spans((own,) if 0 < own.first_ms <= own.last_ms else (), self._now_ms)
-        self._seen = replace(seen, late_ms=self._seen.late_ms)
+        self._seen = replace(seen, late_ms=late_ms)
         self._state.ancestry = replace(self._state.ancestry, seen=self._seen)
         self._saved_heads, self._save_at = node.heads(), self._context.now + SEEN_SAVE_S

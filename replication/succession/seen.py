@@ -23,6 +23,21 @@ class Span(NamedTuple):
     last_ms: Ms
 
 
+class Base(NamedTuple):
+    """The data that a peer had when its vector began. No span says who else has had them."""
+
+    at_ms: Ms
+    node: Annotated[int, Field(ge=0, lt=1 << 16)]
+
+
+_BASES_MAX: Final = 64
+Bases = Annotated[tuple[Base, ...], Field(max_length=_BASES_MAX)]
+
+
+def _newest(*bases: Base) -> tuple[Base, ...]:
+    return tuple(sorted({*bases})[-_BASES_MAX:])
+
+
 def _joined(spans: list[Span]) -> list[Span]:
     """Of one node, sorted. Beyond the limit, the oldest gaps are closed."""
     joined = spans[:1]
@@ -57,6 +72,25 @@ class Seen:
     """How often an operator has taken these data back. None: they take the number of the first peer."""
     regions_ms: Ms = 0
     """When the newest shard was created. The spans say nothing about a later one."""
+    bases: Bases = ()
+    """The peer may have keys of these."""
+    whole_bases: Bases = ()
+    """It has had all of these."""
+
+    def with_bases(self, bases: Bases, whole: Bases, now_ms: int) -> Self:
+        known = _newest(*self.bases, *bases)
+        had = tuple(base for base in known if base in (*self.whole_bases, *whole))
+        late_ms = self.late_ms if had == self.whole_bases else now_ms
+        return replace(self, bases=known, whole_bases=had, late_ms=late_ms)
+
+    def covers(self, bases: Bases) -> tuple[Span, ...]:
+        """What this peer has had, of the keys of a peer with these bases."""
+        if not bases or not {*bases} <= {*self.whole_bases}:
+            return self.spans
+        # Node 0 is an instance that was no peer yet. The first span of each node is assigned last.
+        firsts = {0: OPEN_MS} | {span.node: span.first_ms for span in reversed(self.spans)}
+        until_ms = max(bases).at_ms
+        return (*self.spans, *(Span(node, 0, min(first_ms, until_ms)) for node, first_ms in firsts.items()))
 
     def with_spans(self, spans: tuple[Span, ...], now_ms: int) -> Self:
         by_node = groupby(sorted((*self.spans, *spans)), lambda span: span.node)
@@ -73,7 +107,7 @@ class Seen:
             # The keys that it has evicted may still come from a third peer.
             return self
         forgotten_ms = max(self.forgotten_ms, other.forgotten_ms)
-        merged = self.with_spans(other.spans, now_ms)
+        merged = self.with_spans(other.spans, now_ms).with_bases(other.bases, other.whole_bases, now_ms)
         return replace(merged, forgotten_ms=forgotten_ms, evicts=max(self.evicts, other.evicts))
 
     def may_keep_removed(self, other: "Seen", *, has_returned: bool) -> bool:
@@ -101,4 +135,5 @@ def after_boot(stored: Seen | None, files_ms: int, *, is_restored: bool) -> Seen
         for span in stored.spans
         if span.first_ms <= last_ms and files_ms >= stored.late_ms
     )
-    return replace(stored, spans=spans, open_ms=0, regions_ms=0)
+    whole_bases = stored.whole_bases if files_ms >= stored.late_ms else ()
+    return replace(stored, spans=spans, whole_bases=whole_bases, open_ms=0, regions_ms=0)

@@ -6,6 +6,7 @@ Only the servers of the previous release run beside ours. `test_older_servers.py
 import json
 import os
 import sys
+import time
 from pathlib import Path
 
 import psutil
@@ -17,6 +18,7 @@ from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.replication.test_libraries import text as library
 from tests.replication.test_libraries import wait_names
+from tests.replication.test_returning_peers import connect, peers, power_off, settle
 from tests.support.instance import instance_folder, remove_objects, role_of, running_instance, wait_until
 from tests.support.releases import LATEST, cases, output, release_python, served_by
 from tests.support.wheels import BUILD_S_MAX
@@ -144,6 +146,27 @@ def test_replication_between_the_releases(previous: str, old_is_primary: bool):
             wait_until(lambda: copy.hget("h", "late"), 60, "the last write")
             assert (copy.dbsize(), len(copy.hgetall("h")), copy.get("k1")) == (26 + len(bulk), 2001, b"2")
             assert copy.mget(list(bulk)) == list(bulk.values())
+
+
+def test_peers_of_both_releases_merge_and_their_keys_stay_deleted_after_the_upgrade(previous: str, tmp_path: Path):
+    with peers(tmp_path, prefix=served_by(previous), tombstone_life="1s") as (a, b):
+        for step, upgraded in enumerate((a, b)):
+            with connect(a) as first, connect(b) as second:
+                first.mset({f"a{step}": 1, f"deleted a{step}": 1})
+                second.mset({f"b{step}": 1, f"deleted b{step}": 1})
+            settle(a, b)
+            upgraded.stop()
+            upgraded.prefix = []
+            upgraded.start()
+        settle(a, b)
+        power_off(b)
+        with connect(a) as first:
+            assert first.delete(*first.keys("deleted*")) == 4
+            time.sleep(4)
+            b.start()
+            settle(a, b)
+            with connect(b) as second:
+                assert sorted(first.keys()) == sorted(second.keys()) == [b"a0", b"a1", b"b0", b"b1"]
 
 
 def check_forwarding(first: list[str], second: list[str], *clients: str):

@@ -123,6 +123,28 @@ def test_keys_that_a_full_peer_has_deleted_do_not_return(tmp_path):
         assert client.exists(*kept) > 0.95 * len(kept)
 
 
+def test_keys_from_before_the_peers_met_are_merged_and_stay_deleted(tmp_path):
+    with peers(tmp_path, tombstone_life="1s") as pair:
+        for at, instance in enumerate(pair):
+            instance.stop()
+            with running_instance(data_dir=tmp_path / f"plain{at}", aof="everysec") as plain:
+                with connect(plain) as client:
+                    client.mset({f"kept{at}": 1, f"deleted{at}": 1})
+                    keeper_call(plain, "save")
+        for at, instance in enumerate(pair):
+            instance.start(data_dir=tmp_path / f"plain{at}", cold=True)
+        settle(*pair)
+        a, b = pair
+        power_off(b)
+        with connect(a) as client:
+            assert client.delete("deleted0", "deleted1") == 2
+            time.sleep(4)
+            b.start(data_dir=tmp_path / "plain1", cold=False)
+            settle(a, b)
+            with connect(b) as returned:
+                assert sorted(client.keys()) == sorted(returned.keys()) == [b"kept0", b"kept1"]
+
+
 def test_a_large_peer_keeps_the_keys_that_a_returning_small_one_has_evicted(tmp_path):
     with peers(tmp_path, workers=1) as (a, b), connect(a) as client:
         b.stop()

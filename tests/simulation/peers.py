@@ -169,15 +169,27 @@ class Operator:
         options = {"memory": "4MB", "hash_compact_entries": 2, "instance": "peer"}
         options |= {"tombstone_life": TOMBSTONE_LIFE_MS}
         options |= {} if is_full else self.choice(({}, {"policy": "noeviction"}))
+        were_plain = not has_twins and self.choice((False, False, True))
         for number, name in enumerate(self.names):
             storage = "aof" if name == "a" else self.choice(("aof", "aof", "snapshots", "memory"))
             peers = [address(other) for other in self.names if other != name]
-            world.add(name, "", storage, node=1 if has_twins else 1 + number, peers=peers, **options)
+            as_peer = {"node": 1 if has_twins else 1 + number, "peers": peers}
+            world.add(name, "", storage, **options | ({} if were_plain else as_peer))
+            if were_plain:
+                world.wait(lambda name=name: world.serves(name))
+                for key in sorted({*self.keys})[number :: len(self.names)]:
+                    world.change(name, key, "set")
+                world.stop(name)
+                world.down[name].arguments |= as_peer
+        world.random.shuffle(waiting := [*world.down])
+        for name in waiting:
+            world.start(name)
+            world.run(self.choice((0, 0, 4_000)))
         world.wait(lambda: all(map(world.serves, self.names)))
         if is_full and not has_twins:
             world.is_full = True
             world.fill("a", 700)
-        for key in dict.fromkeys(self.keys):
+        for key in sorted({*self.keys} - {*world.writes}):
             world.change("a", key, "set")
 
     def serving(self):
