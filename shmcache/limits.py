@@ -570,7 +570,7 @@ SEEN_SAVE_S: Final = 1.0
 """How often a peer that takes writes stores its version vector."""
 SEEN_LAG_MS: Final = 1_000
 """A crash makes a peer forget that it has seen the last writes of so long. Older ones count as late."""
-SEEN_SLACK_MS: Final = 2_000
+SEEN_SLACK_MS: Final = 500
 """A running peer that has missed at most so much of a returning one deletes no key for its absence there."""
 SEEN_SPANS_MAX: Final = 512
 IDENTITY_SAVE_MS: Final = 100

@@ -168,6 +168,8 @@ class Handshake:
             )
         except ReleaseMismatch as error:
             raise TooOld(str(error)) from None
+        if welcome.replica_id == own.replica_id:
+            node.peers.forget(self._remote.address)
         check(welcome, own)
         if node.state.merges:
             node.peers.check(self._remote.address, welcome)

@@ -194,7 +194,7 @@ class Sync:
             return
         merges, peers = self._node.state.merges, self._node.peers
         if merges and phase == "marking":
-            if not peers.take_turn(self._remote.address):
+            if not peers.take_turn(self._remote.address, self._welcome):
                 return
             self._removable = peers.removable(self._welcome, has_gap=self._has_gap) or self._removable
         numbers, mask = [n for n, shard in enumerate(self._shards) if shard.phase == phase], 0

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from shmcache.limits import PEER_CONNECTIONS_MAX, PEER_WAIT_S, SEEN_SAVE_S
+from shmcache.limits import PEER_CONNECTIONS_MAX, PEER_WAIT_S, SEEN_SAVE_S, SEEN_SLACK_MS
 from shmcache.protocol.shm.replication import Word
 
 from ..greeting import Refusal
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 _HEARTBEAT_LEAD_MS = 50
 """A worker may take so long from reading its clock to logging the write."""
+_DROPPED_AT_LOAD = 1
+"""As in `layout/header.rs`."""
 _SAME_NUMBER = "both have --node {}, so they ignore each other's writes: restart one with another number"
 _RESTORED = (
     "one of them was restored to an earlier state, which the other would undo: restore both, or start the "
@@ -44,6 +46,9 @@ class Peers:
         self._seen = node.state.ancestry.seen or Seen()
         self._greeted: set[int] = set()
         """The nodes that have connected while this one was catching up."""
+        self._at_start = self._seen
+        self._merged: dict[str, Seen] = {}
+        """The vectors that were merged in while this peer was catching up."""
         self._turn = ""
         """Syncs take turns, because an entry has only one mark."""
         self._saved_heads: dict[int, int] = {}
@@ -58,6 +63,7 @@ class Peers:
             self._node.region.store(Word.PEERS_KNOWN_MS, OPEN_MS)
         else:
             self.save()
+            self._at_start = self._seen
 
     @property
     def unreached(self) -> list[str]:
@@ -83,31 +89,45 @@ class Peers:
         """Raises Refusal if the data must not be merged."""
         if other.node and other.node == self._node.settings.node:
             reason = _SAME_NUMBER.format(other.node)
-        elif other.seen and self._seen.undoes_restore(other.seen):
+        elif other.seen and (self._seen.undoes_restore(other.seen) or other.seen.undoes_restore(self._seen)):
             reason = _RESTORED
         else:
             return
         self._node.conflicts.add(address, reason)
         raise Refusal(reason)
 
+    def forget(self, address: str) -> None:
+        """`--peers` names this instance itself."""
+        if len(self._others) > 1:
+            self._others.pop(address, None)
+
     def follow(self, address: str, welcome: Welcome, positions: Positions) -> None:
         other = self._others[address]
         other.welcome, other.positions, other.is_merged = welcome, positions, False
         other.connections += 1
         if welcome.seen:
-            self._seen = self._seen.with_bases(welcome.seen.bases, (), self._now_ms)
-        if self._seen.restores is None:
-            self._seen = replace(self._seen, restores=(welcome.seen and welcome.seen.restores) or 0)
-        self.save()
+            self._seen = self._seen.following(welcome.seen, self._now_ms)
+            self.save()
 
     # --- syncs --------------------------------------------------------------------------------------
-    def take_turn(self, address: str) -> bool:
+    def take_turn(self, address: str, welcome: Welcome) -> bool:
         """Whether this link's sync may begin."""
         self._turn = self._turn or address
-        # A peer of an earlier release does not name its bases.
-        is_unknown = any(other.welcome and not other.welcome.seen for other in self._others.values())
-        self._node.applier.seen = self._seen.covers(() if is_unknown else self._seen.bases)
+        if self._turn == address:
+            self._node.applier.seen = self._skipped(welcome.seen)
         return self._turn == address
+
+    def _skipped(self, sender: Seen | None) -> tuple[Span, ...]:
+        """The writes that a sync does not bring back."""
+        if sender is None or not self.is_catching_up:
+            return self._seen.covers(sender.bases if sender else ())
+        vectors = [self._at_start]
+        for one in self._merged.values():
+            # If the sender is up to date with that peer, the keys that only the sender has are evictions.
+            forgotten_ms = max(self._seen.forgotten_ms, one.as_of_ms - SEEN_SLACK_MS)
+            if sender.may_keep_removed(replace(one, forgotten_ms=forgotten_ms)):
+                vectors.append(one)
+        return tuple({span for one in vectors for span in one.covers(sender.bases)})
 
     def removable(self, welcome: Welcome, *, has_gap: bool) -> tuple[Span, ...]:
         """The writes whose keys a sync deletes if the other peer lacks them. `has_gap`: a log overrun."""
@@ -116,8 +136,8 @@ class Peers:
         has_returned = bool(welcome.is_catching_up) and not self.is_catching_up
         if not (has_gap or self._seen.may_keep_removed(other, has_returned=has_returned)):
             return ()
-        spans = other.covers(self._seen.bases)
-        return (*spans, Span(welcome.node, other.open_ms, OPEN_MS)) if other.open_ms else spans
+        later = (Span(welcome.node, other.open_ms, OPEN_MS),) if other.open_ms else ()
+        return other.with_spans(later, 0).covers(self._seen.bases)
 
     # --- time ---------------------------------------------------------------------------------------
     def tick(self, now: float) -> None:
@@ -126,7 +146,7 @@ class Peers:
         for address, other in self._others.items():
             if other.welcome and other.positions and other.positions.is_open:
                 other.heard_at = now
-                self._advance(other, other.welcome, other.positions)
+                self._advance(address, other.welcome, other.positions)
             else:
                 other.is_merged = False
             if self._turn == address and (other.heard_at < now or not self._lacks_sync(other)):
@@ -143,13 +163,16 @@ class Peers:
     def _lacks_sync(other: _Other) -> bool:
         return not other.is_merged or (other.positions is not None and other.positions.is_copying)
 
-    def _advance(self, other: _Other, welcome: Welcome, positions: Positions) -> None:
+    def _advance(self, address: str, welcome: Welcome, positions: Positions) -> None:
+        other = self._others[address]
         if not other.is_merged and positions.has_applied(welcome.heads):
             other.is_merged = True
             other.merged_at = other.merged_at or self._context.now
             if welcome.seen:
                 self._seen = self._seen.merged(welcome.seen, self._evicts, self._now_ms)
                 self._saved_heads = {}
+                if self.is_catching_up and welcome.seen.evicts <= self._evicts:
+                    self._merged[address] = welcome.seen
         if not self._lacks_sync(other):
             other.known_ms = max(other.known_ms, positions.current_as_of_ms - _HEARTBEAT_LEAD_MS)
             # Its earlier writes count only by its own vector, because it may have lost some.
@@ -181,10 +204,21 @@ class Peers:
         regions_ms, policy = max(info["created_ms"] for info in infos), infos[0]["policy"]
         self._newest_ms = max(info["last_stamp"] for info in infos) >> 16
         self._evicts = 0 if policy == "noeviction" else 1 if policy.startswith("volatile") else 2
-        if seen.regions_ms not in (0, regions_ms):
-            seen = Seen(restores=seen.restores, bases=seen.bases)
-        if not (seen.spans or seen.bases) and any(node.logs.keys()):
-            base = Base(self._now_ms, node.settings.node)
+        # Later elements would rebuild only a part of a collection that did not fit into the memory.
+        lacks_collection = not seen.regions_ms and any(
+            info["forgotten_ms"] & _DROPPED_AT_LOAD for info in infos
+        )
+        former = seen.node if seen.node != node.settings.node else 0
+        if former or lacks_collection or seen.regions_ms not in (0, regions_ms):
+            seen = replace(seen.emptied(), tails=())
+        tails = (tail._replace(last_ms=min(tail.last_ms, self._newest_ms)) for tail in seen.tails)
+        seen = replace(seen, tails=tuple(tail for tail in tails if tail.first_ms <= tail.last_ms))
+        if seen.tails and not self.unreached:
+            # The other peers have sent what the files lacked.
+            seen = replace(seen.with_spans(seen.tails, self._now_ms), tails=())
+        if (former or not (seen.spans or seen.bases)) and any(node.logs.keys()):
+            base = Base(self._now_ms, node.settings.node, "copy" if seen.is_copy else "own")
+            base = Base(self._now_ms, former, "renumbered") if former else base
             seen = seen.with_bases((base,), (base,), self._now_ms)
         late_ms = max(seen.late_ms, self._seen.late_ms)
         seen = replace(
@@ -193,6 +227,7 @@ class Peers:
             forgotten_ms=max(seen.forgotten_ms, *(info["forgotten_ms"] for info in infos)),
             evicts=max(seen.evicts, self._evicts * any(info["evicted"] for info in infos)),
             regions_ms=regions_ms,
+            node=node.settings.node,
         )
         own = Span(node.settings.node, seen.open_ms, self._now_ms)
         # The own writes are here at once, so they are never late.

@@ -6,19 +6,20 @@ keeps its number, so each number has several spans instead of one end. Times are
 
 from dataclasses import dataclass, replace
 from itertools import groupby
-from typing import Annotated, Final, NamedTuple, Self
+from typing import Annotated, Final, Literal, NamedTuple, Self, TypeVar
 
 from pydantic import Field
 
 from shmcache.limits import SEEN_LAG_MS, SEEN_SLACK_MS, SEEN_SPANS_MAX
 
 Ms = Annotated[int, Field(ge=0, lt=1 << 48)]
+Number = Annotated[int, Field(ge=0, lt=1 << 16)]
 OPEN_MS: Final = (1 << 48) - 1
 _SPANS_OF_NODE_MAX: Final = 16
 
 
 class Span(NamedTuple):
-    node: Annotated[int, Field(ge=0, lt=1 << 16)]
+    node: Number
     first_ms: Ms
     last_ms: Ms
 
@@ -27,15 +28,26 @@ class Base(NamedTuple):
     """The data that a peer had when its vector began. No span says who else has had them."""
 
     at_ms: Ms
-    node: Annotated[int, Field(ge=0, lt=1 << 16)]
+    node: Number
+    kind: Literal["own", "copy", "renumbered"] = "own"
+    """A copy comes from an archive or another directory. `renumbered`: `node` is its former number."""
 
 
-_BASES_MAX: Final = 64
-Bases = Annotated[tuple[Base, ...], Field(max_length=_BASES_MAX)]
+class Restore(NamedTuple):
+    """An operator has taken a peer's data back to an earlier state."""
+
+    at_ms: Ms
+    node: Number
+    to_ms: Ms
 
 
-def _newest(*bases: Base) -> tuple[Base, ...]:
-    return tuple(sorted({*bases})[-_BASES_MAX:])
+_EVENTS_MAX: Final = 64
+Bases = Annotated[tuple[Base, ...], Field(max_length=_EVENTS_MAX)]
+Event = TypeVar("Event", Base, Restore)
+
+
+def _newest(*events: Event) -> tuple[Event, ...]:
+    return tuple(sorted({*events})[-_EVENTS_MAX:])
 
 
 def _joined(spans: list[Span]) -> list[Span]:
@@ -68,8 +80,15 @@ class Seen:
     """Up to this time, a removed version may have left no tombstone."""
     evicts: Annotated[int, Field(ge=0, le=2)] = 0
     """What else a missing key can mean. 0: nothing. 1: an eviction, if it had a TTL. 2: an eviction."""
-    restores: Annotated[int, Field(ge=0, lt=1 << 32)] | None = None
-    """How often an operator has taken these data back. None: they take the number of the first peer."""
+    node: Number = 0
+    tails: Annotated[tuple[Span, ...], Field(max_length=_SPANS_OF_NODE_MAX)] = ()
+    """Own writes before a crash, of which the files may lack the last. Whoever merges the data has the rest."""
+    restores: Annotated[tuple[Restore, ...], Field(max_length=_EVENTS_MAX)] = ()
+    """The own one, and those of the peers that it has followed."""
+    files_ms: Ms = 0
+    """The peer has loaded writes up to this time, which no span covers."""
+    is_copy: bool = False
+    """Of those files."""
     regions_ms: Ms = 0
     """When the newest shard was created. The spans say nothing about a later one."""
     bases: Bases = ()
@@ -83,10 +102,28 @@ class Seen:
         late_ms = self.late_ms if had == self.whole_bases else now_ms
         return replace(self, bases=known, whole_bases=had, late_ms=late_ms)
 
+    def following(self, other: "Seen", now_ms: int) -> Self:
+        """Before that peer's data arrive."""
+        restores, files_ms = _newest(*self.restores, *other.restores), max(self.files_ms, other.files_ms)
+        return replace(self.with_bases(other.bases, (), now_ms), restores=restores, files_ms=files_ms)
+
+    def emptied(self) -> Self:
+        """For data that lack writes which this vector has."""
+        files_ms = max(self.files_ms, self.as_of_ms)
+        return replace(self, spans=(), whole_bases=(), open_ms=0, regions_ms=0, files_ms=files_ms)
+
+    def _has_node(self, node: int, before_ms: int) -> bool:
+        return any(span.node == node and span.first_ms < before_ms for span in self.spans)
+
     def covers(self, bases: Bases) -> tuple[Span, ...]:
         """What this peer has had, of the keys of a peer with these bases."""
-        if not bases or not {*bases} <= {*self.whole_bases}:
-            return self.spans
+        lacking = [base for base in bases if base not in self.whole_bases]
+        # A copy under a known number replaces that peer, and has no other keys.
+        lacking = [one for one in lacking if one.kind != "copy" or not self._has_node(one.node, one.at_ms)]
+        if lacking or not bases:
+            # Two peers may have written under one number.
+            shared = {base.node for base in lacking if base.kind == "renumbered"}
+            return tuple(span for span in self.spans if span.node not in shared)
         # Node 0 is an instance that was no peer yet. The first span of each node is assigned last.
         firsts = {0: OPEN_MS} | {span.node: span.first_ms for span in reversed(self.spans)}
         until_ms = max(bases).at_ms
@@ -107,33 +144,47 @@ class Seen:
             # The keys that it has evicted may still come from a third peer.
             return self
         forgotten_ms = max(self.forgotten_ms, other.forgotten_ms)
-        merged = self.with_spans(other.spans, now_ms).with_bases(other.bases, other.whole_bases, now_ms)
+        merged = self.with_spans((*other.spans, *other.tails), now_ms)
+        merged = merged.with_bases(other.bases, other.whole_bases, now_ms)
         return replace(merged, forgotten_ms=forgotten_ms, evicts=max(self.evicts, other.evicts))
 
-    def may_keep_removed(self, other: "Seen", *, has_returned: bool) -> bool:
+    def may_keep_removed(self, other: "Seen", *, has_returned: bool = False) -> bool:
         """Whether the other peer may have removed a key unnoticed, and without a tombstone.
 
         `has_returned`: only the other one was away. Its last moments then cost this peer no keys.
         """
-        both = self.with_spans(other.spans, 0).spans
+        both = self.with_spans((*other.spans, *other.tails), 0).spans
         missed_ms = _length_ms(both, other.forgotten_ms) - _length_ms(self.spans, other.forgotten_ms)
-        return missed_ms > (SEEN_SLACK_MS if has_returned else 0)
+        # Its log has all that it removed, and two vectors differ a little in where a third peer's spans end.
+        has_log = any(span.node == other.node and span.last_ms >= other.forgotten_ms for span in self.spans)
+        return missed_ms > (SEEN_SLACK_MS if has_returned or has_log else 0)
 
     def undoes_restore(self, other: "Seen") -> bool:
-        return None not in (self.restores, other.restores) and self.restores != other.restores
+        """Whether this peer may have writes that a restore of the other one has taken back."""
+        return any(
+            any(span.first_ms <= to_ms for span in self.spans)
+            or self._has_node(node, at_ms)
+            or to_ms < self.files_ms < at_ms
+            for at_ms, node, to_ms in other.restores
+            if (at_ms, node, to_ms) not in self.restores
+        )
 
 
-def after_boot(stored: Seen | None, files_ms: int, *, is_restored: bool) -> Seen:
-    """`files_ms`: the loaded files have all that the peer had until then. 0: it starts empty."""
-    if is_restored:
-        return Seen(restores=1 + ((stored and stored.restores) or 0))
+def after_boot(stored: Seen | None, files_ms: int, *, is_whole: bool, is_copy: bool) -> Seen:
+    """`files_ms`: the loaded files have all that the peer had until then. 0: it starts empty.
+
+    `is_whole`: they have everything, after a graceful stop.
+    """
     if stored is None or not files_ms:
-        return Seen()
-    last_ms = OPEN_MS if files_ms >= stored.as_of_ms else files_ms - SEEN_LAG_MS
+        return Seen(files_ms=files_ms, is_copy=is_copy)
+    if stored.open_ms:
+        # The relay ends it at the newest stamp that was loaded.
+        tails = *stored.tails, Span(stored.node, stored.open_ms, OPEN_MS)
+        stored = replace(stored, tails=tails[-_SPANS_OF_NODE_MAX:])
+    if not is_whole and files_ms < stored.late_ms:
+        return stored.emptied()
+    last_ms = OPEN_MS if is_whole or files_ms >= stored.as_of_ms else files_ms - SEEN_LAG_MS
     spans = tuple(
-        span._replace(last_ms=min(span.last_ms, last_ms))
-        for span in stored.spans
-        if span.first_ms <= last_ms and files_ms >= stored.late_ms
+        span._replace(last_ms=min(span.last_ms, last_ms)) for span in stored.spans if span.first_ms <= last_ms
     )
-    whole_bases = stored.whole_bases if files_ms >= stored.late_ms else ()
-    return replace(stored, spans=spans, whole_bases=whole_bases, open_ms=0, regions_ms=0)
+    return replace(stored, spans=spans, open_ms=0, regions_ms=0)

@@ -15,10 +15,12 @@ from ..errors import ArchiveError
 from ..limits import ARCHIVE_OWNER_MISSES_MAX, ARCHIVE_RIVAL_SILENCE_S
 from . import birth, snapshots
 from .archive import Archive, NoSuchObject
-from .archive_layout import HistoryEnd
+from .archive_layout import HistoryEnd, history_url, last_begun
 
 NAME: Final = "owner"
 _SKEW_MS: Final = 2_000
+_EARLIER_RENEWALS: Final = 3
+"""By default, a busy instance uploads a segment in the time of so many renewals."""
 
 
 class Owner(NamedTuple):
@@ -53,36 +55,47 @@ def right_of(own: Owner, born_ms: int, owner: Owner) -> Right:
 
 
 class Ownership:
-    """For two threads, so that a long upload delays no renewal. Methods raise ArchiveError, OSError."""
+    """For two threads, so that a long upload delays no renewal. Methods raise ShmcacheError, OSError."""
 
     def __init__(self, folder: Path, instance: str, every_s: float) -> None:
         self._folder, self._instance, self._every_ms = folder, instance, int(every_s * 1000)
         self._started_ms, self._lock = time.time_ns() // 10**6, threading.Lock()
         self._root: Archive | None = None
         """Once it is the owner."""
-        self._renewed_ms = 0
+        self._renewed_ms, self._had_owner = 0, False
 
     def _own(self) -> tuple[Owner, int]:
         born_ns, now_ms = birth.birth_ns(self._folder), time.time_ns() // 10**6
         directory = born_ns or (self._folder / snapshots.FOLDER).stat().st_ino
         return Owner(self._instance, directory, now_ms, self._every_ms), born_ns // 10**6 or self._started_ms
 
-    def judge(self, root: Archive, end: HistoryEnd | None = None) -> Right:
-        """Raises ArchiveError instead of REFUSED. `end`: of the history that it would continue."""
+    def _earlier_owner(self, root: Archive, own: Owner, born_ms: int) -> tuple[Right, str]:
+        """An earlier release has written the archive. Only its uploads show that it lives."""
+        end = HistoryEnd(Archive(history_url(root.url, last_begun(root)), retries=1, create=True))
+        # Only the original directory is older than its files.
+        is_original = born_ms <= end.written_ms or not birth.birth_ns(self._folder)
+        if not end.instance or (is_original and end.is_continued_by(self._folder)):
+            return Right.OWNS, ""
+        owner = Owner(end.instance, 0, end.written_ms, self._every_ms * _EARLIER_RENEWALS)
+        if self._had_owner:
+            # An operator has deleted the object.
+            owner = owner._replace(seen_ms=0, every_ms=0)
+        # The original directory may have been restored to an earlier state.
+        return right_of(own, max(born_ms, self._started_ms), owner), end.instance
+
+    def judge(self, root: Archive) -> Right:
+        """Raises ArchiveError instead of REFUSED."""
         (own, born_ms), owner = self._own(), read_owner(root)
         if owner is not None:
-            right, name = right_of(own, born_ms, owner), owner.instance
+            right, name, self._had_owner = right_of(own, born_ms, owner), owner.instance, True
         else:
-            # An earlier release has written it. Only the original directory is older than its files.
-            name = end.instance if end else ""
-            is_copy = end is not None and name not in ("", own.instance) and born_ms > end.written_ms
-            right = Right.REFUSED if is_copy and birth.birth_ns(self._folder) else Right.OWNS
+            right, name = self._earlier_owner(root, own, born_ms)
         if right is Right.REFUSED:
             self._root = None
             raise ArchiveError(
                 f"{root.url} belongs to other data, of an instance named {name!r}, so nothing is uploaded: "
                 "give each instance its own --archive. If that instance has gone for good, give this one "
-                f"its name, and delete {root.url}/{NAME}"
+                f"its name, and {f'delete {root.url}/{NAME}' if owner else 'restart it'}"
             )
         return right
 

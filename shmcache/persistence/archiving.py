@@ -145,7 +145,7 @@ class Archiver:
         while not self._has_ended.wait(self._every_s):
             try:
                 self._ownership.renew()
-            except (ArchiveError, OSError):
+            except (ArchiveError, DamagedFile, OSError):
                 # The other thread finds the cause, and reports it.
                 with self._condition:
                     self._is_new = True
@@ -155,7 +155,7 @@ class Archiver:
         self._prepare()
         try:
             self._upload()
-            with contextlib.suppress(ArchiveError, OSError):
+            with contextlib.suppress(ArchiveError, DamagedFile, OSError):
                 self._has_ended.set()
                 self._ownership.leave()
         finally:
@@ -295,7 +295,6 @@ class Archiver:
         for history in dict.fromkeys([begun, complete]):
             end = HistoryEnd(Archive(history_url(self._url, history), retries=1, create=True))
             if (end.is_continued_by(self._folder) and not inherits) or (end.is_empty and history == complete):
-                self._ownership.judge(self._root, end)
                 return history
         if read_owner(self._root) is None and (not end.instance or end.instance != self._instance):
             raise _of_others(self._root, "")

@@ -14,6 +14,11 @@ import pytest
 import redis
 
 import shmcache
+from shmcache.errors import ArchiveError
+from shmcache.limits import ARCHIVE_OWNER_RENEW_S
+from shmcache.persistence.archive import Archive
+from shmcache.persistence.archive_owner import Ownership, Right
+from tests.persistence.test_archive_owner import archived
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.replication.test_libraries import text as library
@@ -167,6 +172,19 @@ def test_peers_of_both_releases_merge_and_their_keys_stay_deleted_after_the_upgr
             settle(a, b)
             with connect(b) as second:
                 assert sorted(first.keys()) == sorted(second.keys()) == [b"a0", b"a1", b"b0", b"b1"]
+
+
+def test_a_staging_instance_of_the_same_name_leaves_the_previous_release_its_archive(previous: str, tmp_path: Path):
+    url = (tmp_path / "archive").as_uri()
+    with running_instance(prefix=served_by(previous), data_dir=tmp_path / "production", aof="always", archive=url) as production:
+        assert archived(production, "first") == ""
+        (staging := tmp_path / "staging/snapshots").mkdir(parents=True)
+        ownership = Ownership(staging.parent, production.name, ARCHIVE_OWNER_RENEW_S)
+        assert ownership.judge(Archive(url, retries=0)) is Right.WAITS
+        time.sleep(2.5)
+        assert archived(production, "second") == ""
+        with pytest.raises(ArchiveError, match="belongs to other data"):
+            ownership.judge(Archive(url, retries=0))
 
 
 def check_forwarding(first: list[str], second: list[str], *clients: str):

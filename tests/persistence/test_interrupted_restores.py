@@ -133,7 +133,7 @@ def test_an_emptied_archive_is_filled_again(tmp_path):
         wait_saved(instance)
         with stopped(instance.child_pid("keeper")):
             for path in list(tmp_path.glob("archive/*")):
-                shutil.rmtree(path)
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
         wait_until(is_archived, 60)
     with running_instance(data_dir=tmp_path / "new", restore=url, environment=CHEAP_RESTORE) as restored:
         assert digests(restored) == expected

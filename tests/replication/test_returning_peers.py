@@ -1,6 +1,7 @@
 """A returning active-active peer neither deletes nor replaces the healthy peer's keys."""
 
 import contextlib
+import shutil
 import time
 
 import pytest
@@ -145,6 +146,85 @@ def test_keys_from_before_the_peers_met_are_merged_and_stay_deleted(tmp_path):
                 assert sorted(client.keys()) == sorted(returned.keys()) == [b"kept0", b"kept1"]
 
 
+def test_a_replaced_host_does_not_bring_back_keys_from_before_the_peers_met(tmp_path):
+    with peers(tmp_path, tombstone_life="1s") as (a, b):
+        a.stop()
+        with running_instance(data_dir=tmp_path / "plain", aof="everysec") as plain, connect(plain) as client:
+            client.mset({"kept": 1, "deleted": 1})
+        a.start(data_dir=tmp_path / "plain", cold=True)
+        settle(a, b)
+        b.stop()
+        with connect(a) as client:
+            assert client.delete("deleted") == 1
+            time.sleep(4)
+            b.start(data_dir=shutil.copytree(tmp_path / "1", tmp_path / "copy"), cold=True)
+            settle(a, b)
+            with connect(b) as replaced:
+                assert client.keys() == replaced.keys() == [b"kept"]
+
+
+def test_a_collection_that_did_not_fit_at_a_start_is_complete_or_absent(tmp_path):
+    with peers(tmp_path, workers=1) as (a, b), connect(a) as client:
+        for key in (keys := [f"hash{number}" for number in range(20)]):
+            client.hset(key, mapping=dict.fromkeys(range(600), bytes(1_000)))
+        settle(a, b)
+        b.stop()
+        b.start(memory="8MB", cold=True)
+        settle(a, b)
+        for key in client.keys("*"):
+            client.hset(key, "new", 1)
+        settle(a, b)
+        with connect(b) as small:
+            assert {small.hlen(key) for key in keys} <= {0, 601}
+
+
+def test_the_evictions_of_a_small_peer_do_not_spread_to_one_that_returns():
+    addresses = [f"tcp://127.0.0.1:{free_port()}" for _ in range(3)]
+    with contextlib.ExitStack() as stack:
+        group = small, large, returning = [
+            stack.enter_context(
+                running_instance(
+                    listen=own,
+                    peers=",".join(other for other in addresses if other != own),
+                    node=1 + at,
+                    workers=1,
+                    memory="64MB" if at else "8MB",
+                    ephemeral=False,
+                )
+            )
+            for at, own in enumerate(addresses)
+        ]
+        with connect(large) as client:
+            fill(client, "filler", 4_000)
+        settle(*group)
+        power_off(returning)
+        returning.start()
+        settle(*group)
+        with connect(small) as full, connect(returning) as client:
+            assert full.dbsize() < 3_000 and client.dbsize() == 4_000
+
+
+def test_the_last_keys_before_a_crash_stay_deleted(tmp_path):
+    with peers(tmp_path, aof="always", tombstone_life="1s") as (a, b):
+        settle(a, b)
+        a.stop()
+        with connect(b) as client:
+            client.mset({"kept": 1, "deleted": 1})
+        time.sleep(2.5)
+        power_off(b)
+        for one in (b, a):
+            one.start()
+        settle(a, b)
+        b.stop()
+        with connect(a) as client:
+            assert client.delete("deleted") == 1
+            time.sleep(4)
+            b.start()
+            settle(a, b)
+            with connect(b) as returned:
+                assert client.keys() == returned.keys() == [b"kept"]
+
+
 def test_a_large_peer_keeps_the_keys_that_a_returning_small_one_has_evicted(tmp_path):
     with peers(tmp_path, workers=1) as (a, b), connect(a) as client:
         b.stop()
@@ -171,6 +251,9 @@ def test_a_restore_is_not_undone_by_the_other_peer(tmp_path, remedy):
             settle(a, b)
         for one in (a, b):
             one.stop()
+        # An operator may need several attempts.
+        prepare(a.options["data_dir"], numbers[0], lambda _: None)
+        a.start().stop()
         prepare(a.options["data_dir"], numbers[0], lambda _: None)
         for one in (a, b):
             one.start()
@@ -190,8 +273,17 @@ def test_a_restore_is_not_undone_by_the_other_peer(tmp_path, remedy):
                 assert client.get("precious") == b"1" and not status(one)["conflicts"]
 
 
-def test_two_peers_with_one_number_show_a_conflict():
+def test_two_peers_with_one_number_show_a_conflict_until_one_gets_another():
     with peers(numbers=(1, 1)) as instances:
         for one in instances:
             assert "--node 1" in wait_until(lambda one=one: status(one)["conflicts"])[0]["reason"]
             assert not status(one)["links"][0]["caught_up"]
+            with connect(one) as client:
+                client.set(one.name, 1)
+        time.sleep(1.2)
+        instances[1].stop()
+        instances[1].start(node=2)
+        settle(*instances)
+        for one in instances:
+            with connect(one) as client:
+                assert client.dbsize() == 2

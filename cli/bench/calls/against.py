@@ -174,8 +174,8 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
         if pipelines is Durability.PEERS:
             own, other = (f"tcp://127.0.0.1:{free_port()}" for _ in range(2))
             options |= {"listen": own, "peers": other, "node": 1}
-            peer = {"name": f"{name}-peer", "listen": other, "peers": own, "node": 2, "memory": 256 << 20}
-            running.enter_context(temporary.instance(prefix, python, workers=1, pin="false", **peer))
+            peer = options | {"name": f"{name}-peer", "listen": other, "peers": own, "node": 2}
+            running.enter_context(temporary.instance(prefix, python, **peer))
         query = ""
         if tcp or pipelines is Durability.MEMORY:
             options |= {"listen": "tcp://127.0.0.1:0"}

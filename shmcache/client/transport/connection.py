@@ -46,10 +46,12 @@ class _Session(NamedTuple):
     router: bytes
     node: str
     epoch: int
+    """As of the link's start."""
+    silent_since: float
 
     def may_run_beside(self, peer: Peer[Any]) -> bool:
-        """Whether the new link leads to another node, and no failover has ended this one's writes."""
-        return self.node != peer.node and peer.epoch <= self.epoch
+        """Whether the new link leads to another node, and no failover has followed the request."""
+        return self.node != peer.node and (peer.epoch <= self.epoch or peer.epoch_at < self.silent_since)
 
 
 def _call(link: Link, name: str, arguments: dict[str, Any]) -> int:
@@ -277,13 +279,12 @@ class Connection(Generic[L]):
         self.peer, self._is_closing = None, False
         self._ping, self.due_at = (0, 0.0), self._clock()
         self._forget_query()
+        silent_since = self.liveness.silent_since
         self.liveness.restart(math.inf)
         peer.link.close()
         if peer.router is not None:
-            self._doubts = (
-                dict.fromkeys(self.waiting, _Session(peer.token, peer.router, peer.node, peer.epoch))
-                | self._doubts
-            )
+            session = _Session(peer.token, peer.router, peer.node, peer.epoch, silent_since)
+            self._doubts = dict.fromkeys(self.waiting, session) | self._doubts
         elif not self.is_probe:
             self._end(self.waiting, *_UNKNOWN)
 

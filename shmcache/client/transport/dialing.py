@@ -63,6 +63,8 @@ class Peer(Generic[L]):
     node: str = ""
     """Identifies the instance among those behind one address. Empty: it has not said."""
     epoch: int = 0
+    epoch_at: float = 0.0
+    """When that node's epoch began, on the own clock."""
     message_bytes: int = 0
     """A larger request ends the link. 0: the server has not said."""
     release: int = RELEASE
@@ -141,6 +143,7 @@ class Dialer(Generic[L]):
             peer.clock = ServerClock(theirs_us, peer.began_at, self._clock())
             peer.router, peer.message_bytes = result.get("router"), result.get("message_bytes", 0)
             peer.node, peer.epoch = result.get("node", ""), result.get("epoch", 0)
+            peer.epoch_at = self._clock() - (theirs_us - result.get("epoch_us", 0)) / 1e6
         if isinstance(result, dict):
             peer.release = result.get("release") or previous.release_if("router" in result)
         return True

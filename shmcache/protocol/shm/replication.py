@@ -109,6 +109,8 @@ class Word(IntEnum):
     """1 at a replica that does not follow its upstream, or is in a sync. Relays of earlier releases leave it alone."""
     REFUSES_STALE = 29
     """1 with `replica-serve-stale-data no`. A gateway stores it."""
+    EPOCH_BEGAN_US = 18
+    """When EPOCH last changed, on the monotonic clock."""
     CATCHES_UP = 19
     """1 from the start of an active-active peer until its relay has the other peers' data. Workers serve nothing meanwhile."""
     PEERS_KNOWN_MS = ACKS_LAYOUT["PEERS_KNOWN_MS"]
@@ -379,6 +381,8 @@ class ReplicationRegion:
             return
         if (syncs := self.word(Word.FULL_SYNCS)) % 2 != identity.syncing:
             self.store(Word.FULL_SYNCS, syncs + 1)
+        if self.word(Word.EPOCH) != identity.epoch:
+            self.store(Word.EPOCH_BEGAN_US, time.monotonic_ns() // 1000)
         self.store(Word.EPOCH, identity.epoch)
         self.store(Word.IS_REPLICA, identity.role == "replica")
 

@@ -72,7 +72,7 @@ class Questions:
         elif call == "clock":
             snapshot = self.view.snapshot
             session = {"router": self.run, "message_bytes": snapshot.shards[0].message_bytes}
-            session |= {"node": self.node, "epoch": self.view.replication.epoch}
+            session |= {"node": self.node} | self.view.replication.epoch_fields
             tell({"us": now_us(), "release": snapshot.release, **(session if has_session else {})})
         elif call == "outcomes":
             tell(self._outcomes(arguments.get("token"), arguments.get("ids"), curve_key))

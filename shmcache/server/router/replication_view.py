@@ -70,9 +70,10 @@ class ReplicationView:
         return self._word(Word.IS_REPLICA) != 0
 
     @property
-    def epoch(self) -> int:
+    def epoch_fields(self) -> dict[str, int]:
+        """For the reply to `clock`."""
         self.open()
-        return max(1, self._word(Word.EPOCH))
+        return {"epoch": max(1, self._word(Word.EPOCH)), "epoch_us": self._word(Word.EPOCH_BEGAN_US)}
 
     @property
     def primary_table(self) -> SlotTable:

@@ -45,12 +45,8 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
         is_clean &= bool(start.restore and start.restore.last_segment)
         term = _term(config, replace(start, is_exact=start.is_exact or is_clean))
         stored = after_boot(found, Boot(term, place, replica_of, config.instance.cold))
-        own = found.ancestry.seen if found and found.place.inode == place.inode else None
-        files_ms = seen.OPEN_MS if is_clean else start.stamp >> 16
-        vector = seen.after_boot(own, files_ms, is_restored=bool(start.rewound_ms))
-        stored = replace(
-            stored, ancestry=replace(stored.ancestry, seen=vector if config.replication.peers else None)
-        )
+        own = found if found and found.place.inode == place.inode else None
+        stored = replace(stored, ancestry=replace(stored.ancestry, seen=_seen(config, start, own, is_clean)))
     stored = replace(stored, files_at_stop=0)
     if stored != found and stored.ancestry.terms:
         # A relay repeats this, and reports a failure.
@@ -72,6 +68,16 @@ def restore_role(config: Config, plan: Plan, start: Start, log: Any) -> Start:
     with contextlib.closing(ReplicationRegion.take(plan.instance, plan.workers, gid=plan.gid)) as region:
         region.store_identity(identity, ancestry=pack(stored.ancestry))
     return replace(start, upstream=upstream, needs_relay=True)
+
+
+def _seen(config: Config, start: Start, own: Stored | None, is_clean: bool) -> seen.Seen | None:
+    """An active-active peer's version vector. `own`: the ancestry, unless the directory is a copy."""
+    if not config.replication.peers:
+        return None
+    files_ms = start.stamp >> 16
+    if start.rewound_ms:
+        return seen.Seen(restores=(seen.Restore(start.rewound_ms, config.replication.node, files_ms),))
+    return seen.after_boot(own.ancestry.seen if own else None, files_ms, is_whole=is_clean, is_copy=not own)
 
 
 def note_clean_stop(folder: Path) -> None:

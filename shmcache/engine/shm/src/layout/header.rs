@@ -21,6 +21,8 @@ pub const IMPORT_LOCK: u64 = 96;
 pub const LIBRARIES: u64 = 104;
 /// An active-active peer has kept neither entry nor tombstone of a version up to this Unix ms (`owner/role/peers.rs`).
 pub const FORGOTTEN_MS: u64 = 112;
+/// The lowest bit of that word: a large collection did not fit when the files were loaded.
+pub const DROPPED_AT_LOAD: u64 = 1;
 /// 1: the instance gives neighbouring slots to different shards (`protocol/shm/slot_table.py`).
 pub const IS_SPREAD: u64 = 120;
 

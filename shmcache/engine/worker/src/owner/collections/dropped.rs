@@ -226,6 +226,9 @@ impl Owner {
     fn drop_collection(&mut self, id: CollectionId) {
         self.review_loaded_at_eviction();
         self.collections.condemn(id);
+        if self.is_loading() && self.is_active_active() {
+            self.note_dropped_at_load();
+        }
         if self.dropped.ids.insert(id) && !self.is_loading() {
             let remembered_max = (self.memory_bytes() / LIMIT_BYTES_PER_REMEMBERED) as usize;
             let Dropped { ids, history, .. } = &mut self.dropped;

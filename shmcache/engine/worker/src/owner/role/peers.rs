@@ -75,9 +75,17 @@ impl Owner {
     /// Nothing here shows any more that a key had this version.
     pub(in crate::owner) fn note_forgotten(&mut self, stamp: u64) {
         let forgotten_ms = ((stamp >> 16) + 1).next_multiple_of(FORGOTTEN_STEP_MS);
-        if forgotten_ms > self.map.load(header::FORGOTTEN_MS) {
-            self.map.store(header::FORGOTTEN_MS, forgotten_ms);
+        let word = self.map.load(header::FORGOTTEN_MS);
+        if forgotten_ms > word {
+            self.map
+                .store(header::FORGOTTEN_MS, forgotten_ms | word & header::DROPPED_AT_LOAD);
         }
+    }
+
+    /// The other peers keep that collection, so the relay must not claim to have seen its writes.
+    pub(in crate::owner) fn note_dropped_at_load(&mut self) {
+        let word = self.map.load(header::FORGOTTEN_MS);
+        self.map.store(header::FORGOTTEN_MS, word | header::DROPPED_AT_LOAD);
     }
 
     /// The same for lack of memory, so an older write may still be on its way.
