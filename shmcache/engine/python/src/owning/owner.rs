@@ -509,7 +509,7 @@ impl PyOwner {
     }
 
     fn raise_stamp(&mut self, stamp: u64) -> PyResult<()> {
-        self.get()?.note_stamp(stamp);
+        self.get()?.raise_stamp(stamp);
         Ok(())
     }
 

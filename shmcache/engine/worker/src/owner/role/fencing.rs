@@ -32,6 +32,8 @@ pub(super) struct Fence {
     gained: Option<(SlotSet, u64)>,
     /// The shard's last stamp before it resumed writing or gained slots.
     stamp_before: u64,
+    /// The log's head and the last stamp after the latest `raise_stamp`, and the stamp of the last record then.
+    unraised: Option<((u64, u64), u64)>,
 }
 
 impl Fence {
@@ -88,6 +90,20 @@ impl Owner {
         self.role
             .fence
             .epoch_at(self.slots.cluster_region(), self.last_stamp, |checked_us| checked_us)
+    }
+
+    /// Later writes get higher stamps than this one.
+    pub fn raise_stamp(&mut self, stamp: u64) {
+        let before = self.logged_stamp();
+        self.note_stamp(stamp);
+        self.role.fence.unraised = Some(((self.log.head(), self.last_stamp), before));
+    }
+
+    /// At least the stamp of the last record. An election raises `last_stamp` to the present.
+    pub(super) fn logged_stamp(&self) -> u64 {
+        let now = (self.log.head(), self.last_stamp);
+        let unraised = self.role.fence.unraised.filter(|&(then, _)| then == now);
+        unraised.map_or(self.last_stamp, |(_, stamp)| stamp)
     }
 
     /// A new worker knows none of its predecessor's permits.

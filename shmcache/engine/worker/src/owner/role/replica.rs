@@ -17,7 +17,8 @@ impl Owner {
             self.map.store(header::ENLARGED_FOR_PEERS, 0);
         }
         if is_promoted {
-            self.role.fence.note_promotion(self.last_stamp);
+            let stamp = self.logged_stamp();
+            self.role.fence.note_promotion(stamp);
             self.role.displacing = None;
             self.note_loaded_data();
             self.evict_excess_gradually();
