@@ -83,7 +83,11 @@ class Peers:
         if self.is_catching_up:
             self._greeted.add(node)
         self.save()
-        return replace(self._seen, evicts=max(self._seen.evicts, self._evicts))
+        logs = self._node.logs
+        # The other peers' data may fill it meanwhile.
+        may_fill = 2 * sum(logs.figures("used_bytes")) > sum(logs.figures("memory_bytes"))
+        evicts = max(self._seen.evicts, self._evicts)
+        return replace(self._seen, evicts=evicts, at_risk_ms=self._newest_ms * may_fill)
 
     def check(self, address: str, other: Welcome) -> None:
         """Raises Refusal if the data must not be merged."""

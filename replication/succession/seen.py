@@ -43,7 +43,7 @@ class Restore(NamedTuple):
 
 _EVENTS_MAX: Final = 64
 Bases = Annotated[tuple[Base, ...], Field(max_length=_EVENTS_MAX)]
-Event = TypeVar("Event", Base, Restore)
+Event = TypeVar("Event", bound=tuple[object, ...])
 
 
 def _newest(*events: Event) -> tuple[Event, ...]:
@@ -78,6 +78,8 @@ class Seen:
     as_of_ms: Ms = 0
     forgotten_ms: Ms = 0
     """Up to this time, a removed version may have left no tombstone."""
+    at_risk_ms: Ms = 0
+    """In a handshake: the same, for what the peer may drop before a sync has sent it."""
     evicts: Annotated[int, Field(ge=0, le=2)] = 0
     """What else a missing key can mean. 0: nothing. 1: an eviction, if it had a TTL. 2: an eviction."""
     node: Number = 0
@@ -154,7 +156,8 @@ class Seen:
         `has_returned`: only the other one was away. Its last moments then cost this peer no keys.
         """
         both = self.with_spans((*other.spans, *other.tails), 0).spans
-        missed_ms = _length_ms(both, other.forgotten_ms) - _length_ms(self.spans, other.forgotten_ms)
+        until_ms = max(other.forgotten_ms, other.at_risk_ms)
+        missed_ms = _length_ms(both, until_ms) - _length_ms(self.spans, until_ms)
         # Its log has all that it removed, and two vectors differ a little in where a third peer's spans end.
         has_log = any(span.node == other.node and span.last_ms >= other.forgotten_ms for span in self.spans)
         return missed_ms > (SEEN_SLACK_MS if has_returned or has_log else 0)

@@ -174,8 +174,8 @@ def _probe(python: str | None, pipelines: Durability | None, tcp: Tcp | None = N
         if pipelines is Durability.PEERS:
             own, other = (f"tcp://127.0.0.1:{free_port()}" for _ in range(2))
             options |= {"listen": own, "peers": other, "node": 1}
-            peer = options | {"name": f"{name}-peer", "listen": other, "peers": own, "node": 2}
-            running.enter_context(temporary.instance(prefix, python, **peer))
+            peer: dict[str, Any] = {"name": f"{name}-peer", "listen": other, "peers": own, "node": 2}
+            running.enter_context(temporary.instance(prefix, python, **(options | peer | {"resp": ""})))
         query = ""
         if tcp or pipelines is Durability.MEMORY:
             options |= {"listen": "tcp://127.0.0.1:0"}
