@@ -227,7 +227,7 @@ class Peers:
         late_ms = max(seen.late_ms, self._seen.late_ms)
         seen = replace(
             seen,
-            open_ms=seen.open_ms or (0 if self.is_catching_up else self._now_ms + 1),
+            open_ms=seen.open_ms or (0 if self.is_catching_up else self._now_ms),
             forgotten_ms=max(seen.forgotten_ms, *(info["forgotten_ms"] for info in infos)),
             evicts=max(seen.evicts, self._evicts * any(info["evicted"] for info in infos)),
             regions_ms=regions_ms,
