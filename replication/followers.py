@@ -48,7 +48,9 @@ class Followers:
             raise ResponseError("LIMIT", "the maximum number of replicas is reached")
         self._acks.followers[hello.replica].await_return(node.heads())
         node.splits.remove(hello.router or hello.name)
-        node.conflicts.remove(hello.router or hello.name)
+        if not hello.merge:
+            # A conflict with a peer ends when this instance follows it.
+            node.conflicts.remove(hello.router or hello.name)
         node.state.ancestry = node.state.ancestry.with_members(hello.router)
         greeted = (one for one in self._acks.followers.values() if not one.is_recalled)
         node.logs.whole = any(one.log < RECORDS_VERSION for one in greeted)

@@ -84,7 +84,7 @@ class Seen:
     """What else a missing key can mean. 0: nothing. 1: an eviction, if it had a TTL. 2: an eviction."""
     node: Number = 0
     tails: Annotated[tuple[Span, ...], Field(max_length=_SPANS_OF_NODE_MAX)] = ()
-    """Own writes before a crash, of which the files may lack the last. Whoever merges the data has the rest."""
+    """Own writes before a crash. The files may lack the last ones, so no span covers them yet."""
     restores: Annotated[tuple[Restore, ...], Field(max_length=_EVENTS_MAX)] = ()
     """The own one, and those of the peers that it has followed."""
     files_ms: Ms = 0

@@ -184,7 +184,8 @@ def test_a_replica_hides_a_value_until_it_is_replaced(make):
 
 @pytest.mark.parametrize("size", [10, 2 << 20])
 def test_a_change_of_the_ttl_does_not_bring_back_a_cleared_value(instance, make, size):
-    cache, old = make(instance.url, prefix="a:"), "o" * size
+    cache, old = make(instance.url, prefix="a:", timeout=30), "o" * size
+    impatient = make(instance.url, prefix="a:")
     keys = ["expire", "renew", "persist", "getex", "transaction", "computed", "long" * 200]
     cache.set_many(dict.fromkeys(keys, old), ttl=600)
     cache.set("expire", old, ttl=None)
@@ -192,9 +193,8 @@ def test_a_change_of_the_ttl_does_not_bring_back_a_cleared_value(instance, make,
     cache.get_or_compute("computed", lambda: old, ttl=600)
     instance.kill()
     with pytest.raises(Unavailable):
-        cache.clear()
+        impatient.clear()
     instance.start()
-    cache = make(instance.url, prefix="a:", timeout=30)
     cache.set("later", 1, ttl=600, tags=["tag"])
     with shmcache.connect(instance.tcp) as client:
         for _ in range(2):

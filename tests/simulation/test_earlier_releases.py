@@ -10,6 +10,7 @@ from shmcache.persistence.lifecycle import markers
 from shmcache.protocol.shm.replication import new_identity
 from shmcache.replication.succession import rules, unknown
 from shmcache.replication.succession.ancestry import Ancestry, Grant, Place, Split, Stored, Term, unpack
+from shmcache.replication.succession.seen import Base, Restore, Seen, Span
 
 VERSION_1 = Path(__file__).parents[1] / "fixtures/persistence/ancestry-1"
 A, B = "tcp://a:1", "tcp://b:1"
@@ -25,6 +26,30 @@ STORED = Stored(ANCESTRY, Place(9, f"a {A}"), 2, upstream=B, configured="tcp://c
 
 def test_every_field_of_version_1_is_read():
     assert unpack(Stored, VERSION_1.read_bytes()) == STORED
+
+
+SEEN = Seen(
+    (Span(1, 2, 3),),
+    open_ms=4,
+    late_ms=5,
+    as_of_ms=6,
+    forgotten_ms=7,
+    at_risk_ms=8,
+    evicts=2,
+    node=1,
+    tails=(Span(1, 9, 10),),
+    restores=(Restore(12, 1, 11),),
+    files_ms=13,
+    is_copy=True,
+    regions_ms=14,
+    bases=(Base(15, 1), Base(16, 2, "copy"), Base(17, 3, "renumbered")),
+    whole_bases=(Base(15, 1),),
+)
+OF_PEER = replace(STORED, ancestry=replace(ANCESTRY, seen=SEEN), files_at_stop=18)
+
+
+def test_the_fields_of_a_peer_are_read():
+    assert unpack(Stored, VERSION_1.with_name("ancestry-1-peer").read_bytes()) == OF_PEER
 
 
 @pytest.mark.parametrize(("token", "is_valid"), [(2, True), (3, False)])

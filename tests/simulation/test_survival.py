@@ -326,6 +326,15 @@ def test_syncs_archives_and_peers_keep_their_promises(kind):
     assert not reports, "\n".join(reports)
 
 
+def test_a_node_that_is_elected_during_a_sync_keeps_its_data():
+    assert not (world := survival.other_history("syncs", 3)).oracle.findings, survival.report(world)
+
+
+def test_deleted_keys_do_not_return_with_a_peer_that_was_away_for_long():
+    world = survival.other_history("peers", 2, ["absence"])
+    assert not world.oracle.findings, survival.report(world)
+
+
 def test_a_graceful_reboot_of_a_primary_with_everysec_sets_no_files_aside():
     world = Deployment()
     for name, upstream in ("a", ""), ("b", "a"):
