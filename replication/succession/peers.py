@@ -37,6 +37,8 @@ class _Other:
     merged_at: float | None = None
     """When that first happened."""
     known_ms: int = 0
+    merged_vector: Seen | None = None
+    """Its vector, if that was merged in while this peer was catching up."""
 
 
 class Peers:
@@ -47,8 +49,6 @@ class Peers:
         self._greeted: set[int] = set()
         """The nodes that have connected while this one was catching up."""
         self._at_start = self._seen
-        self._merged: dict[str, Seen] = {}
-        """The vectors that were merged in while this peer was catching up."""
         self._turn = ""
         """Syncs take turns, because an entry has only one mark."""
         self._saved_heads: dict[int, int] = {}
@@ -126,7 +126,7 @@ class Peers:
         if sender is None or not self.is_catching_up:
             return self._seen.covers(sender.bases if sender else ())
         vectors = [self._at_start]
-        for one in self._merged.values():
+        for one in filter(None, (other.merged_vector for other in self._others.values())):
             # If the sender is up to date with that peer, the keys that only the sender has are evictions.
             forgotten_ms = max(self._seen.forgotten_ms, one.as_of_ms - SEEN_SLACK_MS)
             if sender.may_keep_removed(replace(one, forgotten_ms=forgotten_ms)):
@@ -150,7 +150,7 @@ class Peers:
         for address, other in self._others.items():
             if other.welcome and other.positions and other.positions.is_open:
                 other.heard_at = now
-                self._advance(address, other.welcome, other.positions)
+                self._advance(other, other.welcome, other.positions)
             else:
                 other.is_merged = False
             if self._turn == address and (other.heard_at < now or not self._lacks_sync(other)):
@@ -167,8 +167,7 @@ class Peers:
     def _lacks_sync(other: _Other) -> bool:
         return not other.is_merged or (other.positions is not None and other.positions.is_copying)
 
-    def _advance(self, address: str, welcome: Welcome, positions: Positions) -> None:
-        other = self._others[address]
+    def _advance(self, other: _Other, welcome: Welcome, positions: Positions) -> None:
         if not other.is_merged and positions.has_applied(welcome.heads):
             other.is_merged = True
             other.merged_at = other.merged_at or self._context.now
@@ -176,7 +175,7 @@ class Peers:
                 self._seen = self._seen.merged(welcome.seen, self._evicts, self._now_ms)
                 self._saved_heads = {}
                 if self.is_catching_up and welcome.seen.evicts <= self._evicts:
-                    self._merged[address] = welcome.seen
+                    other.merged_vector = welcome.seen
         if not self._lacks_sync(other):
             other.known_ms = max(other.known_ms, positions.current_as_of_ms - _HEARTBEAT_LEAD_MS)
             # Its earlier writes count only by its own vector, because it may have lost some.
@@ -199,31 +198,40 @@ class Peers:
         if self.unreached:
             self._context.log.warning("serving without the data of some peers", peers=self.unreached)
 
+    def _for_present_data(self, regions_ms: int, *, has_dropped: bool) -> Seen:
+        """The vector without spans that the data do not match, and with a base for keys that none covers."""
+        seen, number = self._seen, self._node.settings.node
+        # Later elements would rebuild only a part of a collection that did not fit into the memory.
+        lacks_collection = has_dropped and not seen.regions_ms
+        former = seen.node if seen.node != number else 0
+        if former or lacks_collection or seen.regions_ms not in (0, regions_ms):
+            seen = replace(seen.emptied(), tails=())
+        seen = self._with_tails_settled(seen)
+        if (former or not (seen.spans or seen.bases)) and any(self._node.logs.keys()):
+            base = Base(self._now_ms, number, "copy" if seen.is_copy else "own")
+            base = Base(self._now_ms, former, "renumbered") if former else base
+            seen = seen.with_bases((base,), (base,), self._now_ms)
+        return seen
+
+    def _with_tails_settled(self, seen: Seen) -> Seen:
+        """Tails end at the newest stamp. They become spans once all peers have sent what the files lacked."""
+        cut = (tail._replace(last_ms=min(tail.last_ms, self._newest_ms)) for tail in seen.tails)
+        tails = tuple(tail for tail in cut if tail.first_ms <= tail.last_ms)
+        if tails and not self.unreached:
+            return replace(seen.with_spans(tails, self._now_ms), tails=())
+        return replace(seen, tails=tails)
+
     def save(self) -> None:
         """Bring the vector up to date, and have it stored with the ancestry."""
         if not self._others:
             return
-        node, seen = self._node, self._seen
+        node = self._node
         infos = [node.logs.reader.shard_info(shard) for shard in range(node.logs.shards)]
         regions_ms, policy = max(info["created_ms"] for info in infos), infos[0]["policy"]
         self._newest_ms = max(info["last_stamp"] for info in infos) >> 16
         self._evicts = 0 if policy == "noeviction" else 1 if policy.startswith("volatile") else 2
-        # Later elements would rebuild only a part of a collection that did not fit into the memory.
-        lacks_collection = not seen.regions_ms and any(
-            info["forgotten_ms"] & _DROPPED_AT_LOAD for info in infos
-        )
-        former = seen.node if seen.node != node.settings.node else 0
-        if former or lacks_collection or seen.regions_ms not in (0, regions_ms):
-            seen = replace(seen.emptied(), tails=())
-        tails = (tail._replace(last_ms=min(tail.last_ms, self._newest_ms)) for tail in seen.tails)
-        seen = replace(seen, tails=tuple(tail for tail in tails if tail.first_ms <= tail.last_ms))
-        if seen.tails and not self.unreached:
-            # The other peers have sent what the files lacked.
-            seen = replace(seen.with_spans(seen.tails, self._now_ms), tails=())
-        if (former or not (seen.spans or seen.bases)) and any(node.logs.keys()):
-            base = Base(self._now_ms, node.settings.node, "copy" if seen.is_copy else "own")
-            base = Base(self._now_ms, former, "renumbered") if former else base
-            seen = seen.with_bases((base,), (base,), self._now_ms)
+        has_dropped = any(info["forgotten_ms"] & _DROPPED_AT_LOAD for info in infos)
+        seen = self._for_present_data(regions_ms, has_dropped=has_dropped)
         late_ms = max(seen.late_ms, self._seen.late_ms)
         seen = replace(
             seen,
