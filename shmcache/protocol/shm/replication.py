@@ -36,6 +36,7 @@ from typing import Any, Final, Literal, NamedTuple, Self
 from ..._engine import ACKS_LAYOUT, Acks, Pages
 from ...errors import InstanceNotFound
 from ...limits import KNOWN_REPLICA_BYTES_MAX, REPLICAS_MAX
+from ..wire.clocks import now_us
 from .bodies import Bodies
 from .directory import SHARDS_MAX
 from .names import replication_name
@@ -382,7 +383,7 @@ class ReplicationRegion:
         if (syncs := self.word(Word.FULL_SYNCS)) % 2 != identity.syncing:
             self.store(Word.FULL_SYNCS, syncs + 1)
         if self.word(Word.EPOCH) != identity.epoch:
-            self.store(Word.EPOCH_BEGAN_US, time.monotonic_ns() // 1000)
+            self.store(Word.EPOCH_BEGAN_US, now_us())
         self.store(Word.EPOCH, identity.epoch)
         self.store(Word.IS_REPLICA, identity.role == "replica")
 
