@@ -1173,6 +1173,8 @@ class Owner:
         """As `mark_stale`, at an active-active peer: only entries within these spans of node, first and last Unix ms."""
     def sweep_seen(self, cursor: int, slots: bytes, seen: Sequence[Sequence[int]], budget_us: int) -> tuple[int, int]:
         """As `sweep_stale`, after `mark_seen`. Other peers ignore these deletions."""
+    def delete_by_pattern(self, record: bytes, cursor: int, budget_us: int) -> int:
+        """One step of a record from `pattern_deletions`. Returns the next cursor, which is 0 at the end."""
     def apply_unseen(self, records: bytes, seen: Sequence[Sequence[int]]) -> int:
         """As `apply`, but a write within these spans does not create its key."""
     def set_catching_up(self, is_catching_up: bool) -> None:
@@ -1666,6 +1668,9 @@ def slice_checksum(data: bytes | memoryview) -> int:
 def dropped_slots(records: bytes) -> bytes | None:
     """A bitmap of the slots that a slot move empties with these records, if any. Checksums are not verified."""
 
+def pattern_deletions(records: bytes | memoryview) -> list[bytes]:
+    """The records that PEERDEL, FLUSHDB and SWAPDB log for other peers. The buffer must not change meanwhile."""
+
 class RecordSplitter:
     """Divides log records among the receiver's shards."""
 
@@ -1678,8 +1683,10 @@ class RecordSplitter:
         A group becomes one group in each shard that has a part of it. A flush goes to each shard that owns one of its slots. Records of node
         `drop_node` are left out, if it is not 0. Raises `EngineError` with the offset of a corrupt record, or of the end of records that end within a
         group. Without a node, records that all belong to one shard are returned as they are, checked. Other threads run meanwhile."""
-    def split_noting(self, records: bytes, drop_node: int = 0) -> tuple[list[bytes], bool]:
-        """As `split`, and whether a group has a part in several shards."""
+    def split_noting(self, records: bytes, drop_node: int = 0, seen: Sequence[Sequence[int]] = ()) -> tuple[list[bytes], bool]:
+        """As `split`, and whether a group has a part in several shards.
+
+        With a node, it also leaves out the writes within `seen` that the sender has got in a full sync."""
     def merge(self, frames: list[tuple[int, bytes]], repeated: int) -> list[tuple[int | None, list[tuple[int, bytes]]]]:
         """The steps in which a replica applies these pairs of a log's number and its checked records (engine/shm/src/log/merge.rs).
 

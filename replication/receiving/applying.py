@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from itertools import compress, count
 from typing import Final, Literal, NamedTuple
 
-from shmcache._engine import NoRoom, RecordSplitter, WatchedLog, dropped_slots, join_groups, needs_of
+from shmcache._engine import NoRoom, RecordSplitter, WatchedLog, dropped_slots, join_groups, needs_of, pattern_deletions
 from shmcache.limits import (
     APPLY_BYTES_IN_FLIGHT_MAX,
     APPLY_PARTS_IN_FLIGHT,
@@ -61,6 +61,7 @@ class Steps(NamedTuple):
     """Own shard and payload."""
     dropped: bytes | None
     """The slots that its records empty."""
+    pattern_deletions: Sequence[bytes] = ()
 
 
 class Batch:
@@ -87,7 +88,7 @@ class Batch:
 class _Part:
     """What one worker is to do: a call, or records to apply, which are gathered until they are sent."""
 
-    __slots__ = ("batches", "is_step", "number", "payload", "records", "size", "together")
+    __slots__ = ("batches", "is_step", "number", "pattern_deletion", "payload", "records", "size", "together")
 
     def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", *, is_step: bool = False) -> None:
         """`is_step`: of a full sync."""
@@ -95,6 +96,8 @@ class _Part:
         self.records, self.payload, self.is_step = records, payload, is_step
         self.together: tuple[int, dict[int, bytes]] | None = None
         """Of a barrier: its largest stamp, and the records by shard."""
+        self.pattern_deletion = b""
+        """The record of which this call is one step."""
 
     def messages(self, message_bytes: int) -> list[list[bytes]]:
         if self.together:
@@ -199,17 +202,18 @@ class Applier:
     def idle(self) -> bool:
         return self.bytes_in_flight == 0
 
-    def records(self, records: bytes, log: int | None = None) -> Batch:
+    def records(self, records: bytes, log: int | None = None, seen: Sequence[Sequence[int]] = ()) -> Batch:
         """Raises EngineError if they are corrupt. This instance's own writes, which a peer sends back, are left out.
 
         `log`: the upstream's shard, if each group has to be atomic also where it has keys of several own shards.
+        `seen`: at an active-active peer, the writes that the upstream's own syncs must not bring back.
         """
         if self._barriers:
             if log is not None:
                 needs_of(records)
                 return self.together([(log, records)])
             self._submit_gathered()
-        parts, is_spread = self._splitter.split_noting(records, self._own_node)
+        parts, is_spread = self._splitter.split_noting(records, self._own_node, seen)
         if is_spread and log is not None:
             return self.together([(log, records)])
         batch = Batch()
@@ -218,7 +222,22 @@ class Applier:
         for shard in compress(self._shards, parts):
             batch.parts_left += 1
             self._submit_records(shard, parts[shard], batch)
+        if self._own_node:
+            self._begin_deletions(pattern_deletions(records), batch)
         return batch
+
+    def _begin_deletions(self, records: Sequence[bytes], batch: Batch) -> None:
+        """Each walks the index in steps. Later records pass it, but its batch is done only at the end."""
+        for record in records:
+            for shard in compress(self._shards, self._splitter.split(record, self._own_node)):
+                self._continue_deletion(shard, record, 0, batch)
+
+    def _continue_deletion(self, shard: int, record: bytes, cursor: int, batch: Batch) -> None:
+        payload = codec.encode_control("delete_by_pattern", {"record": record, "cursor": cursor})
+        part = _Part(next(self._numbers), len(payload), batch, [], payload)
+        part.pattern_deletion = record
+        batch.parts_left += 1
+        self._submit(shard, part)
 
     def together(self, checked: list[tuple[int, bytes]]) -> Batch:
         """Apply frames that have all parts of their transactions: pairs of the upstream's shard and of checked records."""
@@ -267,7 +286,7 @@ class Applier:
         if self.seen:
             head = codec.encode_control("apply", {"seen": [*map(list, self.seen)], "records": b""})[:-2]
         step_bytes = min(STEP_BYTES_MAX, max(0, self.message_bytes - len(head) - _BYTES.size))
-        return Steps(*self._splitter.steps(records, head, step_bytes))
+        return Steps(*self._splitter.steps(records, head, step_bytes), pattern_deletions(records) if self._own_node else ())
 
     def steps(self, steps: Steps, *, is_sync: bool = True) -> Batch:
         """Apply a slice. A slot move's may fail, and its drops concern only the source."""
@@ -276,6 +295,7 @@ class Applier:
         for shard, payload in steps.calls:
             self.slice_bytes += len(payload) * is_sync
             self._submit(shard, _Part(next(self._numbers), len(payload), batch, [], payload, is_step=is_sync))
+        self._begin_deletions(steps.pattern_deletions, batch)
         return batch
 
     def release(self) -> None:
@@ -380,6 +400,8 @@ class Applier:
                 if not batch.may_fail:
                     raise batch.error
             reply = batch.replies[shard] = WorkerReply(**{name: result[name] for name in WorkerReply._fields if name in result})
+            if part.pattern_deletion and reply.cursor:
+                self._continue_deletion(shard, part.pattern_deletion, reply.cursor, batch)
         for batch in part.batches:
             batch.parts_left -= batch.error is None
         if lane.waiting:

@@ -37,6 +37,7 @@ class Stream:
         heads = [head for _, head in starts]
         self._together = None if state.merges else Together(welcome.shards, repeated, heads)
         self._round_ends = RoundEnds(welcome.shards)
+        self._seen = node.peers.not_from_log(welcome) if state.merges else ()
         self.sync = Sync(node, remote, welcome, self.positions, self._together)
         self.fsyncs = Fsyncs(node, self.positions)
         self._fetches = Questions()
@@ -237,7 +238,7 @@ class Stream:
         try:
             for ready in follower.offer(frame, fetched=is_fetched):
                 if together is None or together.passes(number, ready):
-                    batch = applier.records(ready.records, number if is_atomic else None)
+                    batch = applier.records(ready.records, number if is_atomic else None, self._seen)
                     self.positions.add(number, batch, ready.to_position, ready.last_stamp)
                     if together is not None:
                         together.noted(number, ready.last_stamp)

@@ -106,7 +106,7 @@ class Peers:
             self._others.pop(address, None)
 
     def follow(self, address: str, welcome: Welcome, positions: Positions) -> None:
-        other = self._others[address]
+        other = self._others.setdefault(address, _Other(self._context.now))
         other.welcome, other.positions, other.is_merged = welcome, positions, False
         other.connections += 1
         if welcome.seen:
@@ -132,6 +132,16 @@ class Peers:
             if sender.may_keep_removed(replace(one, forgotten_ms=forgotten_ms)):
                 vectors.append(one)
         return tuple({span for one in vectors for span in one.covers(sender.bases)})
+
+    def not_from_log(self, welcome: Welcome) -> tuple[Span, ...]:
+        """The writes that a peer's log does not bring back, if an outdated third peer syncs them to it."""
+        # Its clock may be behind the end of its earlier writes. Node 0 may stand for a base that it gets later.
+        own_until_ms = welcome.seen.as_of_ms - 1 if welcome.seen else 0
+        return tuple(
+            span._replace(last_ms=min(span.last_ms, own_until_ms)) if span.node == welcome.node else span
+            for span in self._seen.covers(welcome.seen.bases if welcome.seen else ())
+            if span.node
+        )
 
     def removable(self, welcome: Welcome, *, has_gap: bool) -> tuple[Span, ...]:
         """The writes whose keys a sync deletes if the other peer lacks them. `has_gap`: a log overrun."""

@@ -6,7 +6,8 @@ from ..errors import DataError, Unavailable
 from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
 from .arguments import key_bytes
 from .drivers import Driver
-from .encoding.keys import is_packed
+from .encoding.keys import PACKED_START, is_packed
+from .encoding.reserved import LENGTHS
 from .outages.marks import escaped
 
 
@@ -34,6 +35,14 @@ class Scan:
     @property
     def is_at_start(self) -> bool:
         return not self._cursor
+
+    def exceptions(self) -> list[str | bytes | int]:
+        """The options of PEERDEL that spare tags, locks, and the keys that `step` leaves out."""
+        starts = LENGTHS | ({} if self._pattern == b"*" else {PACKED_START: 0})
+        prefix = escaped(self._driver.state.prefix)
+        return [
+            word for start, length in starts.items() for word in ("EXCEPT", prefix + start + b"*", length)
+        ]
 
     async def step(self) -> list[bytes]:
         """The next keys. Raises Unavailable after too many new starts."""

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from .._engine import CommandError, EngineError, is_interrupt
-from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ShmcacheError
+from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ResponseError, ShmcacheError
 from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
@@ -567,16 +567,22 @@ class Store:
     async def delete_many(self, keys: Iterable[Key]) -> int:
         return await self.delete([self.state.name(key) for key in listed(keys, "keys")])
 
-    async def _void_loads(self, scan: Scan) -> None:
-        # Keys that are being loaded are not found by SCAN.
+    async def _invalidate_unlisted(self, scan: Scan, *options: str | bytes | int) -> None:
+        """SCAN finds neither the keys that are being loaded, nor those that only other active-active peers have."""
         await self.driver.call("UNLEASE", scan.common_start)
+        try:
+            await self.driver.call("PEERDEL", scan.pattern, *options)
+        except ResponseError as error:
+            # Peers of the previous release evict together, and an ACL may be older than the command.
+            if error.code != "NOPERM" and "unknown command" not in error.message:
+                raise
         await self.driver.catch_up()
 
     async def delete_next(self, scan: Scan) -> int:
         """One step of a scan of strings: delete the values, also stale ones, but no tag or lock."""
         with self._or_mark(scan.pattern):
             if scan.is_at_start:
-                await self._void_loads(scan)
+                await self._invalidate_unlisted(scan, "STRINGS", *scan.exceptions())
             names = await scan.step()
             starts = await self._reserved_starts(names)
             return await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
@@ -589,7 +595,7 @@ class Store:
             scan = Scan(self.driver)
             while not scan.is_done:
                 if scan.is_at_start:
-                    await self._void_loads(scan)
+                    await self._invalidate_unlisted(scan)
                 await self.driver.batch([("DEL", name) for name in await scan.step()])
 
     @contextlib.contextmanager

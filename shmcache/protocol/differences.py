@@ -14,6 +14,10 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     # Commands that Redis does not have
     ("LEASE, FILL, LEAVE, UNLEASE", "Redis has no such command. See [leases](../internals/leases.md)."),
     (
+        "PEERDEL",
+        "Redis has no such command. See [active-active](../operations/replication.md#invalidate-keys).",
+    ),
+    (
         "UNCOUNTED, CACHECOUNT",
         "Redis has no such command. `Cache` uses them for [its statistics](metrics.md#functions).",
     ),

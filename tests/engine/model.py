@@ -16,7 +16,7 @@ I64 = range(-(2**63), 2**63)
 Handler = Callable[["Model", list[bytes]], Any]
 HANDLERS: dict[str, Handler] = {}
 ARITY: dict[str, int] = {}
-OF_LEASES = {"CACHECOUNT", "DELEX", "FILL", "LEASE", "LEAVE", "UNCOUNTED", "UNLEASE"}
+OF_LEASES = {"CACHECOUNT", "DELEX", "FILL", "LEASE", "LEAVE", "PEERDEL", "UNCOUNTED", "UNLEASE"}
 """Tested in tests/leases and tests/cache."""
 COMPARED_WITH_REDIS = {
     "DELIFEQ", "DIGEST", "INCREX", "MSETEX", "XACKDEL", "XDELEX",

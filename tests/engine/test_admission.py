@@ -71,7 +71,16 @@ def refused_by_redis(redis_server_program):
 def test_the_examples_cover_all_writes():
     without_example = {spec.name for spec in _engine.COMMANDS if "write" in spec.flags}
     without_example -= {command[0] for command in WRITES}
-    assert without_example == {"FILL", "FLUSHALL", "FLUSHDB", "LEASE", "LEAVE", "RESTORE", "UNLEASE"}
+    assert without_example == {
+        "FILL",
+        "FLUSHALL",
+        "FLUSHDB",
+        "LEASE",
+        "LEAVE",
+        "PEERDEL",
+        "RESTORE",
+        "UNLEASE",
+    }
 
 
 @pytest.mark.slow_after_first

@@ -174,6 +174,21 @@ def test_peers_of_both_releases_merge_and_their_keys_stay_deleted_after_the_upgr
                 assert sorted(first.keys()) == sorted(second.keys()) == [b"a0", b"a1", b"b0", b"b1"]
 
 
+def test_a_cache_is_cleared_at_peers_of_both_releases(previous: str):
+    with peers(prefix=served_by(previous)) as (old, new):
+        new.stop()
+        new.prefix = []
+        new.start()
+        for one in (old, new):
+            with shmcache.Cache(one.url, prefix="cleared:") as cache, connect(one) as client:
+                cache.set("key", 1)
+                client.set("kept", 1)
+                cache.clear()
+            settle(old, new)
+            with connect(old) as first, connect(new) as second:
+                assert first.keys() == second.keys() == [b"kept"]
+
+
 def test_a_staging_instance_of_the_same_name_leaves_the_previous_release_its_archive(previous: str, tmp_path: Path):
     url = (tmp_path / "archive").as_uri()
     with running_instance(prefix=served_by(previous), data_dir=tmp_path / "production", aof="always", archive=url) as production:

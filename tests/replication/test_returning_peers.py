@@ -175,7 +175,7 @@ def test_a_collection_that_did_not_fit_at_a_start_is_complete_or_absent(tmp_path
             client.hset(key, "new", 1)
         settle(a, b)
         with connect(b) as small:
-            assert {small.hlen(key) for key in keys} <= {0, 601}
+            assert {small.hlen(key) for key in keys} == {0, 601}
 
 
 def test_the_evictions_of_a_small_peer_do_not_spread_to_one_that_returns():

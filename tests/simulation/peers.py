@@ -6,6 +6,7 @@ deleted    No peer serves a key that was deleted, or a value that was replaced.
 missing    Every peer has the last write, unless it has expired or the caches are full.
 partial    A large collection is complete or absent.
 hot        One peer's evictions do not remove the keys that another one reads.
+           If the evicting peer invalidates those keys, the other one no longer serves them.
 returning  A peer that reaches another one takes no write before it has that one's data.
 restore    The restored peer keeps its keys. The others get them, or a conflict shows.
 node       Two peers with one number replicate, or a conflict shows.
@@ -246,6 +247,27 @@ class Operator:
             if not all(world.command(reader, "GET", key) for key in keys):
                 return world.oracle.find("hot: another peer evicts them", f"{reader} reads, {writer} writes")
             world.fill(writer, 16)
+        self.invalidate(writer, keys)
+
+    def invalidate(self, writer, keys):
+        """Also while the other peers are away."""
+        world = self.world
+        self.meet()
+        if self.choice((False, True)):
+            world.isolate(writer)
+        elif self.choice((False, True)):
+            self.outage(self.choice([name for name in self.names if name != writer]))
+        if self.choice((False, True)):
+            for owner in world.nodes[writer].owners:
+                owner.command("PEERDEL", "hot*")
+            keys = [key for key in keys if world.command(writer, "EXISTS", key)]
+        for key in keys:
+            world.command(writer, "EXPIRE", key, 0)
+        self.choice((self.overrun, self.flood, self.meet))()
+        self.meet()
+        for name in self.names:
+            if any(world.command(name, "EXISTS", f"hot{number}") for number in range(10)):
+                world.oracle.find("deleted: an invalidation misses evicted keys", f"at {name}, by {writer}")
 
     def count(self):
         """Clients write as soon as the rebooted peer lets them."""

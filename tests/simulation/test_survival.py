@@ -335,6 +335,11 @@ def test_deleted_keys_do_not_return_with_a_peer_that_was_away_for_long():
     assert not world.oracle.findings, survival.report(world)
 
 
+@pytest.mark.slow
+def test_a_deleted_collection_does_not_return_through_the_log_of_a_third_peer():
+    assert not (world := survival.other_history("peers", 41213)).oracle.findings, survival.report(world)
+
+
 def test_a_graceful_reboot_of_a_primary_with_everysec_sets_no_files_aside():
     world = Deployment()
     for name, upstream in ("a", ""), ("b", "a"):

@@ -11,7 +11,7 @@ from ...limits import CACHE_KEY_DEPTH_MAX
 from ..interrupts import suppress_errors
 from . import packing
 
-_START: Final = b"\xc1"
+PACKED_START: Final = b"\xc1"
 """No UTF-8 text starts with this byte, so no str or int key equals a packed one."""
 _AS_THEY_ARE: Final = frozenset({type(None), bool, float, Decimal, date, time, datetime, timedelta})
 
@@ -41,18 +41,18 @@ def _normalized(part: object, depth: int) -> Any:
 def packed_key(key: tuple[Any, ...] | UUID) -> bytes:
     """Raises DataError."""
     try:
-        return _START + packing.pack(_normalized(key, 0))
+        return PACKED_START + packing.pack(_normalized(key, 0))
     except packing.Unpackable as error:
         raise DataError(f"a key cannot contain a {type(error.item).__name__}") from None
 
 
 def is_packed(name: bytes) -> bool:
-    return name.startswith(_START) and isinstance(key_from(name), tuple | UUID)
+    return name.startswith(PACKED_START) and isinstance(key_from(name), tuple | UUID)
 
 
 def key_from(name: bytes) -> Any:
     """A key that leads to this name. An int key comes back as its digits, and UTF-8 bytes as a str."""
-    if name.startswith(_START):
+    if name.startswith(PACKED_START):
         with suppress_errors():
             if isinstance(key := packing.unpack(name[1:]), tuple | UUID) and packed_key(key) == name:
                 return key

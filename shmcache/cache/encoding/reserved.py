@@ -22,6 +22,8 @@ STARTS: Final = (TAG, LOCK)
 READ_BYTES: Final = 25
 """So many bytes of a value decide."""
 _GENERATION_BYTES: Final = 8
+LENGTHS: Final = {TAG: _GENERATION_BYTES, LOCK: 24}
+"""Of their values."""
 _HOLDER_START: Final = b"10c4ed"
 _HOLDER: Final = re.compile(b"[0-9a-f]{24}")
 

@@ -49,6 +49,7 @@ _OF_ALL_SETS: Final[dict[str, Combine]] = {
     "INFO": merge_info,
     "KEYS": lambda results: [key for keys in results for key in keys],
     "LASTSAVE": min,
+    "PEERDEL": _first,
     "RANDOMKEY": _any_key,
     "SAVE": _first,
     "SCRIPT": merge_scripts,
@@ -58,7 +59,7 @@ _OF_ALL_SETS: Final[dict[str, Combine]] = {
 }
 SWEEPS: Final = frozenset({"DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS", "RANDOMKEY", "SCAN"})
 """Commands about all keys (sweeps.py)."""
-_OF_USED_SETS: Final = frozenset({"UNLEASE", "WAIT", "WAITAOF"})
+_OF_USED_SETS: Final = frozenset({"PEERDEL", "UNLEASE", "WAIT", "WAITAOF"})
 """They concern only this client's writes, so a set that it does not know yet does not matter."""
 _FUNCTION_CHANGES: Final = frozenset({b"DELETE", b"FLUSH", b"LOAD", b"RESTORE"})
 _SPLIT: Final = frozenset({"DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"})

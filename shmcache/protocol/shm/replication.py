@@ -44,7 +44,7 @@ from .regions import mapped, opened, taken
 from .slot_table import SlotTable
 
 REPLICATION_LAYOUT_VERSION: Final = 1
-RELAY_CALLS: Final = frozenset({"apply", "together", "piece", "reserve", "mark", "sweep", "unmark", "mark_seen", "sweep_seen", "role", "nothing", "barrier", "import", "drop", "log_libraries"})
+RELAY_CALLS: Final = frozenset({"apply", "together", "piece", "reserve", "mark", "sweep", "unmark", "mark_seen", "sweep_seen", "delete_by_pattern", "role", "nothing", "barrier", "import", "drop", "log_libraries"})
 """Control calls of a relay to the workers of its instance; the router lets none of them in."""
 _MAGIC: Final = b"SHMCREPL"
 _HEADER: Final = struct.Struct("<8sII48x")

@@ -204,6 +204,10 @@ class Replicating:
             case "sweep_seen":
                 cursor, deleted = self._owner.sweep_seen(arguments["cursor"], arguments["slots"], arguments["seen"], MARK_SLICE_US)
                 return {"cursor": cursor, "deleted": deleted}
+            case "delete_by_pattern":
+                cursor = self._owner.delete_by_pattern(arguments["record"], arguments["cursor"], MARK_SLICE_US)
+                self.ring_tailers()
+                return {"cursor": cursor}
             case "import":
                 self._owner.raise_stamp(int(arguments.get("stamp", 0)))
                 effective = self._owner.import_records(arguments["records"], arguments["slots"])

@@ -13,7 +13,7 @@ pub const MATCH_ALL: [&[u8]; 2] = [b"MATCH", b"*"];
 #[inline]
 pub fn prefixed<W: Words + ?Sized>(command: Option<Command>, rule: KeyRule, args: &W) -> SmallVec<[usize; 8]> {
     match command {
-        Some(Command::Keys | Command::Unlease) => (1..args.count().min(2)).collect(),
+        Some(Command::Keys | Command::Peerdel | Command::Unlease) => (1..args.count().min(2)).collect(),
         Some(Command::Scan) => SCAN_OPTIONS.values(args, &["MATCH"]).collect(),
         _ => rule.positions(args).chain(rule.patterns(args)).collect(),
     }

@@ -238,6 +238,7 @@ commands! {
     Msetex      "MSETEX"      -4 (0 0 2 count 1) [WRITE | DENYOOM] "none" "write" "string" "OW update" PLAIN "set" "<numkeys> <key> <value> [<key> <value> ...] [NX|XX] [EX <seconds> | PX <milliseconds> | EXAT <unix-seconds> | PXAT <unix-milliseconds> | KEEPTTL]" "Set several string values atomically, with a condition on all keys and a TTL. Return 1 if they were set.";
     Msetnx      "MSETNX"      -3 (1 -1 2) [WRITE | DENYOOM] "none" "write" "string" "OW insert" TRUTH "set" "<key> <value> [<key> <value> ...]" "Set several string values, but only if none of the keys exists.";
     Object      "OBJECT"      -2 (2 2 1) [READONLY] "none" "keyspace" "generic" "" PLAIN "" "<subcommand> [<arg> ...]" "Inspect how a key is stored and used.";
+    Peerdel     "PEERDEL"     -2 () [WRITE | IDEMPOTENT | ALL_SHARDS] "ok" "keyspace" "server dangerous keyspace" "" OK "" "<pattern> [STRINGS] [EXCEPT <pattern> <length>] ..." "Have the other active-active peers delete their older keys that match a pattern.";
     Persist     "PERSIST"      2 (1 1 1) [WRITE | FAST] "none" "expiry" "generic" "RW update" TRUTH "persist" "<key>" "Remove a key's TTL.";
     Pexpire     "PEXPIRE"     -3 (1 1 1) [WRITE | FAST] "none" "expiry" "generic" "RW update" TRUTH "expire" "<key> <milliseconds> [NX|XX|GT|LT]" "Set a key's TTL in milliseconds.";
     Pexpireat   "PEXPIREAT"   -3 (1 1 1) [WRITE | FAST | IDEMPOTENT] "none" "expiry" "generic" "RW update" TRUTH "expire" "<key> <unix-milliseconds> [NX|XX|GT|LT]" "Set a key's expiry time in Unix milliseconds.";

@@ -11,8 +11,9 @@ use shm::layout::SLOT_COUNT;
 use shm::log::mark::Needs;
 use shm::log::pacing::WatchedLog;
 use shm::log::record::{records, Effect, Record};
-use shm::log::{mark, merge, moved, shipped, split, steps, LogTailer};
+use shm::log::{mark, merge, moved, pattern_deletion, shipped, split, steps, LogTailer};
 use std::io::Write;
+use worker::owner::Seen;
 
 #[pyclass(name = "LogFrame", module = "shmcache._engine", frozen, get_all)]
 struct PyLogFrame {
@@ -257,6 +258,14 @@ fn dropped_slots<'py>(py: Python<'py>, records: &[u8]) -> Option<Bound<'py, PyBy
     moved::dropped_slots(records).map(|slots| PyBytes::new(py, slots.bytes()))
 }
 
+#[pyfunction]
+fn pattern_deletions<'py>(py: Python<'py>, records: PyBuffer<u8>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+    // SAFETY: the relay does not change a message's buffer, as `_engine.pyi` requires.
+    #[allow(unsafe_code)]
+    let data = unsafe { buffer_bytes(&records) }?;
+    Ok(pattern_deletion::find_all(data).map(|record| PyBytes::new(py, record)).collect())
+}
+
 fn damaged((at, what): (usize, &'static str)) -> PyErr {
     EngineError::new_err(format!("the record at byte {at} is damaged: {what}"))
 }
@@ -374,12 +383,18 @@ impl PyRecordSplitter {
 
     #[pyo3(signature = (records, drop_node = 0))]
     fn split<'py>(&self, py: Python<'py>, records: Bound<'py, PyBytes>, drop_node: u16) -> PyResult<Bound<'py, PyList>> {
-        self.split_noting(py, records, drop_node).map(|(parts, _)| parts)
+        self.split_noting(py, records, drop_node, Vec::new()).map(|(parts, _)| parts)
     }
 
-    #[pyo3(signature = (records, drop_node = 0))]
-    fn split_noting<'py>(&self, py: Python<'py>, records: Bound<'py, PyBytes>, drop_node: u16) -> PyResult<(Bound<'py, PyList>, bool)> {
-        let data = records.as_bytes();
+    #[pyo3(signature = (records, drop_node = 0, seen = Vec::new()))]
+    fn split_noting<'py>(
+        &self,
+        py: Python<'py>,
+        records: Bound<'py, PyBytes>,
+        drop_node: u16,
+        seen: Vec<[u64; 3]>,
+    ) -> PyResult<(Bound<'py, PyList>, bool)> {
+        let (data, seen) = (records.as_bytes(), Seen::of(&seen));
         let only = match (self.shards, drop_node) {
             (1, 0) => Some(0),
             (_, 0) => steps::only_shard(data, &self.slots),
@@ -391,7 +406,7 @@ impl PyRecordSplitter {
             return Ok((PyList::new(py, (0..self.shards).map(|shard| if shard == only { &records } else { &empty }))?, false));
         }
         let (parts, is_spread) = py
-            .detach(|| split::split_noting(data, &self.slots, self.shards, drop_node))
+            .detach(|| split::split_noting(data, &self.slots, self.shards, drop_node, |record| seen.has_copy(record)))
             .map_err(damaged)?;
         Ok((PyList::new(py, parts.iter().map(|part| PyBytes::new(py, part)))?, is_spread))
     }
@@ -470,6 +485,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(bytes_up_to_seq, module)?)?;
     module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;
     module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
+    module.add_function(wrap_pyfunction!(pattern_deletions, module)?)?;
     module.add_class::<PyRecordSplitter>()?;
     module.add_function(wrap_pyfunction!(pack_frame, module)?)?;
     module.add_function(wrap_pyfunction!(unpack_frame, module)?)?;

@@ -553,6 +553,11 @@ impl PyOwner {
         Ok(self.get()?.sweep_seen(cursor, scope, &Seen::of(&seen), budget))
     }
 
+    fn delete_by_pattern(&mut self, record: &[u8], cursor: u64, budget_us: u64) -> PyResult<u64> {
+        let (record, _) = shm::log::Record::decode(record).map_err(EngineError::new_err)?;
+        Ok(self.get()?.delete_by_pattern(&record, cursor, Duration::from_micros(budget_us)))
+    }
+
     fn apply_unseen(&mut self, records: &[u8], seen: Vec<[u64; 3]>) -> PyResult<u64> {
         self.get()?.with_seen(Seen::of(&seen), |owner| owner.apply(records)).map_err(errors::apply)
     }

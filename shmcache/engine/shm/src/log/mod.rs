@@ -9,6 +9,7 @@ pub mod merge;
 pub mod moved;
 pub mod notice;
 pub mod pacing;
+pub mod pattern_deletion;
 pub mod record;
 pub mod ring;
 pub mod segment;

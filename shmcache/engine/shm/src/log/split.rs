@@ -1,6 +1,6 @@
 //! A stream of log records divided among the shards of another host, whose number is its own affair.
 
-use super::record::{records, Effect, Regrouped};
+use super::record::{records, Effect, Record, Regrouped};
 use crate::layout::SLOT_COUNT;
 use crate::slots::slot_of;
 
@@ -22,11 +22,17 @@ pub fn check(data: &[u8]) -> Result<u64, Damage> {
 /// Give each record to the shard that owns its slot (`slots`: slot -> shard), but those of node `drop_node` (0: none such) to nobody. Order
 /// is kept within a shard. A group becomes a group in each shard that has a part of it.
 pub fn split(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Result<Vec<Vec<u8>>, Damage> {
-    split_noting(data, slots, shards, drop_node).map(|(parts, _)| parts)
+    split_noting(data, slots, shards, drop_node, |_| false).map(|(parts, _)| parts)
 }
 
-/// As `split`, and whether a group has a part in several shards.
-pub fn split_noting(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Result<(Vec<Vec<u8>>, bool), Damage> {
+/// As `split`, and whether a group has a part in several shards. `is_known` leaves out more records.
+pub fn split_noting(
+    data: &[u8],
+    slots: &[u16],
+    shards: usize,
+    drop_node: u16,
+    is_known: impl Fn(&Record) -> bool,
+) -> Result<(Vec<Vec<u8>>, bool), Damage> {
     debug_assert!(slots.len() == SLOT_COUNT && slots.iter().all(|&shard| (shard as usize) < shards));
     let room = data.len() / shards / 8 * 9;
     let mut parts: Vec<Regrouped> = (0..shards).map(|_| Regrouped::onto(Vec::with_capacity(room))).collect();
@@ -38,10 +44,11 @@ pub fn split_noting(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -
         let (record, end) = item?;
         let bytes = &data[at..end];
         // A mark names the shards of the other host.
-        if !record.is_mark() && (drop_node == 0 || record.node != drop_node) {
+        if !record.is_mark() && (drop_node == 0 || record.node != drop_node) && !is_known(&record) {
             if record.effect == Effect::Flush || record.is_sweep() {
                 let sweep = record.own_sweep();
                 let scope = sweep.as_ref().map_or(record.value, |sweep| sweep.scope());
+                let scope = record.pattern_deletion().map_or(scope, |deletion| deletion.scope);
                 for shard in shards_in(scope, slots, shards).map_err(|what| (at, what))? {
                     parts[shard].push(bytes);
                     touched.push(shard);

@@ -124,7 +124,11 @@ impl Owner {
             self.check_one_entry(spec, args)?;
         }
         self.note_operands(spec, args);
+        let stamp = self.last_stamp();
         let result = self.run_admitted(spec, args, out).inspect_err(|fail| self.note_shortage(fail));
+        if self.node() != 0 && self.last_stamp() == stamp && spec.flags & protocol::table::WRITE != 0 && result.is_ok() {
+            self.invalidate_missed(spec, args);
+        }
         self.sample_command(spec, args);
         result
     }
@@ -150,6 +154,7 @@ impl Owner {
             Command::Sort | Command::SortRo => sort::run(self, args, out),
             Command::Dump | Command::Restore => dump::run(self, spec.command, args, out),
             Command::Lease | Command::Fill | Command::Leave | Command::Unlease => leases::run(self, spec.command, args, out),
+            Command::Peerdel => self.delete_at_peers(args).map(|()| out.ok()),
             Command::Cachecount => leases::count(self, args, out),
             Command::Checkstamp => stamps::check(self, args, out),
             _ => write::run(self, spec.command, args, out),

@@ -106,7 +106,7 @@ impl Owner {
     #[inline(never)]
     fn note_command(&mut self, spec: &Spec, args: &Args) {
         let is_drawn = self.sampling.countdown.take_draw(self.sampling.rates, self.evictor.random());
-        let writes = spec.flags & WRITE != 0 && !matches!(spec.command, Command::Lease | Command::Leave | Command::Unlease);
+        let writes = spec.flags & WRITE != 0 && !matches!(spec.command, Command::Lease | Command::Leave | Command::Unlease | Command::Peerdel);
         for key in spec.key_positions(args).map(|at| args[at]) {
             let hash = self.index.hash(key);
             let is_traced = writes && self.sampling.rates.traces(hash);

@@ -393,7 +393,8 @@ impl Owner {
             return is_there;
         }
         if !is_there {
-            self.delete_unknown(key);
+            let origin = self.next_origin();
+            self.delete_unknown(key, origin);
             return false;
         }
         let hash = self.index.hash(key);

@@ -164,6 +164,9 @@ impl Owner {
             self.flush_as(origin, sweep.scope(), self.last_stamp <= origin.stamp, 0);
             return Ok(());
         }
+        if self.is_active_active() && !self.replays(sweep) {
+            self.empty_at_peers(sweep);
+        }
         let mut names = Names::default();
         self.each_swept(sweep, |key, _| names.push(key));
         match sweep.action {

@@ -3,6 +3,7 @@
 mod displacing;
 mod fencing;
 mod import_lock;
+mod invalidating;
 pub(super) mod invalidations;
 pub(super) mod peers;
 mod replica;

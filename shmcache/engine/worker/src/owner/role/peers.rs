@@ -31,6 +31,12 @@ impl Seen {
             |&[node, first, last]: &[u64; 3]| node == u64::from(origin.node) && (first..=last).contains(&(origin.stamp >> 16));
         self.0.iter().any(covers)
     }
+
+    /// Whether a record in another peer's log has such a write, and came to that peer in a full sync. Those have no event.
+    #[inline]
+    pub fn has_copy(&self, record: &Record) -> bool {
+        record.event == 0 && record.effect == Effect::Set && self.has(record.origin())
+    }
 }
 
 #[derive(Default)]
@@ -39,6 +45,8 @@ pub(super) struct Peer {
     forgotten: Vec<u64>,
     /// The same for all keys, under earlier owners.
     forgotten_before: u64,
+    /// Any key up to this stamp may be missing although another peer has it: after a start, or after the sweep of a sync.
+    unknown_until: u64,
     /// The own one, while the records of a full sync are applied.
     seen: Seen,
     /// Readers are sent to the worker, because the instance has not caught up with its peers.
@@ -48,6 +56,7 @@ pub(super) struct Peer {
 impl Owner {
     /// Before the worker serves.
     pub(super) fn recall_forgotten(&mut self) {
+        self.role.peer.unknown_until = self.last_stamp.max(shm::clock::now_ms() << 16);
         if self.counters.evicted + self.counters.tombstones_dropped > 0 {
             self.role.peer.forgotten_before = self.map.load(header::FORGOTTEN_MS) << 16;
         }
@@ -94,6 +103,18 @@ impl Owner {
         self.role.peer.forgotten.resize(CELLS, 0);
         let cell = &mut self.role.peer.forgotten[cell_of(hash)];
         *cell = stamp.max(*cell);
+    }
+
+    /// An origin that beats every version of a key which this shard may have evicted, and no recent write.
+    pub(super) fn after_evicted(&self, hash: u64) -> Option<Origin> {
+        let peer = &self.role.peer;
+        // A snapshot does not say what was evicted before it.
+        let may_have_evicted = self.map.load(header::FORGOTTEN_MS) != 0 || 2 * self.used_bytes() > self.memory_bytes();
+        let cell = peer.forgotten.get(cell_of(hash)).copied().unwrap_or(0);
+        (may_have_evicted && self.evictor.policy != Policy::NoEviction).then(|| Origin {
+            stamp: cell.max(peer.unknown_until) + 1,
+            node: self.node(),
+        })
     }
 
     /// Whether a peer leaves another peer's record out. `found` is the key's entry.
@@ -165,6 +186,7 @@ impl Owner {
     pub(super) fn erase_absent(&mut self, found: &Found) {
         let (origin, evicted) = (self.origin_after(self.origin_of(found)), self.counters.evicted);
         self.note_forgotten(origin.stamp);
+        self.role.peer.unknown_until = self.role.peer.unknown_until.max(origin.stamp);
         self.erase_as(found, Effect::Evicted, origin, false);
         self.counters.evicted = evicted;
     }

@@ -25,7 +25,11 @@ pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 
 /// Empty for all slots, which saves computing the slot of each key.
 fn simplified(scope: &[u8]) -> &[u8] {
-    if scope.iter().all(|&byte| byte == u8::MAX) { &[] } else { scope }
+    if scope.iter().all(|&byte| byte == u8::MAX) {
+        &[]
+    } else {
+        scope
+    }
 }
 
 impl Owner {
@@ -108,7 +112,10 @@ impl Owner {
         let mut deleted = 0;
         let next = self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), Meta::is_stale) {
-                if let Some(found) = owner.found_word(bucket, word).filter(|found| seen.has(owner.origin_of(found))) {
+                if let Some(found) = owner
+                    .found_word(bucket, word)
+                    .filter(|found| seen.has(owner.origin_of(found)))
+                {
                     owner.erase_absent(&found);
                     deleted += 1;
                 }
@@ -135,7 +142,7 @@ impl Owner {
         self.map.set_stale(found.offset, false);
     }
 
-    fn walk_buckets(&mut self, cursor: u64, budget: Duration, mut visit: impl FnMut(&mut Owner, u64)) -> u64 {
+    pub(super) fn walk_buckets(&mut self, cursor: u64, budget: Duration, mut visit: impl FnMut(&mut Owner, u64)) -> u64 {
         let begun = Instant::now();
         let mut bucket = cursor;
         while bucket < self.index.state.buckets() {
@@ -161,7 +168,9 @@ impl Owner {
         if bucket + BUCKETS_AHEAD < self.index.state.buckets() {
             for span in self.index.chain(&self.map, bucket + BUCKETS_AHEAD).skip(1) {
                 let words = span.places().map(|at| IndexWord(self.map.load(at)));
-                words.filter(|word| !word.is_empty()).for_each(|word| self.map.prefetch(word.offset().at()));
+                words
+                    .filter(|word| !word.is_empty())
+                    .for_each(|word| self.map.prefetch(word.offset().at()));
             }
         }
     }

@@ -1,0 +1,152 @@
+//! How an active-active peer invalidates keys that it has evicted, and that other peers still have (docs/internals/peers.md).
+
+use crate::owner::Owner;
+use protocol::number::parse_int;
+use protocol::table::Spec;
+use protocol::{Args, Fail};
+use reads::scan::is_wanted;
+use shm::events::event;
+use shm::layout::{Kind, Meta, Origin};
+use shm::log::pattern_deletion::{Pattern, PatternDeletion};
+use shm::log::{sweep, Effect, Record};
+use shm::parts::is_storable;
+use shm::slots::{in_scope, slot_of, SlotSet};
+use shm::{databases, glob};
+use std::time::Duration;
+
+const DEL: u8 = event("del");
+
+impl Owner {
+    /// PEERDEL.
+    pub(crate) fn delete_at_peers(&mut self, args: &Args) -> Result<(), Fail> {
+        let (mut is_for_strings, mut exceptions, mut options) = (false, Vec::new(), &args[2..]);
+        while let [name, rest @ ..] = options {
+            options = match rest {
+                [glob, length, rest @ ..] if name.eq_ignore_ascii_case(b"EXCEPT") => {
+                    let value_bytes = parse_int(length).and_then(|length| length.try_into().ok());
+                    let value_bytes = value_bytes.ok_or(Fail::err("the length after EXCEPT must be 0 to 4294967295"))?;
+                    exceptions.push(Pattern { glob, value_bytes });
+                    rest
+                }
+                _ if name.eq_ignore_ascii_case(b"STRINGS") => {
+                    is_for_strings = true;
+                    rest
+                }
+                _ => return Err(Fail::syntax()),
+            };
+        }
+        if self.is_active_active() {
+            let slots = self.slots.owned.clone().unwrap_or_else(|| SlotSet::of_scope(&[]));
+            let value = PatternDeletion {
+                scope: slots.bytes(),
+                is_for_strings,
+                glob: args[1],
+                exceptions,
+            }
+            .value();
+            if value.len() > self.log.max_value_bytes() {
+                return Err(Fail::err("the patterns do not fit into a record of the write log"));
+            }
+            let origin = self.next_origin();
+            self.log_pattern_deletion(&value, origin);
+        }
+        Ok(())
+    }
+
+    /// Before FLUSHDB or SWAPDB handles the keys that this shard has.
+    pub(in crate::owner) fn empty_at_peers(&mut self, sweep: &sweep::Sweep) {
+        let (slots, origin) = (
+            SlotSet::of_scope(sweep.scope()),
+            Origin {
+                stamp: sweep.stamp,
+                node: self.node(),
+            },
+        );
+        for database in sweep.action.databases() {
+            let glob = &[&databases::prefix(database)[..], b"*"].concat();
+            let deletion = PatternDeletion {
+                scope: slots.bytes(),
+                is_for_strings: false,
+                glob,
+                exceptions: Vec::new(),
+            };
+            self.log_pattern_deletion(&deletion.value(), origin);
+        }
+    }
+
+    fn log_pattern_deletion(&mut self, value: &[u8], origin: Origin) {
+        // A peer that misses the record loses these keys in its full sync.
+        self.note_forgotten(origin.stamp);
+        self.log.stage(Record {
+            event: 0,
+            value,
+            ..self.record(Effect::Delete, origin, &sweep::KEY)
+        });
+        self.log.commit();
+        self.applied();
+    }
+
+    /// Execute another peer's pattern deletion, from bucket `cursor` on. Returns the next cursor, which is 0 at the end.
+    pub fn delete_by_pattern(&mut self, record: &Record, cursor: u64, budget: Duration) -> u64 {
+        // A replica gets the single deletions from its primary.
+        let Some(deletion) = record.pattern_deletion().filter(|_| self.is_active_active()) else {
+            return 0;
+        };
+        self.set_time();
+        self.note_stamp(record.stamp);
+        self.note_forgotten(record.stamp);
+        let has_kind = |meta: Meta| !meta.is_part() && (!deletion.is_for_strings || meta.kind() == Kind::String);
+        let next = self.walk_buckets(cursor, budget, |owner, bucket| {
+            for word in owner.words_where(bucket, &[], has_kind) {
+                let key = owner.key_at(word.offset());
+                if !is_wanted(key, Some(deletion.glob)) || !in_scope(deletion.scope, slot_of(key)) {
+                    continue;
+                }
+                let Some(found) = owner.found_word(bucket, word) else {
+                    continue;
+                };
+                let is_spared = |exception: &Pattern| {
+                    glob::matches(exception.glob, databases::bare(key))
+                        && [0, owner.value(&found.into()).len()].contains(&(exception.value_bytes as usize))
+                };
+                // All peers evict a large collection together, so the sender deletes those by name.
+                if owner.origin_of(&found) < record.origin()
+                    && !owner.is_large_root(&found)
+                    && !deletion.exceptions.iter().any(is_spared)
+                {
+                    owner.with_event(DEL, |owner| owner.erase_as(&found, Effect::Delete, record.origin(), true));
+                }
+            }
+        });
+        self.publish_gauges();
+        next
+    }
+
+    /// After a write command that has changed nothing. If it would have changed a key that is evicted here, the other peers delete that key.
+    #[cold]
+    pub(crate) fn invalidate_missed(&mut self, spec: &Spec, args: &Args) {
+        // A pop that finds nothing has made no element obsolete.
+        let is_pop = spec.access.starts_with("RW access delete") && !matches!(spec.group, "string" | "hash");
+        if is_pop || crate::commands::leases::changes_leases(spec) {
+            return;
+        }
+        for key in spec.key_positions(args).map(|at| args[at]) {
+            let hash = self.index.hash(key);
+            let Some(origin) = self.after_evicted(hash).filter(|_| self.owns_slot(slot_of(key))) else {
+                continue;
+            };
+            let found = self.index.find(&self.map, hash, key);
+            let is_unknown = found.is_none_or(|found| {
+                found.meta.is_tombstone() && found.meta.value_bytes() == 0 && self.origin_of(&found) < origin
+            });
+            if is_unknown && self.pending_write(hash, key).is_none() && is_storable(key) {
+                self.note_stamp(origin.stamp);
+                self.note_forgotten(self.last_stamp);
+                self.with_event(DEL, |owner| match owner.in_group() {
+                    true => owner.pend(key, None, origin, Effect::Delete),
+                    false => owner.delete_unknown(key, origin),
+                });
+            }
+        }
+    }
+}
