@@ -232,6 +232,7 @@ def as_text(found: dict[str, Any]) -> str:
         f"  memory  {memory} of /dev/shm",
         *([f"  disk    {found['aof']['trouble'] or 'the append-only file is ' + found['aof']['state']}"] if "aof" in found else []),
         *([f"  archive {shown(archive['url'])}, {archive.get('lag_s', 0):.0f} s behind the disk"] if (archive := found.get("archive")) else []),
+        *([f"          {archive['delay']}"] if archive and archive.get("delay") else []),
         *(f"  aside   {aside_text(saved)}" for saved in found.get("aside", ())),
         *(f"  WARNING {trouble}" for trouble in found.get("backup_troubles", ())),
         *([f"  WARNING it {TOO_OLD}. {full_restart(found['instance'])}"] if found["release"] < OLDEST_PEER else []),

@@ -28,7 +28,7 @@ class Files(Protocol):
 
     @property
     def stamp(self) -> int: ...
-    def save_memory(self, logs: OwnLogs) -> str: ...
+    def save_memory(self, logs: OwnLogs, history: int) -> str: ...
     def records(self, logs: OwnLogs, shard: int) -> Iterator[bytes]: ...
 
 
@@ -103,7 +103,9 @@ class Reload:
         in_cluster = node.settings.in_cluster
         files = (yield from _result(self._context, partial(self._disk.files))) if in_cluster else None
         if files is not None and not isinstance(files, Exception):
-            saved = yield from _result(self._context, partial(files.save_memory, node.logs))
+            saved = yield from _result(
+                self._context, partial(files.save_memory, node.logs, node.state.history)
+            )
             fields = {"error": str(saved)} if isinstance(saved, Exception) else {"memory_saved_to": saved}
             log.warning("promoted during a full sync: loading the last complete state from disk", **fields)
             yield from self._walk("mark")

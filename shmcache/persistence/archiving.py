@@ -85,7 +85,7 @@ class Archiver:
         self.is_superseding = False
         """It uploads a new history, and a restore would still read the previous one."""
         self._working = False
-        self._doing = ""
+        self._doing = self._delay = ""
         self.uploaded = self.uploaded_bytes = self.skipped = self.failures = self.last_ms = 0
         self.last_error = ""
         self._every_s = min(check_s or ARCHIVE_OWNER_RENEW_S, ARCHIVE_OWNER_RENEW_S)
@@ -129,6 +129,7 @@ class Archiver:
             "is_failing": bool(error),
             "state": "waiting" if self.last_error else "archiving" if self._working or self._is_new else "idle",
             "doing": self._doing,
+            "delay": self._delay,
             "snapshot": max(self._snapshots, default=0),
             "segment": max(self._segments, default=0),
             "segments_pending": len(segments),
@@ -217,8 +218,9 @@ class Archiver:
         """False while the archive's owner may still be alive."""
         if self._archive is None:
             self._root = Archive(self._url, retries=1, create=True)
-        if (right := self._ownership.judge(self._root)) is Right.WAITS:
-            self._doing = "waiting until the former owner counts as dead"
+        right = self._ownership.judge(self._root)
+        self._delay = "uploads wait until the archive's former owner counts as dead" if right is Right.WAITS else ""
+        if self._delay:
             return False
         if self._history is None or right is Right.INHERITS:
             self._history, self._archive, self._there = self._choose_history(inherits=right is Right.INHERITS), None, {}

@@ -18,6 +18,8 @@ from .snapshots import FOLDER as SNAPSHOT_FOLDER
 FILE: Final = "lock"
 ASIDE: Final = "aside"
 """For the files that a restore or other data have replaced."""
+WRITTEN_SET: Final = ".written"
+"""In `aside/`, while a relay saves the memory there."""
 _CHANGED_BY_COMMANDS: Final = frozenset({FILE, ASIDE, ORIGIN_FILE, RESTORING_FILE, LOG_FOLDER, SNAPSHOT_FOLDER})
 _NAME_BYTES_MAX: Final = 200
 _TRIES: Final = 10

@@ -90,7 +90,7 @@ class Node(Instance):
             self.has_reloaded = True
             return iter([self.disk[0]] if self.disk[0] and not shard else [])
 
-        def save_memory(_logs):
+        def save_memory(_logs, _history):
             self.saved_memory = not self.has_reloaded and self.dump()
 
         return (

@@ -2,14 +2,17 @@
 
 import os
 import shutil
+from pathlib import Path
 
 import pytest
 
 import shmcache
-from shmcache.persistence.archive_owner import NAME, Owner, Right, right_of
+from shmcache.persistence.archive import Archive
+from shmcache.persistence.archive_owner import NAME, Owner, Right, read_owner, right_of
 from shmcache.persistence.birth import birth_ns
 from tests.persistence.calls import keeper_call
 from tests.support.instance import remove_objects, running_instance, wait_until
+from tests.support.words import in_process
 
 DAY_MS = 86_400_000
 
@@ -28,6 +31,11 @@ DAY_MS = 86_400_000
 )
 def test_who_may_write(own, born_ms, owner, right):
     assert right_of(Owner(*own, 1_000), born_ms, Owner(*owner)) is right
+
+
+def test_the_stored_owner_is_read():
+    archive = Archive((Path(__file__).parents[1] / "fixtures/archive-owner").as_uri(), retries=0)
+    assert read_owner(archive) == Owner("production", 1_799_000_000_000_000_000, 1_799_000_060_000, 60_000)
 
 
 def test_a_copy_is_born_later_and_a_renamed_directory_is_not(tmp_path):
@@ -97,3 +105,16 @@ def test_a_replaced_host_takes_over_and_a_renamed_instance_continues(tmp_path):
         assert not archived(renamed, "third")
     assert len([*(tmp_path / "archive/histories").iterdir()]) == 1
     assert restored_keys(url, tmp_path / "check") == [b"first", b"second", b"third"]
+
+
+@pytest.mark.slow
+def test_a_replacement_says_that_it_waits_for_the_former_owner(tmp_path, capsys):
+    url = f"file://{tmp_path}/archive"
+    with running_instance(data_dir=tmp_path / "old", archive=url, aof="everysec") as production:
+        assert not archived(production, "first")
+        production.kill()
+        remove_objects(production.name)
+        production.start(data_dir=tmp_path / "new", restore=url)
+        wait_until(lambda: "former owner" in str(in_process(capsys, "status", production.name)))
+        production.stop()
+        assert "former owner" in production.log()

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from shmcache.persistence.aside.saving import save_aside
+from shmcache.persistence.aside.saving import add_written_set, save_aside
 from shmcache.persistence.aside.sets import RECORD, list_sets
 from shmcache.persistence.files import OS_FILES
 from shmcache.persistence.lifecycle import markers
@@ -174,3 +174,9 @@ def test_no_fault_and_power_cut_loses_the_replaced_data(tmp_path, fault):
         if next(operations) <= 0:
             break
     assert step > 10
+
+
+def test_the_memory_of_one_history_is_saved_once(tmp_path):
+    written = []
+    paths = [add_written_set(OS_FILES, tmp_path, "sync", 1, written.append, history) for history in (7, 7, 8)]
+    assert len(written) == 2 and paths[0] == paths[1] != paths[2]

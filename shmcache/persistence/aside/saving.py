@@ -15,7 +15,7 @@ from .. import libraries, segments, snapshots
 from ..blocks import BlockKind
 from ..files import Files, write_synced
 from ..lifecycle.markers import KEPT_ASIDE, say_restored, upstream_of
-from ..locking import ASIDE
+from ..locking import ASIDE, WRITTEN_SET
 from ..recovery import find_restore
 from ..retention import Policy, Stored, plan_retention
 from .sets import (
@@ -59,17 +59,24 @@ def save_aside(files: Files, directory: Path, reason: str, log: Any, used_bytes:
 
 
 def add_written_set(
-    files: Files, directory: Path, reason: str, used_bytes: int, write: Callable[[Path], None]
+    files: Files, directory: Path, reason: str, used_bytes: int, write: Callable[[Path], None], history: int
 ) -> Path:
-    """`write` gets an empty data directory. The keeper may make another set meanwhile. Raises OSError."""
+    """`write` gets an empty data directory. The keeper may make another set meanwhile. Raises OSError.
+
+    A `history` is saved only once, because a second attempt finds the memory already changed.
+    """
+    for one in automatic_sets(directory):
+        if one.history == history:
+            return one.path
 
     def fill(new: Path) -> dict[str, Any]:
         write(new)
         number = max((one.number for one in automatic_sets(directory)), default=0) + 1
         sizes = {"data_bytes": used_bytes, "file_bytes": sum(one.size for one in file_versions(new))}
-        return {"reason": reason, "number": number, "is_memory_size": True, "has_own_writes": True} | sizes
+        flags = {"is_memory_size": True, "has_own_writes": True}
+        return {"reason": reason, "number": number, "history": history} | flags | sizes
 
-    return _write_set(files, directory, ".written", [], fill)
+    return _write_set(files, directory, WRITTEN_SET, [], fill)
 
 
 def complete_restore_sets(files: Files, directory: Path, manifest: snapshots.Manifest) -> None:

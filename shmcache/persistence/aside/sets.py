@@ -29,6 +29,8 @@ class SavedSet(NamedTuple):
     """The files were not merely a replica's copy."""
     is_memory_size: bool = False
     """Which of the two `data_bytes` is."""
+    history: int | None = None
+    """Of the memory, if the set was written from there."""
 
     @property
     def is_automatic(self) -> bool:
@@ -72,7 +74,8 @@ def list_sets(directory: Path) -> list[SavedSet]:
             record = json.loads((path / RECORD).read_bytes())
             sizes = int(record["data_bytes"]), int(record["file_bytes"])
             flags = bool(record["has_own_writes"]), bool(record.get("is_memory_size"))
-            found.append(SavedSet(path, str(record["reason"]), int(record["number"]), *sizes, *flags))
+            reason, number = str(record["reason"]), int(record["number"])
+            found.append(SavedSet(path, reason, number, *sizes, *flags, record.get("history")))
         except FileNotFoundError:
             found.append(SavedSet(path))
         except (OSError, ValueError, KeyError, TypeError):

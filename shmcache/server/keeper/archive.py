@@ -82,7 +82,7 @@ class KeeperArchive:
         if self.archiver.is_superseding:
             self.archiver.stop(3 * ARCHIVE_STOP_S)
         if (status := self.archiver.status())["state"] != "idle":
-            self._log.error("the archive lacks the newest files until the next start", reason=status["last_error"] or "uploads are too slow")
+            self._log.error("the archive lacks the newest files until the next start", reason=status["last_error"] or status["delay"] or "uploads are too slow")
 
     def status(self) -> dict[str, Any]:
         return self.archiver.status()

@@ -1,11 +1,14 @@
 """What a slot move asks of this node's keeper: to have the imported records on disk and in the archive."""
 
 import contextlib
+import shutil
 from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 from ...errors import InstanceNotFound, LayoutMismatch, ShmcacheError
 from ...limits import MOVE_KEEPER_CALL_S
+from ...persistence.locking import ASIDE, WRITTEN_SET
 from ...protocol.shm.persistence import PersistenceRegion, Row, State
 from ...protocol.wire import control
 from ...protocol.wire.moves import SaveReport
@@ -25,6 +28,9 @@ class Disk:
         self._syncing: Future[Any] | None = None
         self._saving: Future[Any] | None = None
         self._attempt, self._report = "", SaveReport()
+        if data_dir:
+            # An earlier relay may have died while it saved the memory.
+            shutil.rmtree(Path(data_dir, ASIDE, WRITTEN_SET), ignore_errors=True)
 
     def _persistence(self) -> PersistenceRegion | None:
         """None if the node keeps nothing on disk. A client may turn persistence on at any time."""

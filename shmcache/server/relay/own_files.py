@@ -43,7 +43,7 @@ class OwnFiles:
     def records(self, logs: OwnLogs, shard: int) -> Iterator[bytes]:
         return records_of(self._restore, shard, logs.shards, logs.snapshot.slots, self._cipher)
 
-    def save_memory(self, logs: OwnLogs) -> str:
+    def save_memory(self, logs: OwnLogs, history: int) -> str:
         """As a set in `aside/`, because it may have writes that no file has. Returns the set's path."""
         fields = {"instance": logs.snapshot.instance, "lineage": 0, "first_segment": 0}
         fields |= {
@@ -65,4 +65,5 @@ class OwnFiles:
             finally:
                 walk.close()
 
-        return str(add_written_set(OS_FILES, self._restore.folder, "an unfinished sync", used_bytes, write))
+        folder = self._restore.folder
+        return str(add_written_set(OS_FILES, folder, "an unfinished sync", used_bytes, write, history))
