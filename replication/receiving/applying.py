@@ -88,7 +88,7 @@ class Batch:
 class _Part:
     """What one worker is to do: a call, or records to apply, which are gathered until they are sent."""
 
-    __slots__ = ("batches", "is_step", "number", "pattern_deletion", "payload", "records", "size", "together")
+    __slots__ = ("batches", "is_deletion", "is_step", "number", "payload", "records", "size", "together")
 
     def __init__(self, number: int, size: int, batch: Batch, records: list[bytes], payload: bytes = b"", *, is_step: bool = False) -> None:
         """`is_step`: of a full sync."""
@@ -96,8 +96,8 @@ class _Part:
         self.records, self.payload, self.is_step = records, payload, is_step
         self.together: tuple[int, dict[int, bytes]] | None = None
         """Of a barrier: its largest stamp, and the records by shard."""
-        self.pattern_deletion = b""
-        """The record of which this call is one step."""
+        self.is_deletion = False
+        """It is a step of its lane's first pattern deletion."""
 
     def messages(self, message_bytes: int) -> list[list[bytes]]:
         if self.together:
@@ -119,7 +119,7 @@ class _Part:
 class _Lane:
     """The way to one worker."""
 
-    __slots__ = ("generation", "sent", "up", "waiting")
+    __slots__ = ("deletions", "generation", "sent", "up", "waiting")
 
     def __init__(self) -> None:
         self.generation, self.up = 0, False
@@ -127,6 +127,12 @@ class _Lane:
         """In order, not answered."""
         self.waiting: deque[_Part] = deque()
         """What comes after them."""
+        self.deletions: deque[tuple[bytes, Batch]] = deque()
+        """Pattern deletions. Only the first one runs, so that other records wait for one step at most."""
+
+
+def _is_call(part: _Part) -> bool:
+    return not (part.records or part.is_step or part.together or part.is_deletion)
 
 
 def _join_records(sent: deque[_Part]) -> None:
@@ -230,13 +236,26 @@ class Applier:
         """Each walks the index in steps. Later records pass it, but its batch is done only at the end."""
         for record in records:
             for shard in compress(self._shards, self._splitter.split(record, self._own_node)):
-                self._continue_deletion(shard, record, 0, batch)
+                batch.parts_left += 1
+                (deletions := self._lanes[shard].deletions).append((record, batch))
+                self.bytes_in_flight += len(record)
+                if len(deletions) == 1:
+                    self._step_deletion(shard, 0)
 
-    def _continue_deletion(self, shard: int, record: bytes, cursor: int, batch: Batch) -> None:
+    def _continue_deletion(self, shard: int, cursor: int) -> None:
+        deletions = self._lanes[shard].deletions
+        if not cursor:
+            record, batch = deletions.popleft()
+            batch.parts_left -= 1
+            self.bytes_in_flight -= len(record)
+        if deletions:
+            self._step_deletion(shard, cursor)
+
+    def _step_deletion(self, shard: int, cursor: int) -> None:
+        record = self._lanes[shard].deletions[0][0]
         payload = codec.encode_control("delete_by_pattern", {"record": record, "cursor": cursor})
-        part = _Part(next(self._numbers), len(payload), batch, [], payload)
-        part.pattern_deletion = record
-        batch.parts_left += 1
+        part = _Part(next(self._numbers), _CALL_BYTES, Batch(1), [], payload)
+        part.is_deletion = True
         self._submit(shard, part)
 
     def together(self, checked: list[tuple[int, bytes]]) -> Batch:
@@ -400,8 +419,8 @@ class Applier:
                 if not batch.may_fail:
                     raise batch.error
             reply = batch.replies[shard] = WorkerReply(**{name: result[name] for name in WorkerReply._fields if name in result})
-            if part.pattern_deletion and reply.cursor:
-                self._continue_deletion(shard, part.pattern_deletion, reply.cursor, batch)
+            if part.is_deletion:
+                self._continue_deletion(shard, reply.cursor)
         for batch in part.batches:
             batch.parts_left -= batch.error is None
         if lane.waiting:
@@ -425,8 +444,8 @@ class Applier:
     def forget(self) -> None:
         """Drop the records that are not applied yet. Calls stay: a role change must reach every worker."""
         for lane in self._lanes:
-            lane.sent = deque(part for part in lane.sent if not (part.records or part.is_step or part.together))
-            lane.waiting = deque(part for part in lane.waiting if not (part.records or part.is_step or part.together))
+            lane.sent, lane.waiting = (deque(filter(_is_call, parts)) for parts in (lane.sent, lane.waiting))
+            lane.deletions.clear()
         self._gathered, self._gathered_batch = [], Batch(1)
         self.slice_bytes = self._barriers = 0
         self.bytes_in_flight = sum(part.size for lane in self._lanes for part in (*lane.sent, *lane.waiting))

@@ -255,5 +255,6 @@ class Peers:
         # The own writes are here at once, so they are never late.
         seen = seen.with_spans((own,) if 0 < own.first_ms <= own.last_ms else (), self._now_ms)
         self._seen = replace(seen, late_ms=late_ms)
+        node.region.store(Word.HAS_EVICTED, int(seen.evicts > 0))
         self._state.ancestry = replace(self._state.ancestry, seen=self._seen)
         self._saved_heads, self._save_at = node.heads(), self._context.now + SEEN_SAVE_S

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from .._engine import CommandError, EngineError, is_interrupt
-from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ResponseError, ShmcacheError
+from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ReadOnly, ResponseError, ShmcacheError
 from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
@@ -488,6 +488,10 @@ class Store:
                 else:
                     return bool(await call("PEXPIRE", name, life_ms))
                 return True
+            if life_ms == 0 and not entry.stamp:
+                # Other active-active peers may have a key that this one has evicted.
+                with contextlib.suppress(ReadOnly):
+                    await call("PEXPIRE", name, 0)
         except UNREACHED as error:
             if life_ms is not None:
                 # The value would outlive its new TTL.
@@ -567,25 +571,31 @@ class Store:
     async def delete_many(self, keys: Iterable[Key]) -> int:
         return await self.delete([self.state.name(key) for key in listed(keys, "keys")])
 
-    async def _invalidate_unlisted(self, scan: Scan, *options: str | bytes | int) -> None:
-        """SCAN finds neither the keys that are being loaded, nor those that only other active-active peers have."""
+    async def _void_loads(self, scan: Scan) -> None:
+        # Keys that are being loaded are not found by SCAN.
         await self.driver.call("UNLEASE", scan.common_start)
+        await self.driver.catch_up()
+
+    async def _delete_at_peers(self, scan: Scan, *options: str | bytes | int) -> None:
+        """SCAN has not found the keys that only other active-active peers have."""
         try:
             await self.driver.call("PEERDEL", scan.pattern, *options)
         except ResponseError as error:
             # Peers of the previous release evict together, and an ACL may be older than the command.
             if error.code != "NOPERM" and "unknown command" not in error.message:
                 raise
-        await self.driver.catch_up()
 
     async def delete_next(self, scan: Scan) -> int:
         """One step of a scan of strings: delete the values, also stale ones, but no tag or lock."""
         with self._or_mark(scan.pattern):
             if scan.is_at_start:
-                await self._invalidate_unlisted(scan, "STRINGS", *scan.exceptions())
+                await self._void_loads(scan)
             names = await scan.step()
             starts = await self._reserved_starts(names)
-            return await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
+            count = await self.delete([name for name in names if not reserved.may_be_reserved(self._key(name), starts.get(name, b""))])
+            if scan.is_done:
+                await self._delete_at_peers(scan, "STRINGS", *scan.exceptions())
+            return count
 
     async def clear(self) -> None:
         with self._or_mark(escaped(self.state.prefix) + b"*"):
@@ -595,8 +605,9 @@ class Store:
             scan = Scan(self.driver)
             while not scan.is_done:
                 if scan.is_at_start:
-                    await self._invalidate_unlisted(scan)
+                    await self._void_loads(scan)
                 await self.driver.batch([("DEL", name) for name in await scan.step()])
+            await self._delete_at_peers(scan)
 
     @contextlib.contextmanager
     def _or_mark(self, pattern: bytes) -> Iterator[None]:

@@ -1,11 +1,17 @@
 """An invalidation at an active-active peer also reaches the keys that only the other peer still has."""
 
+import os
+import signal
+import time
+
 import pytest
 import redis
 
 import shmcache
+from tests.persistence.calls import keeper_call
 from tests.replication.test_returning_peers import connect, fill, peers, power_off, settle
 from tests.support.instance import wait_until
+from tests.support.signals import stopped
 
 pytestmark = pytest.mark.slow
 NAMES = [f"key{number}" for number in range(40)]
@@ -45,7 +51,8 @@ def test_a_write_that_misses_an_evicted_key_deletes_it_everywhere(pair):
         )
         assert client.pipeline(transaction=True).hdel("multi", "old").set("last", 1).execute() == [0, True]
         assert client.eval("return redis.call('HDEL', KEYS[1], 'old')", 1, "script") == 0
-        assert client.get("read") is client.lpop("pop") is None
+        assert client.get("read") is client.getex("read") is client.lpop("pop") is None
+        assert not client.copy("read", "copy")
         settle(small, large)
         assert sorted(other.keys("[^{]*")) == [b"last", b"pop", b"read"]
 
@@ -115,3 +122,52 @@ def test_a_crash_does_not_end_a_deletion():
         b.start()
         settle(a, b)
         assert other.dbsize() == 0
+
+
+def test_a_clear_deletes_the_older_writes_that_are_still_on_their_way():
+    with (
+        peers() as (a, b),
+        connect(a) as first,
+        connect(b) as second,
+        shmcache.Cache(a.url, prefix="c:") as cache,
+    ):
+        settle(a, b)
+        with stopped(b.child_pid("relay")):
+            second.mset({f"c:{name}": "old" for name in NAMES})
+            time.sleep(0.01)
+            cache.clear()
+        settle(a, b)
+        assert first.dbsize() == second.dbsize() == 0
+
+
+def test_a_miss_spares_what_the_other_peer_may_not_evict():
+    with peers(memory="16MB", policy="volatile-lru") as (a, b), connect(a) as first, connect(b) as second:
+        settle(a, b)
+        with stopped(b.child_pid("relay")):
+            second.hset("hash", "field", 1)
+            second.rpush("queue", *range(5_000))
+            for number in range(6_000):
+                first.set(number, bytes(4_000), ex=1_000)
+            # Its successor does not know which keys were evicted.
+            os.kill(worker := a.snapshot().shards[0].owner_pid, signal.SIGKILL)
+            wait_until(lambda: a.snapshot().shards[0].owner_pid not in (0, worker) and first.set("up", 1))
+            assert first.hdel("hash", "other") == first.lrem("queue", 1, "other") == 0
+        settle(a, b)
+        assert [(one.hlen("hash"), one.llen("queue")) for one in (first, second)] == [(1, 5_000)] * 2
+
+
+def test_a_miss_reaches_a_key_that_was_evicted_before_a_snapshot(pair):
+    small, large = pair
+    with connect(small) as client, connect(large) as other:
+        client.mset(dict.fromkeys(NAMES, "old"))
+        evict(small, lambda: client.keys("key*"))
+        client.delete(*client.keys())
+        settle(small, large)
+        keeper_call(small, "save")
+        small.stop()
+        small.start()
+        settle(small, large)
+        with shmcache.Cache(small.url) as cache:
+            assert not any(cache.touch(name, 0) for name in NAMES)
+        settle(small, large)
+        assert not other.exists(*NAMES)

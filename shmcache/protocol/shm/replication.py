@@ -114,6 +114,8 @@ class Word(IntEnum):
     """When EPOCH last changed, on the monotonic clock."""
     CATCHES_UP = 19
     """1 from the start of an active-active peer until its relay has the other peers' data. Workers serve nothing meanwhile."""
+    HAS_EVICTED = ACKS_LAYOUT["HAS_EVICTED"]
+    """1 if an active-active peer may lack keys because of evictions, as its version vector says."""
     PEERS_KNOWN_MS = ACKS_LAYOUT["PEERS_KNOWN_MS"]
     """The instance has all that its active-active peers wrote until then."""
 

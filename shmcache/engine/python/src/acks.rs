@@ -74,6 +74,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
         ("STANDBY_ROWS", acks::STANDBY_ROWS),
         ("FULL_SYNCS", acks::FULL_SYNCS),
         ("PAUSE", acks::PAUSE),
+        ("HAS_EVICTED", acks::HAS_EVICTED),
         ("PEERS_KNOWN_MS", acks::PEERS_KNOWN_MS),
         ("OFFLINE_ROWS", acks::OFFLINE_ROWS),
         ("STANDBY_ABSENT", acks::STANDBY_ABSENT),

@@ -22,6 +22,7 @@ const WORDS_AT: u64 = 64;
 pub const IS_REPLICA: u64 = 1;
 pub const REPLICAS_KNOWN: u64 = 6;
 pub const STANDBY_ROWS: u64 = 11;
+pub const HAS_EVICTED: u64 = 17;
 pub const FULL_SYNCS: u64 = 21;
 pub const PAUSE: u64 = 22;
 pub const PEERS_KNOWN_MS: u64 = 30;
@@ -87,6 +88,11 @@ impl Acks {
 
     pub fn is_replica(&self) -> bool {
         self.word(IS_REPLICA) != 0
+    }
+
+    /// Whether an active-active peer may lack keys because of evictions, also those before its start.
+    pub fn has_evicted(&self) -> bool {
+        self.word(HAS_EVICTED) != 0
     }
 
     /// The instance has all that its active-active peers wrote until this Unix ms.

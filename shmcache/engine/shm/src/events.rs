@@ -71,9 +71,12 @@ pub const EVENTS: &[(char, &str)] = &[
     (' ', "dropped"),
     // A compact collection became a large one, or a replayed SWAPDB has moved a key. The command's own event follows.
     (' ', "enlarged"),
+    // A write has missed a key that its active-active peer may have evicted (`role/invalidating.rs`).
+    (' ', "missed"),
 ];
 
 pub const ENLARGED: u8 = event("enlarged");
+pub const MISSED: u8 = event("missed");
 pub const IMPORTED: u8 = event("imported");
 pub const DROPPING: u8 = event("dropping");
 pub const DROPPED: u8 = event("dropped");

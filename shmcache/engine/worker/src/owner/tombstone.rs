@@ -48,7 +48,8 @@ impl Owner {
     }
 
     /// Delete a key that is not here: another node may have it, or send it yet.
-    pub(super) fn delete_unknown(&mut self, key: &[u8], origin: Origin) {
+    pub(super) fn delete_unknown(&mut self, key: &[u8]) {
+        let origin = self.next_origin();
         self.hold_slot(key);
         self.stage_delete(key, Effect::Delete, origin, false);
         self.log.commit();

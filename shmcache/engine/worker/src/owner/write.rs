@@ -393,8 +393,7 @@ impl Owner {
             return is_there;
         }
         if !is_there {
-            let origin = self.next_origin();
-            self.delete_unknown(key, origin);
+            self.delete_unknown(key);
             return false;
         }
         let hash = self.index.hash(key);

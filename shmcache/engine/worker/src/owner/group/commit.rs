@@ -221,7 +221,8 @@ impl Owner {
                     if let Some(found) = self.index.find(&self.map, self.index.hash(key), key) {
                         self.unlink(&found);
                     }
-                    if self.buries_for(pending.effect) || self.is_active_active() && !self.is_loading() {
+                    let buries = self.buries_for(pending.effect) || self.is_active_active() && !self.is_loading();
+                    if buries && pending.event != shm::events::MISSED {
                         self.bury(key, pending.origin);
                     }
                 }

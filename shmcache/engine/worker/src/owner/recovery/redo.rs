@@ -70,7 +70,8 @@ impl Owner {
                     self.unlink(&found);
                 }
                 // A sweep of stale entries buries none.
-                if newer && self.buries_for(record.effect) && !found.is_some_and(|found| self.is_void(found.meta)) {
+                let buries = self.buries_for(record.effect) && record.event != shm::events::MISSED;
+                if newer && buries && !found.is_some_and(|found| self.is_void(found.meta)) {
                     self.bury(record.key, origin);
                 }
             }

@@ -1,11 +1,12 @@
 //! How an active-active peer invalidates keys that it has evicted, and that other peers still have (docs/internals/peers.md).
 
+use crate::index::Found;
 use crate::owner::Owner;
 use protocol::number::parse_int;
-use protocol::table::Spec;
+use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
 use reads::scan::is_wanted;
-use shm::events::event;
+use shm::events::{event, MISSED};
 use shm::layout::{Kind, Meta, Origin};
 use shm::log::pattern_deletion::{Pattern, PatternDeletion};
 use shm::log::{sweep, Effect, Record};
@@ -95,6 +96,11 @@ impl Owner {
         self.set_time();
         self.note_stamp(record.stamp);
         self.note_forgotten(record.stamp);
+        // With this node's number, the deletions also reach the sender, which may have got these writes only after its own scan.
+        let origin = Origin {
+            stamp: record.stamp,
+            node: self.node(),
+        };
         let has_kind = |meta: Meta| !meta.is_part() && (!deletion.is_for_strings || meta.kind() == Kind::String);
         let next = self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, &[], has_kind) {
@@ -110,11 +116,11 @@ impl Owner {
                         && [0, owner.value(&found.into()).len()].contains(&(exception.value_bytes as usize))
                 };
                 // All peers evict a large collection together, so the sender deletes those by name.
-                if owner.origin_of(&found) < record.origin()
+                if owner.map.stamp(found.offset) < record.stamp
                     && !owner.is_large_root(&found)
                     && !deletion.exceptions.iter().any(is_spared)
                 {
-                    owner.with_event(DEL, |owner| owner.erase_as(&found, Effect::Delete, record.origin(), true));
+                    owner.with_event(DEL, |owner| owner.erase_as(&found, Effect::Delete, origin, true));
                 }
             }
         });
@@ -122,31 +128,53 @@ impl Owner {
         next
     }
 
-    /// After a write command that has changed nothing. If it would have changed a key that is evicted here, the other peers delete that key.
+    /// After a write command that has changed nothing. If its key is evicted here, the other peers evict it too.
     #[cold]
     pub(crate) fn invalidate_missed(&mut self, spec: &Spec, args: &Args) {
-        // A pop that finds nothing has made no element obsolete.
-        let is_pop = spec.access.starts_with("RW access delete") && !matches!(spec.group, "string" | "hash");
-        if is_pop || crate::commands::leases::changes_leases(spec) {
+        if !outdates_its_key(spec.command) {
             return;
         }
-        for key in spec.key_positions(args).map(|at| args[at]) {
-            let hash = self.index.hash(key);
-            let Some(origin) = self.after_evicted(hash).filter(|_| self.owns_slot(slot_of(key))) else {
-                continue;
-            };
-            let found = self.index.find(&self.map, hash, key);
-            let is_unknown = found.is_none_or(|found| {
-                found.meta.is_tombstone() && found.meta.value_bytes() == 0 && self.origin_of(&found) < origin
-            });
-            if is_unknown && self.pending_write(hash, key).is_none() && is_storable(key) {
-                self.note_stamp(origin.stamp);
-                self.note_forgotten(self.last_stamp);
-                self.with_event(DEL, |owner| match owner.in_group() {
-                    true => owner.pend(key, None, origin, Effect::Delete),
-                    false => owner.delete_unknown(key, origin),
-                });
-            }
+        let (key, hash) = (args[1], self.index.hash(args[1]));
+        let Some(origin) = self
+            .after_evicted(hash)
+            .filter(|_| self.owns_slot(slot_of(key)) && is_storable(key))
+        else {
+            return;
+        };
+        // An older tombstone says nothing about a later version.
+        let is_outdated =
+            |found: Found| found.meta.is_tombstone() && found.meta.value_bytes() == 0 && self.origin_of(&found) < origin;
+        if self.pending_write(hash, key).is_some() || !self.index.find(&self.map, hash, key).is_none_or(is_outdated) {
+            return;
         }
+        self.note_stamp(origin.stamp);
+        // A peer that misses the record loses the key in its full sync.
+        self.note_forgotten(self.coming_origin().stamp);
+        // It leaves no tombstone, which would keep out the keys that the other peers may not evict.
+        self.with_event(MISSED, |owner| {
+            if owner.in_group() {
+                return owner.pend(key, None, origin, Effect::Delete);
+            }
+            owner.stage_delete(key, Effect::Delete, origin, false);
+            owner.log.commit();
+            owner.applied();
+        });
     }
+}
+
+/// The commands that would change a key's contents or shorten its TTL, and do not create a missing key. A pop that finds nothing
+/// has made no element obsolete.
+fn outdates_its_key(command: Command) -> bool {
+    use Command::*;
+    let of_keys = matches!(
+        command,
+        Delex | Delifeq | Expire | Expireat | Move | Pexpire | Pexpireat | Set
+    );
+    let of_hashes = matches!(command, Hdel | Hexpire | Hexpireat | Hgetdel | Hpexpire | Hpexpireat | Hsetex);
+    let of_lists = matches!(command, Linsert | Lpushx | Lrem | Ltrim | Rpushx);
+    let of_sets = matches!(
+        command,
+        Geoadd | Smove | Srem | Zadd | Zrem | Zremrangebylex | Zremrangebyrank | Zremrangebyscore
+    );
+    of_keys || of_hashes || of_lists || of_sets
 }

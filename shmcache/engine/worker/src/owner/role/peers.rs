@@ -5,6 +5,7 @@
 
 use crate::index::Found;
 use crate::owner::Owner;
+use shm::events::MISSED;
 use shm::layout::policy::Policy;
 use shm::layout::roots::root_id;
 use shm::layout::*;
@@ -56,13 +57,16 @@ pub(super) struct Peer {
 impl Owner {
     /// Before the worker serves.
     pub(super) fn recall_forgotten(&mut self) {
-        self.role.peer.unknown_until = self.last_stamp.max(shm::clock::now_ms() << 16);
+        self.role.peer.unknown_until = self.last_stamp;
         if self.counters.evicted + self.counters.tombstones_dropped > 0 {
             self.role.peer.forgotten_before = self.map.load(header::FORGOTTEN_MS) << 16;
         }
     }
 
     pub fn set_catching_up(&mut self, is_catching_up: bool) {
+        if self.role.peer.is_catching_up {
+            self.role.peer.unknown_until = self.last_stamp;
+        }
         if std::mem::replace(&mut self.role.peer.is_catching_up, is_catching_up) != is_catching_up && self.prepared() == 0 {
             self.set_intents(Default::default());
         }
@@ -108,8 +112,7 @@ impl Owner {
     /// An origin that beats every version of a key which this shard may have evicted, and no recent write.
     pub(super) fn after_evicted(&self, hash: u64) -> Option<Origin> {
         let peer = &self.role.peer;
-        // A snapshot does not say what was evicted before it.
-        let may_have_evicted = self.map.load(header::FORGOTTEN_MS) != 0 || 2 * self.used_bytes() > self.memory_bytes();
+        let may_have_evicted = self.counters.evicted > 0 || self.role.region.as_ref().is_some_and(|region| region.has_evicted());
         let cell = peer.forgotten.get(cell_of(hash)).copied().unwrap_or(0);
         (may_have_evicted && self.evictor.policy != Policy::NoEviction).then(|| Origin {
             stamp: cell.max(peer.unknown_until) + 1,
@@ -120,6 +123,9 @@ impl Owner {
     /// Whether a peer leaves another peer's record out. `found` is the key's entry.
     #[inline]
     pub(in crate::owner) fn ignores(&self, record: &Record, found: Option<&Found>) -> bool {
+        if record.event == MISSED {
+            return !found.is_some_and(|found| self.yields_to_miss(found));
+        }
         if !self.is_active_active() || self.is_loading() {
             return false;
         }
@@ -129,6 +135,16 @@ impl Owner {
             Effect::Set if found.is_none() => self.role.peer.seen.has(record.origin()) || self.may_be_replaced(record),
             _ => false,
         }
+    }
+
+    /// A write that has missed its key at another peer removes only what this one could evict as well. Replicas and files follow.
+    #[cold]
+    fn yields_to_miss(&self, found: &Found) -> bool {
+        let policy = self.evictor.policy;
+        let is_evictable =
+            policy != Policy::NoEviction && (!policy.volatile_only() || self.map.deadline(found.offset, found.meta) != 0);
+        !found.meta.is_tombstone()
+            && (!self.is_active_active() || self.is_loading() || is_evictable && !self.is_large_root(found))
     }
 
     /// Whether this shard may have forgotten a later version, and its policy could evict the record's.
