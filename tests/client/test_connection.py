@@ -242,6 +242,16 @@ def test_a_download_may_pause_for_a_second():
     assert len(world.links) == 1
 
 
+def test_a_download_gets_20_seconds_if_the_kernel_counts_no_bytes():
+    world = World()
+    world.links[0].moved = None
+    world.send(A)
+    world.run(20)
+    assert len(world.links) == 1
+    world.run(3)
+    assert len(world.links) > 1
+
+
 def test_a_stopped_server_keeps_its_link():
     world = World()
     world.send(A)

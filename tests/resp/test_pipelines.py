@@ -397,13 +397,15 @@ FILTERS = {
     "none": None,
     "allows": old_kernel.ALLOW,
     "refuses": old_kernel.FAIL | errno.EPERM,
+    "refuses only the use": old_kernel.FAIL | errno.EPERM,
 }
 
 
 @pytest.mark.slow_after_first
 @pytest.mark.parametrize("seccomp", FILTERS)
 def test_connections_that_are_ready_together_get_their_own_replies(connect, seccomp):
-    arguments = f"[{IO_URING_SETUP}], {FILTERS[seccomp]}, sys.argv[1:]"
+    call = IO_URING_ENTER if seccomp == "refuses only the use" else IO_URING_SETUP
+    arguments = f"[{call}], {FILTERS[seccomp]}, sys.argv[1:]"
     code = f"import runpy, sys; runpy.run_path({old_kernel.__file__!r})['exec_filtered']({arguments})"
     with running_instance(
         prefix=[sys.executable, "-Sc", code] if FILTERS[seccomp] else [], resp="127.0.0.1:0"

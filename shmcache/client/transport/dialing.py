@@ -39,7 +39,7 @@ class Link(Protocol):
 
     def receive(self) -> Sequence[Message]: ...
 
-    def traffic(self) -> tuple[int, int, bool]:
+    def traffic(self) -> tuple[int, int, bool] | None:
         """As `_engine.TcpWatch.traffic`."""
 
     def close(self) -> None: ...

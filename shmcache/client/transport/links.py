@@ -33,7 +33,7 @@ class SocketLink(ABC):
     def largest_owed(self) -> int:
         return 0 if self.line is None else self.line.largest_owed
 
-    def traffic(self) -> tuple[int, int, bool]:
+    def traffic(self) -> tuple[int, int, bool] | None:
         return (0, 0, False) if self._tcp is None else self._tcp.traffic()
 
     def receive(self) -> Sequence[Message]:

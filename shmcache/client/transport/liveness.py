@@ -59,7 +59,8 @@ class Liveness:
         """It also updates `is_suspect`."""
         if self.silent_since == math.inf:
             return False
-        received, acked, has_unsent = peer.link.traffic()
+        traffic = peer.link.traffic()
+        received, acked, has_unsent = traffic or (0, 0, False)
         if self._received not in (None, received):
             self.restart(now)
         self._received = received
@@ -76,7 +77,10 @@ class Liveness:
             self.suspect_at = now + _at_least(CLIENT_PING_WAIT_S, peer)
             self._pinged, self.is_suspect = (self.suspect_at, acked_before, acked), False
             return False
-        if acked != acked_before or has_unsent:
+        if traffic is None:
+            # Without byte counts, a large reply that is still arriving looks like silence.
+            self.suspect_at = late_at + CLIENT_BUFFERED_S_MAX * self._slowdown()
+        elif acked != acked_before or has_unsent:
             # A large request may be leaving a proxy's buffer, ahead of the ping.
             buffered_s = peer.link.largest_owed / CLIENT_BUFFERED_BYTES_PER_S
             self.suspect_at = late_at + min(buffered_s, CLIENT_BUFFERED_S_MAX) * self._slowdown()

@@ -118,7 +118,9 @@ class Fronts:
             except ConfigError:
                 socket.close()
                 raise
-            socket.affinity = sum(1 << io for io in range(thread, self._io_threads, self.threads))
+            # pyzmq takes the 64 bits as a signed number.
+            mask = sum(1 << io for io in range(thread, self._io_threads, self.threads))
+            socket.affinity = int.from_bytes(mask.to_bytes(8), signed=True)
             self._fronts[key] = Front(
                 socket, thread, self._settings.message_bytes, lambda: self.take_heard(number), self._log
             )

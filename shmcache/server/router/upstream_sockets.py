@@ -97,7 +97,7 @@ class UpstreamSocket(Connection):
                 replies.append(receive(self.socket))
         return [one for one in replies if len(one) > 1 and len(one[-2]) == HEADER_BYTES]
 
-    def traffic(self) -> tuple[int, int, bool]:
+    def traffic(self) -> tuple[int, int, bool] | None:
         return (0, 0, False) if self._tcp is None else self._tcp.traffic()
 
     def close(self) -> None:

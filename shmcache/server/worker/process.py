@@ -72,7 +72,10 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
     service.bind()
     if settings.core is not None:
         # After the sockets: the I/O thread of ZeroMQ shall be free to run beside this one.
-        os.sched_setaffinity(0, {settings.core})
+        try:
+            os.sched_setaffinity(0, {settings.core})
+        except OSError:
+            log.warning("the worker runs unpinned, because its core is no longer available", core=settings.core)
     with board_row(owner, settings, log) as bell:
         if bell is not None:
             service.hear_claims(bell)

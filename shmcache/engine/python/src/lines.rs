@@ -102,8 +102,8 @@ impl PyTcpWatch {
         self.0.is_open()
     }
 
-    fn traffic(&self) -> (u64, u64, bool) {
-        self.0.traffic().unwrap_or_default()
+    fn traffic(&self) -> Option<(u64, u64, bool)> {
+        self.0.traffic().map_or(Some(Default::default()), |counts| (counts.0 > 0).then_some(counts))
     }
 }
 

@@ -21,9 +21,10 @@ pub struct Ring {
     is_tried: bool,
 }
 
-/// A seccomp filter may kill the caller of io_uring, so a child process tries it first.
+/// A seccomp filter may kill the caller of io_uring, so a child process tries it first. A filter may also allow a ring but not
+/// its use, at which libuv aborts.
 pub static IS_HARMLESS: LazyLock<bool> = LazyLock::new(|| {
-    // SAFETY: the child only makes system calls: `open` neither allocates nor locks. `waitpid` fills in the one integer.
+    // SAFETY: the child only makes system calls: a ring neither allocates nor locks. `waitpid` fills in the one integer.
     unsafe {
         if libc::prctl(libc::PR_GET_SECCOMP) == 0 {
             return true;
@@ -32,8 +33,7 @@ pub static IS_HARMLESS: LazyLock<bool> = LazyLock::new(|| {
         if child == 0 {
             // No core dump.
             libc::prctl(libc::PR_SET_DUMPABLE, 0 as libc::c_ulong);
-            open();
-            libc::_exit(0);
+            libc::_exit(IoUring::new(BATCH as u32).is_ok_and(|ring| ring.submit().is_err()).into());
         }
         while child > 0 && libc::waitpid(child, &mut status, 0) < 0 && *libc::__errno_location() == libc::EINTR {}
         status == 0
