@@ -80,7 +80,7 @@ def scan(
         while cursor != 0:
             cursor, keys = client.scan(cursor or 0, pattern, count, kind)
             for key in keys:
-                write(key)
+                write(key, keep="")
             has_moved |= any(first.setdefault(name, mark) != mark for name, mark in _slot_marks(client).items())
     if has_moved:
         fail("slots have moved during the scan, so some keys may be listed twice")

@@ -42,10 +42,10 @@ def _array(items: list[Any] | tuple[Any, ...], indent: int) -> str:
     return ("\n" + " " * indent).join(lines)
 
 
-def write(data: bytes) -> None:
+def write(data: bytes, keep: str = "\n\t") -> None:
     """A line of data to stdout: as they are, but on a terminal without escape codes and the like."""
     if sys.stdout.isatty():
-        data = shown(data, keep="\n\t").encode()
+        data = shown(data, keep=keep).encode()
     sys.stdout.buffer.write(data + b"\n")
 
 

@@ -57,6 +57,14 @@ def test_shown():
 
 
 @pytest.mark.slow
+def test_scan_prints_a_key_with_a_line_break_on_one_line(instance: RunningInstance):
+    with shmcache.connect(instance.url) as client:
+        client.set("two\nlines", 1)
+        assert on_terminal("scan", "--url", instance.url, "--match", "two*").split() == [r"two\x0alines"]
+        client.delete("two\nlines")
+
+
+@pytest.mark.slow
 def test_names_are_text_in_every_output(instance: RunningInstance):
     """Keys, values, channels, errors and replies of scripts, each with codes that would clear the screen or fill the clipboard."""
     with shmcache.connect(instance.url) as client, client.pubsub() as subscriber:

@@ -90,6 +90,13 @@ def test_latency_events(client: redis.Redis) -> None:
     client.config_set("latency-monitor-threshold", 0)
 
 
+def test_a_code_with_a_line_break_adds_no_line_to_info(client: redis.Redis) -> None:
+    client.config_resetstat()
+    with pytest.raises(redis.ResponseError):
+        client.eval("return {err = 'A\\r\\nrole=x text'}", 0)
+    assert [name[:11] for name in client.info("errorstats")] == ["errorstat_A"]
+
+
 def test_codes_of_scripts_do_not_fill_info(client: redis.Redis) -> None:
     """As many as there is room for have a row; the others are counted together."""
     client.config_resetstat()

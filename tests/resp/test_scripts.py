@@ -82,6 +82,8 @@ SCRIPTS = [
     "return select('#', unpack({}, 1, 7900))", "return select('#', unpack({1, 2, 3}, -2147483648, -2147483646))", "return loadstring('return [' .. ('='):rep(99999) .. '[x]' .. ('='):rep(99999) .. ']')()",
     "return loadstring('x = [=')", "return loadstring(('\\n'):rep(99) .. 'x = = 1')", "getmetatable('').__add = 1", "setmetatable('', {})", "return bit.tohex(65535, -2147483648)",
     "return math.floor('x')", "return string.format('%d', 'x')", "return table.concat({1, {}})", "return ('a'):find('(')", "return select(0)", "return tostring()", "return ('a'):bad()",
+    "local _, e = pcall(redis.call, 'incr', KEYS[1]) return 'failed: ' .. e", "return redis.error_reply(select(2, pcall(redis.call, 'lpop', KEYS[1])))",
+    "return type(select(2, pcall(error, {err = 5}))) .. type(select(2, pcall(error, {err = {}}))) .. select(2, xpcall(function() redis.call('incr', KEYS[1]) end, type))",
     "return {pcall(coroutine.yield, 1)}", "return {coroutine.resume(coroutine.create(function() return pcall(coroutine.yield, 1) end))}", "local co = coroutine.wrap(function(a) return coroutine.yield(a + 1) * 2 end) return {co(1), co(10)}",
     "return {math.mod(7, 3), -7 % 3, ('a b'):gfind('%a')()}", "table.setn({}, 1)", "local t = {1, 2} table.insert(t, -1, 9) return {t[-1], t[0], t[1], t[2], t[3], t[4], #t}",
     "local t = {} for _, l in pairs({math, table, bit, struct, coroutine}) do for k in pairs(l) do t[#t+1] = k end end table.sort(t) return table.concat(t, ' ')",

@@ -96,7 +96,7 @@ class ErrorCounts(dict[str, int]):
 
 
 _CODE_CHARACTERS_MAX: Final = 64
-_UNSAFE: Final = str.maketrans("#:,=", "____")
+_UNSAFE: Final = str.maketrans(dict.fromkeys("#:,=" + "".join(map(chr, range(32))), "_"))
 OTHER_ERRORS: Final = "OTHERS"
 ERRORS: Final = ErrorCounts()
 """Those of this process."""

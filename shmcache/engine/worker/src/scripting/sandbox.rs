@@ -260,7 +260,15 @@ const MATH: &str =
 const BASE: &[(&str, Native)] = &[
     ("pcall", |lua| {
         lua.check_any(1);
-        caught(lua, lua.try_call(lua.top() - 1, ALL_RESULTS, 0), 0)
+        let status = lua.try_call(lua.top() - 1, ALL_RESULTS, 0);
+        if status != 0 && lua.kind(1) == Type::Table {
+            // As in Redis, a command's error arrives as its text. xpcall and redis.pcall get the table.
+            match lua.get(1, "err") {
+                Type::String | Type::Number => lua.replace(1),
+                _ => lua.pop(1),
+            }
+        }
+        caught(lua, status, 0)
     }),
     ("xpcall", |lua| {
         lua.check_any(2);
