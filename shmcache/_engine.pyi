@@ -351,6 +351,8 @@ class Port:
     def close(self, id: int, urgency: int) -> None:
         """0: when idle; 1: after the replies that it is owed; 2: now."""
     def states(self, ids: list[int]) -> list[tuple[tuple[Any, ...], tuple[Any, ...]]]: ...
+    def totals(self) -> list[int]:
+        """The fields of `gateway.connection.Totals`."""
     def gauges(self) -> list[int]:
         """Tracked keys, their readers, tracked prefixes, parked commands."""
     def subscribers(self, channels: list[bytes]) -> list[int]:
@@ -512,8 +514,10 @@ class TcpWatch:
     @property
     def is_open(self) -> bool:
         """Whether the descriptor is still the same connection. This also works for a Unix socket."""
-    def traffic(self) -> tuple[int, int, bool]:
-        """Bytes received, bytes acknowledged, and whether any are unsent or unacknowledged. Zeros on failure."""
+    def traffic(self) -> tuple[int, int, bool] | None:
+        """Bytes received, bytes acknowledged, and whether any are unsent or unacknowledged. Zeros on failure.
+
+        None if the kernel has counted no received byte. gVisor never does."""
 
 @final
 class Line:
@@ -1667,6 +1671,12 @@ def slice_checksum(data: bytes | memoryview) -> int:
 
 def dropped_slots(records: bytes) -> bytes | None:
     """A bitmap of the slots that a slot move empties with these records, if any. Checksums are not verified."""
+
+def limit_replies(bytes_max: int) -> None:
+    """For this process: a read of shared memory fails as soon as its values exceed this size."""
+
+LOG_RUNNING_AT: int
+"""Where a log's header has the id of the request that its worker is executing."""
 
 def pattern_deletions(records: bytes | memoryview) -> list[bytes]:
     """The records that PEERDEL, FLUSHDB and SWAPDB log for other peers. The buffer must not change meanwhile."""

@@ -267,8 +267,11 @@ class Deadline:
         """The worker is there; whether it is given more time."""
         return False
 
+    def gives_up(self, request: Request) -> ShmcacheError | None:
+        """After a local worker has died with the request: its outcome, if it must not be repeated."""
+        return None
 
-@final
+
 class Patience(Deadline):
     """That of somebody who waits as long as the worker lives, however busy it is: only time without one counts."""
 
@@ -521,7 +524,9 @@ def _take_refusal(route: Route, request: Request, refusal: ShmcacheError, idle: 
     assert request.sent_to is not None
     code, text = (refusal.code, refusal.message) if isinstance(refusal, ResponseError) else ("", "")
     if code == LOST or (code == FORGOTTEN and request.only_reads):
-        deadline.is_renewed(request.sent_to)
+        if deadline.is_renewed(request.sent_to) and (error := deadline.gives_up(request)):
+            request.outcome = error
+            return
         return _after_loss(route, request, idle, deadline)
     if code in (FORGOTTEN, REFUSED):
         request.outcome = _final(route, request, (NotAuthorized if code == REFUSED else OutcomeUnknown)(text), deadline)

@@ -15,6 +15,20 @@ _WHEN_IDLE, _AFTER_REPLY, _NOW = range(3)
 _KINDS: Final = (CHANNEL, PATTERN, SHARD)
 
 
+class Totals(NamedTuple):
+    """Of all connections. The port adds them up, because a `State` for each takes far longer."""
+
+    clients: int
+    buffer_bytes: int
+    tracking: int
+    subscribed: int
+    watching: int
+    largest_input_bytes: int
+    largest_output_bytes: int
+    watched_keys: int
+    awaited_keys: int
+
+
 class State(NamedTuple):
     """A connection as the port has it at one moment."""
 

@@ -7,12 +7,11 @@ from ..._engine import EngineError
 from ...client.requests.databases import all_keys_steps
 from ...client.requests.local import read
 from ...client.requests.options import NO_OPTIONS
-from ...client.routing.exchange import Patience
 from ...errors import CommandFailed
-from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import SWEEP, Args, scan_rest
 from ...protocol.databases import COUNT, OF_ALL_KEYS
 from .arguments import integer
+from .attempts import Attempts
 
 
 def number_of(text: bytes, complaint: str = "value is not an integer or out of range") -> int:
@@ -50,6 +49,6 @@ async def of_whole(gateway: Any, database: int, args: list[Any]) -> Any:
     if args[0] == "FLUSHDB":
         return await _flushdb(gateway, database, args)
     if args[0] in OF_ALL_KEYS and database:
-        deadline = Patience.after(RESP_TIMEOUT_S)
+        deadline = Attempts.of(gateway)
         return await gateway.run(all_keys_steps(gateway.route, args[0], database, deadline, NO_OPTIONS))
     return await gateway.ask(*args)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..._engine import EngineError, Port, Retired
+from ..._engine import EngineError, Port, Retired, limit_replies
 from ...client.pubsub.hub import hub_steps
 from ...client.requests.local import read
 from ...client.requests.shards import command_steps
@@ -19,6 +19,7 @@ from ...errors import CommandFailed, InstanceNotFound, ReadOnly, ShmcacheError, 
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,
     RESP_KEEPALIVE_S,
+    RESP_SOCKET_BYTES_MAX,
     RESP_TIMEOUT_S,
     RESP_TRACKED_KEYS_MAX,
     RESP_UNREAD_BYTES_MAX,
@@ -36,9 +37,10 @@ from ..common.settings import GatewaySettings
 from . import calls, leasing, monitoring, units, unsent
 from .acl.guard import Guard
 from .asking import GatewayAdministration
+from .attempts import Attempts
 from .busy import Busy
 from .clients import Clients, Welcome, hello_parts
-from .connection import Connection, State
+from .connection import Connection, State, Totals
 from .diagnostics.call_stats import CallStats
 from .diagnostics.shard_stats import ShardStats
 from .diagnostics.slowlog import SlowLog
@@ -174,6 +176,7 @@ class Gateway:
         if options != self._configured:
             self._configured = options
             self.port.configure(*options)
+            limit_replies(output[0][0] + RESP_SOCKET_BYTES_MAX)
         self.topology.publish()
         # The port's HELLO must have the role of the guards that were just published.
         if is_replica != (self.route.replica_age() is not None):
@@ -189,14 +192,14 @@ class Gateway:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def ask(self, *args: Any) -> Any:
+    async def ask(self, *args: Any, attempts: Attempts | None = None) -> Any:
         """The result of one command to the shards. It waits for an instance that restarts. Raises ShmcacheError."""
-        return await self.run(command_steps(self.route, args, Patience.after(RESP_TIMEOUT_S)))
+        return await self.run(command_steps(self.route, args, attempts or Attempts.of(self)))
 
-    async def run_script(self, args: list[Any]) -> Any:
+    async def run_script(self, args: list[Any], attempts: Attempts | None = None) -> Any:
         """The same for a command that may be a script: other clients are told if it takes long."""
         with self.busy.watching():
-            return await self.ask(*args)
+            return await self.ask(*args, attempts=attempts)
 
     def read(self, args: list[Any]) -> Any:
         """The result of a command from shared memory; None if the workers must be asked. Raises ShmcacheError."""
@@ -234,6 +237,9 @@ class Gateway:
         """Of these clients, or of all, as far as the port still has them."""
         rows = self.port.states(list(self.clients if ids is None else ids))
         return {first[0]: State(*first, *second) for first, second in rows}
+
+    def client_totals(self) -> Totals:
+        return Totals._make(self.port.totals())
 
     def count(self) -> None:
         """Add what the port has done to the counters."""

@@ -11,11 +11,11 @@ from ..._engine import are_repeatable
 from ...client.pubsub.hub import asking
 from ...client.requests.shards import ShardPlanner
 from ...client.requests.transactions import TransactionPlanner
-from ...client.routing.exchange import Patience
 from ...client.routing.policy import refusal_error, silence_error
 from ...errors import (
     IN_MEMORY,
     CacheTimeout,
+    CommandFailed,
     NotDurable,
     NotReplicated,
     OutcomeUnknown,
@@ -28,6 +28,7 @@ from ...limits import RESP_TIMEOUT_S
 from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
 from ...protocol.wire import codec
 from . import blocking
+from .attempts import Attempts
 from .connection import Connection
 from .replies import NotPrimary, error_line
 from .rows import ROWS
@@ -73,6 +74,10 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
         error = later if not unit.writes else unit.refusal if _may_have_happened(unit.refusal) else None
         if unit.is_lost and not are_repeatable(unit.commands):
             error = silence_error(0, gateway.route.where, RESP_TIMEOUT_S, is_repeatable=False)
+        elif unit.is_lost and not unit.writes and client.has_hung_up:
+            error = CommandFailed(
+                "ERR", "a worker has died, and the client has hung up, so the read is not repeated"
+            )
         elif unit.writes:
             later = error or later
         unit.result, unit.is_done = error, error is not None
@@ -83,7 +88,7 @@ async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, 
     )
     waiting = (unit for unit in units if not unit.is_done)
     for is_plain, run in groupby(waiting, key=lambda unit: unit.is_plain and not is_moving):
-        await (_pipeline if is_plain else _one_by_one)(client, list(run))
+        await (_plain if is_plain else _one_by_one)(client, list(run))
     if gateway.settings.resp_cluster:
         for unit in units:
             await _redirect(client, unit)
@@ -99,11 +104,22 @@ async def _redirect(client: Connection, unit: Unit) -> None:
         unit.result = await client.gateway.redirected(client, results[0], commands)
 
 
+async def _plain(client: Connection, units: list[Unit]) -> None:
+    """A lost frame may have had the command that kills its worker, so its units are repeated alone."""
+    last_lost, at = max((at for at, unit in enumerate(units) if unit.is_lost), default=-1), 0
+    # While a shard does not answer, each unit would wait for its own timeout.
+    while at <= last_lost and not (at and _is_refusal(units[at - 1].result)):
+        await _one_by_one(client, [units[at]])
+        at += 1
+    if at < len(units):
+        await _pipeline(client, units[at:])
+
+
 async def _pipeline(client: Connection, units: list[Unit]) -> None:
     gateway = client.gateway
     commands = [tuple(unit.commands[0]) for unit in units]
     try:
-        steps = ShardPlanner(gateway.route, Patience.after(RESP_TIMEOUT_S)).steps(commands)
+        steps = ShardPlanner(gateway.route, Attempts.of(gateway, client)).steps(commands)
         results = await gateway.run(steps)
     except ShmcacheError as error:
         results = [error] * len(units)
@@ -134,9 +150,10 @@ async def _attempt(client: Connection, unit: Unit) -> Any:
         return await blocking.wait(client, first, was_recalled=was_recalled)
     if unit.is_publish:
         return (await client.gateway.ask_hub(asking(tuple(first))))[0]
+    attempts = Attempts.of(client.gateway, client, was_lost=unit.is_lost)
     if not unit.is_transaction:
-        return await client.gateway.run_script(first)
-    results = await transaction(client, unit.commands)
+        return await client.gateway.run_script(first, attempts)
+    results = await transaction(client, unit.commands, attempts)
     if not results or not all(isinstance(one, WrongSet) for one in results):
         return results
     if first[0] == "CHECKSTAMP" and any(slot_of_key(key) != unit.slot for key in first[1::2]):
@@ -168,7 +185,9 @@ def is_conflict(result: Any) -> bool:
     return isinstance(result, ResponseError) and result.code == "ABORTED"
 
 
-async def transaction(client: Connection, commands: list[list[Any]]) -> list[Any]:
+async def transaction(
+    client: Connection, commands: list[list[Any]], attempts: Attempts | None = None
+) -> list[Any]:
     """The results of a transaction. Raises ShmcacheError."""
-    planner = TransactionPlanner(client.gateway.route, Patience.after(RESP_TIMEOUT_S))
+    planner = TransactionPlanner(client.gateway.route, attempts or Attempts.of(client.gateway, client))
     return list(await client.gateway.run(planner.steps(commands)))

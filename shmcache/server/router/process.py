@@ -12,6 +12,7 @@ from ...limits import (
     ARRIVAL_POLL_MS,
     HIGH_WATER_MESSAGES,
     IDLE_SLEEP_MS_MAX,
+    MESSAGE_BYTES_MAX,
     OUTCOMES_BYTES_MAX,
     ROUTER_BACKLOG_BYTES_MAX,
     ROUTER_DEFERRED_BYTES_MAX,
@@ -240,6 +241,7 @@ def main(settings: RouterSettings, stop: StopFlag, log: Any) -> int:
     """Route until SIGTERM; returns the exit code."""
     if not libzmq.is_native():
         return start_failed(settings, libzmq.HIDDEN)
+    _engine.limit_replies(MESSAGE_BYTES_MAX)
     context = zmq.Context()
     context.set(zmq.MAX_SOCKETS, SOCKETS_MAX)
     security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))

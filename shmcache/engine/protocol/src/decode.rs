@@ -348,6 +348,8 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
+pub const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
 /// With so much in one reply the rest of the batch is not executed: its sender asks again, also for what it reads only.
 pub const FULL_REPLY_BYTES: usize = 256 << 20;
 /// The same for a BRIEF frame.

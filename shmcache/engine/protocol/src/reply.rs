@@ -42,6 +42,79 @@ pub trait Encoder: Sink {
     fn bytes_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>));
 }
 
+/// Drops the values that would take a reply beyond a size. Without it, a read could build gigabytes before their size is checked.
+pub struct Bounded<'a, S> {
+    sink: &'a mut S,
+    limit_bytes: isize,
+    /// Negative once a value was dropped.
+    room_bytes: isize,
+}
+
+impl<'a, S: Sink> Bounded<'a, S> {
+    /// Give `write` a sink for this many bytes of values. After an error, the caller rewinds `sink`.
+    #[inline(always)]
+    pub fn within(sink: &'a mut S, bytes_max: usize, write: impl FnOnce(&mut Self) -> Result<(), Fail>) -> Result<(), Fail> {
+        let limit_bytes = bytes_max.min(isize::MAX as usize) as isize;
+        let mut bounded = Bounded { sink, limit_bytes, room_bytes: limit_bytes };
+        let result = write(&mut bounded);
+        if bounded.room_bytes < 0 { result.and(Err(too_large(bytes_max))) } else { result }
+    }
+}
+
+#[cold]
+pub fn too_large(bytes_max: usize) -> Fail {
+    Fail::err(format!("the reply is larger than {} MB: request less at a time", bytes_max >> 20))
+}
+
+impl<S: Sink> Sink for Bounded<'_, S> {
+    #[inline(always)]
+    fn bytes(&mut self, data: &[u8]) {
+        self.room_bytes -= data.len() as isize;
+        if self.room_bytes >= 0 {
+            self.sink.bytes(data);
+        }
+    }
+
+    #[inline(always)]
+    fn nil(&mut self) {
+        self.sink.nil();
+    }
+
+    #[inline(always)]
+    fn int(&mut self, value: i64) {
+        self.sink.int(value);
+    }
+
+    #[inline(always)]
+    fn status(&mut self, text: &str) {
+        self.sink.status(text);
+    }
+
+    #[inline(always)]
+    fn array(&mut self, length: usize) {
+        self.sink.array(length);
+    }
+
+    fn error(&mut self, code: &str, message: &str) {
+        self.sink.error(code, message);
+    }
+
+    fn error_with(&mut self, code: &str, message: &str, reason: Option<Reason>) {
+        self.sink.error_with(code, message, reason);
+    }
+
+    #[inline(always)]
+    fn mark(&self) -> usize {
+        self.sink.mark()
+    }
+
+    /// A command that rewinds begins its reply again.
+    fn rewind(&mut self, mark: usize) {
+        self.sink.rewind(mark);
+        self.room_bytes = self.limit_bytes;
+    }
+}
+
 /// What an encoder needs beside a value's bytes, at most.
 pub(crate) const FRAMING_BYTES: usize = 32;
 

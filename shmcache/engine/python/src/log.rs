@@ -486,6 +486,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(slice_checksum, module)?)?;
     module.add_function(wrap_pyfunction!(dropped_slots, module)?)?;
     module.add_function(wrap_pyfunction!(pattern_deletions, module)?)?;
+    module.add("LOG_RUNNING_AT", shm::layout::log::RUNNING)?;
     module.add_class::<PyRecordSplitter>()?;
     module.add_function(wrap_pyfunction!(pack_frame, module)?)?;
     module.add_function(wrap_pyfunction!(unpack_frame, module)?)?;

@@ -1,12 +1,16 @@
 //! Looking at elements of a collection from anywhere that can look at entries: the owner, or a lock-free reader.
 
+use crate::local::REPLY_BYTES_MAX;
 use crate::view::{Busy, Part, View};
+use protocol::decode::MAX_REPLY_BYTES;
+use protocol::reply::too_large;
 use protocol::Fail;
 use shm::compact::Compact;
 use shm::layout::roots::root_id;
 use shm::layout::Kind;
 use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use shm::slots::slot_of;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// A root may be replaced under a concurrent reader's hands this often before it asks the owner.
 pub const TRIES: usize = 8;
@@ -26,6 +30,13 @@ fn confirm_missing<V: View>(view: &mut V, key: &[u8]) -> Result<(), Busy> {
     is_missing.then_some(()).ok_or(Busy)
 }
 
+/// Values that are copied before the reply is written have the reply's limit, because a request may name one many times.
+#[inline]
+pub fn check_copied<V: View>(bytes: usize) -> Result<(), Fail> {
+    let bytes_max = if V::CONCURRENT { REPLY_BYTES_MAX.load(Relaxed) } else { MAX_REPLY_BYTES };
+    if bytes > bytes_max { Err(too_large(bytes_max)) } else { Ok(()) }
+}
+
 /// Look for elements: `small` makes the answer from a compact value (or from none), `large` from the parts of these names (None: no such part),
 /// in their order. Fails with WRONGTYPE.
 pub fn look_for<V: View, T>(
@@ -34,7 +45,7 @@ pub fn look_for<V: View, T>(
     kind: Kind,
     names: &[&[u8]],
     mut small: impl FnMut(Option<Compact>) -> T,
-    mut large: impl FnMut(&[Option<Vec<u8>>]) -> T,
+    mut large: impl FnMut(Vec<Option<Vec<u8>>>) -> T,
 ) -> Result<T, Fail> {
     for _ in 0..TRIES {
         let root = view.look(key, Part::All, |seen| match seen {
@@ -52,22 +63,25 @@ pub fn look_for<V: View, T>(
         };
         let slot = slot_of(key);
         let before = view.syncs(slot);
-        let mut found = Vec::with_capacity(names.len());
+        let (mut found, mut bytes) = (Vec::with_capacity(names.len()), 0);
         for name in names {
-            found.push(if name.len() > MAX_NAME_BYTES {
+            let value = if name.len() > MAX_NAME_BYTES {
                 view.long_part(CollectionId { slot, id }, name)?
             } else {
                 view.look(&part_key(slot, id, name), Part::All, |seen| {
                     seen.map(|seen| seen.value.to_vec())
                 })?
-            });
+            };
+            bytes += value.as_ref().map_or(0, Vec::len);
+            check_copied::<V>(bytes)?;
+            found.push(value);
         }
         if !view.syncs(slot).is_idle_since(before) {
             break;
         }
         // The parts are of the collection that the key has only if it still has it.
         if !V::CONCURRENT || view.look_again(key, |seen| seen.and_then(|seen| root_id(seen.value)))? == Some(id) {
-            return Ok(large(&found));
+            return Ok(large(found));
         }
     }
     Err(Busy.into())

@@ -1,8 +1,8 @@
 //! GET and MGET, whose values are copied from shared memory straight into the encoded reply.
 
-use crate::local::Local;
+use crate::local::{Local, REPLY_BYTES_MAX};
 use crate::view::{expect_string, Busy};
-use protocol::reply::{Encoder, Sink};
+use protocol::reply::{too_large, Encoder, Sink};
 use protocol::results::{Results, Value};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
@@ -13,6 +13,7 @@ use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
 use shm::reader::route::Route;
 use shm::reader::{Glimpse, Unread};
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 struct Key<'a> {
     route: Route<'a>,
@@ -31,7 +32,7 @@ impl Local<'_> {
                 let found = route.read(args[1], |map, glimpse| copy(map, glimpse, start, out));
                 self.conclude(route, found, start, out)?.map_or(Ok(()), expect_string)
             }
-            Command::Mget => Ok(self.mget(&args[1..], out)?),
+            Command::Mget => self.mget(&args[1..], out),
             _ => self.read(spec, args, out),
         }
     }
@@ -70,7 +71,8 @@ impl Local<'_> {
     }
 
     /// The values are a consistent snapshot. Only the keys that have changed meanwhile are read again.
-    fn mget<E: Encoder>(&mut self, names: &Args, out: &mut E) -> Result<(), Busy> {
+    fn mget<E: Encoder>(&mut self, names: &Args, out: &mut E) -> Result<(), Fail> {
+        let bytes_max = REPLY_BYTES_MAX.load(Relaxed);
         let (reader, mut moment) = (self.reader, Moment::with_capacity(names.len()));
         let keys = names.iter().map(|name| {
             let route = reader.shard_of(name);
@@ -93,6 +95,10 @@ impl Local<'_> {
                     });
                     self.conclude(key.route, found, start, out)?;
                     key.reply = start..out.mark();
+                    if out.mark() - first > bytes_max {
+                        // A later round also counts the values that it has replaced.
+                        return Err(if round == 0 { too_large(bytes_max) } else { Busy.into() });
+                    }
                 }
             }
             unread = moment.changed().map_err(|unread| self.fail(unread))?;
@@ -108,7 +114,7 @@ impl Local<'_> {
             }
             return Ok(());
         }
-        Err(Busy)
+        Err(Busy.into())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Commands that read a hash.
 
-use crate::collections::{if_small, look_for};
+use crate::collections::{check_copied, if_small, look_for};
 use crate::random;
 use crate::view::{Elements, View};
 use protocol::reply::Sink;
@@ -34,11 +34,16 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
                 Kind::Hash,
                 fields,
                 |compact| {
-                    let value = |name: &&[u8]| compact.and_then(|hash| hash.field(name)).map(<[u8]>::to_vec);
-                    fields.iter().map(value).collect::<Vec<_>>()
+                    let mut bytes = 0;
+                    let copy = |name: &&[u8]| {
+                        let value = compact.and_then(|hash| hash.field(name));
+                        bytes += value.map_or(0, <[u8]>::len);
+                        check_copied::<V>(bytes).map(|()| value.map(<[u8]>::to_vec))
+                    };
+                    fields.iter().map(copy).collect::<Result<Vec<_>, Fail>>()
                 },
-                <[Option<Vec<u8>>]>::to_vec,
-            )?;
+                Ok,
+            )??;
             if command == Command::Hmget {
                 out.array(values.len());
             }

@@ -4,7 +4,7 @@ use crate::scan::{Names, Walk};
 use crate::shards::Shards;
 use crate::view::{Busy, Part, Seen, View};
 use crate::{read_local, scan};
-use protocol::reply::Sink;
+use protocol::reply::{Bounded, Sink};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail, ASK_OWNER};
 use shm::clock::now_ms;
@@ -15,6 +15,10 @@ use shm::reader::syncs::Syncs;
 use shm::reader::walk::{KeyBuffer, Sight, Visitor};
 use shm::reader::{Glimpse, ShardReader, Unread};
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// The values of one reply from shared memory. A server's processes lower it; an application may read as much as it likes.
+pub static REPLY_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// The kinds of `look_at`: as `View::look`, `peek` and `look_again`. With AGAIN, the first look is part of the moment, and was sampled.
 const USE: u8 = 0;
@@ -136,6 +140,11 @@ impl<'a> Local<'a> {
     /// Answer a command flagged LOCAL that has keys; several of them, or several elements, as they are at one moment.
     #[inline]
     pub fn read(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
+        Bounded::within(out, REPLY_BYTES_MAX.load(Relaxed), |out| self.read_consistently(spec, args, out))
+    }
+
+    #[inline]
+    fn read_consistently(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         // Elements of a large collection are entries of their own.
         let has_several = match spec.command {
             Command::Hmget | Command::Smismember | Command::Zmscore | Command::Geopos | Command::Geodist => args.len() > 3,

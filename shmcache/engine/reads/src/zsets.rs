@@ -52,7 +52,7 @@ pub fn scores_of<V: View>(view: &mut V, key: &[u8], members: &[&[u8]]) -> Result
             .map(|member| compact.and_then(|zset| zset.score(member)))
             .collect()
     };
-    let large = |found: &[Option<Vec<u8>>]| {
+    let large = |found: Vec<Option<Vec<u8>>>| {
         found
             .iter()
             .map(|value| value.as_ref().map(|value| score_of(value)))

@@ -119,26 +119,26 @@ def _run_id(client: Connection) -> str:
 
 def _clients(client: Connection, shards: list[Any]) -> dict[str, Any]:
     gateway = client.gateway
-    others = gateway.states().values()
+    totals = gateway.client_totals()
     return {
-        "connected_clients": len(others),
+        "connected_clients": totals.clients,
         "cluster_connections": 0,
         "maxclients": client.gateway.clients_max,
-        "client_recent_max_input_buffer": max((other.input_bytes for other in others), default=0),
-        "client_recent_max_output_buffer": max((other.output_bytes for other in others), default=0),
+        "client_recent_max_input_buffer": totals.largest_input_bytes,
+        "client_recent_max_output_buffer": totals.largest_output_bytes,
         "blocked_clients": gateway.blocked_clients + (client.gateway.node.held_clients if client.gateway.node else 0),
-        "tracking_clients": sum(other.tracking is not None for other in others),
-        "pubsub_clients": sum(any(other.topics) for other in others),
-        "watching_clients": sum(bool(other.watched) for other in others),
+        "tracking_clients": totals.tracking,
+        "pubsub_clients": totals.subscribed,
+        "watching_clients": totals.watching,
         "clients_in_timeout_table": 0,
-        "total_watched_keys": len({key for other in others for key in other.watched}),
-        "total_blocking_keys": len({key for other in others for key in other.awaited or ()}),
+        "total_watched_keys": totals.watched_keys,
+        "total_blocking_keys": totals.awaited_keys,
         "total_blocking_keys_on_nokey": 0,
     }
 
 
 def _memory(client: Connection, shards: list[Any]) -> dict[str, Any]:
-    found = MemoryFigures(shards, client.gateway.states().values()).info()
+    found = MemoryFigures(shards, client.gateway.client_totals()).info()
     fields: dict[str, Any] = {}
     for name, value in found.items():
         fields[name] = value

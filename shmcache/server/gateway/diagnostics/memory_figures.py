@@ -4,11 +4,10 @@ What Redis calls its allocator's is the regions' here: *allocated* is what entri
 that was taken from /dev/shm for both. The write logs are the replication backlog; they and the access marks do not count against the limit.
 """
 
-from collections.abc import Iterable
 from typing import Any, Final
 
 from ....observation.shares import total_memory_bytes
-from ..connection import State
+from ..connection import State, Totals
 
 _CONNECTION_BYTES: Final = 6_000
 """Of a connection that holds nothing. Measured."""
@@ -22,7 +21,7 @@ def held_bytes(state: State) -> int:
 class MemoryFigures:
     """Of all shards together."""
 
-    def __init__(self, shards: list[dict[str, Any]], clients: Iterable[State]) -> None:
+    def __init__(self, shards: list[dict[str, Any]], clients: Totals) -> None:
         """`shards`: from `ShardStats.read`."""
 
         def total(name: str) -> int:
@@ -31,7 +30,7 @@ class MemoryFigures:
         def most(name: str) -> int:
             return max((shard.get("scripts", {}).get(name, 0) for shard in shards), default=0)
 
-        self.clients = sum(map(held_bytes, clients))
+        self.clients = clients.clients * _CONNECTION_BYTES + clients.buffer_bytes
         self.keys, self.used, self.limit = total("keys"), total("used_bytes"), total_memory_bytes(shards)
         self.peak = max(self.used, total("peak_bytes"))
         self.dataset, self.index, self.backlog = total("heap_used_bytes"), total("index_bytes"), total("log_bytes")

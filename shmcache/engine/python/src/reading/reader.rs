@@ -8,7 +8,7 @@ use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
-use reads::local::{Local, ShardWalk};
+use reads::local::{Local, ShardWalk, REPLY_BYTES_MAX};
 use reads::scan;
 use reads::shards::Shards;
 use reads::view::Busy;
@@ -23,6 +23,7 @@ use shm::reader::route::Route;
 use shm::reader::{Glimpse, ShardReader, Unread};
 use smallvec::SmallVec;
 use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
 use std::ops::Deref;
 
 #[pyclass(name = "Reader", module = "shmcache._engine", frozen, weakref, mapping)]
@@ -265,11 +266,18 @@ impl PyReader {
         }
         let mut moment = Moment::with_capacity(keys.len());
         let mut values = Vec::with_capacity(keys.len());
+        let (bytes_max, mut bytes) = (REPLY_BYTES_MAX.load(Relaxed), 0);
         for index in 0..keys.len() {
             if index.is_multiple_of(KEYS_AHEAD) {
                 prefetch(hashed[index..].iter().map(|(route, hash)| (route.shard, *hash)));
             }
             values.push(self.read_among(py, &mut moment, &keys[index], hashed[index], None)?);
+            if bytes_max != usize::MAX {
+                bytes += values[index].as_ref().map_or(Ok(0), |value| value.len())?;
+                if bytes > bytes_max {
+                    return Err(errors::fail(py, protocol::reply::too_large(bytes_max)));
+                }
+            }
         }
         for _ in 0..CHANGES {
             let changed = moment.changed().map_err(errors::unread)?;
@@ -412,6 +420,12 @@ impl PyReader {
     }
 }
 
+#[pyfunction]
+fn limit_replies(bytes_max: usize) {
+    REPLY_BYTES_MAX.store(bytes_max, Relaxed);
+}
+
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(limit_replies, module)?)?;
     module.add_class::<PyReader>()
 }

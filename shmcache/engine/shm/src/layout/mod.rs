@@ -485,6 +485,8 @@ pub mod log {
     pub const MAGIC: u64 = 0;
     pub const LAYOUT_VERSION: u64 = 8;
     pub const RING_BYTES: u64 = 16;
+    /// The id of the request that the owner is executing, 0 = none. After a crash it tells the gateway which one to blame.
+    pub const RUNNING: u64 = 24;
     /// Positions count bytes since the log began; position mod RING_BYTES is the place in the ring.
     pub const HEAD: u64 = 64;
     pub const HEAD_SEQ: u64 = 72;

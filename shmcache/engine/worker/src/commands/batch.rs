@@ -10,8 +10,8 @@ use crate::owner::budget::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
-use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES};
-use protocol::reply::Sink;
+use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES, MAX_REPLY_BYTES};
+use protocol::reply::{too_large, Sink};
 use protocol::results::error_code;
 use protocol::table::Spec;
 use protocol::{resolve, table, Args, Fail, Refused, WIDER};
@@ -24,9 +24,6 @@ pub const FLAG_READ_ONLY: u32 = 2;
 pub const FLAG_SCRIPTS: u32 = 4;
 /// As `header::BRIEF`.
 pub const FLAG_BRIEF: u32 = 1 << 16;
-/// A longer one does not arrive: `MESSAGE_BYTES_MAX` of the Python side, less some framing.
-pub(crate) const MAX_REPLY_BYTES: usize = (512 << 20) + (512 << 10);
-pub(crate) const REPLY_TOO_LARGE: &str = "the reply is larger than 512 MB: request less at a time";
 const NOT_EXECUTED: &str = "not executed: the earlier replies already fill the message";
 
 /// A batch in execution.
@@ -169,6 +166,11 @@ impl<'a> Job<'a> {
     }
 }
 
+#[inline]
+fn is_too_large_error(result: &[u8]) -> bool {
+    error_code(result) == Some("ERR") && result.ends_with(too_large(MAX_REPLY_BYTES).message.as_bytes())
+}
+
 /// Whether a batch contains a write command.
 pub fn has_write(payload: &[u8]) -> bool {
     Batch::parse(payload, true).is_ok_and(|batch| {
@@ -219,6 +221,7 @@ impl Owner {
         self.follow_invalidations();
         job.view_number = self.view_number();
         self.advance(job, &mut Watch::begin(latencies, self.time(), self.counters.errors));
+        self.note_running(0);
         if let Some(former) = self.leases.parked.take() {
             // The command is counted when it is answered.
             return Err(Unfit::Parked(former));
@@ -253,6 +256,7 @@ impl Owner {
                 self.serve_ready();
             }
         }
+        self.note_running(0);
         jobs.iter().take_while(|job| job.is_done()).inspect(|job| self.count_batch(job)).count()
     }
 
@@ -298,6 +302,7 @@ impl Owner {
     fn advance(&mut self, job: &mut Job, watch: &mut Watch) {
         let count = job.batch.count();
         (self.leases.caller, watch.latencies.slow.request) = (job.caller, job.request);
+        self.note_running(job.request);
         while !job.is_done() && !job.claims_all {
             let before = job.out.len();
             if before > BRIEF_REPLY_BYTES && (job.flags & FLAG_BRIEF != 0 || before > FULL_REPLY_BYTES) {
@@ -428,7 +433,7 @@ impl Owner {
         if out.len() > MAX_REPLY_BYTES && !writes {
             out.truncate(before);
             if number == 0 || self.in_group() {
-                return self.refuse(Fail::err(REPLY_TOO_LARGE), out);
+                return self.refuse(too_large(MAX_REPLY_BYTES), out);
             }
             drop(args);
             self.time_up_to(job, watch);
@@ -460,6 +465,7 @@ impl Owner {
                 self.peek(args[1], &mut out);
                 continue;
             }
+            let before = out.len();
             match resolve(&args) {
                 Ok(spec) => {
                     if number >= expected_to && spec.command != table::Command::Mset {
@@ -469,13 +475,13 @@ impl Owner {
                 }
                 Err(fail) => self.refuse(fail, &mut out),
             }
-            is_too_large = out.len() > MAX_REPLY_BYTES;
+            is_too_large = out.len() > MAX_REPLY_BYTES || is_too_large_error(&out[before..]);
             if is_too_large {
                 break;
             }
         }
         self.end_admission(outer);
-        (!is_too_large).then_some(out).ok_or_else(|| Unfit::TooLarge(REPLY_TOO_LARGE.into()))
+        (!is_too_large).then_some(out).ok_or_else(|| Unfit::TooLarge(too_large(MAX_REPLY_BYTES).message.into()))
     }
 
     /// Prefetch the keys of the next commands together. Returns the first command that is not covered.

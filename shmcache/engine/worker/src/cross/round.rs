@@ -6,12 +6,13 @@
 mod plan;
 
 use super::failure_in;
-use crate::commands::batch::{Job, Unit, MAX_REPLY_BYTES, REPLY_TOO_LARGE};
+use crate::commands::batch::{Job, Unit};
 use crate::commands::timing::Watch;
 use crate::owner::Owner;
 use crate::scripting::Entry;
+use protocol::decode::MAX_REPLY_BYTES;
 use protocol::keys::script_keys;
-use protocol::reply::Sink;
+use protocol::reply::{too_large, Sink};
 use protocol::results::error_code;
 use protocol::table::Spec;
 use protocol::{resolve, table, Fail, Refused, WIDER, WRONG_SET};
@@ -282,6 +283,7 @@ impl Owner {
                 self.peers().unit = number as u32 + 1;
             }
             watch.latencies.slow.request = jobs[job].request;
+            self.note_running(jobs[job].request);
             let mut is_timed = false;
             while at < end {
                 let step = &round.steps[at];
@@ -393,7 +395,7 @@ impl Owner {
             let merged = self.peers().merge(spec, &round.key_shards[step.keys.clone()], &mut job.out);
             step.has_failed = merged.is_err();
             match merged {
-                Ok(()) if job.out.len() > MAX_REPLY_BYTES => return Err(Fail::err(REPLY_TOO_LARGE)),
+                Ok(()) if job.out.len() > MAX_REPLY_BYTES => return Err(too_large(MAX_REPLY_BYTES)),
                 Ok(()) => {}
                 Err(failed) if failed.is_partial || step.in_transaction && failed.fail.is_for_memory() => return Err(failed.fail),
                 Err(failed) if self.waits_instead(&failed.fail, true) => return Err(failed.fail),

@@ -33,6 +33,12 @@ impl Owner {
         self.execution.event = event;
     }
 
+    /// See `log::RUNNING`.
+    #[inline]
+    pub(crate) fn note_running(&mut self, request: u64) {
+        self.log.map().store(shm::layout::log::RUNNING, request);
+    }
+
     /// Log the changes of `work` under another event.
     #[inline]
     pub(super) fn with_event<T>(&mut self, event: u8, work: impl FnOnce(&mut Owner) -> T) -> T {
