@@ -135,7 +135,7 @@ class Peers:
 
     def not_from_log(self, welcome: Welcome) -> tuple[Span, ...]:
         """The writes that a peer's log does not bring back, if an outdated third peer syncs them to it."""
-        # Its clock may be behind the end of its earlier writes. Node 0 may stand for a base that it gets later.
+        # Its clock may be behind the end of its earlier writes. Node 0 may be a base that it gets later.
         own_until_ms = welcome.seen.as_of_ms - 1 if welcome.seen else 0
         return tuple(
             span._replace(last_ms=min(span.last_ms, own_until_ms)) if span.node == welcome.node else span

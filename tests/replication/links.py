@@ -53,7 +53,7 @@ class Workers:
     is_full, is_held, idle = False, False, True
     shards, slice_bytes, bytes_in_flight, paced = 1, 0, 0, ()
 
-    def records(self, records, log=None):
+    def records(self, records, log=None, seen=()):
         return Batch()
 
     def note_drop(self, slots): ...

@@ -108,6 +108,12 @@ def test_a_peer_that_reaches_no_other_serves_and_says_so():
         assert f"serving without the data of {other}" in as_text(status(alone))
 
 
+def test_a_peer_does_not_wait_for_its_own_address():
+    own, other = (f"tcp://127.0.0.1:{free_port()}" for _ in range(2))
+    with running_instance(listen=own, peers=f"{own},{other}", node=1) as alone:
+        assert f"serving without the data of {other}\n" in as_text(status(alone)) + "\n"
+
+
 def test_keys_that_a_full_peer_has_deleted_do_not_return(tmp_path):
     with peers(tmp_path, memory="16MB", workers=1) as (a, b), connect(a) as client:
         fill(client, "filler", 5_000)
@@ -271,6 +277,30 @@ def test_a_restore_is_not_undone_by_the_other_peer(tmp_path, remedy):
         for one in (a, b):
             with connect(one) as client:
                 assert client.get("precious") == b"1" and not status(one)["conflicts"]
+
+
+def test_a_second_restore_into_an_empty_directory_shows_a_conflict_too(tmp_path):
+    with peers(tmp_path) as (a, b):
+        for turn in range(2):
+            with connect(a) as client:
+                client.set("precious", turn)
+                settle(a, b)
+                number = keeper_call(a, "save")["number"]
+                client.flushall()
+            settle(a, b)
+            for one in (a, b):
+                one.stop()
+            restored = tmp_path / f"restored{turn}"
+            shutil.copytree(a.options["data_dir"], restored, ignore=shutil.ignore_patterns("ancestry"))
+            prepare(restored, number, lambda _: None)
+            a.start(data_dir=restored, cold=True)
+            b.start(cold=False)
+            wait_until(lambda: status(b)["conflicts"])
+            b.stop()
+            b.start(cold=True, data_dir=tmp_path / f"empty{turn}")
+            settle(a, b)
+            with connect(b) as client:
+                assert client.get("precious") == b"%d" % turn
 
 
 def test_two_peers_with_one_number_show_a_conflict_until_one_gets_another():

@@ -55,7 +55,7 @@ class BusyWorkers(Workers):
     def __init__(self):
         self.batches = []
 
-    def records(self, records, log=None):
+    def records(self, records, log=None, seen=()):
         self.batches.append(Batch(1))
         return self.batches[-1]
 

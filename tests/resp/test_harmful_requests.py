@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import redis
 
-import shmcache
+import shmcache.errors
 from tests.support.instance import running_instance, wait_until
 
 pytestmark = pytest.mark.slow
@@ -40,7 +40,7 @@ def test_reads_of_gigabytes_are_refused_while_their_reply_is_built():
         assert peak_bytes(instance.child_pid("gateway")) < 200 * MB
         (endpoint,) = (one for one in instance.snapshot().router_endpoints if one.startswith("tcp:"))
         with shmcache.connect(endpoint, timeout=60) as remote:
-            with pytest.raises(shmcache.CommandFailed, match="the reply is larger than"):
+            with pytest.raises(shmcache.errors.CommandFailed, match="the reply is larger than"):
                 remote.mget(["string"] * 2_000)
             assert remote.mget(["string"] * 100) == [value] * 100
         assert max(map(peak_bytes, instance.child_pids())) < 1_100 * MB

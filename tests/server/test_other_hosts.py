@@ -54,7 +54,8 @@ def test_a_pinned_worker_restarts_without_its_core(tmp_path):
     gone = tmp_path / "gone"
     code = (
         "pin = os.sched_setaffinity\n"
-        f"os.sched_setaffinity = lambda pid, cores: pin(pid, {{1023}} if os.path.exists({str(gone)!r}) else cores)"
+        f"is_gone = lambda: os.path.exists({str(gone)!r})\n"
+        "os.sched_setaffinity = lambda pid, cores: pin(pid, {1023} if is_gone() else cores)"
     )
     with running_instance(environment=with_faked(tmp_path, code), workers=1, pin=True, **SERVED) as one:
         gone.touch()
