@@ -17,6 +17,7 @@ version is `KNOWN_AFTER_MS` old, and at all peers.
 
 from dataclasses import dataclass
 
+from shmcache.limits import COPY_SILENCE_MS_MAX
 from shmcache.replication import copying
 from tests.simulation.data import shard_of
 from tests.simulation.deployment import Deployment, address, told
@@ -194,7 +195,8 @@ class Operator:
             world.change("a", key, "set")
 
     def serving(self):
-        self.world.wait(lambda: any(map(self.world.serves, self.names)))
+        """A peer that is catching up waits out the silence of one that has died during the sync."""
+        self.world.wait(lambda: any(map(self.world.serves, self.names)), COPY_SILENCE_MS_MAX + 10_000)
         return self.choice([name for name in self.names if self.world.serves(name)])
 
     def meet(self):
