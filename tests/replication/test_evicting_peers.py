@@ -95,18 +95,20 @@ def test_a_pattern_spares_tags_locks_tuples_and_other_types():
         assert {*other.keys()} == kept and len(kept) == 4
 
 
-def test_flushdb_and_swapdb_reach_evicted_keys(pair):
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_flushdb_and_swapdb_reach_evicted_keys(pair, is_transaction):
     small, large = pair
     own, others = ([shmcache.connect(one.url, db=number) for number in (1, 2, 3, 4)] for one in pair)
     for client in own:
         client.mset(dict.fromkeys(NAMES, "old"))
     evict(small, *(client.dbsize for client in own))
     own[1].set("moved", 1)
-    own[0].flushdb()
-    with redis.Redis(port=small.resp_port) as client:
-        client.swapdb(2, 3)
+    time.sleep(1.1)
+    with redis.Redis(port=small.resp_port, db=1) as client:
+        client.pipeline(is_transaction).flushdb().execute()
+        client.pipeline(is_transaction).swapdb(2, 3).mset(dict.fromkeys("abcdef", "later")).execute()
     settle(small, large)
-    assert [client.dbsize() for client in others] == [0, 0, 1, len(NAMES)]
+    assert [client.dbsize() for client in others] == [6, 0, 1, len(NAMES)]
     for client in (*own, *others):
         client.close()
 

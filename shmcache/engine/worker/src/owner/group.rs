@@ -75,6 +75,8 @@ pub struct Group {
     pub(super) mark: Option<Mark>,
     /// It runs after the group's writes are linked.
     pub(super) sweep: Option<Box<Sweep>>,
+    /// At an active-active peer: the databases that it flushes or swaps, and the stamp before which the other peers empty them.
+    pub(super) emptied: Vec<(u8, u64)>,
     /// Its records lie behind the log's head (`prepared.rs`).
     pub(super) written: Option<Written>,
     pub(super) admission: GroupAdmission,

@@ -65,19 +65,25 @@ pub fn run(session: &mut Session, args: &Args, out: &mut Vec<u8>) -> Result<(), 
     session.owner.check_sweep().map_err(|_| Refused::Unavailable)?;
     match args[1..] {
         [first, second] if is(name, "SWAPDB") => {
-            swap(
-                session,
-                database_of(first, "invalid first DB index")?,
-                database_of(second, "invalid second DB index")?,
-            )?;
+            let first = database_of(first, "invalid first DB index")?;
+            let second = database_of(second, "invalid second DB index")?;
+            if first != second {
+                swap(session, first, second)?;
+                session.owner.empty_at_peers_later([first, second]);
+            }
         }
         _ if is(name, "SWAPDB") => return Err(Fail::arity("swapdb")),
         [_, _, ..] => return Err(Fail::syntax()),
         [mode] if !is(mode, "SYNC") && !is(mode, "ASYNC") => return Err(Fail::syntax()),
-        _ if is(name, "FLUSHDB") => delete(session, &own)?,
-        _ => [b"", databases::ANY_OTHER]
-            .iter()
-            .try_for_each(|start| delete(session, start))?,
+        _ if is(name, "FLUSHDB") => {
+            delete(session, &own)?;
+            session.owner.empty_at_peers_later([session.database]);
+        }
+        _ => {
+            delete(session, b"")?;
+            delete(session, databases::ANY_OTHER)?;
+            session.owner.empty_at_peers_later(0..databases::COUNT);
+        }
     }
     out.ok();
     Ok(())
@@ -110,9 +116,6 @@ fn delete(session: &mut Session, start: &[u8]) -> Result<(), Fail> {
 }
 
 fn swap(session: &mut Session, first: u8, second: u8) -> Result<(), Fail> {
-    if first == second {
-        return Ok(());
-    }
     let prefixes = [prefix(first), prefix(second)];
     let stored = [keys(session, &prefixes[0])?, keys(session, &prefixes[1])?];
     if stored.iter().all(Vec::is_empty) {

@@ -21,12 +21,7 @@ pub struct Lately {
 impl Owner {
     #[inline]
     pub(in crate::owner) fn note_large(&mut self, key: &[u8], large: &Large) {
-        if self
-            .execution
-            .lately
-            .large
-            .is_none_or(|known| known.collection() != large.collection())
-        {
+        if self.execution.lately.large.is_none_or(|known| known.collection() != large.collection()) {
             self.execution.lately = Lately {
                 key: SmallVec::from_slice(key),
                 large: Some(*large),
@@ -70,9 +65,7 @@ impl Owner {
             Some(large) if head[1] == &self.execution.lately.key[..] => self.part_hash(large, &head),
             // EVAL and FCALL have their first key behind the script and a number.
             _ if matches!(head[0], [b'E', b'V', ..] | [b'F', b'C', ..]) => Some(self.index.hash(head[3])),
-            _ if head[0] == b"SET" => {
-                Some(self.index.hash(head[1])).inspect(|&hash| sets.push((hash, head[1].len() + head[2].len())))
-            }
+            _ if head[0] == b"SET" => Some(self.index.hash(head[1])).inspect(|&hash| sets.push((hash, head[1].len() + head[2].len()))),
             // Nearly always a command's first argument is its key.
             _ => Some(self.index.hash(head[1])),
         });
@@ -85,19 +78,11 @@ impl Owner {
     fn expect_resizes(&self, sets: &[(u64, usize)]) {
         let resized = sets.iter().filter_map(|&(hash, bytes)| {
             let span = self.index.span_of(self.index.state.bucket_of(hash));
-            let offset = self
-                .map
-                .entries_in(span, |word| word.tag() == tag_of(hash))
-                .next()?
-                .1
-                .offset();
+            let offset = self.map.entries_in(span, |word| word.tag() == tag_of(hash)).next()?.1.offset();
             // Header, deadline and padding take up to three words.
             (offset.short_bytes()?.wrapping_sub(bytes as u64) >= 3 * WORD).then_some(offset)
         });
-        resized
-            .collect::<SmallVec<[_; EXPECTED]>>()
-            .into_iter()
-            .for_each(|offset| self.heap.prefetch_place(offset));
+        resized.collect::<SmallVec<[_; EXPECTED]>>().into_iter().for_each(|offset| self.heap.prefetch_place(offset));
     }
 
     #[inline]

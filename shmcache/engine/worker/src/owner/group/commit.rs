@@ -58,6 +58,9 @@ impl Owner {
             .iter()
             .for_each(|write| self.free_pending(Some(write.pending)));
         self.spare_overlay = group.overlay.recycled();
+        for (database, stamp) in group.emptied {
+            self.empty_at_peers(database, &[], stamp);
+        }
         if let Some(sweep) = group.sweep {
             self.run_sweep(&sweep);
         }

@@ -165,7 +165,9 @@ impl Owner {
             return Ok(());
         }
         if self.is_active_active() && !self.replays(sweep) {
-            self.empty_at_peers(sweep);
+            for database in sweep.action.databases() {
+                self.empty_at_peers(database, sweep.scope(), sweep.stamp);
+            }
         }
         let mut names = Names::default();
         self.each_swept(sweep, |key, _| names.push(key));

@@ -16,6 +16,8 @@ use shm::{databases, glob};
 use std::time::Duration;
 
 const DEL: u8 = event("del");
+/// Each shard makes its own stamps, and a transaction's later writes must survive its flush.
+const OTHER_SHARDS_LAG_MS: u64 = 1_000;
 
 impl Owner {
     /// PEERDEL.
@@ -54,30 +56,38 @@ impl Owner {
         Ok(())
     }
 
-    /// Before FLUSHDB or SWAPDB handles the keys that this shard has.
-    pub(in crate::owner) fn empty_at_peers(&mut self, sweep: &sweep::Sweep) {
-        let (slots, origin) = (
-            SlotSet::of_scope(sweep.scope()),
+    /// For FLUSHDB and SWAPDB, which handle only the keys that this instance has.
+    pub(in crate::owner) fn empty_at_peers(&mut self, database: u8, scope: &[u8], stamp: u64) {
+        let (slots, glob) = (SlotSet::of_scope(scope), [&databases::prefix(database)[..], b"*"].concat());
+        let deletion = PatternDeletion {
+            scope: slots.bytes(),
+            is_for_strings: false,
+            glob: &glob,
+            exceptions: Vec::new(),
+        };
+        self.log_pattern_deletion(
+            &deletion.value(),
             Origin {
-                stamp: sweep.stamp,
+                stamp,
                 node: self.node(),
             },
         );
-        for database in sweep.action.databases() {
-            let glob = &[&databases::prefix(database)[..], b"*"].concat();
-            let deletion = PatternDeletion {
-                scope: slots.bytes(),
-                is_for_strings: false,
-                glob,
-                exceptions: Vec::new(),
-            };
-            self.log_pattern_deletion(&deletion.value(), origin);
+    }
+
+    /// The same for all shards, once the open transaction has committed.
+    pub(crate) fn empty_at_peers_later(&mut self, databases: impl IntoIterator<Item = u8>) {
+        let (stamp, is_peer) = (self.now_ms.saturating_sub(OTHER_SHARDS_LAG_MS) << 16, self.is_active_active());
+        if let Some(group) = self.group.as_mut().filter(|_| is_peer) {
+            for database in databases {
+                group.emptied.retain(|emptied| emptied.0 != database);
+                group.emptied.push((database, stamp));
+            }
         }
     }
 
     fn log_pattern_deletion(&mut self, value: &[u8], origin: Origin) {
         // A peer that misses the record loses these keys in its full sync.
-        self.note_forgotten(origin.stamp);
+        self.note_forgotten(self.coming_origin().stamp);
         self.log.stage(Record {
             event: 0,
             value,

@@ -25,11 +25,7 @@ pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 
 /// Empty for all slots, which saves computing the slot of each key.
 fn simplified(scope: &[u8]) -> &[u8] {
-    if scope.iter().all(|&byte| byte == u8::MAX) {
-        &[]
-    } else {
-        scope
-    }
+    if scope.iter().all(|&byte| byte == u8::MAX) { &[] } else { scope }
 }
 
 impl Owner {
@@ -112,10 +108,7 @@ impl Owner {
         let mut deleted = 0;
         let next = self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), Meta::is_stale) {
-                if let Some(found) = owner
-                    .found_word(bucket, word)
-                    .filter(|found| seen.has(owner.origin_of(found)))
-                {
+                if let Some(found) = owner.found_word(bucket, word).filter(|found| seen.has(owner.origin_of(found))) {
                     owner.erase_absent(&found);
                     deleted += 1;
                 }
@@ -168,9 +161,7 @@ impl Owner {
         if bucket + BUCKETS_AHEAD < self.index.state.buckets() {
             for span in self.index.chain(&self.map, bucket + BUCKETS_AHEAD).skip(1) {
                 let words = span.places().map(|at| IndexWord(self.map.load(at)));
-                words
-                    .filter(|word| !word.is_empty())
-                    .for_each(|word| self.map.prefetch(word.offset().at()));
+                words.filter(|word| !word.is_empty()).for_each(|word| self.map.prefetch(word.offset().at()));
             }
         }
     }
