@@ -14,7 +14,15 @@ from collections.abc import Sequence
 from itertools import compress, count
 from typing import Final, Literal, NamedTuple
 
-from shmcache._engine import NoRoom, RecordSplitter, WatchedLog, dropped_slots, join_groups, needs_of, pattern_deletions
+from shmcache._engine import (
+    NoRoom,
+    RecordSplitter,
+    WatchedLog,
+    dropped_slots,
+    join_groups,
+    needs_of,
+    pattern_deletions,
+)
 from shmcache.limits import (
     APPLY_BYTES_IN_FLIGHT_MAX,
     APPLY_PARTS_IN_FLIGHT,

@@ -9,7 +9,15 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from .._engine import CommandError, EngineError, is_interrupt
-from ..errors import CacheTimeout, CommandFailed, DataError, OutcomeUnknown, ReadOnly, ResponseError, ShmcacheError
+from ..errors import (
+    CacheTimeout,
+    CommandFailed,
+    DataError,
+    OutcomeUnknown,
+    ReadOnly,
+    ResponseError,
+    ShmcacheError,
+)
 from ..limits import FUNCTION_TAG_S
 from .arguments import Key, Tags, Ttl, expiry, key_bytes, listed, tag_key, tag_keys, ttl_ms
 from .background import Command
