@@ -1673,7 +1673,7 @@ def dropped_slots(records: bytes) -> bytes | None:
     """A bitmap of the slots that a slot move empties with these records, if any. Checksums are not verified."""
 
 def limit_replies(bytes_max: int) -> None:
-    """For this process: a read of shared memory fails as soon as its values exceed this size."""
+    """For this process: a reply fails as soon as it exceeds this size. Open channels to workers keep their limit."""
 
 LOG_RUNNING_AT: int
 """Where a log's header has the id of the request that its worker is executing."""

@@ -166,13 +166,14 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "XREADGROUP",
-        "CLAIM examines the group's whole pending list. With BLOCK, a pending entry that becomes idle does "
+        "With CLAIM and BLOCK, a pending entry that becomes idle does "
         "not end the wait: the next call claims it, so use a finite timeout.",
     ),
     (
         "XREADGROUP, XCLAIM, XAUTOCLAIM",
-        "A claim or a read with `>` that delivers nothing neither creates its consumer nor resets its "
-        "idle time.",
+        "An attempt that delivers nothing is not replicated or saved. So after a restart, a promotion or a "
+        "slot move, XINFO CONSUMERS counts `idle` from then. XAUTOCLAIM and a read with `>` deliver only "
+        "the entries that fit into one reply.",
     ),
     ("XINFO GROUPS, XINFO STREAM", "`lag` is nil where Redis reports a negative number."),
     ("XINFO STREAM", "`radix-tree-keys` and `radix-tree-nodes` are made up: there is no radix tree."),

@@ -61,11 +61,11 @@ def commands(seed):
 
 
 def comparable(reply):
-    """Without the documented differences: consumers that got nothing, and a negative lag."""
+    """Without the documented difference: a negative lag."""
     if isinstance(reply, list) and reply[:1] == [b"length"]:
         return [reply[reply.index(name) + 1] for name in STREAM_FIELDS]
     if isinstance(reply, list) and reply and isinstance(reply[0], list) and reply[0][0] == b"name":
-        return [[name, *rest, None if (lag or 0) < 0 else lag] for _, name, _, _, *rest, lag in reply]
+        return [[*rest, None if (lag or 0) < 0 else lag] for *rest, lag in reply]
     return reply
 
 

@@ -19,7 +19,7 @@ ORDERS = ["bc", "cb", "ac", "aa"]
 """The hash tags of the sources and of the destination: b, c and a lie in shards 0, 1 and 2."""
 DATA = """FLUSHALL|GEOADD @geo 13.36 38.11 Palermo 15.08 37.5 Catania 14 38 storedist|ZADD @odd 1000.5 x 7 y
     |RPUSH @list 3 10 2|SADD @set 3 10 2|SADD @words z x y|ZADD @zset 1 3 2 10 3 2|MSET @w2 9 @w3 8 @w10 7
-    |MSET @short ab @long uvwxyz a 123 b 4567|SET @empty ''"""
+    |MSET @short ab @long uvwxyz a 123 b 4567|SET @empty ''|HSET %h3 f 1|HSET %h10 f 0|SADD %h2 f"""
 CIRCLE = "FROMLONLAT 15 37 BYRADIUS 200 km"
 LIKE_REDIS = f"""GEOSEARCHSTORE $ @geo {CIRCLE}|GEOSEARCHSTORE $ @geo {CIRCLE} DESC COUNT 2
     |GEOSEARCHSTORE $ @geo FROMMEMBER storedist BYBOX 150 150 km|GEOSEARCHSTORE $ @none {CIRCLE}
@@ -35,6 +35,8 @@ LIKE_REDIS = f"""GEOSEARCHSTORE $ @geo {CIRCLE}|GEOSEARCHSTORE $ @geo {CIRCLE} D
     |SORT @short STORE $|SORT @none STORE $|SORT @list STORE $ WRONG|SORT_RO @list STORE $
     |SORT @list GET # GET x|SORT_RO @set DESC|SORT @list BY @w* STORE $|SORT @none BY @w* STORE $
     |SORT @list GET %* STORE $|SORT @list BY @w* STORE @list|SORT @list BY nosort STORE $
+    |SORT @list BY %h*->f GET %h*->f GET @w* GET # GET @w*->f|SORT @zset BY %h*->f DESC LIMIT 1 2 GET %h*
+    |SORT @zset BY nosort DESC LIMIT 1 1 GET @w*|SORT @list BY @w* ALPHA LIMIT 2 -1|SORT @words BY @*
     |BITOP AND $ @short @long b|BITOP OR $ @none a @long|BITOP XOR $ @long $ @short|BITOP NOT $ @long
     |BITOP OR $ @none @empty|BITOP OR $ @short @list|BITOP NOT $ @short a|BITOP WRONG $ @list"""
 """`$` is the destination, `%` its hash tag, and `@` that of the sources."""
@@ -102,6 +104,38 @@ def test_bitop_fetches_small_sources_together(three):
         client.execute_command("BITOP", "XOR", "days", *sources)
         assert round_trips(three) - before < 50
         assert client.get("days") == expected
+
+
+@pytest.mark.slow
+def test_sort_fetches_the_keys_of_its_patterns_together(three):
+    ids = range(10_000)
+    with shmcache.connect(three.url, timeout=60) as client:
+        client.rpush("ids", *ids)
+        client.mset({f"rank:{n}": -n for n in ids})
+        before = round_trips(three)
+        ranks = client.execute_command("SORT", "ids", "BY", "rank:*", "GET", "rank:*")
+        assert round_trips(three) - before < 50
+        assert [int(rank) for rank in ranks] == [-n for n in reversed(ids)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["SINTERCARD", "ZINTERCARD"])
+def test_an_intersection_stops_at_its_limit(three, command):
+    """Each set has 8 MB, and half of the members of the first two are in all three."""
+    sets = {"{b}all": range(2_000), "{c}all": range(2_000), "{a}even": range(0, 6_000, 2)}
+    with shmcache.connect(three.url, timeout=60) as client:
+        client.delete(*sets)
+        for key, numbers in sets.items():
+            members = {b"%04000d" % n: n for n in numbers}
+            client.zadd(key, members) if command == "ZINTERCARD" else client.sadd(key, *members)
+        pid = three.worker_pid(0)
+        Path(f"/proc/{pid}/clear_refs").write_text("5")
+        before = peak_bytes(pid)
+        assert client.execute_command(command, 3, *sets, "LIMIT", 5) == 5
+        assert peak_bytes(pid) - before < 4 << 20
+        for limit in 1, 999, 1_000, 1_001, 1_999, 2_000:
+            assert client.execute_command(command, 3, *sets, "LIMIT", limit) == min(limit, 1_000)
+        client.delete(*sets)
 
 
 def peak_bytes(pid: int) -> int:

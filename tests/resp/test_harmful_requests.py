@@ -2,6 +2,7 @@
 
 import re
 import threading
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -45,6 +46,90 @@ def test_reads_of_gigabytes_are_refused_while_their_reply_is_built():
             assert remote.mget(["string"] * 100) == [value] * 100
         assert max(map(peak_bytes, instance.child_pids())) < 1_100 * MB
         client.close()
+
+
+LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids GET big:*|DUMP list
+    |SORT ids GET hash*->f|SMEMBERS set|SUNION set none|SINTER set set|SDIFF set {set}|SSCAN set 0 COUNT 9999
+    |SRANDMEMBER set 9999|HGETALL hash|HVALS hash|HSCAN hash 0 COUNT 9999|HRANDFIELD hash 9999 WITHVALUES
+    |ZRANGE zset 0 -1|ZRANGEBYSCORE zset -inf +inf|ZUNION 1 zset|ZSCAN zset 0 COUNT 9999|ZRANDMEMBER zset 9999
+    |XRANGE stream - +|XREAD STREAMS stream list-less 0 0|XINFO STREAM stream FULL COUNT 0|KEYS key*
+    |LPOP list 9999|RPOP list 9999|LMPOP 2 none list LEFT COUNT 9999|SPOP set 9999|ZPOPMIN zset 9999
+    |ZMPOP 2 none zset MAX COUNT 9999|BLMPOP 1 1 list LEFT COUNT 9999|XREADGROUP GROUP old c STREAMS stream 0
+    |HGETDEL hash FIELDS 2000 *|HGETEX hash EX 99 FIELDS 2000 *|XCLAIM stream old other 0 *|MGET big:*"""
+"""Each would return 80 MB or more. A last `*` stands for 2,000 numbers."""
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_changes_nothing(workers):
+    options = {"resp": "127.0.0.1:0", "resp_output": "4MB", "memory": "2GB"}
+    with running_instance(workers=workers, **options) as instance:
+        client, numbers = redis.Redis(port=instance.resp_port, retry=None), range(1, 2_001)
+        for n in numbers:
+            value = b"%040000d" % n
+            writes = client.pipeline(False).rpush("list", value).sadd("set", value).hset("hash", n, value)
+            writes.zadd("zset", {value: n}).xadd("stream", {"f": value}, id=n).set(b"key" + value, 1)
+            writes.set(f"big:{n % 9}", value).hset(f"hash{n % 9}", "f", value).rpush("ids", n % 9).execute()
+        client.xgroup_create("stream", "old", 0)
+        delivered = 0
+        while found := client.xreadgroup("old", "c", {"stream": ">"}):
+            delivered += len(found[0][1])
+        assert delivered == len(numbers)
+
+        def state():
+            sizes = (
+                client.pipeline(False).llen("list").scard("set").hlen("hash").zcard("zset").httl("hash", 1)
+            )
+            return sizes.xpending("stream", "old").get("written").execute()
+
+        before = state()
+        with private_growth(instance) as growth:
+            for line in LARGE_REPLIES.split("|"):
+                words = line.split()
+                if line.strip().endswith((" *", "MGET big:*")):
+                    words[-1:] = [
+                        words[-1].replace("*", str(n if words[-1] == "*" else n % 9)) for n in numbers
+                    ]
+                for is_transaction in (False, True)[words[0] == "DUMP" :]:
+                    with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+                        client.pipeline(is_transaction).execute_command(*words).execute()
+                    assert growth() < 2 * 12 * MB + 8 * MB, (line, is_transaction)
+            writes = client.pipeline().set("written", 1)
+            for n in numbers:
+                writes.getex(f"big:{n % 9}", ex=99)
+            with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+                writes.execute()
+            assert growth() < 2 * 12 * MB + 8 * MB
+        assert state() == before
+        assert client.eval("return #redis.call('LRANGE', KEYS[1], 0, 499)", 1, "list") == 500
+        assert len(client.lrange("list", 0, 99)) == 100
+        client.close()
+
+
+@contextmanager
+def private_growth(instance):
+    """Gives a function that returns the largest growth of a process's private memory since its last call."""
+    pids, stop = instance.child_pids(), threading.Event()
+
+    def sizes():
+        texts = (Path(f"/proc/{pid}/status").read_text() for pid in pids)
+        return [int(re.search(r"RssAnon:\s+(\d+)", text)[1]) << 10 for text in texts]
+
+    def sample():
+        while not stop.wait(0.001):
+            samples.append(sizes())
+
+    def growth():
+        first, *later = samples[:]
+        samples[:] = [sizes()]
+        return max((now - then for one in later for now, then in zip(one, first, strict=True)), default=0)
+
+    samples, thread = [sizes()], threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield growth
+    finally:
+        stop.set()
+        thread.join()
 
 
 @pytest.mark.parametrize("is_transaction", [False, True])

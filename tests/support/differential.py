@@ -160,11 +160,24 @@ def is_local(args: Sequence[Argument]) -> bool:
     return spec.split != "none" or len({_engine.key_slot(to_bytes(key)) for key in keys}) <= 1
 
 
+def consumer_creations(args: Sequence[Argument]) -> list[list[bytes]]:
+    """Redis 7.0 needs these after a command. Later versions, and shmcache, also create a consumer that gets nothing."""
+    words = [to_bytes(arg) for arg in args]
+    upper = [word.upper() for word in words]
+    if upper[0] in (b"XCLAIM", b"XAUTOCLAIM"):
+        return [[b"XGROUP", b"CREATECONSUMER", *words[1:4]]]
+    if upper[0] != b"XREADGROUP":
+        return []
+    at, streams = upper.index(b"GROUP") + 1, words[upper.index(b"STREAMS") + 1 :]
+    return [[b"XGROUP", b"CREATECONSUMER", key, *words[at : at + 2]] for key in streams[: len(streams) // 2]]
+
+
 class Differential:
     """Both, and what they were told."""
 
     def __init__(self, redis: RedisSocket, regions: Regions) -> None:
         self.redis = redis
+        self.is_7_0 = b"redis_version:7.0." in redis.command([b"INFO", b"server"])
         self.regions = regions
         self.owner = regions.create(memory_bytes=64 << 20)
         self.reader = regions.reader()
@@ -196,6 +209,9 @@ class Differential:
         """Run the command in both, fail unless they agree. Returns the server's answer."""
         theirs, ours = self.redis_answer(*args), self.engine_answer(*args)
         self.history.append(f"{brief([to_bytes(arg) for arg in args])} -> {brief(theirs)}")
+        if self.is_7_0 and not isinstance(theirs, Refusal):
+            for creation in consumer_creations(args):
+                self.redis.command(creation)
         self._hold(args, theirs, ours, by, "engine")
         if is_local(args):
             # A reader may send its client to the owner: it does not know the order of large collections.

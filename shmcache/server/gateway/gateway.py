@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..._engine import EngineError, Port, Retired, limit_replies
+from ..._engine import EngineError, Port, Retired
 from ...client.pubsub.hub import hub_steps
 from ...client.requests.local import read
 from ...client.requests.shards import command_steps
@@ -19,7 +19,6 @@ from ...errors import CommandFailed, InstanceNotFound, ReadOnly, ShmcacheError, 
 from ...limits import (
     RESP_DESCRIPTORS_KEPT,
     RESP_KEEPALIVE_S,
-    RESP_SOCKET_BYTES_MAX,
     RESP_TIMEOUT_S,
     RESP_TRACKED_KEYS_MAX,
     RESP_UNREAD_BYTES_MAX,
@@ -176,7 +175,6 @@ class Gateway:
         if options != self._configured:
             self._configured = options
             self.port.configure(*options)
-            limit_replies(output[0][0] + RESP_SOCKET_BYTES_MAX)
         self.topology.publish()
         # The port's HELLO must have the role of the guards that were just published.
         if is_replica != (self.route.replica_age() is not None):

@@ -106,6 +106,7 @@ impl From<Refused> for Fail {
                 "another shard that the command needs is busy or starting; not executed",
             ),
             Refused::Wider => Fail::new(WIDER, "the command needs more shards than its keys say: ask the first one"),
+            Refused::ReplyTooLarge => Fail::err(REPLY_TOO_LARGE),
             Refused::GroupTooLarge => Fail::new(
                 "LIMIT",
                 "the transaction's writes exceed the write log's limit of 1 GB, not counting large values",
@@ -113,6 +114,8 @@ impl From<Refused> for Fail {
         }
     }
 }
+
+pub const REPLY_TOO_LARGE: &str = "the reply is larger than 512 MB or the Redis port's --resp-output: request less at a time";
 
 /// Code of an answer that a reader does not have: the owner does. No client sees it.
 pub const ASK_OWNER: &str = "ASKOWNER";
@@ -136,10 +139,12 @@ pub enum Refused {
     Unavailable,
     /// The command needs a shard before one that it holds: shards are taken in ascending order. Nothing was done.
     Wider,
+    /// See `reply::ReplyRoom`.
+    ReplyTooLarge,
 }
 
 impl Refused {
-    const ALL: [Refused; 9] = [
+    const ALL: [Refused; 10] = [
         Refused::OutOfMemory,
         Refused::LargerThanMemory,
         Refused::NoSpace,
@@ -149,6 +154,7 @@ impl Refused {
         Refused::GroupTooLarge,
         Refused::Unavailable,
         Refused::Wider,
+        Refused::ReplyTooLarge,
     ];
 
     /// As one worker tells another.

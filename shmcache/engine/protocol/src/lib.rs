@@ -32,5 +32,5 @@ pub mod sockets;
 pub mod table;
 pub mod zmq;
 
-pub use fail::{unserved, Fail, Reason, Refused, ASK_OWNER, DEMOTED, WIDER, WRONG_SET};
+pub use fail::{unserved, Fail, Reason, Refused, ASK_OWNER, DEMOTED, REPLY_TOO_LARGE, WIDER, WRONG_SET};
 pub use resolve::{resolve, unknown_command, Args};

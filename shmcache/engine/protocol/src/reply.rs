@@ -1,8 +1,10 @@
 //! Replies are written into a sink as they arise: msgpack for the wire, Python objects in the bindings.
 
-use crate::results::{Results, Value};
-use crate::{Fail, Reason};
+use crate::decode::MAX_REPLY_BYTES;
+use crate::results::{error_code, Results, Value};
+use crate::{Fail, Reason, Refused, REPLY_TOO_LARGE};
 use rmp::encode as mp;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 pub trait Sink {
     fn nil(&mut self);
@@ -42,36 +44,72 @@ pub trait Encoder: Sink {
     fn bytes_with(&mut self, length: usize, append: impl FnOnce(&mut Vec<u8>));
 }
 
-/// Drops the values that would take a reply beyond a size. Without it, a read could build gigabytes before their size is checked.
-pub struct Bounded<'a, S> {
-    sink: &'a mut S,
-    limit_bytes: isize,
-    /// Negative once a value was dropped.
-    room_bytes: isize,
-}
+/// The limit of this process's replies, from shared memory and from workers. An application may read as much as it likes.
+pub static REPLY_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-impl<'a, S: Sink> Bounded<'a, S> {
-    /// Give `write` a sink for this many bytes of values. After an error, the caller rewinds `sink`.
-    #[inline(always)]
-    pub fn within(sink: &'a mut S, bytes_max: usize, write: impl FnOnce(&mut Self) -> Result<(), Fail>) -> Result<(), Fail> {
-        let limit_bytes = bytes_max.min(isize::MAX as usize) as isize;
-        let mut bounded = Bounded { sink, limit_bytes, room_bytes: limit_bytes };
-        let result = write(&mut bounded);
-        if bounded.room_bytes < 0 { result.and(Err(too_large(bytes_max))) } else { result }
+/// The bytes that a reply may still take. Without it, a command could build gigabytes before their size is checked.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReplyRoom(pub usize);
+
+/// What fits into a message.
+impl Default for ReplyRoom {
+    fn default() -> ReplyRoom {
+        ReplyRoom(MAX_REPLY_BYTES)
     }
 }
 
-#[cold]
-pub fn too_large(bytes_max: usize) -> Fail {
-    Fail::err(format!("the reply is larger than {} MB: request less at a time", bytes_max >> 20))
+impl ReplyRoom {
+    pub const UNLIMITED: ReplyRoom = ReplyRoom(usize::MAX);
+
+    #[inline]
+    pub fn of_process() -> ReplyRoom {
+        ReplyRoom(REPLY_BYTES_MAX.load(Relaxed))
+    }
+
+    /// Count one value with its shortest framing. After a failure nothing else fits.
+    #[inline(always)]
+    pub fn take(&mut self, bytes: usize) -> Result<(), Refused> {
+        let rest = self.0.checked_sub(bytes + 2);
+        self.0 = rest.unwrap_or(0);
+        rest.map(drop).ok_or(Refused::ReplyTooLarge)
+    }
+
+    #[inline]
+    pub fn copy(&mut self, value: &[u8]) -> Result<Vec<u8>, Refused> {
+        self.take(value.len()).map(|()| value.to_vec())
+    }
+
+    /// Whether an encoded result says that there was no room.
+    #[inline]
+    pub fn has_refused(result: &[u8]) -> bool {
+        error_code(result) == Some("ERR") && result.ends_with(REPLY_TOO_LARGE.as_bytes())
+    }
+}
+
+/// Drops the values that have no room.
+pub struct Bounded<'a, S> {
+    sink: &'a mut S,
+    whole: ReplyRoom,
+    room: ReplyRoom,
+    has_dropped: bool,
+}
+
+impl<'a, S: Sink> Bounded<'a, S> {
+    /// After an error, the caller rewinds `sink`.
+    #[inline(always)]
+    pub fn within(sink: &'a mut S, room: ReplyRoom, write: impl FnOnce(&mut Self) -> Result<(), Fail>) -> Result<(), Fail> {
+        let mut bounded = Bounded { sink, whole: room, room, has_dropped: false };
+        let result = write(&mut bounded);
+        if bounded.has_dropped { result.and(Err(Refused::ReplyTooLarge.into())) } else { result }
+    }
 }
 
 impl<S: Sink> Sink for Bounded<'_, S> {
     #[inline(always)]
     fn bytes(&mut self, data: &[u8]) {
-        self.room_bytes -= data.len() as isize;
-        if self.room_bytes >= 0 {
-            self.sink.bytes(data);
+        match self.room.take(data.len()) {
+            Ok(()) => self.sink.bytes(data),
+            Err(_) => self.has_dropped = true,
         }
     }
 
@@ -111,7 +149,7 @@ impl<S: Sink> Sink for Bounded<'_, S> {
     /// A command that rewinds begins its reply again.
     fn rewind(&mut self, mark: usize) {
         self.sink.rewind(mark);
-        self.room_bytes = self.limit_bytes;
+        (self.room, self.has_dropped) = (self.whole, false);
     }
 }
 

@@ -1,16 +1,12 @@
 //! Looking at elements of a collection from anywhere that can look at entries: the owner, or a lock-free reader.
 
-use crate::local::REPLY_BYTES_MAX;
 use crate::view::{Busy, Part, View};
-use protocol::decode::MAX_REPLY_BYTES;
-use protocol::reply::too_large;
 use protocol::Fail;
 use shm::compact::Compact;
 use shm::layout::roots::root_id;
 use shm::layout::Kind;
 use shm::parts::{part_key, CollectionId, MAX_NAME_BYTES};
 use shm::slots::slot_of;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// A root may be replaced under a concurrent reader's hands this often before it asks the owner.
 pub const TRIES: usize = 8;
@@ -28,13 +24,6 @@ fn confirm_missing<V: View>(view: &mut V, key: &[u8]) -> Result<(), Busy> {
     let before = view.syncs(slot);
     let is_missing = before.0 == 0 || view.look_again(key, |seen| seen.is_none())? && view.syncs(slot).is_idle_since(before);
     is_missing.then_some(()).ok_or(Busy)
-}
-
-/// Values that are copied before the reply is written have the reply's limit, because a request may name one many times.
-#[inline]
-pub fn check_copied<V: View>(bytes: usize) -> Result<(), Fail> {
-    let bytes_max = if V::CONCURRENT { REPLY_BYTES_MAX.load(Relaxed) } else { MAX_REPLY_BYTES };
-    if bytes > bytes_max { Err(too_large(bytes_max)) } else { Ok(()) }
 }
 
 /// Look for elements: `small` makes the answer from a compact value (or from none), `large` from the parts of these names (None: no such part),
@@ -63,7 +52,7 @@ pub fn look_for<V: View, T>(
         };
         let slot = slot_of(key);
         let before = view.syncs(slot);
-        let (mut found, mut bytes) = (Vec::with_capacity(names.len()), 0);
+        let (mut found, mut room) = (Vec::with_capacity(names.len()), view.reply_room());
         for name in names {
             let value = if name.len() > MAX_NAME_BYTES {
                 view.long_part(CollectionId { slot, id }, name)?
@@ -72,8 +61,7 @@ pub fn look_for<V: View, T>(
                     seen.map(|seen| seen.value.to_vec())
                 })?
             };
-            bytes += value.as_ref().map_or(0, Vec::len);
-            check_copied::<V>(bytes)?;
+            room.take(value.as_ref().map_or(0, Vec::len))?;
             found.push(value);
         }
         if !view.syncs(slot).is_idle_since(before) {

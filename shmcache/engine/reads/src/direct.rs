@@ -1,8 +1,8 @@
 //! GET and MGET, whose values are copied from shared memory straight into the encoded reply.
 
-use crate::local::{Local, REPLY_BYTES_MAX};
+use crate::local::Local;
 use crate::view::{expect_string, Busy};
-use protocol::reply::{too_large, Encoder, Sink};
+use protocol::reply::{Encoder, ReplyRoom, Sink};
 use protocol::results::{Results, Value};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
@@ -13,7 +13,6 @@ use shm::reader::prefetch::{prefetch, KEYS_AHEAD};
 use shm::reader::route::Route;
 use shm::reader::{Glimpse, Unread};
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
 
 struct Key<'a> {
     route: Route<'a>,
@@ -72,7 +71,7 @@ impl Local<'_> {
 
     /// The values are a consistent snapshot. Only the keys that have changed meanwhile are read again.
     fn mget<E: Encoder>(&mut self, names: &Args, out: &mut E) -> Result<(), Fail> {
-        let bytes_max = REPLY_BYTES_MAX.load(Relaxed);
+        let ReplyRoom(bytes_max) = ReplyRoom::of_process();
         let (reader, mut moment) = (self.reader, Moment::with_capacity(names.len()));
         let keys = names.iter().map(|name| {
             let route = reader.shard_of(name);
@@ -97,7 +96,11 @@ impl Local<'_> {
                     key.reply = start..out.mark();
                     if out.mark() - first > bytes_max {
                         // A later round also counts the values that it has replaced.
-                        return Err(if round == 0 { too_large(bytes_max) } else { Busy.into() });
+                        return Err(if round == 0 {
+                            protocol::Refused::ReplyTooLarge.into()
+                        } else {
+                            Busy.into()
+                        });
                     }
                 }
             }

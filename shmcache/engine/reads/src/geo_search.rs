@@ -369,8 +369,15 @@ pub fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Foun
 fn search(ranked: &Ranked<impl Elements>, ranges: &[(f64, f64)], center: &Point, shape: Shape, enough: usize) -> Vec<Found> {
     let bound = |score| ScoreBound { score, excluded: false };
     let mut found = Vec::new();
-    for &(first, last) in ranges {
-        ranked.each(ranked.by_score(bound(first), bound(last)), false, |(score, member)| {
+    // `each` cannot stop, so it gets a page at a time.
+    const PAGE: usize = 512;
+    let cells = ranges.iter().map(|&(first, last)| ranked.by_score(bound(first), bound(last)));
+    let page = if enough == usize::MAX { usize::MAX } else { PAGE };
+    for ranks in cells.flat_map(|cell| cell.clone().step_by(page).map(move |start| start..cell.end.min(start.saturating_add(page)))) {
+        if found.len() >= enough {
+            break;
+        }
+        ranked.each(ranks, false, |(score, member)| {
             if found.len() >= enough {
                 return;
             }

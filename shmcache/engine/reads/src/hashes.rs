@@ -1,6 +1,6 @@
 //! Commands that read a hash.
 
-use crate::collections::{check_copied, if_small, look_for};
+use crate::collections::{if_small, look_for};
 use crate::random;
 use crate::view::{Elements, View};
 use protocol::reply::Sink;
@@ -28,19 +28,18 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
             out.int(length as i64);
         }
         Command::Hget | Command::Hmget => {
+            let room = view.reply_room();
             let values = look_for(
                 view,
                 args[1],
                 Kind::Hash,
                 fields,
                 |compact| {
-                    let mut bytes = 0;
-                    let copy = |name: &&[u8]| {
-                        let value = compact.and_then(|hash| hash.field(name));
-                        bytes += value.map_or(0, <[u8]>::len);
-                        check_copied::<V>(bytes).map(|()| value.map(<[u8]>::to_vec))
-                    };
-                    fields.iter().map(copy).collect::<Result<Vec<_>, Fail>>()
+                    let mut room = room;
+                    let values = fields.iter().map(|name| compact.and_then(|hash| hash.field(name)));
+                    values
+                        .map(|value| value.map(|value| room.copy(value)).transpose())
+                        .collect::<Result<Vec<_>, _>>()
                 },
                 Ok,
             )??;

@@ -4,7 +4,7 @@ use crate::scan::{Names, Walk};
 use crate::shards::Shards;
 use crate::view::{Busy, Part, Seen, View};
 use crate::{read_local, scan};
-use protocol::reply::{Bounded, Sink};
+use protocol::reply::{Bounded, ReplyRoom, Sink};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail, ASK_OWNER};
 use shm::clock::now_ms;
@@ -15,10 +15,6 @@ use shm::reader::syncs::Syncs;
 use shm::reader::walk::{KeyBuffer, Sight, Visitor};
 use shm::reader::{Glimpse, ShardReader, Unread};
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
-/// The values of one reply from shared memory. A server's processes lower it; an application may read as much as it likes.
-pub static REPLY_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// The kinds of `look_at`: as `View::look`, `peek` and `look_again`. With AGAIN, the first look is part of the moment, and was sampled.
 const USE: u8 = 0;
@@ -140,7 +136,7 @@ impl<'a> Local<'a> {
     /// Answer a command flagged LOCAL that has keys; several of them, or several elements, as they are at one moment.
     #[inline]
     pub fn read(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
-        Bounded::within(out, REPLY_BYTES_MAX.load(Relaxed), |out| self.read_consistently(spec, args, out))
+        Bounded::within(out, ReplyRoom::of_process(), |out| self.read_consistently(spec, args, out))
     }
 
     #[inline]
@@ -215,14 +211,14 @@ impl<'a> Local<'a> {
                 }
             }
             Command::Keys => {
-                let mut names = Names::default();
+                let mut names = Names::within(ReplyRoom::of_process());
                 for shard in self.reader.shards.iter() {
                     let mut walk = ShardWalk::new(shard);
                     let result = walk.all(|key| scan::is_wanted(key, Some(args[1])), &mut names);
                     self.failed = walk.failed;
                     result?;
                 }
-                names.write(out);
+                names.write(out)?;
             }
             _ => return Err(Fail::err("use Reader.scan, a shard at a time")),
         }

@@ -6,9 +6,9 @@
 
 use crate::view::Busy;
 use protocol::number::parse_int;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::Command;
-use protocol::{Args, Fail};
+use protocol::{Args, Fail, Refused};
 use shm::databases::{is_shown, number_of};
 use shm::glob;
 use shm::layout::{IndexState, Kind};
@@ -32,19 +32,32 @@ pub trait Walk {
         self.keys()
     }
 
+    fn reply_room(&self) -> ReplyRoom {
+        ReplyRoom::of_process()
+    }
+
     /// All keys of which `keep` says so, behind the names that are there.
     fn all(&mut self, keep: impl Fn(&[u8]) -> bool, names: &mut Names) -> Result<(), Busy>;
 }
 
 /// Many names, one behind the other.
-#[derive(Default)]
 pub struct Names {
+    room: ReplyRoom,
+    has_dropped: bool,
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
 impl Names {
+    pub fn within(room: ReplyRoom) -> Names {
+        Names { room, has_dropped: false, bytes: Vec::new(), ends: Vec::new() }
+    }
+
     pub fn push(&mut self, name: &[u8]) {
+        if self.bytes.len() + 2 * self.ends.len() + name.len() > self.room.0 {
+            self.has_dropped = true;
+            return;
+        }
         self.bytes.extend_from_slice(name);
         self.ends.push(self.bytes.len());
     }
@@ -66,9 +79,13 @@ impl Names {
             .map(move |&end| &self.bytes[std::mem::replace(&mut start, end)..end])
     }
 
-    pub fn write(&self, out: &mut impl Sink) {
+    pub fn write(&self, out: &mut impl Sink) -> Result<(), Fail> {
+        if self.has_dropped {
+            return Err(Refused::ReplyTooLarge.into());
+        }
         out.array(self.ends.len());
         self.iter().for_each(|name| out.bytes(name));
+        Ok(())
     }
 }
 
@@ -140,10 +157,9 @@ pub fn run(walk: &mut impl Walk, command: Command, args: &Args, out: &mut impl S
             Ok(())
         }
         Command::Keys => {
-            let mut names = Names::default();
+            let mut names = Names::within(walk.reply_room());
             walk.all(|key| is_wanted(key, Some(args[1])), &mut names)?;
-            names.write(out);
-            Ok(())
+            names.write(out)
         }
         Command::Scan => {
             let scan = ScanArgs::parse(args)?;

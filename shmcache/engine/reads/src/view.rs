@@ -81,6 +81,11 @@ pub trait View {
     /// Run a read whose looks are neither hits nor misses.
     fn uncounted<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T;
 
+    /// Values that are copied before the reply is written count, too, because a request may name one many times.
+    fn reply_room(&self) -> protocol::reply::ReplyRoom {
+        protocol::reply::ReplyRoom::of_process()
+    }
+
     /// Say that these keys come next.
     fn prefetch(&self, _key: &[u8]) {}
 

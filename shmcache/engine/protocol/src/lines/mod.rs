@@ -18,6 +18,7 @@ mod tcp_watch;
 pub mod testing;
 mod wire;
 
+use crate::reply::ReplyRoom;
 use bell::Heard;
 use buffers::{empty, reserve};
 use ring::{Broken, Place, Reader, Writer};
@@ -100,12 +101,18 @@ pub fn format(memory: BorrowedFd) -> io::Result<()> {
 impl Line {
     /// The side that asks. `frame_bytes_max`: a longer payload ends the line.
     pub fn client(memory: BorrowedFd, bell: OwnedFd, frame_bytes_max: usize) -> io::Result<Line> {
-        Line::open(memory, Bell::of_client(bell), frame_bytes_max, REQUESTS, REPLIES)
+        Line::asking(memory, Bell::of_client(bell), frame_bytes_max)
     }
 
     /// The same in a worker, whose descriptors nobody else closes.
     pub fn peer(memory: BorrowedFd, bell: OwnedFd, frame_bytes_max: usize) -> io::Result<Line> {
-        Line::open(memory, Bell::of_owner(bell), frame_bytes_max, REQUESTS, REPLIES)
+        Line::asking(memory, Bell::of_owner(bell), frame_bytes_max)
+    }
+
+    fn asking(memory: BorrowedFd, bell: Bell, frame_bytes_max: usize) -> io::Result<Line> {
+        let line = Line::open(memory, bell, frame_bytes_max, REQUESTS, REPLIES)?;
+        line.limit_replies(ReplyRoom::of_process());
+        Ok(line)
     }
 
     /// The side that answers.
@@ -204,6 +211,12 @@ impl Line {
         self.push()
     }
 
+    /// As `send`; a large buffer is not copied.
+    #[inline]
+    pub fn send_buffer(&mut self, header: &Header, payload: Vec<u8>) -> Result<(), Gone> {
+        if payload.len() > PUSH_BYTES_MAX as usize { self.send_owned(header, Box::new(payload)) } else { self.send(header, &payload) }
+    }
+
     /// Send what had no room, as far as there is some now.
     #[inline]
     pub fn push(&mut self) -> Result<(), Gone> {
@@ -260,6 +273,20 @@ impl Line {
     /// Whether the PARK frame with this request id may have written. Exact for the newest of them, once the worker is gone.
     pub fn park_may_have_written(&self, request: u64) -> bool {
         self.map.load(line::PARK_WROTE) >= request
+    }
+
+    /// For the client, before a request.
+    #[inline]
+    pub fn limit_replies(&self, room: ReplyRoom) {
+        self.map.store(line::REPLY_BYTES_MAX, room.0.max(1) as u64);
+    }
+
+    #[inline]
+    pub fn reply_room(&self) -> ReplyRoom {
+        match self.map.load(line::REPLY_BYTES_MAX) as usize {
+            0 => ReplyRoom::default(),
+            bytes => ReplyRoom(bytes.min(ReplyRoom::default().0)),
+        }
     }
 
     /// Whether closing the line could end a lease.

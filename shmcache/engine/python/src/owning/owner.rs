@@ -210,7 +210,7 @@ impl PyOwner {
         ticket: u64,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (owner, latencies) = self.parts()?;
-        match owner.execute_for(Caller { line, ticket }, payload, flags, latencies) {
+        match owner.execute_for(Caller { line, ticket, ..Caller::default() }, payload, flags, latencies) {
             Ok(Outcome::Reply(reply)) => Ok(PyBytes::new(py, &reply).into_any()),
             Ok(Outcome::Suspended(_)) => Err(EngineError::new_err("the batch has to wait for room")),
             Err(Unfit::Parked(former)) => Ok(former.into_pyobject(py)?.into_any()),

@@ -8,7 +8,8 @@ use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
-use reads::local::{Local, ShardWalk, REPLY_BYTES_MAX};
+use protocol::reply::REPLY_BYTES_MAX;
+use reads::local::{Local, ShardWalk};
 use reads::scan;
 use reads::shards::Shards;
 use reads::view::Busy;
@@ -275,7 +276,7 @@ impl PyReader {
             if bytes_max != usize::MAX {
                 bytes += values[index].as_ref().map_or(Ok(0), |value| value.len())?;
                 if bytes > bytes_max {
-                    return Err(errors::fail(py, protocol::reply::too_large(bytes_max)));
+                    return Err(errors::fail(py, protocol::Refused::ReplyTooLarge.into()));
                 }
             }
         }

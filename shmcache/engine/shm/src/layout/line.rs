@@ -22,6 +22,8 @@ pub const HAS_NO_LEASES: u64 = 16;
 pub const TAKES_UNITS: u64 = 24;
 /// The owner's. No PARK frame with a larger request id has written anything, even if the owner is killed.
 pub const PARK_WROTE: u64 = 32;
+/// The client's. The owner refuses commands whose reply would be larger. 0 = whatever fits into a message.
+pub const REPLY_BYTES_MAX: u64 = 40;
 
 /// The two rings' control words.
 pub const REQUESTS: u64 = 64;

@@ -10,8 +10,8 @@ use crate::owner::budget::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
-use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES, MAX_REPLY_BYTES};
-use protocol::reply::{too_large, Sink};
+use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES};
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::results::error_code;
 use protocol::table::Spec;
 use protocol::{resolve, table, Args, Fail, Refused, WIDER};
@@ -59,6 +59,8 @@ pub struct Job<'a> {
     pub(crate) claim_since: u64,
     /// Set while it is suspended.
     pub(crate) lack: Option<Box<Lack>>,
+    /// Where the results of the running unit begin. In a round of several units, it may be an earlier unit's.
+    unit_start: usize,
     /// The reply so far.
     pub out: Vec<u8>,
 }
@@ -97,6 +99,7 @@ impl<'a> Job<'a> {
             claims_all: false,
             claim_since: 0,
             lack: None,
+            unit_start: 0,
             out,
         })
     }
@@ -129,6 +132,12 @@ impl<'a> Job<'a> {
     #[inline]
     pub fn is_done(&self) -> bool {
         self.next == self.batch.count()
+    }
+
+    /// What is left for the running unit; None if its results are too large.
+    #[inline]
+    pub(crate) fn reply_room(&self) -> Option<ReplyRoom> {
+        self.caller.reply_room.0.checked_sub(self.out.len().saturating_sub(self.unit_start)).map(ReplyRoom)
     }
 
     /// The unit that begins with this command.
@@ -164,11 +173,6 @@ impl<'a> Job<'a> {
             self.fail_up_to(self.batch.count(), &Refused::Unavailable.into());
         }
     }
-}
-
-#[inline]
-fn is_too_large_error(result: &[u8]) -> bool {
-    error_code(result) == Some("ERR") && result.ends_with(too_large(MAX_REPLY_BYTES).message.as_bytes())
 }
 
 /// Whether a batch contains a write command.
@@ -305,7 +309,8 @@ impl Owner {
         self.note_running(job.request);
         while !job.is_done() && !job.claims_all {
             let before = job.out.len();
-            if before > BRIEF_REPLY_BYTES && (job.flags & FLAG_BRIEF != 0 || before > FULL_REPLY_BYTES) {
+            job.unit_start = before;
+            if before > BRIEF_REPLY_BYTES && (job.flags & FLAG_BRIEF != 0 || before > FULL_REPLY_BYTES.min(job.caller.reply_room.0 / 2)) {
                 self.time_up_to(job, watch);
                 job.fail_up_to(count, &Fail::new("MOVED", NOT_EXECUTED));
                 break;
@@ -364,6 +369,7 @@ impl Owner {
     /// The one place where a command of a batch runs, in a group or not. Similar commands that follow it before `end` may run with it (`runs.rs`).
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
+        let (mut room, mut frame_room) = (job.reply_room().unwrap_or(ReplyRoom(0)), job.caller.reply_room);
         let Job { batch, flags, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
@@ -423,17 +429,23 @@ impl Owner {
             self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
         }
         let later = (number + 1..end).map(|number| batch.args(number));
-        let mut count = if later.len() == 0 { 0 } else { self.run_merged(spec, &args, later, out) };
-        if count == 0 {
-            self.run(spec, &args, out);
-            count = 1;
+        if spec.command == table::Command::Dump && !self.in_group() {
+            // The gateway needs it for MIGRATE, whose own reply is short.
+            (room, frame_room) = Default::default();
         }
+        let count = self.with_reply_room(room, |owner| {
+            let merged = if later.len() == 0 { 0 } else { owner.run_merged(spec, &args, later, out) };
+            if merged == 0 {
+                owner.run(spec, &args, out);
+            }
+            merged.max(1)
+        });
         *next = number + count;
         watch.count += count;
-        if out.len() > MAX_REPLY_BYTES && !writes {
+        if out.len() > frame_room.0 && !writes && !self.in_group() {
             out.truncate(before);
-            if number == 0 || self.in_group() {
-                return self.refuse(too_large(MAX_REPLY_BYTES), out);
+            if number == 0 {
+                return self.refuse(Refused::ReplyTooLarge.into(), out);
             }
             drop(args);
             self.time_up_to(job, watch);
@@ -444,8 +456,11 @@ impl Owner {
 
     /// Run commands within the open group of another worker's transaction; their results. `event`: what their changes are called, 0: as they say.
     /// `reserve`: that of the command of which they are parts.
-    pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve) -> Result<Vec<u8>, Unfit> {
-        let job = Job::new(payload, FLAG_TRANSACTION)?;
+    pub fn run_asked(&mut self, payload: &[u8], event: u8, reserve: Reserve, room: ReplyRoom) -> Result<Vec<u8>, Refused> {
+        let job = Job::new(payload, FLAG_TRANSACTION).map_err(|unfit| match unfit {
+            Unfit::Malformed(_) | Unfit::Parked(_) => Refused::Unavailable,
+            Unfit::TooLarge(_) => Refused::GroupTooLarge,
+        })?;
         if job.batch.count() > 1 && self.evicts() {
             job.each_key(&job.unit_at(0), |key| self.note_operand(key));
         }
@@ -471,17 +486,18 @@ impl Owner {
                     if number >= expected_to && spec.command != table::Command::Mset {
                         expected_to = self.expect_keys_from(&batch, number);
                     }
-                    self.run_as(spec, &args, if event == 0 { spec.event } else { event }, &mut out);
+                    let (left, event) = (ReplyRoom(room.0.saturating_sub(before)), if event == 0 { spec.event } else { event });
+                    self.with_reply_room(left, |owner| owner.run_as(spec, &args, event, &mut out));
                 }
                 Err(fail) => self.refuse(fail, &mut out),
             }
-            is_too_large = out.len() > MAX_REPLY_BYTES || is_too_large_error(&out[before..]);
+            is_too_large = out.len() > room.0 || ReplyRoom::has_refused(&out[before..]);
             if is_too_large {
                 break;
             }
         }
         self.end_admission(outer);
-        (!is_too_large).then_some(out).ok_or_else(|| Unfit::TooLarge(too_large(MAX_REPLY_BYTES).message.into()))
+        (!is_too_large).then_some(out).ok_or(Refused::ReplyTooLarge)
     }
 
     /// Prefetch the keys of the next commands together. Returns the first command that is not covered.

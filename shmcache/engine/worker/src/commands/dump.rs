@@ -12,7 +12,7 @@ use crate::rdb::source::{Read, Trouble};
 use crate::rdb::writing::{string_payload, Writing};
 use crate::rdb::Payload;
 use protocol::number::int_arg;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use shm::layout::roots::score_of;
@@ -27,21 +27,21 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     if command == Command::Restore {
         return restore(owner, args, out);
     }
-    match dump(owner, args[1]) {
+    match dump(owner, args[1], owner.reply_room())? {
         Some(payload) => out.bytes(&payload),
         None => out.nil(),
     }
     Ok(())
 }
 
-pub fn dump(owner: &mut Owner, key: &[u8]) -> Option<Vec<u8>> {
-    let entry = owner.access(key)?;
+pub fn dump(owner: &mut Owner, key: &[u8], room: ReplyRoom) -> Result<Option<Vec<u8>>, Fail> {
+    let Some(entry) = owner.access(key) else { return Ok(None) };
     let kind = entry.meta.kind();
     if !kind.is_collection() {
-        return Some(string_payload(owner.value(&entry)));
+        return Ok(Some(string_payload(owner.value(&entry))));
     }
     let writing = match owner.opened(key, kind, entry) {
-        Opened::Missing => return None,
+        Opened::Missing => return Ok(None),
         Opened::Compact(entry) => {
             let mut writing = Writing::new(kind, 0, false);
             for element in decode(kind, owner.small(&entry)) {
@@ -49,20 +49,24 @@ pub fn dump(owner: &mut Owner, key: &[u8]) -> Option<Vec<u8>> {
             }
             writing
         }
-        Opened::Large(large) => dump_large(owner, &large),
+        Opened::Large(large) => dump_large(owner, &large, room)?,
     };
     // All fields of a hash may have expired just now.
-    (kind == Kind::Stream || writing.count() > 0).then(|| writing.finish())
+    Ok((kind == Kind::Stream || writing.count() > 0).then(|| writing.finish()))
 }
 
-fn dump_large(owner: &mut Owner, large: &Large) -> Writing {
+fn dump_large(owner: &mut Owner, large: &Large, room: ReplyRoom) -> Result<Writing, Fail> {
+    let put = |writing: &mut Writing, name: &[u8], value: &[u8], deadline| {
+        writing.put(name, value, deadline);
+        (writing.bytes() <= room.0).then_some(()).ok_or(protocol::Refused::ReplyTooLarge)
+    };
     let length = owner.length(large);
     if large.kind == Kind::List {
         let mut writing = Writing::new(large.kind, 0, false);
         owner
             .list_range(large, 0..length)
-            .for_each(|element| writing.put(&[], element, 0));
-        return writing;
+            .try_for_each(|element| put(&mut writing, &[], element, 0))?;
+        return Ok(writing);
     }
     let owner = &*owner;
     let living = || owner.each_item(large).filter(|&item| owner.item_lives(item));
@@ -71,8 +75,8 @@ fn dump_large(owner: &mut Owner, large: &Large) -> Writing {
         _ => None,
     };
     let mut writing = Writing::new(large.kind, earliest.unwrap_or(0), false);
-    living().for_each(|item| writing.put(owner.item_name(item), owner.item_value(item), owner.item_deadline(item)));
-    writing
+    living().try_for_each(|item| put(&mut writing, owner.item_name(item), owner.item_value(item), owner.item_deadline(item)))?;
+    Ok(writing)
 }
 
 struct Options {

@@ -30,8 +30,7 @@ pub mod zsets;
 use crate::cross;
 use crate::owner::collections::large::WrongKind;
 use crate::owner::Owner;
-use protocol::decode::MAX_REPLY_BYTES;
-use protocol::reply::{Bounded, Sink};
+use protocol::reply::{Bounded, ReplyRoom, Sink};
 use protocol::table::{Command, Spec};
 use protocol::{unserved, Args, Fail, Reason};
 use reads::read_local;
@@ -75,8 +74,8 @@ impl Owner {
     pub(crate) fn carry_out(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         let mark = out.mark();
         // A write has taken effect by the time its reply is too large.
-        let bytes_max = if spec.flags & protocol::table::WRITE == 0 { MAX_REPLY_BYTES } else { usize::MAX };
-        Bounded::within(out, bytes_max, |out| match self.try_run(spec, args, out) {
+        let room = if spec.flags & protocol::table::WRITE == 0 { self.reply_room() } else { ReplyRoom::UNLIMITED };
+        Bounded::within(out, room, |out| match self.try_run(spec, args, out) {
             Err(fail) if fail.code == "MOVED" && self.reaches() => {
                 out.rewind(mark);
                 let result = cross::run(self, spec, args, out);

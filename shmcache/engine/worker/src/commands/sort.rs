@@ -5,14 +5,22 @@
 use crate::owner::collections::large::{Element, Opened};
 use crate::owner::Owner;
 use protocol::number::int_arg;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::Command;
 use protocol::{Args, Fail};
+use reads::hashes::write_value;
 use shm::compact::Compact;
 use shm::events::event;
-use shm::layout::Kind;
+use shm::layout::{Kind, MAX_KEY_BYTES};
 use shm::parts::is_reserved;
 use std::cmp::Ordering;
+
+/// Keys that one call of a `LookUp` gets.
+const LOOKUPS_MAX: usize = 4096;
+
+pub type Values = Vec<Option<Vec<u8>>>;
+/// Reads the strings at some keys, or one field of the hashes there. Other types count as missing.
+pub type LookUp = fn(&mut Owner, &[&[u8]], Option<&[u8]>, &mut ReplyRoom) -> Result<Values, Fail>;
 
 #[derive(Default)]
 pub struct Options<'a> {
@@ -39,15 +47,57 @@ impl Options<'_> {
         Ok(())
     }
 
-    /// Call `run` with the SORT_RO command that has these options.
+    /// The pattern of the keys that have the weights.
+    fn weights(&self) -> Option<&[u8]> {
+        self.by.filter(|pattern| pattern.contains(&b'*'))
+    }
+
+    /// Values that do not become the reply may be as large as the data, and only repetitions make them larger.
+    fn room_for(owner: &Owner, is_reply: bool) -> ReplyRoom {
+        match is_reply {
+            true => owner.reply_room(),
+            false => ReplyRoom(ReplyRoom::default().0.max(owner.granted_bytes().max(owner.instance_bytes()) as usize)),
+        }
+    }
+
+    pub fn room_for_elements(&self, owner: &Owner) -> ReplyRoom {
+        Options::room_for(owner, self.store.is_none() && self.get.is_empty() && self.weights().is_none())
+    }
+
+    /// Call `run` with the SORT_RO command that returns the elements for `apply_patterns`.
     pub fn as_read<T>(&self, key: &[u8], run: impl FnOnce(&Args) -> T) -> T {
+        if self.weights().is_some() {
+            return run(&[b"SORT_RO", key, b"BY", b"nosort"]);
+        }
         let (offset, count) = (self.offset.to_string(), self.count.to_string());
         let mut args: Vec<&[u8]> = vec![b"SORT_RO", key, b"LIMIT", offset.as_bytes(), count.as_bytes()];
         args.extend(self.by.iter().flat_map(|&pattern| [&b"BY"[..], pattern]));
-        args.extend(self.get.iter().flat_map(|&pattern| [&b"GET"[..], pattern]));
         args.extend(self.descending.then_some(&b"DESC"[..]));
         args.extend(self.alpha.then_some(&b"ALPHA"[..]));
         run(&args)
+    }
+
+    /// The result. `elements`: all of them if other keys have the weights; otherwise the chosen ones, in order.
+    pub fn apply_patterns(&self, owner: &mut Owner, mut elements: Vec<Vec<u8>>, look_up: LookUp) -> Result<Values, Fail> {
+        if let Some(pattern) = self.weights() {
+            let weights = values_for(owner, pattern, &elements, look_up, &mut Options::room_for(owner, false))?;
+            elements = sorted(weights.iter().map(Option::as_deref).zip(elements), self)?;
+            let chosen = limits(self, elements.len());
+            elements.truncate(chosen.end);
+            elements.drain(..chosen.start);
+        }
+        if self.get.is_empty() {
+            return Ok(elements.into_iter().map(Some).collect());
+        }
+        // Missing values take memory, too.
+        Options::room_for(owner, false).take(elements.len() * self.get.len() * size_of::<Option<Vec<u8>>>())?;
+        let (mut room, mut columns) = (Options::room_for(owner, self.store.is_none()), Vec::new());
+        for pattern in &self.get {
+            columns.push(values_for(owner, pattern, &elements, look_up, &mut room)?);
+        }
+        let mut values = Vec::with_capacity(elements.len() * columns.len());
+        (0..elements.len()).for_each(|row| values.extend(columns.iter_mut().map(|column| column[row].take())));
+        Ok(values)
     }
 }
 
@@ -94,46 +144,19 @@ pub fn parse<'a>(args: &[&'a [u8]], may_store: bool) -> Result<Options<'a>, Fail
 }
 
 /// What an element is sorted by.
-enum Weight {
+enum Weight<'a> {
     Number(f64),
     /// None: the key that should tell is missing. It comes first.
-    Text(Option<Vec<u8>>),
+    Text(Option<&'a [u8]>),
 }
 
 pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let is_ro = protocol::table::find(args[0]).is_some_and(|spec| spec.command == Command::SortRo);
     let mut options = parse(&args[2..], !is_ro)?;
-    let (kind, mut elements) = elements_of(owner, args[1])?;
-    options.order_sets(owner.in_script(), || Ok(kind == Some(Kind::Set)))?;
-    if options.is_unsorted() {
-        if options.descending && kind != Some(Kind::Set) {
-            elements.reverse();
-        }
-    } else {
-        elements = sorted(owner, elements, &options)?;
-    }
-    let range = limits(&options, elements.len());
-    let chosen = &elements[range];
-    let per_element = options.get.len().max(1);
-    let mut values: Vec<Option<Vec<u8>>> = Vec::with_capacity(chosen.len() * per_element);
-    for element in chosen {
-        if options.get.is_empty() {
-            values.push(Some(element.clone()));
-        }
-        for pattern in &options.get {
-            values.push(look_up(owner, pattern, element)?);
-        }
-    }
+    let elements = elements_of(owner, args[1], &mut options)?;
+    let values = options.apply_patterns(owner, elements, look_up)?;
     match options.store {
-        None => {
-            out.array(values.len());
-            for value in &values {
-                match value {
-                    Some(value) => out.bytes(value),
-                    None => out.nil(),
-                }
-            }
-        }
+        None => write(values, out),
         Some(target) => {
             let list: Vec<Element> = values
                 .into_iter()
@@ -152,16 +175,49 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     Ok(())
 }
 
-fn elements_of(owner: &mut Owner, key: &[u8]) -> Result<(Option<Kind>, Vec<Vec<u8>>), Fail> {
+pub fn write(values: Values, out: &mut impl Sink) {
+    out.array(values.len());
+    values.into_iter().for_each(|value| write_value(value.as_deref(), out));
+}
+
+/// The elements for `Options::apply_patterns`.
+fn elements_of(owner: &mut Owner, key: &[u8], options: &mut Options) -> Result<Vec<Vec<u8>>, Fail> {
     let Some(entry) = owner.access(key) else {
-        return Ok((None, Vec::new()));
+        return Ok(Vec::new());
     };
     let kind = Kind::from_code(entry.meta.kind_code())
         .filter(|kind| matches!(kind, Kind::List | Kind::Set | Kind::Zset))
         .ok_or_else(Fail::wrong_type)?;
-    let elements = owner.elements(key, kind, entry).into_iter();
-    let elements = elements.map(|element| if kind == Kind::List { element.value } else { element.name });
-    Ok((Some(kind), elements.collect()))
+    options.order_sets(owner.in_script(), || Ok(kind == Kind::Set))?;
+    let opened = owner.opened(key, kind, entry);
+    let length = match &opened {
+        Opened::Missing => 0,
+        Opened::Compact(entry) => owner.small(entry).count,
+        Opened::Large(large) => owner.length(large),
+    };
+    // Without sorting, only the chosen elements are read.
+    let (chosen, is_reversed) = (limits(options, length), options.is_unsorted() && options.descending && kind != Kind::Set);
+    let ranks = match (options.is_unsorted(), is_reversed) {
+        (false, _) => 0..length,
+        (true, false) => chosen.clone(),
+        (true, true) => length - chosen.end..length - chosen.start,
+    };
+    let mut elements: Vec<&[u8]> = match &opened {
+        Opened::Missing => Vec::new(),
+        Opened::Compact(entry) if kind == Kind::Zset => {
+            owner.small(entry).scored().map(|(_, member)| member).take(ranks.end).skip(ranks.start).collect()
+        }
+        Opened::Compact(entry) => owner.small(entry).strings().take(ranks.end).skip(ranks.start).collect(),
+        Opened::Large(large) if kind == Kind::List => owner.list_range(large, ranks).collect(),
+        Opened::Large(large) => owner.known_order(large).range(ranks).map(|item| owner.item_name(item)).collect(),
+    };
+    if is_reversed {
+        elements.reverse();
+    } else if options.by.is_none() {
+        elements = sorted(elements.into_iter().map(|element| (Some(element), element)), options)?.drain(chosen).collect();
+    }
+    let mut room = options.room_for_elements(owner);
+    Ok(elements.into_iter().map(|element| room.copy(element)).collect::<Result<_, _>>()?)
 }
 
 fn limits(options: &Options, length: usize) -> std::ops::Range<usize> {
@@ -174,17 +230,13 @@ fn limits(options: &Options, length: usize) -> std::ops::Range<usize> {
     start..(start + count).min(length)
 }
 
-fn sorted(owner: &mut Owner, elements: Vec<Vec<u8>>, options: &Options) -> Result<Vec<Vec<u8>>, Fail> {
-    let mut weighed = Vec::with_capacity(elements.len());
-    for element in elements {
-        let by = match options.by {
-            Some(pattern) => look_up(owner, pattern, &element)?,
-            None => Some(element.clone()),
-        };
+fn sorted<'a, E: Ord>(elements: impl Iterator<Item = (Option<&'a [u8]>, E)>, options: &Options) -> Result<Vec<E>, Fail> {
+    let mut weighed = Vec::with_capacity(elements.size_hint().0);
+    for (by, element) in elements {
         let weight = if options.alpha {
             Weight::Text(by)
         } else {
-            Weight::Number(by.map_or(Ok(0.0), |text| number(&text))?)
+            Weight::Number(by.map_or(Ok(0.0), number)?)
         };
         weighed.push((weight, element));
     }
@@ -223,13 +275,13 @@ fn number(text: &[u8]) -> Result<f64, Fail> {
     Ok(value)
 }
 
-/// The value of the key (or of a hash's field) that a pattern names for an element; `#` is the element itself.
-fn look_up(owner: &mut Owner, pattern: &[u8], element: &[u8]) -> Result<Option<Vec<u8>>, Fail> {
+/// The value of the key (or of a hash's field) that a pattern names for each element; `#` is the element itself.
+fn values_for(owner: &mut Owner, pattern: &[u8], elements: &[Vec<u8>], look_up: LookUp, room: &mut ReplyRoom) -> Result<Values, Fail> {
     if pattern == b"#" {
-        return Ok(Some(element.to_vec()));
+        return Ok(elements.iter().map(|element| room.copy(element).map(Some)).collect::<Result<_, _>>()?);
     }
     let Some(star) = pattern.iter().position(|&byte| byte == b'*') else {
-        return Ok(None);
+        return Ok(vec![None; elements.len()]);
     };
     let (before, after) = (&pattern[..star], &pattern[star + 1..]);
     // An arrow with nothing behind it is part of the key's name.
@@ -241,25 +293,42 @@ fn look_up(owner: &mut Owner, pattern: &[u8], element: &[u8]) -> Result<Option<V
         Some(at) => (&after[..at], Some(&after[at + 2..])),
         None => (after, None),
     };
-    let key = [before, element, after].concat();
-    if is_reserved(&key) {
-        return Ok(None);
+    let mut values = Vec::with_capacity(elements.len());
+    for elements in elements.chunks(LOOKUPS_MAX) {
+        // No user's key has a reserved name, or a longer one.
+        let key_of = |element: &Vec<u8>| {
+            let fits = before.len() + element.len() + after.len() <= MAX_KEY_BYTES;
+            fits.then(|| [before, element, after].concat()).filter(|key| !is_reserved(key))
+        };
+        let keys: Values = elements.iter().map(key_of).collect();
+        let valid: Vec<&[u8]> = keys.iter().filter_map(Option::as_deref).collect();
+        let mut found = look_up(owner, &valid, field, room)?.into_iter();
+        values.extend(keys.iter().map(|key| key.as_ref().and_then(|_| found.next()?)));
     }
-    owner.reach(&key)?;
-    let Some(field) = field else {
-        let entry = owner
-            .access(&key)
-            .filter(|entry| entry.meta.kind_code() == Kind::String as u8);
-        return Ok(entry.map(|entry| owner.value(&entry).to_vec()));
+    Ok(values)
+}
+
+/// The `LookUp` for keys of this shard.
+fn look_up(owner: &mut Owner, keys: &[&[u8]], field: Option<&[u8]>, room: &mut ReplyRoom) -> Result<Values, Fail> {
+    let mut value_at = |key: &[u8]| {
+        owner.reach(key)?;
+        let value = match field {
+            None => {
+                let entry = owner.access(key).filter(|entry| entry.meta.kind_code() == Kind::String as u8);
+                entry.map(|entry| room.copy(owner.value(&entry)))
+            }
+            Some(field) => match owner.open(key, Kind::Hash) {
+                Err(_) | Ok(Opened::Missing) => None,
+                Ok(Opened::Compact(entry)) => Compact::field(&owner.small(&entry), field).map(|value| room.copy(value)),
+                Ok(Opened::Large(large)) => {
+                    let part = owner.part(&large, field);
+                    // One of very many hashes, perhaps, and done with.
+                    owner.unpin();
+                    part.map(|part| room.copy(owner.element_value(&part)))
+                }
+            },
+        };
+        Ok(value.transpose()?)
     };
-    Ok(match owner.open(&key, Kind::Hash) {
-        Err(_) | Ok(Opened::Missing) => None,
-        Ok(Opened::Compact(entry)) => Compact::field(&owner.small(&entry), field).map(<[u8]>::to_vec),
-        Ok(Opened::Large(large)) => {
-            let part = owner.part(&large, field);
-            // One of very many hashes, perhaps, and done with.
-            owner.unpin();
-            part.map(|part| owner.element_value(&part).to_vec())
-        }
-    })
+    keys.iter().map(|key| value_at(key)).collect()
 }

@@ -7,6 +7,7 @@ use crate::owner::collections::long_names::key_of;
 use crate::owner::collections::order::{Item, Order};
 use crate::owner::collections::{score_sort, sort_score};
 use crate::owner::{Entry, Owner};
+use protocol::reply::ReplyRoom;
 use protocol::Fail;
 use reads::hashes::Pair;
 use reads::random::{Dice, Wanted};
@@ -21,6 +22,10 @@ use std::ops::Range;
 impl View for Owner {
     const CONCURRENT: bool = false;
     type Large<'a> = Ordered<'a>;
+
+    fn reply_room(&self) -> ReplyRoom {
+        Owner::reply_room(self)
+    }
 
     fn time_ms(&mut self) -> u64 {
         self.now_ms
@@ -96,6 +101,10 @@ fn seen_of<'a>(owner: &'a Owner, entry: &Entry, part: Part) -> Seen<'a> {
 }
 
 impl Walk for Owner {
+    fn reply_room(&self) -> ReplyRoom {
+        Owner::reply_room(self)
+    }
+
     fn state(&self) -> IndexState {
         self.index_state()
     }

@@ -3,8 +3,8 @@
 use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RECORDS, RUN, SWEEP, SWEEP_PART};
 use crate::commands::batch::has_write;
 use crate::owner::Owner;
-use protocol::decode::Unfit;
 use protocol::lines::{Gone, Header, Line};
+use protocol::reply::ReplyRoom;
 use protocol::Refused;
 use shm::failpoint::{pass, FailPoint};
 use shm::intents::Intents;
@@ -61,17 +61,17 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
         let (message, payload) = next;
         owner.script_flushes += u64::from(message.flushes_scripts);
         match message.kind {
-            ASK => match run(owner, &payload, &message) {
+            ASK => match run(owner, &payload, &message, line.reply_room()) {
                 Ok(results) => {
                     pass(FailPoint::RunForAnother);
-                    reply(line, owner, &message, DONE, &results)?;
+                    line.send_buffer(&reply_header(owner, &message, DONE), results)?;
                 }
                 Err(refused) => reply(line, owner, &message, refused.number() + 1, &[])?,
             },
-            PREPARE | ASK_AND_PREPARE => match run_and_prepare(owner, &message, &payload) {
+            PREPARE | ASK_AND_PREPARE => match run_and_prepare(owner, &message, &payload, line.reply_room()) {
                 Ok((done, results)) => {
                     pass(FailPoint::PreparedForAnother);
-                    reply(line, owner, &message, done, &results)?;
+                    line.send_buffer(&reply_header(owner, &message, done), results)?;
                 }
                 Err(refused) => {
                     // The coordinator will say DROP. A failed preparation has abandoned the group.
@@ -121,29 +121,22 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
 
 /// Run the coordinator's commands. Workers change roles one by one, so a primary may ask a shard that is read-only. A
 /// READONLY result would fail one command and let the others commit; a refusal aborts the transaction in all shards.
-fn run(owner: &mut Owner, batch: &[u8], message: &Message) -> Result<Vec<u8>, Refused> {
+fn run(owner: &mut Owner, batch: &[u8], message: &Message, room: ReplyRoom) -> Result<Vec<u8>, Refused> {
     if owner.is_replica() && has_write(batch) {
         return Err(Refused::Unavailable);
     }
-    owner.run_asked(batch, message.event, message.reserve).map_err(refused)
-}
-
-fn refused(unfit: Unfit) -> Refused {
-    match unfit {
-        Unfit::Malformed(_) | Unfit::Parked(_) => Refused::Unavailable,
-        Unfit::TooLarge(_) => Refused::GroupTooLarge,
-    }
+    owner.run_asked(batch, message.event, message.reserve, room)
 }
 
 /// The results of what there is to run. DONE: from here on the group can be committed whatever happens.
-fn run_and_prepare(owner: &mut Owner, message: &Message, payload: &[u8]) -> Result<(u8, Vec<u8>), Refused> {
+fn run_and_prepare(owner: &mut Owner, message: &Message, payload: &[u8], room: ReplyRoom) -> Result<(u8, Vec<u8>), Refused> {
     let (mark, batch) = payload
         .split_at_checked(message.mark_bytes as usize)
         .ok_or(Refused::Unavailable)?;
     let mark = owner.mark_in(mark);
     let mut results = Vec::new();
     if message.kind == ASK_AND_PREPARE {
-        results = run(owner, batch, message)?;
+        results = run(owner, batch, message, room)?;
         if mark.as_ref().is_some_and(|mark| !owner.fits(mark)) {
             return Ok((RUN, results));
         }
@@ -164,6 +157,11 @@ fn give_up(owner: &mut Owner) {
 }
 
 fn reply(line: &mut Line, owner: &Owner, to: &Message, what: u8, payload: &[u8]) -> Result<(), Gone> {
+    // The rest of a long answer goes out while the next request is waited for.
+    line.send(&reply_header(owner, to, what), payload)
+}
+
+fn reply_header(owner: &Owner, to: &Message, what: u8) -> Header {
     let message = Message {
         kind: what,
         event: 1,
@@ -175,6 +173,5 @@ fn reply(line: &mut Line, owner: &Owner, to: &Message, what: u8, payload: &[u8])
         token: to.token,
         moment: owner.last_stamp(),
     };
-    // The rest of a long answer goes out while the next request is waited for.
-    line.send(&message.header(), payload)
+    message.header()
 }

@@ -8,7 +8,7 @@ use super::Answer;
 use crate::commands::dump::{dump, restore};
 use crate::commands::strings::assign;
 use crate::owner::Owner;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::{Command, Spec, WRITE};
 use protocol::{Args, Fail};
 
@@ -30,9 +30,6 @@ fn target<'a>(spec: &Spec, args: &Args<'a>) -> Option<&'a [u8]> {
     if spec.flags & WRITE == 0 {
         return None;
     }
-    if let Some(named) = spec.named {
-        return named.stored(args).map(|at| args[at]);
-    }
     spec.key_positions(args).next().map(|at| args[at])
 }
 
@@ -43,7 +40,7 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
         Zinter | Zintercard | Zinterstore | Zunion | Zunionstore | Zdiff | Zdiffstore => algebra::sorted_sets(owner, spec, args, out),
         Zrangestore => algebra::range(owner, spec, args, out),
         Geosearchstore | Georadius | Georadiusbymember => stores::geo(owner, spec, args, out),
-        Sort | SortRo if spec.key_rule().patterns(args).next().is_none() => stores::sort(owner, spec, args, out),
+        Sort | SortRo => stores::sort(owner, spec, args, out),
         Bitop => stores::bitop(owner, args, out),
         Msetex => set_strings(owner, args).map(|is_set| out.flag(is_set)),
         _ => run_on_copies(owner, spec, args, out),
@@ -88,9 +85,7 @@ fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sin
     let target = target(spec, args);
     let (result, stored, event) = owner.aside(|owner| {
         owner.set_gathering(true);
-        // SORT only overwrites its destination. If a pattern names that key, `reach` fetches it.
-        let overwritten = spec.named.and_then(|named| named.stored(args));
-        let keys: Vec<&[u8]> = spec.key_positions(args).filter(|&at| Some(at) != overwritten).map(|at| args[at]).collect();
+        let keys: Vec<&[u8]> = spec.key_positions(args).map(|at| args[at]).collect();
         let done = fetch(owner, &keys).and_then(|()| {
             owner.set_event(spec.event);
             owner.try_run(spec, args, out)
@@ -99,7 +94,7 @@ fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sin
         owner.set_gathering(false);
         let stored = target.map(|key| {
             let deadline = owner.lookup(key).map_or(0, |entry| owner.deadline(&entry));
-            (key, dump(owner, key), deadline.to_string())
+            (key, dump(owner, key, ReplyRoom::UNLIMITED), deadline.to_string())
         });
         (done, stored, event)
     });
@@ -107,7 +102,7 @@ fn run_on_copies(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sin
     if let Some((key, payload, deadline)) = stored {
         let shard = owner.shard_of(key);
         owner.hold(std::iter::once(shard))?;
-        match payload {
+        match payload? {
             Some(payload) => {
                 let restore: &Args = &[b"RESTORE", key, deadline.as_bytes(), &payload, b"REPLACE", b"ABSTTL"];
                 owner.several_at(shard, &[restore], event)?;
@@ -135,22 +130,13 @@ fn fetch(owner: &mut Owner, keys: &[&[u8]]) -> Result<(), Fail> {
 }
 
 impl Owner {
-    /// See that a key that a command comes upon can be looked up: of another shard, a copy of it. Fails if this command has not been told to look there.
+    /// Check a key whose name a command has computed. If it is another shard's, the command has to run across shards.
     pub fn reach(&mut self, key: &[u8]) -> Result<(), Fail> {
         self.check_served([key])?;
         self.note_operand(key);
         if !self.has_slots() || self.owns_slot(shm::slots::slot_of(key)) {
             return Ok(());
         }
-        if !self.gathers() {
-            return Err(super::moved());
-        }
-        if self.is_waiting(key) {
-            return Ok(());
-        }
-        self.set_gathering(false);
-        let found = fetch(self, &[key]);
-        self.set_gathering(true);
-        found
+        Err(super::moved())
     }
 }

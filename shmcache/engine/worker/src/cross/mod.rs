@@ -30,7 +30,7 @@ pub use workers::Workers;
 
 use crate::owner::budget::admission::Reserve;
 use crate::owner::Owner;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::{Command, Spec, WRITE};
 use protocol::{resolve, Args, Fail, Refused, WIDER};
 use shm::clock::next_stamp;
@@ -87,12 +87,13 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
     let mut shards: Vec<u16> = spec.key_positions(args).map(|at| owner.shard_of(args[at])).collect();
     shards.sort_unstable();
     shards.dedup();
+    let room = owner.reply_room();
     if shards.is_empty() {
-        return parts::everywhere(owner, spec, args, out);
+        return owner.for_reply(room, |owner| parts::everywhere(owner, spec, args, out));
     }
     owner.note_time();
     if let ([shard], false) = (&shards[..], spec.named.is_some()) {
-        return owner.call_at(*shard, spec, args).map(|answer| answer.write(out));
+        return owner.for_reply(room, |owner| owner.call_at(*shard, spec, args)).map(|answer| answer.write(out));
     }
     if owner.deletes_singly(spec, args) {
         out.nil();
@@ -100,7 +101,7 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
     }
     use Command::*;
     if matches!(spec.command, Del | Unlink | Exists | Touch | Mget | Mset | Checkstamp) {
-        return split::run(owner, spec, args).map(|answer| answer.write(out));
+        return owner.for_reply(room, |owner| split::run(owner, spec, args)).map(|answer| answer.write(out));
     }
     // These do not ask in the order of shards.
     owner.hold(shards.iter().copied())?;
@@ -109,8 +110,8 @@ fn across(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> R
         Lmove | Blmove | Rpoplpush | Brpoplpush => parts::move_element(owner, spec.command, args, out),
         Smove => parts::move_member(owner, args, out),
         Rename | Renamenx | Move | Copy => parts::rename(owner, spec.command, args, out),
-        Blpop | Brpop | Bzpopmin | Bzpopmax | Lmpop | Blmpop | Zmpop | Bzmpop => parts::first(owner, spec, args, out),
-        Xread | Xreadgroup => parts::read_streams(owner, spec.command, args, out),
+        Blpop | Brpop | Bzpopmin | Bzpopmax | Lmpop | Blmpop | Zmpop | Bzmpop => owner.for_reply(room, |owner| parts::first(owner, spec, args, out)),
+        Xread | Xreadgroup => owner.for_reply(room, |owner| parts::read_streams(owner, spec.command, args, out)),
         _ => gather::run(owner, spec, args, out),
     }
 }
@@ -204,6 +205,14 @@ impl Owner {
         self.peers.as_ref().is_some_and(|peers| peers.may_lock(shards))
     }
 
+    /// The results that `ask` gets from all shards must fit into this room together. Otherwise the transaction fails.
+    fn for_reply<T>(&mut self, room: ReplyRoom, ask: impl FnOnce(&mut Owner) -> T) -> T {
+        let outer = self.peers().reply_room.replace(room);
+        let result = ask(self);
+        self.peers().reply_room = outer;
+        result
+    }
+
     /// Have each shard execute its outbox, this one while the others do. `event`: what the changes are called, 0: as the commands say.
     fn flush_outboxes(&mut self, event: u8) -> Result<(), Fail> {
         self.note_time();
@@ -213,19 +222,20 @@ impl Owner {
         let peers = self.peers();
         (peers.reserve, peers.event) = (reserve, event);
         peers.post_due();
-        let (own, mut is_run) = (peers.own() as usize, true);
+        let (own, room) = (peers.own() as usize, peers.reply_room.unwrap_or_default().min(ReplyRoom::default()));
         if peers.outboxes[own].is_due && peers.failed.is_none() {
             let mut outbox = std::mem::take(&mut peers.outboxes[own]);
             let outer = self.set_asked(true);
-            let results = self.run_asked(outbox.payload(&[]), event, reserve);
+            let results = self.run_asked(outbox.payload(&[]), event, reserve, room);
             self.set_asked(outer);
-            is_run = results.is_ok_and(|results| outbox.answered(results));
-            self.peers().outboxes[own] = outbox;
+            let peers = self.peers();
+            let answered = results.and_then(|results| {
+                peers.reply_room.as_mut().map_or(Ok(()), |room| room.take(results.len()))?;
+                outbox.answered(results).then_some(()).ok_or(Refused::GroupTooLarge)
+            });
+            (peers.outboxes[own], peers.failed) = (outbox, answered.err().or(peers.failed));
         }
         let peers = self.peers();
-        if !is_run {
-            peers.failed = Some(Refused::GroupTooLarge);
-        }
         let guess = peers.guess.clone().filter(|_| peers.failed.is_none());
         if let Some(mark) = guess.filter(|mark| self.has_writes() && mark.as_ref().is_none_or(|mark| self.fits(mark))) {
             // The other shards are writing their records now. After a refusal the commit tries again, and reports it.

@@ -142,12 +142,13 @@ pub fn rename(owner: &mut Owner, command: Command, args: &Args, out: &mut impl S
     let (source, target) = (owner.shard_of(args[1]), owner.shard_of(&to));
     // The name of another database may be none of the command's keys.
     owner.hold([source.min(target), source.max(target)].into_iter())?;
-    let found = copy_of(owner, args[1])?;
     let is_taken = !replaces && owner.at(target, &[b"EXISTS", &to])?.int() != 0;
-    if found.is_none() && matches!(command, Command::Rename | Command::Renamenx) {
+    let found = if is_taken { None } else { copy_of(owner, args[1])? };
+    let exists = found.is_some() || is_taken && owner.at(source, &[b"TOUCH", args[1]])?.int() != 0;
+    if !exists && matches!(command, Command::Rename | Command::Renamenx) {
         return Err(Fail::err("no such key"));
     }
-    let Some((payload, deadline)) = found.filter(|_| !is_taken) else {
+    let Some((payload, deadline)) = found else {
         out.flag(false);
         return Ok(());
     };

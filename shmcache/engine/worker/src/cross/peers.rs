@@ -25,7 +25,7 @@ use super::outbox::Outbox;
 use super::Workers;
 use crate::owner::budget::admission::Reserve;
 use protocol::lines::{Gone, Line};
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::Refused;
 use shm::claims::ShardSet;
 use shm::log::mark::Mark;
@@ -92,6 +92,8 @@ pub struct Peers {
     pub(super) has_deferred: bool,
     /// Ascending.
     posted: Vec<Posted>,
+    /// What is left for the results of all shards, if they go to a client (`Owner::for_reply`).
+    pub(super) reply_room: Option<ReplyRoom>,
     /// For the next requests, as in `Message`.
     pub reserve: Reserve,
     pub event: u8,
@@ -141,6 +143,7 @@ impl Peers {
             commands: 0,
             has_deferred: false,
             posted: Vec::new(),
+            reply_room: None,
             reserve: Reserve::None,
             event: 0,
             flushes_scripts: false,
@@ -420,6 +423,7 @@ impl Peers {
         let outbox = &mut self.outboxes[shard as usize];
         held.writes |= outbox.writes;
         held.is_prepared = posted.prepares && done == DONE;
+        self.reply_room.as_mut().map_or(Ok(()), |room| room.take(results.len()))?;
         let is_expected = outbox.answered(results);
         self.forecast.was_wrong |= !is_expected;
         is_expected.then_some(()).ok_or(Refused::Unavailable)
@@ -442,6 +446,7 @@ impl Peers {
             token: self.token,
             moment: self.now_us,
         };
+        self.lines[shard as usize].iter().for_each(|line| line.limit_replies(self.reply_room.unwrap_or_default()));
         self.lines[shard as usize].take_if(|line| line.send(&message.header(), payload).is_err());
     }
 

@@ -10,9 +10,8 @@ use crate::commands::batch::{Job, Unit};
 use crate::commands::timing::Watch;
 use crate::owner::Owner;
 use crate::scripting::Entry;
-use protocol::decode::MAX_REPLY_BYTES;
 use protocol::keys::script_keys;
-use protocol::reply::{too_large, Sink};
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::results::error_code;
 use protocol::table::Spec;
 use protocol::{resolve, table, Fail, Refused, WIDER, WRONG_SET};
@@ -308,7 +307,14 @@ impl Owner {
                         if is_timed {
                             direct_since.get_or_insert_with(Instant::now);
                         }
-                        if !self.run_direct(&mut jobs[job], &unit, matches!(way, Way::Check), watch)? {
+                        let before = jobs[job].out.len();
+                        let goes_on = self.run_direct(&mut jobs[job], &unit, matches!(way, Way::Check), watch)?;
+                        // Alone, the unit has more room. Writes of single values do not check theirs.
+                        let lacks_room = is_timed && ReplyRoom::has_refused(jobs[job].out.get(before..).unwrap_or_default());
+                        if lacks_room || jobs[job].reply_room().is_none() {
+                            return Err(Refused::ReplyTooLarge.into());
+                        }
+                        if !goes_on {
                             (at, round.settled) = (end, end);
                             round.steps[..end]
                                 .iter_mut()
@@ -381,7 +387,9 @@ impl Owner {
     fn settle(&mut self, jobs: &mut [Job], round: &mut Round, end: usize, watch: &mut Watch) -> Result<(), Fail> {
         let steps = &mut round.steps[std::mem::replace(&mut round.settled, end)..end];
         if std::mem::take(&mut round.must_flush) {
-            self.flush_outboxes(0)?;
+            // A round of several jobs that fails runs unit by unit, each with its own room.
+            let room = jobs[0].reply_room().unwrap_or(ReplyRoom(0));
+            self.for_reply(room, |owner| owner.flush_outboxes(0))?;
             self.take_peeked();
             round.deferred_ns += watch.lap();
         }
@@ -395,7 +403,7 @@ impl Owner {
             let merged = self.peers().merge(spec, &round.key_shards[step.keys.clone()], &mut job.out);
             step.has_failed = merged.is_err();
             match merged {
-                Ok(()) if job.out.len() > MAX_REPLY_BYTES => return Err(too_large(MAX_REPLY_BYTES)),
+                Ok(()) if job.reply_room().is_none() => return Err(Refused::ReplyTooLarge.into()),
                 Ok(()) => {}
                 Err(failed) if failed.is_partial || step.in_transaction && failed.fail.is_for_memory() => return Err(failed.fail),
                 Err(failed) if self.waits_instead(&failed.fail, true) => return Err(failed.fail),

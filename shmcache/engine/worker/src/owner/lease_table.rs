@@ -52,6 +52,8 @@ pub struct Caller {
     pub line: u64,
     /// 0: it cannot wait.
     pub ticket: u64,
+    /// For the results of one unit.
+    pub reply_room: protocol::reply::ReplyRoom,
 }
 
 /// What LEAVE with ERROR passes to waiters.
@@ -538,7 +540,7 @@ impl LeaseTable {
 
     /// A holder that waits already keeps its place: returns its former ticket, else 0.
     fn enqueue(&mut self, claim: Claim, until_us: u64) -> u64 {
-        let Caller { line, ticket } = self.caller;
+        let Caller { line, ticket, .. } = self.caller;
         let former = self.ticket_of(claim).unwrap_or(0);
         self.last_place += 1;
         let kept = self.kept_places.remove(claim.holder).filter(|kept| kept.1 > self.now_us());

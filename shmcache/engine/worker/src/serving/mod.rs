@@ -36,6 +36,7 @@ use senders::{sender_of, Sender, WaitingSenders};
 use shm::acks::Acks;
 use shm::clock::monotonic_us;
 use shm::name_sets::IdHasher;
+use protocol::reply::ReplyRoom;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::time::{Duration, Instant};
@@ -404,7 +405,7 @@ fn answer(
     if queued.has(sender) {
         // No frame overtakes an earlier one of its sender.
         let batch = admitted.filter(|(_, batch)| parked::command_of(batch).is_none());
-        let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch, owner).ok()?, frame)));
+        let job = batch.and_then(|(frame, batch)| Some((job_of(&frame, batch, line.reply_room(), owner).ok()?, frame)));
         let Some((job, frame)) = job.filter(|(job, _)| !job.may_wait()) else {
             line.unread(place);
             return Ok(Answered::Blocked(sender));
@@ -430,7 +431,7 @@ fn answer(
             executed.ok()
         } else {
             // A job is large, so it is not moved unless it has to wait.
-            let mut job = job_of(&frame, batch, owner);
+            let mut job = job_of(&frame, batch, line.reply_room(), owner);
             match job.as_mut().map(|job| (owner.start(job, latencies), job)) {
                 Ok((Ok(true), job)) => {
                     if job.is_confined && header[1] & header::ASKS_CONFINED != 0 {
@@ -492,7 +493,7 @@ fn job_flags(header: &Header) -> u32 {
 }
 
 #[inline(always)]
-fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a>, Unfit> {
+fn job_of<'a>(frame: &Admitted, batch: &'a [u8], reply_room: ReplyRoom, owner: &Owner) -> Result<Job<'a>, Unfit> {
     let mut job = Job::new(batch, job_flags(&frame.header))?;
     if job.has_function_command() {
         // It runs alone, so that `Lines::submit` sees whether it has changed the libraries.
@@ -500,7 +501,7 @@ fn job_of<'a>(frame: &Admitted, batch: &'a [u8], owner: &Owner) -> Result<Job<'a
     }
     job.allow_waits(owner);
     job.request = request_id(&frame.header);
-    job.caller = Caller { line: frame.line, ticket: TICKET_LATER };
+    job.caller = Caller { line: frame.line, ticket: TICKET_LATER, reply_room };
     Ok(job)
 }
 
@@ -513,7 +514,7 @@ fn respond(frame: &Admitted, reply: Vec<u8>, rests: &[u16], line: &mut Line, hel
     if owner.leases.has_line(frame.line) {
         line.set_may_hold_leases(true);
     }
-    line.send(&answer, &reply)?;
+    line.send_buffer(&answer, reply)?;
     Ok(Answered::Done)
 }
 

@@ -82,9 +82,20 @@ impl Lines {
             let reply = owner.park(parked::Origin { line, header, ack }, command, latencies);
             reply.map(|reply| reply.map(Outcome::Reply))
         } else {
+            let reply_room = self.lines.get(&line).map(|line| line.reply_room()).unwrap_or_default();
             let note = |job: &Job| frame.note_writes(job, &self.rule);
             owner
-                .execute_noting(Caller { line, ticket }, batch, flags, latencies, note)
+                .execute_noting(
+                    Caller {
+                        line,
+                        ticket,
+                        reply_room,
+                    },
+                    batch,
+                    flags,
+                    latencies,
+                    note,
+                )
                 .map(Some)
         };
         frame.note_library_changes(changes_before, owner);

@@ -117,19 +117,22 @@ fn write_codes(codes: &[i64], out: &mut impl Sink) {
 fn write_values(owner: &mut Owner, key: &[u8], fields: &[&[u8]], deletes: bool, out: &mut impl Sink) -> Result<(), Fail> {
     let mut seen = (deletes && fields.len() > 1).then(NameSet::default);
     let opened = owner.open(key, Kind::Hash)?;
-    out.array(fields.len());
-    for field in fields {
-        match &opened {
-            _ if seen.as_mut().is_some_and(|seen| !seen.insert(*field)) => out.nil(),
-            Opened::Missing => out.nil(),
-            Opened::Compact(entry) => write_value(owner.small(entry).field(field), out),
-            Opened::Large(large) => {
-                let entry = owner.part(large, field);
-                write_value(entry.as_ref().map(|entry| owner.element_value(entry)), out);
+    // The fields change only after this.
+    protocol::reply::Bounded::within(out, owner.reply_room(), |out| {
+        out.array(fields.len());
+        for field in fields {
+            match &opened {
+                _ if seen.as_mut().is_some_and(|seen| !seen.insert(*field)) => out.nil(),
+                Opened::Missing => out.nil(),
+                Opened::Compact(entry) => write_value(owner.small(entry).field(field), out),
+                Opened::Large(large) => {
+                    let entry = owner.part(large, field);
+                    write_value(entry.as_ref().map(|entry| owner.element_value(entry)), out);
+                }
             }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 fn tell(owner: &mut Owner, args: &Args, show: impl Fn(i64) -> i64, out: &mut impl Sink) -> Result<(), Fail> {

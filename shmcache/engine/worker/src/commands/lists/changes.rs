@@ -70,13 +70,14 @@ pub(super) fn push(owner: &mut Owner, key: &[u8], elements: &[&[u8]], end: End, 
 
 /// Take up to `count` elements from an end; None without a list.
 pub(crate) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Result<Option<Vec<Vec<u8>>>, Fail> {
+    let mut room = owner.room_for_pops(count);
     let mut popped: Vec<Vec<u8>> = match owner.open(key, Kind::List)? {
         Opened::Missing => return Ok(None),
         _ if count == 0 => Vec::new(),
         Opened::Compact(entry) => {
             let list = owner.small(&entry);
             let (gone, kept) = divide(list.count, end, count);
-            let popped = list.some(gone).strings().map(<[u8]>::to_vec).collect();
+            let popped = list.some(gone).strings().map(|element| room.copy(element)).collect::<Result<_, _>>()?;
             if kept.is_empty() {
                 owner.remove(key);
             } else {
@@ -91,7 +92,7 @@ pub(crate) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Resu
         Opened::Large(large) if owner.length(&large) == 0 => return Ok(None),
         Opened::Large(large) => {
             let (gone, kept) = divide(owner.length(&large), end, count);
-            let popped = owner.list_range(&large, gone).map(<[u8]>::to_vec).collect();
+            let popped = owner.list_range(&large, gone).map(|element| room.copy(element)).collect::<Result<_, _>>()?;
             owner.keep_elements(key, &large, kept)?;
             popped
         }

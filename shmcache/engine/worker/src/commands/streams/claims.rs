@@ -1,7 +1,7 @@
 //! XCLAIM and XAUTOCLAIM: entries that were given to one consumer of a group, and not acknowledged, go to another one.
 
 use super::args::{id_arg, parse_id, start_arg};
-use super::groups::{group_at, meet};
+use super::groups::{count_that_fit, entry_bytes, group_at, meet, meet_in_vain};
 use super::{write_entry, write_id};
 use super::progress::Extent;
 use crate::owner::collections::large::Large;
@@ -98,6 +98,10 @@ fn claim(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
     // Ids end where something else begins.
     let ids: Vec<StreamId> = args[5..].iter().map_while(|text| parse_id(text, 0)).collect();
     let terms = Terms::parse(&args[5 + ids.len()..], least_idle, owner.now_ms)?;
+    if !terms.only_ids {
+        let mut room = owner.reply_room();
+        ids.iter().try_for_each(|&id| room.take(entry_bytes(owner, &large, id)))?;
+    }
     let claimed = owner.several(key, 2 * ids.len() + 2, |owner| {
         if terms.last > group.last {
             // Redis 7.0 replicates XREADGROUP as one XCLAIM for each entry, without the group's read counter.
@@ -111,13 +115,20 @@ fn claim(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
                 claimed.push(id);
             }
         }
-        if !claimed.is_empty() {
-            meet(owner, key, &large, name, consumer, true)?;
-        }
+        meet_claimer(owner, key, &large, name, consumer, &claimed)?;
         Ok::<_, Fail>(claimed)
     })?;
     write_claimed(owner, &large, &claimed, terms.only_ids, out);
     Ok(())
+}
+
+fn meet_claimer(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], name: &[u8], claimed: &[StreamId]) -> Result<(), Fail> {
+    match claimed {
+        [_, ..] => meet(owner, key, large, group, name, true),
+        // Redis replicates the removal of a deleted entry as XCLAIM, which is no attempt of that consumer.
+        [] if owner.import_lock() != 0 => Ok(()),
+        [] => meet_in_vain(owner, key, large, group, name),
+    }
 }
 
 /// Give one entry to a consumer; whether it was done.
@@ -184,6 +195,8 @@ fn claim_next(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(),
         .take(looks.saturating_add(1))
         .map(|pending| pending.id)
         .collect();
+    let sizes = ahead.iter().take(looks).map(|&id| if only_ids { 0 } else { entry_bytes(owner, &large, id) });
+    let looks = count_that_fit(sizes, &mut owner.reply_room())?;
     let (claimed, gone, next) = owner.several(key, ahead.len().min(most) + 2, |owner| {
         let (mut claimed, mut gone, mut next) = (Vec::new(), Vec::new(), StreamId::default());
         for (number, &id) in ahead.iter().enumerate() {
@@ -198,9 +211,7 @@ fn claim_next(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(),
                 gone.push(id);
             }
         }
-        if !claimed.is_empty() {
-            meet(owner, key, &large, name, consumer, true)?;
-        }
+        meet_claimer(owner, key, &large, name, consumer, &claimed)?;
         Ok::<_, Fail>((claimed, gone, next))
     })?;
     out.array(3);

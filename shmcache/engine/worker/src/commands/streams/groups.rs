@@ -11,12 +11,11 @@ use crate::owner::collections::large::Large;
 use crate::owner::collections::stream::{Consumer, Group, Pending, StreamId};
 use crate::owner::Owner;
 use protocol::number::int_arg;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::Command;
 use protocol::{Args, Fail, Refused};
 use shm::databases::bare;
 use shm::events;
-use std::collections::BTreeMap;
 
 const FORMS: &[Form] = &[
     ("create", 5..=usize::MAX),
@@ -25,6 +24,8 @@ const FORMS: &[Form] = &[
     ("createconsumer", 5..=5),
     ("delconsumer", 5..=5),
 ];
+/// What an entry's id and framing take in a reply, about.
+const ID_BYTES: usize = 24;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -80,6 +81,42 @@ pub(super) fn meet(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], n
     Ok(())
 }
 
+/// A consumer has asked, and got nothing. Only its first attempt is a write, and a full shard goes without that.
+pub(super) fn meet_in_vain(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], name: &[u8]) -> Result<(), Fail> {
+    if owner.consumer(large, group, name).is_some() {
+        owner.note_attempt(large, group, name);
+        return Ok(());
+    }
+    match owner.several(key, 2, |owner| meet(owner, key, large, group, name, false)) {
+        Err(fail) if fail.is_for_memory() => Ok(()),
+        met => met,
+    }
+}
+
+/// How many of these entries a reply gets: all if they fit. Otherwise it gets only a small share of its room, because the
+/// Redis port may close a connection whose reply is near the limit. The consumer gets the others with its next reads.
+pub(super) fn count_that_fit(entry_bytes: impl Iterator<Item = usize>, room: &mut ReplyRoom) -> Result<usize, Fail> {
+    let (mut share, mut in_share, mut count) = (ReplyRoom(room.0 / 16), 0, 0);
+    for bytes in entry_bytes {
+        match room.take(bytes) {
+            Ok(()) => (in_share, count) = (in_share + usize::from(share.take(bytes).is_ok()), count + 1),
+            Err(refused) if count == 0 => return Err(refused.into()),
+            Err(_) => return Ok(in_share.max(1)),
+        }
+    }
+    Ok(count)
+}
+
+/// What an entry takes in a reply.
+pub(super) fn entry_bytes(owner: &Owner, large: &Large, id: StreamId) -> usize {
+    ID_BYTES + owner.stream_entry(large, id).map_or(0, <[u8]>::len)
+}
+
+/// Whether a read that has already delivered entries ends here, instead of failing.
+fn ends_read(fail: &Fail) -> bool {
+    fail.is_for_memory() || *fail == Refused::ReplyTooLarge.into()
+}
+
 // ---------------------------------------------------------------- XGROUP
 
 fn manage(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
@@ -115,7 +152,7 @@ fn manage(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fai
         return match known {
             Some(_) => {
                 let pending = owner.pending_ranks(&large, name, StreamId::default(), StreamId::MAX).len();
-                let count = pending + owner.consumers(&large, name).len() + 1;
+                let count = pending + owner.consumer_count(&large, name) + 1;
                 change(owner, key, &large, "xgroup-destroy", count, |owner| {
                     owner.remove_group(&large, name);
                     Ok(())
@@ -218,9 +255,7 @@ fn delete_consumer(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], n
     if owner.consumer(large, group, name).is_none() {
         return Ok(0);
     }
-    let ranks = owner.pending_ranks(large, group, StreamId::default(), StreamId::MAX);
-    let of_it = owner.pendings(large, ranks).filter(|pending| pending.consumer == name);
-    let ids: Vec<StreamId> = of_it.map(|pending| pending.id).collect();
+    let ids = owner.pending_ids(large, group).get(name).cloned().unwrap_or_default();
     change(owner, key, large, "xgroup-delconsumer", ids.len() + 1, |owner| {
         for &id in &ids {
             owner.remove_pending(large, group, id);
@@ -235,9 +270,9 @@ fn delete_consumer(owner: &mut Owner, key: &[u8], large: &Large, group: &[u8], n
 
 fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let reads = Reads::parse(args, true)?;
-    let (group, _) = reads.group.expect("it was asked for");
+    let (group, consumer) = reads.group.expect("it was asked for");
     // All of it is looked at before anything is done.
-    let mut wanted = Vec::new();
+    let (mut wanted, mut room) = (Vec::new(), owner.reply_room());
     for (&key, &id) in reads.keys.iter().zip(reads.ids) {
         let large = stream(owner, key)?.filter(|large| owner.group(large, group).is_some());
         let large = large.ok_or_else(|| no_group(key, group, " in XREADGROUP with GROUP option"))?;
@@ -250,20 +285,25 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
             }
             _ => Some(id_arg(id, 0)?),
         };
+        for pending in after.map_or(Vec::new(), |after| unacknowledged(owner, &large, &reads, after)) {
+            room.take(entry_bytes(owner, &large, pending.id))?;
+        }
         wanted.push((key, large, after));
     }
     let read = |owner: &mut Owner| {
-        let mut answers = Vec::new();
+        let (mut answers, mut room) = (Vec::new(), room);
         for &(key, large, after) in &wanted {
             let entries = match after {
                 Some(after) => Some(history(owner, key, &large, &reads, after)?.into_iter().map(|id| (id, None)).collect()),
-                None => match claim_and_deliver(owner, key, &large, &reads) {
+                None => match claim_and_deliver(owner, key, &large, &reads, &mut room) {
                     // What the streams before it have delivered must reach the consumer.
-                    Err(fail) if fail.is_for_memory() && !answers.is_empty() => None,
+                    Err(fail) if ends_read(&fail) && !answers.is_empty() => None,
                     delivered => Some(delivered?).filter(|entries| !entries.is_empty()),
                 },
             };
-            // Who gets nothing is not noted: that would be a write for each question, and wake those who wait for one.
+            if entries.as_ref().is_none_or(Vec::is_empty) {
+                meet_in_vain(owner, key, &large, group, consumer)?;
+            }
             answers.extend(entries.map(|entries| (key, large, entries)));
         }
         Ok::<_, Fail>(answers)
@@ -300,18 +340,12 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
 type Delivered = (StreamId, Option<[u64; 2]>);
 
 /// The entries for the id `>`: with CLAIM the idle ones, longest idle first, and then the new ones.
-fn claim_and_deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads) -> Result<Vec<Delivered>, Fail> {
+fn claim_and_deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, room: &mut ReplyRoom) -> Result<Vec<Delivered>, Fail> {
     let (name, consumer) = reads.group.expect("it was asked for");
     let now = owner.now_ms;
     let idle_ms = |pending: &Pending| now.saturating_sub(pending.delivered_ms);
-    let mut idle: Vec<Pending> = Vec::new();
-    if let Some(least_ms) = reads.claim_ms {
-        let ranks = owner.pending_ranks(large, name, StreamId::default(), StreamId::MAX);
-        let is_due = |pending: &Pending| idle_ms(pending) >= least_ms && owner.stream_entry(large, pending.id).is_some();
-        idle.extend(owner.pendings(large, ranks).filter(is_due));
-        idle.sort_by_key(|pending| pending.delivered_ms);
-        idle.truncate(reads.most);
-    }
+    let mut idle = reads.claim_ms.map_or(Vec::new(), |least_ms| owner.idle_pendings(large, name, least_ms, reads.most));
+    idle.truncate(count_that_fit(idle.iter().map(|pending| entry_bytes(owner, large, pending.id)), room)?);
     if !idle.is_empty() {
         owner.several(key, idle.len() + 2, |owner| {
             meet(owner, key, large, name, consumer, true)?;
@@ -327,8 +361,8 @@ fn claim_and_deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads
             Ok::<_, Fail>(())
         })?;
     }
-    let new = match deliver(owner, key, large, reads, reads.most - idle.len()) {
-        Err(fail) if fail.is_for_memory() && !idle.is_empty() => None,
+    let new = match deliver(owner, key, large, reads, reads.most - idle.len(), room) {
+        Err(fail) if ends_read(&fail) && !idle.is_empty() => None,
         delivered => delivered?,
     };
     let claimed = idle.iter().map(|pending| (pending.id, Some([idle_ms(pending), pending.count])));
@@ -339,13 +373,14 @@ fn claim_and_deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads
 const PENDING_BYTES: usize = 32;
 
 /// Give a consumer what its group has not read yet; None if that is nothing.
-fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: usize) -> Result<Option<Vec<StreamId>>, Fail> {
+fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: usize, room: &mut ReplyRoom) -> Result<Option<Vec<StreamId>>, Fail> {
     let (name, consumer) = reads.group.expect("it was asked for");
     let group = owner.group(large, name).expect("it was seen");
     let Some(first) = group.last.next() else { return Ok(None) };
     let ranks = owner.entry_ranks(large, first, StreamId::MAX);
-    let items = owner.known_order(large).range(ranks).take(most);
-    let mut ids: Vec<StreamId> = items.map(|item| owner.entry_id(item)).collect();
+    let items = || owner.known_order(large).range(ranks.clone()).take(most);
+    let count = count_that_fit(items().map(|item| ID_BYTES + owner.item_value(item).len()), room)?;
+    let mut ids: Vec<StreamId> = items().take(count).map(|item| owner.entry_id(item)).collect();
     if ids.is_empty() {
         return Ok(None);
     }
@@ -377,20 +412,24 @@ fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: us
     Ok(Some(ids))
 }
 
+fn unacknowledged(owner: &mut Owner, large: &Large, reads: &Reads, after: StreamId) -> Vec<Pending> {
+    let (name, consumer) = reads.group.expect("it was asked for");
+    match after.next() {
+        Some(first) => owner.pendings_of(large, name, consumer, first).take(reads.most).collect(),
+        None => Vec::new(),
+    }
+}
+
 /// What was given to a consumer before, and is not acknowledged.
 fn history(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, after: StreamId) -> Result<Vec<StreamId>, Fail> {
     let (name, consumer) = reads.group.expect("it was asked for");
-    let found: Vec<Pending> = match after.next() {
-        Some(first) => {
-            let ranks = owner.pending_ranks(large, name, first, StreamId::MAX);
-            let of_it = owner.pendings(large, ranks).filter(|pending| pending.consumer == consumer);
-            of_it.take(reads.most).collect()
-        }
-        None => Vec::new(),
-    };
+    let found = unacknowledged(owner, large, reads, after);
+    if found.is_empty() {
+        return Ok(Vec::new());
+    }
     let now = owner.now_ms;
     owner.several(key, found.len() + 1, |owner| {
-        meet(owner, key, large, name, consumer, !found.is_empty())?;
+        meet(owner, key, large, name, consumer, true)?;
         for pending in &found {
             if owner.stream_entry(large, pending.id).is_some() {
                 let again = Pending {
@@ -438,15 +477,16 @@ fn pending(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let most = count_arg(args[at + 2])?;
     let (first, last) = (start_arg(args[at])?, end_arg(args[at + 1])?);
     let (large, _) = group_at(owner, key, name)?;
-    let ranks = owner.pending_ranks(&large, name, first, last);
     let now = owner.now_ms;
     let idle = |pending: &Pending| now.saturating_sub(pending.delivered_ms) as i64;
-    let found: Vec<Pending> = owner
-        .pendings(&large, ranks)
-        .filter(|pending| args.get(at + 3).is_none_or(|&consumer| consumer == pending.consumer))
-        .filter(|pending| idle(pending) >= least_idle)
-        .take(most)
-        .collect();
+    let chosen = |all: &mut dyn Iterator<Item = Pending>| all.filter(|pending| idle(pending) >= least_idle).take(most).collect();
+    let found: Vec<Pending> = match args.get(at + 3) {
+        Some(consumer) => chosen(&mut owner.pendings_of(&large, name, consumer, first).take_while(|pending| pending.id <= last)),
+        None => {
+            let ranks = owner.pending_ranks(&large, name, first, last);
+            chosen(&mut owner.pendings(&large, ranks))
+        }
+    };
     out.array(found.len());
     for pending in found {
         out.array(4);
@@ -460,25 +500,22 @@ fn pending(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
 
 /// How many there are, the first and the last, and how many each consumer has.
 fn summary(owner: &mut Owner, large: &Large, name: &[u8], out: &mut impl Sink) -> Result<(), Fail> {
-    let ranks = owner.pending_ranks(large, name, StreamId::default(), StreamId::MAX);
-    let (mut ends, mut of_each) = (None, BTreeMap::<Vec<u8>, usize>::new());
-    for pending in owner.pendings(large, ranks.clone()) {
-        ends = Some((ends.map_or(pending.id, |(first, _)| first), pending.id));
-        *of_each.entry(pending.consumer).or_default() += 1;
-    }
+    let of_each = owner.pending_ids(large, name);
+    let first = of_each.values().filter_map(|ids| ids.first()).min();
+    let last = of_each.values().filter_map(|ids| ids.last()).max();
     out.array(4);
-    out.int(ranks.len() as i64);
-    let Some((first, last)) = ends else {
+    out.int(of_each.values().map(|ids| ids.len() as i64).sum());
+    let Some((&first, &last)) = first.zip(last) else {
         (0..3).for_each(|_| out.nil());
         return Ok(());
     };
     write_id(first, out);
     write_id(last, out);
     out.array(of_each.len());
-    for (consumer, count) in of_each {
+    for (consumer, ids) in of_each {
         out.array(2);
-        out.bytes(&consumer);
-        out.bytes(count.to_string().as_bytes());
+        out.bytes(consumer);
+        out.bytes(ids.len().to_string().as_bytes());
     }
     Ok(())
 }

@@ -10,7 +10,6 @@ use crate::owner::collections::stream::{Group, Pending, StreamId};
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
-use std::collections::HashMap;
 
 const FORMS: &[Form] = &[("consumers", 4..=4), ("groups", 3..=3), ("stream", 3..=usize::MAX)];
 /// Entries, and pending ones of each group and consumer, that FULL shows unless told otherwise.
@@ -28,7 +27,7 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
             for name in names {
                 out.array(12);
                 let pending = owner.pending_ranks(&large, &name, StreamId::default(), StreamId::MAX).len();
-                let consumers = owner.consumers(&large, &name).len();
+                let consumers = owner.consumer_count(&large, &name);
                 field("name", out).bytes(&name);
                 field("consumers", out).int(consumers as i64);
                 field("pending", out).int(pending as i64);
@@ -73,26 +72,25 @@ fn idle(owner: &Owner, since_ms: u64) -> i64 {
     owner.now_ms.saturating_sub(since_ms) as i64
 }
 
+fn pending_count(owner: &mut Owner, large: &Large, group: &[u8], consumer: &[u8]) -> usize {
+    owner.pending_ids(large, group).get(consumer).map_or(0, |ids| ids.len())
+}
+
 fn write_consumers(owner: &mut Owner, args: &Args, large: &Large, out: &mut impl Sink) -> Result<(), Fail> {
     let group = args[3];
     if owner.group(large, group).is_none() {
         return Err(no_group_of(args[2], group));
     }
-    let ranks = owner.pending_ranks(large, group, StreamId::default(), StreamId::MAX);
-    let mut of_each: HashMap<Vec<u8>, i64> = HashMap::new();
-    for pending in owner.pendings(large, ranks) {
-        *of_each.entry(pending.consumer).or_default() += 1;
-    }
     let names = owner.consumers(large, group);
     out.array(names.len());
     for name in names {
-        let Some(consumer) = owner.consumer(large, group, &name) else {
+        let Some(consumer) = owner.seen_consumer(large, group, &name) else {
             continue;
         };
         out.array(8);
         field("name", out).bytes(&name);
-        field("pending", out).int(of_each.get(&name).copied().unwrap_or(0));
-        field("idle", out).int(idle(owner, consumer.seen_ms));
+        field("pending", out).int(pending_count(owner, large, group, &name) as i64);
+        field("idle", out).int(idle(owner, consumer.seen_ms.max(owner.attempts_known_since_ms())));
         field("inactive", out).int(idle(owner, consumer.active_ms));
     }
     Ok(())
@@ -146,17 +144,12 @@ fn write_stream(owner: &mut Owner, args: &Args, large: &Large, out: &mut impl Si
 /// A group with all that FULL tells of it.
 fn write_group(owner: &mut Owner, large: &Large, group: &[u8], most: usize, out: &mut impl Sink) {
     let ranks = owner.pending_ranks(large, group, StreamId::default(), StreamId::MAX);
-    let pendings: Vec<Pending> = owner.pendings(large, ranks).collect();
-    let mut of_each: HashMap<&[u8], Vec<&Pending>> = HashMap::new();
-    for pending in &pendings {
-        of_each.entry(&pending.consumer).or_default().push(pending);
-    }
     out.array(14);
     field("name", out).bytes(group);
     write_progress(owner, large, group, out);
-    field("pel-count", out).int(pendings.len() as i64);
-    field("pending", out).array(pendings.len().min(most));
-    for pending in pendings.iter().take(most) {
+    field("pel-count", out).int(ranks.len() as i64);
+    field("pending", out).array(ranks.len().min(most));
+    for pending in owner.pendings(large, ranks).take(most) {
         out.array(4);
         write_id(pending.id, out);
         out.bytes(&pending.consumer);
@@ -166,15 +159,15 @@ fn write_group(owner: &mut Owner, large: &Large, group: &[u8], most: usize, out:
     let names = owner.consumers(large, group);
     field("consumers", out).array(names.len());
     for name in names {
-        let seen = owner.consumer(large, group, &name);
-        let of_it = of_each.get(&name[..]).map_or(&[][..], |pendings| pendings);
+        let (seen, count) = (owner.seen_consumer(large, group, &name), pending_count(owner, large, group, &name));
+        let of_it: Vec<Pending> = owner.pendings_of(large, group, &name, StreamId::default()).take(most).collect();
         out.array(10);
         field("name", out).bytes(&name);
         field("seen-time", out).int(seen.map_or(0, |consumer| consumer.seen_ms as i64));
         field("active-time", out).int(seen.map_or(-1, |consumer| consumer.active_ms as i64));
-        field("pel-count", out).int(of_it.len() as i64);
-        field("pending", out).array(of_it.len().min(most));
-        for pending in of_it.iter().take(most) {
+        field("pel-count", out).int(count as i64);
+        field("pending", out).array(of_it.len());
+        for pending in of_it {
             out.array(3);
             write_id(pending.id, out);
             out.int(pending.delivered_ms as i64);

@@ -54,7 +54,7 @@ pub struct Options {
     aggregate: Aggregate,
     scores: bool,
     /// Of ZINTERCARD.
-    limit: usize,
+    pub limit: usize,
 }
 
 impl Options {
@@ -305,6 +305,11 @@ fn difference<'a>(owner: &'a Owner, sources: &[Source<'a>]) -> Vec<Scored<'a>> {
     for source in &sources[1..] {
         if left.is_empty() {
             break;
+        }
+        if matches!(source, Source::Large(_)) && source.len(owner) > left.len() {
+            let scores = source.table(owner);
+            left.retain(|member, _| scores.get(owner, member).is_none());
+            continue;
         }
         source.each(owner).for_each(|(_, member)| {
             left.remove(member);

@@ -195,14 +195,15 @@ fn are_different<N: AsRef<[u8]>>(members: &[N]) -> bool {
 pub fn take_ranks(
     owner: &mut Owner,
     key: &[u8],
+    mut room: protocol::reply::ReplyRoom,
     choose: impl FnOnce(usize) -> Range<usize>,
 ) -> Result<Vec<(f64, Vec<u8>)>, Fail> {
     let taken = look(owner, key, |ranked| {
         let ranks = choose(ranked.count());
-        let mut taken = Vec::with_capacity(ranks.len());
-        ranked.each(ranks, false, |(score, member)| taken.push((score, member.to_vec())));
-        taken
-    })?;
+        let (mut taken, count) = (Vec::new(), ranks.len());
+        ranked.each(ranks, false, |(score, member)| taken.extend(room.copy(member).map(|member| (score, member))));
+        (taken.len() == count).then_some(taken).ok_or(protocol::Refused::ReplyTooLarge)
+    })??;
     if !taken.is_empty() {
         let members: Vec<&[u8]> = taken.iter().map(|(_, member)| member.as_slice()).collect();
         remove_members(owner, key, &members)?;

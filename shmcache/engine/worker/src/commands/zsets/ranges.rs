@@ -21,7 +21,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     };
     let bounds = Bounds::parse(by, args[2], args[3])?;
     let ranks = look(owner, args[1], |ranked| bounds.ranks(ranked))?;
-    let gone = take_ranks(owner, args[1], |_| ranks)?;
+    let gone = take_ranks(owner, args[1], protocol::reply::ReplyRoom::UNLIMITED, |_| ranks)?;
     out.int(gone.len() as i64);
     Ok(())
 }

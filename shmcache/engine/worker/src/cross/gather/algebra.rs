@@ -10,7 +10,7 @@ use crate::cross::Answer;
 use crate::owner::Owner;
 use crate::rdb::writing::Writing;
 use crate::rdb::Payload;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::scores::score_arg;
 use protocol::table::{Spec, WRITE};
 use protocol::{Args, Fail};
@@ -20,12 +20,18 @@ use shm::name_sets::NameSet;
 
 /// Members that one request looks up.
 const PROBE_MEMBERS_MAX: usize = 1_000;
+const PAGE_MEMBERS_MAX: usize = 4 * PROBE_MEMBERS_MAX;
 /// A lookup costs about as much as copying this many members.
 const PROBE_COST: usize = 4;
 
 pub fn sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let (operation, keys, limit) = sets::algebra::parse(spec.command, args)?;
-    let sources = fetch(owner, keys, &vec![Kind::Set; keys.len()], operation)?;
+    let kinds = vec![Kind::Set; keys.len()];
+    let sizes = sizes_of(owner, keys, &kinds)?;
+    if let Some(limit) = limit.filter(|&limit| sizes.iter().all(|&size| size > limit)) {
+        return count_common(owner, keys, &kinds, &sizes, limit).map(|count| out.int(count as i64));
+    }
+    let sources = fetch(owner, spec, keys, &kinds, sizes, operation)?;
     let mut all = sources.iter().map(|(_, members)| members.iter().map(|(_, name)| &name[..]));
     let members: Vec<&[u8]> = if operation == Operation::Union {
         let mut seen = NameSet::default();
@@ -70,7 +76,11 @@ pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl S
     });
     let kinds: Vec<Kind> = kinds.collect::<Result<_, _>>()?;
     let options = request.options()?;
-    let fetched = fetch(owner, request.keys, &kinds, request.operation)?;
+    let sizes = sizes_of(owner, request.keys, &kinds)?;
+    if sizes.iter().all(|&size| size > options.limit) {
+        return count_common(owner, request.keys, &kinds, &sizes, options.limit).map(|count| out.int(count as i64));
+    }
+    let fetched = fetch(owner, spec, request.keys, &kinds, sizes, request.operation)?;
     let sources: Vec<Source> = fetched
         .iter()
         .map(|(size, members)| Source::Fetched(*size, members))
@@ -100,16 +110,64 @@ pub fn select(owner: &mut Owner, read: &Args) -> Result<Vec<Member>, Fail> {
     probe(owner, read[1], Kind::Zset, &strings(&found).collect::<Vec<_>>())
 }
 
-/// The size of each source, and those of its members that can affect the result.
-fn fetch(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind], operation: Operation) -> Result<Vec<(usize, Vec<Member>)>, Fail> {
+fn sizes_of(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind]) -> Result<Vec<usize>, Fail> {
     let counts = keys
         .iter()
         .zip(kinds)
         .map(|(&key, &kind)| vec![if kind == Kind::Set { &b"SCARD"[..] } else { b"ZCARD" }, key]);
-    let sizes: Vec<usize> = each(owner, counts.collect())?
+    Ok(each(owner, counts.collect())?
         .iter()
         .map(|size| size.int() as usize)
-        .collect();
+        .collect())
+}
+
+/// The size of an intersection, up to `limit`. The smallest source is read in pages, which double, until that is reached.
+fn count_common(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind], sizes: &[usize], limit: usize) -> Result<usize, Fail> {
+    let base = (0..keys.len()).min_by_key(|&at| sizes[at]).unwrap_or(0);
+    let (key, shard) = (keys[base], owner.shard_of(keys[base]));
+    let (mut count, mut cursor, mut page) = (0, b"0".to_vec(), limit.min(PAGE_MEMBERS_MAX));
+    let mut read = 0;
+    while count < limit && read < sizes[base] {
+        let found = if kinds[base] == Kind::Set {
+            // No member comes twice, because the shard is locked.
+            let step = owner.at(shard, &[b"SSCAN", key, &cursor, b"COUNT", page.to_string().as_bytes()])?;
+            let Answer::Array(mut step) = step else { break };
+            let (Some(found), Some(Answer::Bytes(next))) = (step.pop(), step.pop()) else {
+                break;
+            };
+            cursor = next;
+            found
+        } else {
+            let (first, last) = (read.to_string(), (read + page - 1).to_string());
+            owner.at(shard, &[b"ZRANGE", key, first.as_bytes(), last.as_bytes()])?
+        };
+        let mut members: Vec<Vec<u8>> = strings(&found).map(<[u8]>::to_vec).collect();
+        read = if kinds[base] == Kind::Set && cursor == b"0" {
+            sizes[base]
+        } else {
+            read + members.len().max(1)
+        };
+        for at in (0..keys.len()).filter(|&at| at != base) {
+            let names: Vec<&[u8]> = members.iter().map(|name| &name[..]).collect();
+            members = probe(owner, keys[at], kinds[at], &names)?
+                .into_iter()
+                .map(|(_, name)| name)
+                .collect();
+        }
+        (count, page) = (count + members.len(), (2 * page).min(PAGE_MEMBERS_MAX));
+    }
+    Ok(count.min(limit))
+}
+
+/// The size of each source, and those of its members that can affect the result.
+fn fetch(
+    owner: &mut Owner,
+    spec: &Spec,
+    keys: &[&[u8]],
+    kinds: &[Kind],
+    sizes: Vec<usize>,
+    operation: Operation,
+) -> Result<Vec<(usize, Vec<Member>)>, Fail> {
     let base = match operation {
         Operation::Union => (0..keys.len()).max_by_key(|&at| sizes[at]),
         Operation::Intersection => (0..keys.len()).min_by_key(|&at| sizes[at]),
@@ -118,7 +176,14 @@ fn fetch(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind], operation: Operation
     let base = base.unwrap_or(0);
     let (whole, probed): (Vec<usize>, Vec<usize>) = (0..keys.len()).partition(|&at| sizes[at] <= sizes[base] * PROBE_COST);
     let mut members = vec![Vec::new(); keys.len()];
-    let dumps = each(owner, whole.iter().map(|&at| vec![&b"DUMP"[..], keys[at]]).collect())?;
+    let mut room = ReplyRoom::UNLIMITED;
+    if operation == Operation::Union && spec.flags & WRITE == 0 {
+        // The reply has the members of each source, perhaps without their scores.
+        room = ReplyRoom(sizes.iter().map(|size| owner.reply_room().0 + size * size_of::<f64>()).sum());
+    }
+    let dumps = owner.for_reply(room, |owner| {
+        each(owner, whole.iter().map(|&at| vec![&b"DUMP"[..], keys[at]]).collect())
+    })?;
     for (at, dump) in whole.into_iter().zip(dumps) {
         let Answer::Bytes(dump) = dump else { continue };
         Payload::open(&dump, owner.granted_bytes().max(owner.instance_bytes()) as usize)?.visit(&mut |name, value, _| {

@@ -1,4 +1,4 @@
-//! Geospatial searches, SORT without patterns, and BITOP across shards: each source is read in its own shard, and the destination is only written.
+//! Geospatial searches, SORT and BITOP across shards: each source is read in its own shard, and the destination is only written.
 
 use super::algebra::{encode, probe, select, store, strings};
 use super::each;
@@ -7,7 +7,7 @@ use crate::commands::strings::bits;
 use crate::cross::Answer;
 use crate::owner::Owner;
 use crate::rdb::writing::Writing;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail};
 use reads::geo_search::Query;
@@ -46,15 +46,43 @@ pub fn sort(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) ->
     options.order_sets(owner.in_script(), || {
         Ok(owner.at(shard, &[b"TYPE", key])? == Answer::Status("set".into()))
     })?;
-    let found = options.as_read(key, |read| owner.at(shard, read))?;
+    let room = options.room_for_elements(owner);
+    let found = options.as_read(key, |read| owner.for_reply(room, |owner| owner.at(shard, read)))?;
+    let elements = strings(&found).map(<[u8]>::to_vec).collect();
+    drop(found);
+    let values = options.apply_patterns(owner, elements, look_up)?;
     let Some(target) = options.store else {
-        found.write(out);
+        sort::write(values, out);
         return Ok(());
     };
     let mut list = Writing::new(Kind::List, 0, false);
-    strings(&found).for_each(|element| list.put(&[], element, 0));
-    drop(found);
+    values
+        .into_iter()
+        .for_each(|value| list.put(&[], &value.unwrap_or_default(), 0));
     store(owner, spec, target, (list.count() as usize, list.finish()), out)
+}
+
+/// A `sort::LookUp` that sends each shard one request, or two for the fields of hashes.
+fn look_up(owner: &mut Owner, keys: &[&[u8]], field: Option<&[u8]>, room: &mut ReplyRoom) -> Result<sort::Values, Fail> {
+    owner.check_served(keys.iter().copied())?;
+    let (mut values, mut places) = (vec![None; keys.len()], Vec::from_iter(0..keys.len()));
+    if field.is_some() {
+        let types = each(owner, keys.iter().map(|&key| vec![&b"TYPE"[..], key]).collect())?;
+        places.retain(|&at| matches!(&types[at], Answer::Status(name) if name == "hash"));
+    }
+    // Unlike GET, MGET answers nil for another type.
+    let read = |&at: &usize| field.map_or_else(|| vec![&b"MGET"[..], keys[at]], |field| vec![b"HGET", keys[at], field]);
+    let answers = owner.for_reply(*room, |owner| each(owner, places.iter().map(read).collect()))?;
+    for (at, mut answer) in places.into_iter().zip(answers) {
+        if let Answer::Array(one) = &mut answer {
+            answer = one.pop().unwrap_or(Answer::Nil);
+        }
+        if let Answer::Bytes(value) = answer {
+            room.take(value.len())?;
+            values[at] = Some(value);
+        }
+    }
+    Ok(values)
 }
 
 pub fn bitop(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {

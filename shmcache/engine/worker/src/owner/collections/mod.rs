@@ -7,6 +7,7 @@ mod chunk;
 mod collection_table;
 pub(super) mod collection_tombstones;
 mod compact_form;
+mod consumers;
 pub(super) mod dropped;
 mod garbage;
 pub mod hidden_roots;
@@ -73,6 +74,7 @@ impl Collection {
 pub struct Collections {
     by_id: CollectionTable<Collection>,
     blocks: Blocks,
+    consumers: consumers::Consumers,
     dying: VecDeque<CollectionId>,
     /// When rootless collections were looked for last, unix ms.
     searched_ms: u64,
@@ -308,16 +310,19 @@ impl Collections {
         }
         let to = to.map(|at| item_at(map, at));
         let from = from.map(|at| (sort_at(map, at), at));
+        let mut replaced = None;
         let is_empty = self.edit(id, |editor| {
             if let Some((sort, at)) = from.filter(|&(sort, _)| to.is_none_or(|to| to.sort != sort)) {
                 let (position, there) = editor.order().find(sort, name_at(map, at), |at| name_at(map, at));
                 if there {
+                    replaced = editor.order().get(position);
                     editor.remove(position);
                 }
             }
             if let Some(to) = to {
                 let (position, there) = editor.order().find(to.sort, name_at(map, to.at()), |at| name_at(map, at));
                 if there {
+                    replaced = editor.order().get(position);
                     editor.set(position, to);
                 } else {
                     editor.insert(position, to);
@@ -325,6 +330,9 @@ impl Collections {
             }
             editor.list.is_empty()
         });
+        if !self.consumers.is_empty() && meta_at(map, any).kind_code() == Kind::StreamPart as u8 {
+            self.consumers.follow(map, id, replaced.map(Item::at), to.map(Item::at));
+        }
         if to.is_some() {
             self.by_id.get_or_default(id).fed_ms = now_ms;
         } else if is_empty && self.roots(id).is_empty() {
@@ -334,6 +342,7 @@ impl Collections {
 
     /// Some of all parts that there are, in any order. They replace what was known of their collections. `sort_learned` must follow.
     pub fn learn(&mut self, map: &OwnerMap, parts: &[u64], now_ms: u64) {
+        self.consumers.forget_pending();
         let mut forgotten = PrivateVec::default();
         for (number, &at) in parts.iter().enumerate() {
             if let Some(&next) = parts.get(number + PARTS_AHEAD) {
@@ -582,6 +591,6 @@ impl Owner {
         if parts != self.tally.parts || parts != self.collections.blocks.item_count() {
             return Err(format!("{parts} parts in order, {} by count", self.tally.parts));
         }
-        Ok(())
+        self.verify_consumers()
     }
 }

@@ -388,6 +388,11 @@ impl Owner {
         self.remove_part(large, &Part::Consumer(group, name).name())
     }
 
+    pub fn consumer_count(&mut self, large: &Large, group: &[u8]) -> usize {
+        let prefix = prefix_of(CONSUMER, group);
+        self.ranks_between(large, &prefix, &behind(prefix.clone())).len()
+    }
+
     /// Names of a group's consumers, in order.
     pub fn consumers(&mut self, large: &Large, group: &[u8]) -> Vec<Vec<u8>> {
         let prefix = prefix_of(CONSUMER, group);

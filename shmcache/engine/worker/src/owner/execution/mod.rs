@@ -6,6 +6,7 @@ pub(super) mod needed;
 mod operands;
 
 use super::Owner;
+use protocol::reply::ReplyRoom;
 
 #[derive(Default)]
 pub(super) struct Execution {
@@ -16,6 +17,7 @@ pub(super) struct Execution {
     gathers: bool,
     is_committing: bool,
     event: u8,
+    reply_room: ReplyRoom,
     needed: needed::Needed,
     operands: operands::Operands,
     lately: expecting::Lately,
@@ -31,6 +33,29 @@ impl Owner {
     #[inline]
     pub(crate) fn set_event(&mut self, event: u8) {
         self.execution.event = event;
+    }
+
+    /// For the running command. A write checks it before it changes anything, unless its reply is one value.
+    #[inline]
+    pub(crate) fn reply_room(&self) -> ReplyRoom {
+        self.execution.reply_room
+    }
+
+    #[inline]
+    pub(crate) fn room_for_pops(&self, count: usize) -> ReplyRoom {
+        if count > 1 {
+            self.reply_room()
+        } else {
+            ReplyRoom::UNLIMITED
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn with_reply_room<T>(&mut self, room: ReplyRoom, work: impl FnOnce(&mut Owner) -> T) -> T {
+        let outer = std::mem::replace(&mut self.execution.reply_room, room);
+        let result = work(self);
+        self.execution.reply_room = outer;
+        result
     }
 
     /// See `log::RUNNING`.

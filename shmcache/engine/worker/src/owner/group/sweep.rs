@@ -169,7 +169,7 @@ impl Owner {
                 self.empty_at_peers(database, sweep.scope(), sweep.stamp);
             }
         }
-        let mut names = Names::default();
+        let mut names = Names::within(protocol::reply::ReplyRoom::UNLIMITED);
         self.each_swept(sweep, |key, _| names.push(key));
         match sweep.action {
             Action::Swap(first, second) => self.swap(sweep, &names, [prefix(first), prefix(second)]),

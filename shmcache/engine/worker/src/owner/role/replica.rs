@@ -21,6 +21,7 @@ impl Owner {
             self.role.fence.note_promotion(stamp);
             self.role.displacing = None;
             self.note_loaded_data();
+            self.take_over_consumers();
             self.evict_excess_gradually();
             if self.role.node == 0 {
                 // A promotion ends the full sync, so its walks no longer keep the index from shrinking.

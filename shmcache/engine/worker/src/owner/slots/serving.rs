@@ -104,6 +104,7 @@ impl Owner {
         if !gained.is_empty() {
             self.note_gained_slots(&gained);
             self.keep_slots(&gained);
+            self.take_over_consumers();
             self.collections.release_foreign();
             // The copy is complete, so none of its roots is on its way.
             match (self.walk.is_none(), self.is_replica()) {
