@@ -331,6 +331,8 @@ class Port:
     def take_arrivals(self) -> list[tuple[Any, ...]]:
         """The connections that Python does not know yet: see `gateway.clients.Arrival`."""
     def set_session(self, id: int, resp3: bool, is_monitor: bool, needs_login: bool, rights: bytes | None) -> None: ...
+    def blocking_command(self, id: int) -> list[bytes]:
+        """The unanswered one, with keys as they are stored; empty if there is none."""
     def set_reads_stale(self, id: int, reads_stale: bool) -> None: ...
     def reset(self, id: int) -> None: ...
     def mute(self, id: int, is_muted: bool | None) -> None:
@@ -637,7 +639,7 @@ class Router:
     def fileno(self) -> int:
         """Readable while there are events."""
     def take_events(self) -> list[tuple[str, Any]]:
-        """Each is a kind and its subject, as in `net::router::Event`. That of `asked` is the message and its CURVE key."""
+        """Each is a kind and its subject, as in `net::router::Event`. `asked` and `write` have the message and its CURVE key."""
     def set_view(self, **view: Any) -> None:
         """The fields of `net::router::View`, with the packed `slots`, and `cluster` as a tuple."""
     def expire_view(self) -> None:
@@ -659,6 +661,11 @@ class Router:
         """Once for each event `write`, with header and payload if the client gets a reply."""
     def take_heard(self, socket: int) -> tuple[list[int], bool]:
         """The connections by which messages have come since the last call, and whether another one waits."""
+    def revoke(self, socket: int, keys: frozenset[bytes]) -> list[int]:
+        """Ignore exactly these CURVE keys from now on, and end their waiting requests.
+
+        Returns the descriptors that they have used since the last call.
+        """
     def counts(self) -> list[tuple[int, int, int, int, int]]:
         """By thread: requests, replies, refusals, outstanding requests, and those that wait for a worker."""
     def begin_close(self) -> None:
@@ -1813,6 +1820,8 @@ class HubCore:
     def take_requests(self) -> list[tuple[int, list[bytes]]]:
         """The side and the frames of each message that `serve` has left to Python."""
     def take_heard(self, side: int) -> tuple[list[int], bool]:
+        """As of `Router`."""
+    def revoke(self, side: int, keys: frozenset[bytes]) -> list[int]:
         """As of `Router`."""
     def take_sent(self) -> list[tuple[bytes, int, int]]:
         """For each topic, the bytes of its frames and of the largest. Empty before `unchecked_bytes` in all."""

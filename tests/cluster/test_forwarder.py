@@ -125,11 +125,11 @@ class Replica:
                     result = [self.outcome for _ in ids] or {"us": self.now_us + AHEAD_US, **self.hello}
                     wire.take(control.reply(result, frames.request_id_of(header)))
 
-    def write(self, number, *, route=(b"client",), tag=0, has_deadline=True):
+    def write(self, number, *, route=(b"client",), tag=0, has_deadline=True, key=b""):
         deadline_us = self.now_us + 30_000 * MS if has_deadline else 0
         header = frames.pack_header(frames.HOST_CLOCK, 0, tag, number, deadline_us)
         self.outstanding += 1
-        self.upstream.write([*route, header, codec.encode_commands([("INCR", "n")])])
+        self.upstream.write([*route, header, codec.encode_commands([("INCR", "n")])], key)
 
     def outcomes(self):
         """By request id: "OK", or the type of the error."""
@@ -186,6 +186,16 @@ def test_a_failover_from_a_frozen_primary_sends_nothing_twice():
     new.answer()
     assert replica.outcomes() == {1: OutcomeUnknown, 2: "OK", 3: StalePlan}
     assert replica.outstanding == 0
+
+
+def test_a_waiting_write_of_a_revoked_key_is_not_sent():
+    replica = Replica()
+    replica.follow(Primary("", term=b"none"))
+    replica.write(1, key=b"gone")
+    replica.write(2, key=b"kept")
+    replica.upstream.revoke(frozenset({b"gone"}))
+    replica.follow(B)
+    assert (len(replica.wires[-1].writes), [*replica.outcomes()], replica.outstanding) == (1, [1], 1)
 
 
 def test_a_former_primary_that_lives_still_answers():

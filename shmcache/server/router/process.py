@@ -203,7 +203,7 @@ class Router:
             if kind == "asked":
                 self._questions.decide(*subject)
             elif kind == "write":
-                self._upstream.write(subject)
+                self._upstream.write(*subject)
             elif kind == "lost":
                 self._workers.note_lost(subject)
 

@@ -33,8 +33,8 @@ class Upstream:
         self._forwarder = Forwarder(connect, replication, finish, lambda: round(clock() * 1e6))
         self.forwards = False
         """Whether writes belong here."""
-        self._backlog: deque[tuple[float, Message]] = deque()
-        """With the monotonic time at which each is refused."""
+        self._backlog: deque[tuple[float, Message, bytes]] = deque()
+        """With the monotonic time at which each is refused, and its CURVE key."""
         self._backlog_bytes = 0
 
     @property
@@ -58,7 +58,7 @@ class Upstream:
             self.forwards = self._forwarder.is_active
             self._review()
 
-    def write(self, message: Message) -> None:
+    def write(self, message: Message, key: bytes = b"") -> None:
         """The thread may have passed it on just before a role change."""
         header = frames.unpack_header(message[-2])
         epoch = self._cluster.memory().state.epoch if self._cluster else None
@@ -74,7 +74,7 @@ class Upstream:
         elif self._backlog_bytes + len(message[-1]) > ROUTER_BACKLOG_BYTES_MAX:
             self._refuse(message, *_UNREACHED)
         else:
-            self._backlog.append((self._clock() + self._wait_s, message))
+            self._backlog.append((self._clock() + self._wait_s, message, key))
             self._backlog_bytes += len(message[-1])
 
     def tick(self) -> None:
@@ -93,6 +93,14 @@ class Upstream:
         if self._backlog and self._forwarder.is_ready:
             self._review()
 
+    def revoke(self, keys: frozenset[bytes]) -> None:
+        """Refuse the waiting writes of these keys."""
+        waiting, self._backlog = self._backlog, deque(one for one in self._backlog if one[2] not in keys)
+        for _, message, key in waiting:
+            if key in keys:
+                self._backlog_bytes -= len(message[-1])
+                self._refuse(message, *_UNREACHED)
+
     def close(self) -> None:
         self._forwarder.close()
         self.forwards = False
@@ -101,8 +109,8 @@ class Upstream:
     def _review(self) -> None:
         """The primary may be another one than the waiting writes were planned for."""
         waiting, self._backlog, self._backlog_bytes = self._backlog, deque(), 0
-        for _, message in waiting:
-            self.write(message)
+        for _, message, key in waiting:
+            self.write(message, key)
 
     def _refuse(self, message: Message, code: str, text: str) -> None:
         self._finish(message[:-2], frames.request_id_of(message[-2]), None)

@@ -101,6 +101,10 @@ impl PyHubCore {
         self.0.remote.controls.take_heard(side)
     }
 
+    fn revoke(&mut self, side: u8, keys: net::router::Keys) -> Vec<RawFd> {
+        self.0.remote.controls.revoke(side, &keys)
+    }
+
     fn take_sent(&mut self) -> Vec<(Vec<u8>, usize, usize)> {
         self.0.remote.take_sent()
     }

@@ -397,6 +397,11 @@ impl PyPort {
         });
     }
 
+    fn blocking_command(&self, py: Python, id: u64) -> Request {
+        self.change(py, id, |connection, _| connection.blocking_command())
+            .unwrap_or_default()
+    }
+
     fn set_reads_stale(&self, py: Python, id: u64, reads_stale: bool) {
         self.change(py, id, |connection, _| connection.reads_stale = reads_stale);
     }

@@ -4,7 +4,7 @@ use crate::convert::{owned_fd, slot_table, zmq_socket};
 use crate::errors::EngineError;
 use crate::pages::PyPages;
 use crate::reading::reader::PyReader;
-use net::router::{Cluster, Event, Limits, Loop, Outcome, Plan, Request, Route, SessionLimits, Shared, Thread, View};
+use net::router::{Cluster, Event, Keys, Limits, Loop, Outcome, Plan, Request, Route, SessionLimits, Shared, Thread, View};
 use protocol::lines::{Header, Line};
 use protocol::Fail;
 use pyo3::prelude::*;
@@ -170,7 +170,7 @@ impl PyRouter {
     fn take_events(&self, py: Python) -> PyResult<Vec<Py<PyAny>>> {
         let row = |event| match event {
             Event::Asked(request) => ("asked", (frames_of(py, &request)?, PyBytes::new(py, &request.curve_key))).into_py_any(py),
-            Event::Write(request) => ("write", frames_of(py, &request)?).into_py_any(py),
+            Event::Write(request) => ("write", (frames_of(py, &request)?, PyBytes::new(py, &request.curve_key))).into_py_any(py),
             Event::Lost(thread, shard) => ("lost", (thread, shard)).into_py_any(py),
             Event::Retired => ("retired", py.None()).into_py_any(py),
             Event::Stale => ("stale", py.None()).into_py_any(py),
@@ -308,6 +308,13 @@ impl PyRouter {
 
     fn take_heard(&self, py: Python, socket: u8) -> PyResult<(Vec<i32>, bool)> {
         self.at_socket(py, socket, |state| state.routing.outlet.take_heard(socket))
+    }
+
+    fn revoke(&self, py: Python, socket: u8, keys: Keys) -> PyResult<Vec<i32>> {
+        self.at_socket(py, socket, |state| {
+            state.routing.revoke(&keys);
+            state.routing.outlet.revoke(socket, &keys)
+        })
     }
 
     fn counts(&self, py: Python) -> Vec<(u64, u64, u64, u64, u64)> {

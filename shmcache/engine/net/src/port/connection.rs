@@ -8,7 +8,7 @@ use super::rows::Row;
 use super::stream::{empty, Buffer, Stream};
 use super::tracking::{Notice, Tracking};
 use super::transactions::{Step, Transaction};
-use super::units::Queue;
+use super::units::{read_command, Kind, Queue, State};
 use super::{rows, tls, Context, Event, Question, Request};
 use hashlink::LinkedHashSet;
 use permits::layout::Traffic;
@@ -279,6 +279,14 @@ impl Connection {
             Some(unit) if self.is_parked() => self.queue.keys_of(unit),
             _ => Vec::new(),
         }
+    }
+
+    /// Its unanswered blocking command, with keys as they are stored. Empty if there is none.
+    pub fn blocking_command(&self) -> Request {
+        let mut units = self.queue.units.iter();
+        let unit = units.rposition(|unit| unit.kind == Kind::Blocking && !matches!(unit.state, State::Done(_)));
+        let words = unit.map(|unit| read_command(self.queue.body(unit)));
+        words.iter().flatten().map(|word| word.to_vec()).collect()
     }
 
     pub fn pending(&self) -> usize {

@@ -5,7 +5,8 @@ use super::View;
 use protocol::decode::{Batch, Decoder};
 use protocol::lines::header as fields;
 use protocol::number::parse_int;
-use protocol::{resolve, Fail};
+use protocol::reply::Sink;
+use protocol::{resolve, Args, Fail};
 use shm::clock::{boot_us, monotonic_us};
 use shm::layout::MAX_KEY_BYTES;
 use shm::served::{LEASE_UNTIL_AT, SERVED_SERIAL_AT};
@@ -99,10 +100,41 @@ pub fn is_waiter(request: &Request) -> bool {
     let may_wait = flags & (fields::TRANSACTION | fields::READ_ONLY | fields::CONTROL | fields::SCRIPTS) == 0
         && payload.len() <= 2 * MAX_KEY_BYTES
         && end.windows(4).any(|word| word.eq_ignore_ascii_case(b"WAIT"));
-    may_wait && wait_ms(flags, payload).is_some_and(|ms| ms > 0)
+    may_wait && with_command(flags, payload, wait_ms).is_some_and(|ms| ms > 0)
 }
 
-fn wait_ms(flags: u8, payload: &[u8]) -> Option<i64> {
+/// The request that ends a waiter's wait, in case its CURVE key is revoked.
+pub fn withdrawal(waiter: &Request) -> Option<Box<Request<'static>>> {
+    if waiter.curve_key.is_empty() {
+        return None;
+    }
+    let mut payload = Vec::new();
+    with_command(waiter.flags(), &waiter.payload, |args| {
+        payload.array(1);
+        payload.array(5);
+        payload.status("LEAVE");
+        let words: [&[u8]; 4] = [args.get(1)?, b"0", b"HOLDER", args.get(2)?];
+        words.iter().for_each(|word| payload.bytes(word));
+        Some(())
+    })?;
+    // With the waiter's id, it would count as a copy of the waiter.
+    let mut header = fields::renumbered(waiter.header, !waiter.id());
+    header[1] &= !fields::OPTIONS;
+    header[16..].fill(0);
+    Some(Box::new(Request {
+        route: waiter.route.clone(),
+        header,
+        payload: payload.into(),
+        curve_key: waiter.curve_key.to_vec().into(),
+    }))
+}
+
+fn wait_ms(args: &Args) -> Option<i64> {
+    parse_int(args[resolve(args).ok()?.option_at(args, "WAIT")?])
+}
+
+/// None unless the payload is one command.
+fn with_command<T>(flags: u8, payload: &[u8], read: impl FnOnce(&Args) -> Option<T>) -> Option<T> {
     let mut decoder = Decoder { data: payload, at: 0 };
     if flags & fields::OPTIONS != 0 {
         decoder.value().ok()?;
@@ -111,5 +143,5 @@ fn wait_ms(flags: u8, payload: &[u8]) -> Option<i64> {
         .ok()
         .filter(|batch| batch.count() == 1)?;
     let args = batch.args(0);
-    parse_int(args[resolve(&args).ok()?.option_at(&args[..], "WAIT")?])
+    read(&args)
 }

@@ -13,6 +13,8 @@ pub struct Sent {
     pub route: Route,
     pub id: u64,
     pub is_waiter: bool,
+    /// See `checks::withdrawal`.
+    pub withdrawal: Option<Box<Request<'static>>>,
     /// The line's position behind it.
     pub end: u64,
 }
@@ -94,13 +96,10 @@ impl Lane {
         self.backlog.pop_front().inspect(|waiting| self.note_left(&waiting.request))
     }
 
-    /// Take a client's requests out of the backlog.
-    pub fn withdraw(&mut self, client: &[u8]) -> VecDeque<Waiting> {
+    /// Take some requests out of the backlog.
+    pub fn withdraw(&mut self, is_meant: impl Fn(&Request) -> bool) -> VecDeque<Waiting> {
         let own: VecDeque<Waiting>;
-        (own, self.backlog) = self
-            .backlog
-            .drain(..)
-            .partition(|waiting| *waiting.request.route.client == *client);
+        (own, self.backlog) = self.backlog.drain(..).partition(|waiting| is_meant(&waiting.request));
         own.iter().for_each(|waiting| self.note_left(&waiting.request));
         own
     }

@@ -57,7 +57,7 @@ fn header_fault(header: &Header) -> Option<String> {
     (slot > fields::SLOT_MAX).then(|| format!("slot {slot} is not in 0..{}", fields::SLOT_MAX))
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Request<'a> {
     pub route: Route,
     pub header: Header,

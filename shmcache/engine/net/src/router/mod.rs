@@ -19,7 +19,7 @@ pub(crate) use message::{Outlet, FRAMES_MAX};
 pub use message::{Payload, Request, Route};
 pub use routing::Counts;
 pub use sessions::{is_token, Outcome, SessionLimits};
-pub use sockets::Listeners;
+pub use sockets::{Keys, Listeners};
 pub use thread::{Loop, Thread};
 
 use crate::sharing::EventQueue;

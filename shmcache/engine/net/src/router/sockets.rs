@@ -4,9 +4,12 @@ use super::message::{Client, Outlet, Payload, Route, FRAMES_MAX};
 use protocol::lines::Header;
 use protocol::zmq::{Frame, Socket};
 use shm::name_sets::IdHasher;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasherDefault;
 use std::os::fd::RawFd;
+
+/// Public CURVE keys, in Z85.
+pub type Keys = HashSet<Vec<u8>>;
 
 pub struct Listener {
     /// Unique in the process.
@@ -16,16 +19,24 @@ pub struct Listener {
     pub is_due: bool,
     /// The descriptors of the connections by which messages have come (`network/unfinished.py`).
     pub heard: HashSet<u64, BuildHasherDefault<IdHasher>>,
+    /// The key of each descriptor's latest message. libzmq tells a connection's key in no other way.
+    keys: HashMap<u64, Vec<u8>, BuildHasherDefault<IdHasher>>,
+    revoked: Keys,
 }
 
 impl Listener {
-    /// The sender of the next message, whose first frame is its identity.
+    /// The sender of the next message, whose first frame is its identity. None also for a revoked key's message.
     pub fn receive(&mut self, frames: &mut Vec<Frame>) -> Option<Client> {
         self.is_due = self.socket.receive(frames, FRAMES_MAX + 1, false);
         let mut client = Client::from_slice(frames.first().filter(|_| self.is_due)?);
         client.push(self.number);
-        self.heard.extend(frames.last()?.source().map(|fd| fd as u64));
-        Some(client)
+        let last = frames.last()?;
+        let (fd, key) = (last.source().map(|fd| fd as u64), last.user_id());
+        self.heard.extend(fd);
+        if let Some(fd) = fd.filter(|_| !key.is_empty()) {
+            key.clone_into(self.keys.entry(fd).or_default());
+        }
+        (!self.revoked.contains(key)).then_some(client)
     }
 }
 
@@ -39,6 +50,8 @@ impl Listeners {
             socket,
             is_due: true,
             heard: HashSet::default(),
+            keys: HashMap::default(),
+            revoked: Keys::new(),
         });
     }
 
@@ -56,6 +69,16 @@ impl Listeners {
             listener.heard.drain().map(|fd| fd as RawFd).collect(),
             listener.socket.has_message(),
         )
+    }
+
+    /// Drop the messages of exactly these keys from now on. Returns the descriptors that they have used since the last call.
+    pub fn revoke(&mut self, socket: u8, revoked: &Keys) -> Vec<RawFd> {
+        let Some(listener) = self.numbered(socket) else {
+            return Vec::new();
+        };
+        listener.revoked.clone_from(revoked);
+        let used = listener.keys.extract_if(|_, key| revoked.contains(key));
+        used.map(|(fd, _)| fd as RawFd).collect()
     }
 
     pub fn numbered(&mut self, number: u8) -> Option<&mut Listener> {

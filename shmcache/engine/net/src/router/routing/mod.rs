@@ -11,7 +11,7 @@ use super::clients::{Clients, State};
 use super::lanes::Lane;
 use super::message::{Client, Outlet, Request, Route};
 use super::sessions::{is_token, Sessions};
-use super::{Event, Shared, View};
+use super::{Event, Keys, Shared, View};
 use protocol::bundle;
 use protocol::lines::{header as fields, Header};
 use protocol::sockets::Alarm;
@@ -46,6 +46,8 @@ enum Phase {
     Closed,
 }
 
+type Forwarded = (bool, Option<Box<Request<'static>>>);
+
 pub struct Routing<O> {
     pub outlet: O,
     pub counts: Counts,
@@ -65,8 +67,8 @@ pub struct Routing<O> {
     lanes: Vec<Lane>,
     /// The lanes that may have work. A turn visits only these, so its cost does not grow with the number of workers.
     active: Vec<usize>,
-    /// The writes that Python has for the primary: of each copy, whether it is a waiter.
-    forwarded: HashMap<(Route, u64), Vec<bool>>,
+    /// The writes that Python has for the primary: of each copy, whether it is a waiter, and its withdrawal.
+    forwarded: HashMap<(Route, u64), Vec<Forwarded>>,
     collections: Collections,
     late: Vec<(Route, Header)>,
 }
@@ -340,13 +342,29 @@ impl<O: Outlet> Routing<O> {
         }
     }
 
+    /// End the requests of these keys that wait: for their turn, for a worker to start, or for a lock or lease.
+    pub fn revoke(&mut self, revoked: &Keys) {
+        let is_revoked = |request: &Request| revoked.contains(&*request.curve_key);
+        for client in &self.deferring {
+            let state = self.clients.state(client);
+            state.deferred.retain(|request| !is_revoked(request));
+            state.deferred_bytes = state.deferred.iter().map(|request| request.payload.len()).sum();
+        }
+        self.withdraw(is_revoked, "the key was revoked");
+        let sent = self.lanes.iter().flat_map(|lane| lane.sent.values());
+        let forwarded = self.forwarded.values().flatten();
+        let all = sent.map(|sent| &sent.withdrawal).chain(forwarded.map(|copy| &copy.1));
+        let due: Vec<_> = all.flatten().filter(|request| is_revoked(request)).cloned().collect();
+        due.into_iter().for_each(|request| self.admit(*request));
+    }
+
     // --- to the primary ---
 
     fn forward(&mut self, request: Request, is_waiter: bool) {
         self.forwarded
             .entry((request.route.clone(), request.id()))
             .or_default()
-            .push(is_waiter);
+            .push((is_waiter, is_waiter.then(|| checks::withdrawal(&request)).flatten()));
         self.shared.events.push(Event::Write(request.into_owned()));
     }
 
@@ -354,7 +372,7 @@ impl<O: Outlet> Routing<O> {
     pub fn finish(&mut self, route: &Route, id: u64) {
         let key = (route.clone().with_envelope(&[]), id);
         let Some(copies) = self.forwarded.get_mut(&key) else { return };
-        let is_waiter = copies.pop().expect("an empty list is removed");
+        let (is_waiter, _) = copies.pop().expect("an empty list is removed");
         if copies.is_empty() {
             self.forwarded.remove(&key);
         }

@@ -4,7 +4,7 @@ use super::{unavailable, Routing};
 use crate::router::lanes::{Lane, Sent, Waiting};
 use crate::router::message::{Outlet, Request};
 use crate::router::sessions::{is_token, Outcome};
-use crate::router::Event;
+use crate::router::{checks, Event};
 use protocol::lines::{header as fields, Header, Line};
 use protocol::Fail;
 use shm::layout::log::HEAD_STAMP;
@@ -43,6 +43,7 @@ impl<O: Outlet> Routing<O> {
             );
         };
         let client = request.route.client.clone();
+        let withdrawal = is_waiter.then(|| checks::withdrawal(&request)).flatten();
         let former = (!is_token(&client))
             .then(|| lane.newest.insert((client.clone(), id), number))
             .flatten()
@@ -53,6 +54,7 @@ impl<O: Outlet> Routing<O> {
                 route: request.route,
                 id,
                 is_waiter,
+                withdrawal,
                 end,
             },
         );
@@ -74,13 +76,18 @@ impl<O: Outlet> Routing<O> {
         if !self.sessions.close(client, Some(curve_key)) {
             return None;
         }
+        self.withdraw(|request| *request.route.client == *client, "the session was closed");
+        self.sessions.outcomes(client, ids)
+    }
+
+    /// Refuse some of the requests that wait for a worker.
+    pub(super) fn withdraw(&mut self, is_meant: impl Fn(&Request) -> bool, reason: &str) {
         for shard in 0..self.lanes.len() {
-            for waiting in self.lanes[shard].withdraw(client) {
+            for waiting in self.lanes[shard].withdraw(&is_meant) {
                 self.counts.waiting -= 1;
-                self.give_up(shard, waiting.request, waiting.is_waiter, "the session was closed".into());
+                self.give_up(shard, waiting.request, waiting.is_waiter, reason.into());
             }
         }
-        self.sessions.outcomes(client, ids)
     }
 
     fn remove_sent(&mut self, shard: usize, number: u64) -> Option<Sent> {
