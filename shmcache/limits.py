@@ -174,7 +174,9 @@ ALLOWED_KEYS_MAX: Final = 10_000
 ALLOWED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Size of a file of keys."""
 ALLOWED_RELOAD_S: Final = 1.0
-"""At most so often a server looks whether its list of allowed keys has changed."""
+"""At most so often a handshake or call makes a server look whether a list of keys has changed."""
+REVOCATION_LOOK_S: Final = 0.25
+"""How often a server looks for removed keys, and for another gateway's ACL changes. A key must be absent twice."""
 DENIAL_LOG_S: Final = 1.0
 """At most so often a refused key is logged; all are counted."""
 DNS_QUICK_S: Final = 0.02

@@ -349,6 +349,11 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
         "Valkey's `db=...` and `resetdbs` are kept and logged, and make that user's rules or that selector "
         "allow nothing; `alldbs` is accepted. `%R` without a pattern is a syntax error.",
     ),
+    (
+        "ACL SETUSER, ACL LOAD",
+        "It closes the connections that use a lost permission for a blocking command, a subscription, "
+        "MONITOR, client tracking or SYNC. Redis closes only subscribers that have lost a channel.",
+    ),
     ("ACL LOAD", "If the file has no user `default`, that user is unchanged. Redis removes its password."),
     ("ACL LOG", "It omits commands that were denied inside scripts."),
 )

@@ -66,7 +66,8 @@ async def check(client: Connection, args: list[bytes]) -> bytes | None:
 async def reach_hub(client: Connection, args: list[bytes]) -> bytes | None:
     """Wait for the hub, which may be starting. Returns the error if it does not come."""
     try:
-        await client.gateway.ask_hub(asking(("PING",)))
+        with client.gateway.guard.running(client, [args]):
+            await client.gateway.ask_hub(asking(("PING",)))
     except ShmcacheError as error:
         return client.encode(error)
     return None
@@ -83,8 +84,14 @@ async def await_slot(client: Connection, args: list[bytes]) -> bytes | None:
 
 async def call(client: Connection, args: list[Any]) -> bytes:
     """The reply to a command that the port does not answer itself."""
+    guard = client.gateway.guard
+    with guard.running(client, [args]):
+        guard.keep_up()
+        return await _call(client, args)
+
+
+async def _call(client: Connection, args: list[Any]) -> bytes:
     gateway, row = client.gateway, _row(args)
-    gateway.guard.keep_up()
     if client.database:
         args = with_prefix(DATABASE_PREFIXES[client.database], args)
     if row.handler is None:

@@ -89,6 +89,8 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
         gateway.roster.listen(listener, has_tls=has_tls, is_sentinel=is_sentinel)
     await gateway.figures.listen()
     gateway.start(gateway.housekeeping())
+    if settings.processes > 1:
+        gateway.start(gateway.guard.watch())
     report(settings, ready=True, port=settings.port)
     await stop.wait()
     # A pop would lose its element if its connection ended before the reply.

@@ -66,7 +66,13 @@ def _may_have_happened(error: Any) -> bool:
 
 async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, bytes]]:
     """For each unit: True and its results, or False and its reply."""
-    gateway, units = client.gateway, [Unit(one) for one in handed]
+    units = [Unit(one) for one in handed]
+    with client.gateway.guard.running(client, [command for unit in units for command in unit.commands]):
+        return await _execute(client, units)
+
+
+async def _execute(client: Connection, units: list[Unit]) -> list[tuple[bool, bytes]]:
+    gateway = client.gateway
     gateway.keep_up()
     later = None
     for unit in reversed(units):

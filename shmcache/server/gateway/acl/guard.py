@@ -1,16 +1,18 @@
 """Who the clients of one gateway are, and whether they may do what they ask for."""
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ....errors import CommandFailed, ConfigError, ResponseError, ShmcacheError
-from ....protocol.wire.channels import PATTERN
+from ....limits import REVOCATION_LOOK_S
 from ...common.settings import GatewaySettings
 from ..rows import Row, unknown
 from . import sentinel_user
+from .in_progress import has_lost
 from .journal import Journal
 from .shared import SharedUsers
 from .users import DEFAULT, User
@@ -42,14 +44,6 @@ def _rights(user: User) -> bytes | None:
     return None if user.may_everything else user.for_scripts
 
 
-def _end(client: "Connection") -> None:
-    """The client that has made the change still gets its reply."""
-    if client.task is asyncio.current_task():
-        client.close_after_reply()
-    else:
-        client.abort()
-
-
 class Guard:
     """The users of a gateway. `Connection` keeps `user` and `is_authenticated` for it."""
 
@@ -65,6 +59,9 @@ class Guard:
         self.journal = Journal()
         self.turn = self._shared.turn
         self.seen = self._shared.seen
+        self._applied = self.users
+        """Those whose rules the clients have."""
+        self._running: dict[int, list[list[Any]]] = {}
         self.failed = 0
         """AUTH with a wrong password, since the start."""
 
@@ -88,34 +85,61 @@ class Guard:
 
     def follow(self) -> None:
         """Take over what another gateway has changed."""
-        before = self.users
         try:
             self._shared.follow()
         except ConfigError as error:
             # The old rules stay in force; tried again when they change once more.
             self._shared.seen = self.turn.load(0)
             self._log.error("the ACL users cannot be read", reason=str(error))
-        self._changed(before)
+        self._changed()
+
+    async def watch(self) -> None:
+        """With several gateways. Clients that only listen or wait bring no packet to notice a change by."""
+        while True:
+            await asyncio.sleep(REVOCATION_LOOK_S)
+            self.keep_up()
 
     def change(self, how: Any) -> None:
         """As `SharedUsers.change`; also the clients of this gateway feel it."""
-        before = self.users
         self._shared.change(how)
-        self._changed(before)
+        self._changed(asyncio.current_task())
 
-    def _changed(self, before: dict[str, User]) -> None:
-        self.seen = self._shared.seen
+    def _changed(self, author: object = None) -> None:
+        """`author`: the task of the client that has made the change. It still gets its reply."""
+        before, self._applied, self.seen = self._applied, self.users, self._shared.seen
+        affected = []
         for client in list(self._clients().values()):
-            user = self.users.get(client.user)
-            if client.is_sentinel or (user is before.get(client.user) and client.user != DEFAULT):
+            former, user = before.get(client.user, _NOBODY), self.users.get(client.user)
+            if client.is_sentinel or (user is former and client.user != DEFAULT):
                 continue
-            if user is None:
-                _end(client)
+            if user is not None:
+                client.refresh()
+            if user is None or self.needs_login(client) or _rights(user) not in (None, _rights(former)):
+                affected.append((client, former))
+        if affected:
+            self._end_lost(affected, author)
+            # The port may have passed commands by the former rules that Python has not begun yet.
+            asyncio.get_running_loop().call_later(REVOCATION_LOOK_S, self._end_lost, affected)
+
+    def _end_lost(self, affected: list[tuple["Connection", User]], author: object = None) -> None:
+        """Close the clients whose user is deleted, or has lost a permission that they are using."""
+        for client, former in affected:
+            if client.is_closed:
                 continue
-            client.refresh()
-            subscriptions = () if user.may_everything else client.state.subscriptions
-            if any(not user.allows_channel(name, kind == PATTERN) for kind, name in subscriptions):
-                _end(client)
+            is_author = author is not None and client.task is author
+            user = _NOBODY if self.needs_login(client) else self.users.get(client.user)
+            running = [] if is_author else self._running.get(client.id, [])
+            if user is None or has_lost(client, former, user, running):
+                (client.close_after_reply if is_author else client.abort)()
+
+    @contextlib.contextmanager
+    def running(self, client: "Connection", commands: list[list[Any]]) -> Iterator[None]:
+        """While Python has commands that have passed their check, and may wait."""
+        self._running[client.id] = commands
+        try:
+            yield
+        finally:
+            del self._running[client.id]
 
     def rights(self, client: "Connection") -> bytes | None:
         """What the port checks a client's commands against; None if it may do everything."""

@@ -6,11 +6,12 @@ import hmac
 import re
 from typing import Any, Final
 
-from ...._engine import Rights
+from ...._engine import KEY_READ, Rights
 from ....limits import ACL_PASSWORDS_MAX, ACL_SELECTORS_MAX, ACL_USERS_MAX
 from ...common.acl.passing import packed
 from ...common.acl.permissions import Denial, to_bytes
 from ..rows import Row
+from . import categories
 from .rules import SYNTAX, BadRule, Rules
 
 DEFAULT: Final = "default"
@@ -133,6 +134,18 @@ class User:
         """None if it may, else (kind, what)."""
         found = self._rights.denial([row.name.encode(), *args[1:]])
         return found and (found[0], found[1].decode("utf-8", "surrogateescape"))
+
+    def reads_all_of(self, other: "User") -> bool:
+        """Whether it has the other's commands and key patterns for reading. Only `*` includes other patterns."""
+        (commands, patterns), (their_commands, their_patterns) = self._reads, other._reads
+        return commands >= their_commands and ("*" in patterns or patterns >= their_patterns)
+
+    @functools.cached_property
+    def _reads(self) -> tuple[frozenset[str], set[str]]:
+        rules = self._effective
+        commands = frozenset().union(*(one.commands for one in rules)) & (categories.members("read") or set())
+        patterns = {pattern for one in rules for pattern, kind in one.keys if kind & KEY_READ}
+        return commands, patterns | {"*" for one in rules if one.all_keys}
 
     def allows_channel(self, name: bytes, is_pattern: bool) -> bool:
         return self._rights.allows_channel(name, is_pattern)
