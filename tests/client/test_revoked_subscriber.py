@@ -16,7 +16,7 @@ from tests.support.instance import running_instance
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("roles", [["hub"], ["hub", "router"]], ids="+".join)
+@pytest.mark.parametrize("roles", [[], ["hub", "router"]], ids=["running", "restarted"])
 def test_a_revoked_key_is_an_error(roles, tmp_path, monkeypatch):
     monkeypatch.setattr(hub_link, "CHANNEL_CHECK_S", 0.25)
     server_secret, server_public = curve.generate(tmp_path / "server", "node")

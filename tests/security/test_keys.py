@@ -122,6 +122,20 @@ def test_list_is_read_again_when_it_changes_but_not_at_every_question(tmp_path: 
     assert allowed.denied == 2
 
 
+def test_a_key_is_revoked_once_two_valid_lists_lack_it(tmp_path: Path) -> None:
+    """A list that is missing, invalid, or empty while it is being written revokes nothing."""
+    file, one, two = tmp_path / "list", "0" * 40, "1" * 40
+    file.write_text(both := f"{one}\n{two}\n")
+    allowed = AllowList(str(file), Log())
+    steps = [None, None, "nonsense", "nonsense", "", both, one, one, None, both]
+    for text, revoked in zip(steps, [[]] * 7 + [[two.encode()]] * 2 + [[]], strict=True):
+        file.unlink(missing_ok=True)
+        if text is not None:
+            file.write_text(text)
+        allowed.look()
+        assert [*allowed.revoked] == revoked
+
+
 def test_denials_are_logged_once_a_second_and_all_counted(tmp_path: Path) -> None:
     """A stranger cannot fill the log."""
     log = Log()

@@ -112,7 +112,8 @@ def test_a_removed_key_is_refused_without_a_restart(ring):
             return lambda *_, **__: None
 
     now = [0.0]
-    security = {"server_key": ring.secret("a"), "peer_keys": ring.public("b")}
+    security = Security("on", ring.secret("a"), str(ring.folder), ring.public("b"))
+    security.check(["tcp://127.0.0.1:1"])
     operators = Operators(str(ring.operators), security, None, Log(), lambda: now[0])
     for name in ("a", "b", "operator"):
         operators.check(ring.public(name), "fence")

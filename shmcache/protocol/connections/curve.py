@@ -9,7 +9,7 @@ import os
 import re
 import struct
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -217,6 +217,12 @@ def peer_key(known: Mapping[str, bytes] | bytes, endpoint: str) -> bytes | None:
     if isinstance(known, bytes):
         return known
     return known.get(endpoint.removeprefix("tcp://")) or known.get(host_of(endpoint))
+
+
+def load_peer_keys(text: str) -> Iterable[bytes]:
+    """The keys of `load_peers`."""
+    known = load_peers(text)
+    return [known] if isinstance(known, bytes) else known.values()
 
 
 def load_peers(text: str) -> Mapping[str, bytes] | bytes:

@@ -1,12 +1,15 @@
 """CURVE for a process that serves: its keys, its authenticator, and which of its sockets use them."""
 
+import contextlib
 import os
+import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 import zmq
 
 from ...errors import ConfigError
+from ...limits import REVOCATION_LOOK_S
 from . import curve
 from .allowed import AllowList
 
@@ -51,6 +54,13 @@ class Security:
         self._allowed: AllowList | None = None
         self._authenticator: Any = None
         self._context: Any = None
+        self._peers: AllowList | None = None
+        self.lists: list[AllowList] = []
+        """All that `watch` looks at."""
+        self.sweeps: set[Callable[[], None]] = set()
+        """Each ends what a revoked key has in progress. They are called again and again while there is one."""
+        self._swept: frozenset[bytes] = frozenset()
+        self._is_closed = threading.Event()
 
     def needs_curve(self, endpoint: str) -> bool:
         """Whether a socket at this endpoint is a secured one."""
@@ -84,15 +94,67 @@ class Security:
         curve.secure_server(socket, keys)
         return True
 
-    def client(self, socket: "zmq.Socket[bytes]", endpoint: str, router: str = "") -> bool:
-        """Prepare a socket for `connect(endpoint)` to a peer; returns whether it is secured. Raises ConfigError.
+    def client(self, socket: "zmq.Socket[bytes]", endpoint: str, router: str = "") -> bytes:
+        """Prepare a socket for `connect(endpoint)`; returns the peer's key, if any. Raises ConfigError.
 
         `router`: the peer's key may be known under this endpoint instead.
         """
         if not self.needs_curve(endpoint):
+            return b""
+        own, key = self._own_keys(endpoint), self._peer(endpoint, router)
+        curve.secure_client(socket, own, key)
+        self._watch_peers()
+        return key
+
+    def _watch_peers(self) -> None:
+        """If `peer_keys` is a file or directory, and once it is valid."""
+        if self._peers is None and os.path.exists(self._peer_keys):
+            with contextlib.suppress(ConfigError):
+                self._peers = AllowList(self._peer_keys, self._log, load=curve.load_peer_keys)
+                self.lists.append(self._peers)
+
+    def is_own_or_peer(self, key: bytes) -> bool:
+        return (self._keys is not None and key == self._keys.public) or self._is_peer(key)
+
+    def _is_peer(self, key: bytes) -> bool:
+        self._watch_peers()
+        return self._peers.keeps(key) if self._peers is not None else key.decode() == self._peer_keys
+
+    def distrusts(self, key: bytes) -> bool:
+        """Whether a key that `client` has returned has left the list that it came from."""
+        if not any(key in one.revoked for one in self.lists) or self._is_peer(key):
             return False
-        curve.secure_client(socket, self._own_keys(endpoint), self._peer(endpoint, router))
-        return True
+        is_authorized = self._allowed is not None and self._allowed.keeps(key)
+        return not (is_authorized and any(node.key == key.decode() for node in self._nodes()))
+
+    @property
+    def revoked(self) -> frozenset[bytes]:
+        """The keys that have left `authorized`."""
+        return self._allowed.revoked if self._allowed is not None else frozenset()
+
+    def watch(self, add_bell: Callable[[int, Callable[[], None]], None]) -> None:
+        """Have the process's loop run the `sweeps`. A thread reads the lists, because they may be long."""
+        if not self._server_key:
+            return
+        bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+
+        def look() -> None:
+            while not self._is_closed.wait(REVOCATION_LOOK_S):
+                for one in self.lists:
+                    one.look()
+                if self._swept or any(one.revoked for one in self.lists):
+                    os.eventfd_write(bell, 1)
+
+        def sweep() -> None:
+            os.eventfd_read(bell)
+            before, self._swept = self._swept, frozenset().union(*(one.revoked for one in self.lists))
+            for one in list(self.sweeps):
+                one()
+            if keys := self._swept - before:
+                self._log.warning("keys revoked", count=len(keys), key=min(keys).decode())
+
+        add_bell(bell, sweep)
+        threading.Thread(target=look, name="key lists", daemon=True).start()
 
     @property
     def denied(self) -> int:
@@ -101,6 +163,7 @@ class Security:
 
     def close(self) -> None:
         """End the authenticator, without which the context does not end."""
+        self._is_closed.set()
         if self._authenticator is not None:
             self._authenticator.stop()
             self._authenticator = None
@@ -117,12 +180,15 @@ class Security:
             raise ConfigError(f"authorized: {_how(endpoint, self._mode)}")
         if self._allowed is None:
             self._allowed = AllowList(self._authorized, self._log)
+            self.lists.append(self._allowed)
         return self._allowed
 
     def _peer(self, endpoint: str, router: str = "") -> bytes:
         known = curve.load_peers(self._peer_keys)
         key = curve.peer_key(known, endpoint) or curve.peer_key(known, router or endpoint)
-        registered = {node.key.encode() for node in self._nodes() if (router or endpoint) in (node.router, node.agent)}
+        registered = {
+            node.key.encode() for node in self._nodes() if (router or endpoint) in (node.router, node.agent)
+        }
         if registered and key not in registered and self._authorized:
             # The nodes are changing their key. Write access to etcd is not enough to pose as one.
             key = next(iter(registered & curve.load_allowed(self._authorized).keys()), key)

@@ -4,7 +4,7 @@ import contextlib
 import time
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import zmq
 
@@ -40,12 +40,12 @@ from ...protocol.wire import codec, control, frames
 from ...protocol.wire.membership import Report, name_of
 from ...protocol.wire.slot_owners import text_of
 from ..common import exit_codes
-from ..common.network.callers import KeyedRouter
+from ..common.network.callers import KeyedSocket
 from ..common.network.connection import Network
 from ..common.network.node_addresses import refresh_addresses
 from ..common.network.operators import Operators
 from ..common.network.poller import Selector
-from ..common.network.sockets import keep_alive, limit_router, listen, send_now
+from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen, send_now
 from ..common.role import StopFlag, process_main, report, start_failed
 from ..common.settings import AgentSettings
 from ..common.stats import process_stats
@@ -73,7 +73,7 @@ class Agent:
         self._context = zmq.Context(io_threads=1)
         self._security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         keys = settings.operator_keys
-        self._operators = Operators(keys, settings.security, self._region, log) if keys else None
+        self._operators = Operators(keys, self._security, self._region, log) if keys else None
         self._selector = Selector()
         self._selector.add_bell(etcd.fileno(), self._node.hear_etcd)
         network = Network(self._context, self._selector, self._security)
@@ -85,13 +85,15 @@ class Agent:
     def bind(self) -> str:
         """Returns the endpoint for other nodes. Raises zmq.ZMQError, ConfigError."""
         settings = self._settings
-        admin, public = (self._context.socket(zmq.ROUTER, KeyedRouter) for _ in range(2))
+        admin, public = (cast(KeyedSocket, self._context.socket(zmq.ROUTER, KeyedSocket)) for _ in range(2))
         for socket in (admin, public):
             limit_router(socket, AGENT_CALL_BYTES_MAX)
             self._selector.add(socket, partial(self._on_call, socket, socket is admin))
         keep_alive(public)
         listen(admin, settings.endpoint, settings.gid)
-        self._security.server(public, settings.listen)
+        self._connections = ConnectionCounter(public)
+        public.secure(self._security, settings.listen, self._connections)
+        self._security.watch(self._selector.add_bell)
         host, _, port = settings.listen.rpartition(":")
         if not int(port) and (former := self._view.memory.node.agent):
             # Without etcd, the other nodes know only the port of before.
@@ -108,6 +110,7 @@ class Agent:
             snapshot = self._directory.snapshot()
             if stop.set or (snapshot.router_endpoints and snapshot.state != "starting"):
                 break
+            self._connections.update()
             time.sleep(0.005)
         routers = snapshot.router_endpoints
 
@@ -147,6 +150,7 @@ class Agent:
 
     def close(self) -> None:
         self._selector.close()
+        self._connections.close()
         self._security.close()
         self._context.destroy(linger=100)
 
@@ -158,6 +162,7 @@ class Agent:
 
     def _step(self) -> None:
         view, node = self._view, self._node
+        self._connections.update()
         self._relay.excuse(view.woke_us if boot_us() - view.ran_us <= view.timing.renew else boot_us())
         view.relay = self._relay.report(boot_us())
         node.mover.report = self._relay.move if view.relay else None
@@ -284,7 +289,7 @@ class Agent:
 
     def _on_call(self, socket: Any, is_local: bool, message: list[bytes]) -> None:
         inner = message if is_local else control.unseal(message)
-        if inner is None or len(inner) != 3:
+        if inner is None or len(inner) != 3 or socket.is_revoked:
             return
         result: Any
         try:

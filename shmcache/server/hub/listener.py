@@ -5,12 +5,13 @@ way that a request came by depends what it may ask for.
 """
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import zmq
 
 from ...limits import CHANNEL_MESSAGE_BYTES_MAX, CHANNEL_NAME_BYTES_MAX, CHANNEL_RECEIVE_MESSAGES
 from ...protocol.connections.security import Security
+from ..common.network.callers import KeyedSocket
 from ..common.network.sockets import ConnectionCounter, keep_alive, limit_router, listen
 from ..common.network.unfinished import Poll, Unfinished, polling
 from ..common.paths import remove_socket
@@ -37,7 +38,7 @@ class Side:
         limit_router(self.control, FRAME_BYTES_MAX)
         self.control.rcvhwm = CHANNEL_RECEIVE_MESSAGES
         self.control.router_handover = 1
-        self.out = context.socket(zmq.XPUB)
+        self.out = cast(KeyedSocket, context.socket(zmq.XPUB, KeyedSocket))
         limit_router(self.out, TOPIC_BYTES_MAX + 64)
         self.out.sndhwm = settings.queue_messages
         # Every subscription is heard of, not only the first of its topic: they are counted.
@@ -54,14 +55,10 @@ class Side:
 
     def bind(self) -> list[str]:
         """Listen; returns the endpoints with the ports in force. Raises zmq.ZMQError, ConfigError."""
-        return [
-            self._bind(socket, endpoint)
-            for socket, endpoint in zip((self.control, self.out), self._endpoints, strict=True)
-        ]
-
-    def _bind(self, socket: Socket, endpoint: str) -> str:
-        self._security.server(socket, endpoint)
-        return listen(socket, endpoint, self._settings.gid)
+        control, out = self._endpoints
+        self._security.server(self.control, control)
+        self.out.secure(self._security, out, self.connections)
+        return [listen(self.control, control, self._settings.gid), listen(self.out, out, self._settings.gid)]
 
     def subscription(self, message: list[bytes]) -> tuple[bool, bytes] | None:
         """What a message at `out` changes of somebody's subscriptions; None if it is not about that."""

@@ -165,6 +165,8 @@ class Hub:
                 self._selector.add_bell(counter.fileno(), counter.update)
         sockets = [(side.control.underlying, side.out.underlying) for side in self._sides]
         self.core.add_sides(sockets, STEP_BYTES)
+        self._security.sweeps.add(self._sweep)
+        self._security.watch(self._selector.add_bell)
         self._selector.add_bell(self._bell.fileno(), self._bell.silence)
         remove_socket(self._stream_path)
         with socket.socket(socket.AF_UNIX) as listener:
@@ -257,6 +259,10 @@ class Hub:
             self._sets.follow()
         if not self._link.holds_back(probed_topic(probe), probe):
             self.core.answer_probe(probe)
+
+    def _sweep(self) -> None:
+        for number, side in enumerate(self._sides):
+            side.counters[1].end(self.core.revoke(number, self._security.revoked))
 
     def _unaccepted(self, reason: str) -> None:
         say_unaccepted(reason)

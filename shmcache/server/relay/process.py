@@ -2,7 +2,7 @@
 
     admin    ROUTER at ipc://   operators on this host: status and changes of role
     peers    ROUTER at tcp://   other instances: greetings, gaps, copies, acknowledgements
-    log      PUB at tcp://      the published logs
+    log      XPUB at tcp://     the published logs
     workers  line per shard     records to apply, roles
     bell     rung by workers after a write while the relay sleeps
 """
@@ -60,7 +60,7 @@ from ..common import exit_codes
 from ..common.ack_waiters import doorbell_name
 from ..common.function_libraries import LibrariesFile, Watched
 from ..common.malloc import keep_memory, share_memory_among_threads
-from ..common.network.callers import KeyedRouter
+from ..common.network.callers import KeyedSocket
 from ..common.network.connection import Connection, Network
 from ..common.network.operators import Operators
 from ..common.network.poller import Selector
@@ -101,24 +101,27 @@ class RelayProcess:
         self.context = zmq.Context(io_threads=self._threads.io_threads)
         self.security = Security(**settings.security, log=log, nodes=lambda: known_nodes(settings.instance))
         self._network = Network(self.context, self.selector, self.security)
-        self._admin, self._peers = self._router(), self._router(KeyedRouter if settings.operator_keys else None)
+        self._admin, self._peers = self._router(), self._router(KeyedSocket)
         self._operators: Operators | None = None
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
         if settings.operator_keys:
-            self._operators = Operators(settings.operator_keys, settings.security, self._cluster, log)
+            self._operators = Operators(settings.operator_keys, self.security, self._cluster, log)
         keep_alive(self._peers)
         # ZeroMQ keeps the slices for a replica that reads nothing, until their connection ends.
         self._peers.tcp_maxrt = int(COPY_PRESSED_IDLE_S_MAX * 1000)
         self._peers.router_handover = 1
         self._peers.affinity = self._threads.slice_affinity
-        self._log_socket = self.context.socket(zmq.PUB)
+        # Only a subscription tells a connection's key.
+        self._log_socket: Any = self.context.socket(zmq.XPUB, KeyedSocket)
+        self._log_socket.set(zmq.XPUB_VERBOSE, 1)
         limit_router(self._log_socket, SUBSCRIPTION_BYTES_MAX)
         keep_alive(self._log_socket)
         self._log_socket.affinity = LOG_AFFINITY
         self._log_socket.sndhwm = PUBLISH_QUEUE_FRAMES
+        self._connections = ConnectionCounter(self._peers), ConnectionCounter(self._log_socket)
         self._unfinished = [
-            Unfinished(polling(socket), ConnectionCounter(socket), message_bytes, log)
-            for socket, message_bytes in ((self._peers, RELAY_CALL_BYTES_MAX), (self._log_socket, SUBSCRIPTION_BYTES_MAX))
+            Unfinished(polling(self._peers), self._connections[0], RELAY_CALL_BYTES_MAX, log),
+            Unfinished(polling(self._log_socket), self._connections[1], SUBSCRIPTION_BYTES_MAX, log),
         ]
         self._workers: dict[int, WorkerLine] = {}
         self._to_open: dict[int, str] = {}
@@ -136,7 +139,7 @@ class RelayProcess:
         self._hub_connection: Connection | None = None
         self._told_hub: Any = None
 
-    def _router(self, kind: type[KeyedRouter] | None = None) -> Any:
+    def _router(self, kind: type[KeyedSocket] | None = None) -> Any:
         socket = self.context.socket(zmq.ROUTER, kind)
         limit_router(socket, RELAY_CALL_BYTES_MAX)
         return socket
@@ -149,11 +152,10 @@ class RelayProcess:
             return "", ""
         host, _, port = address.rpartition(":")
         following = self._settings.log_listen or (f"{host}:{int(port) + 1}" if int(port) else f"{host}:*")
-        endpoints = []
-        for socket, endpoint in ((self._peers, address if int(port) else f"{host}:*"), (self._log_socket, following)):
-            self.security.server(socket, endpoint)
-            endpoints.append(listen(socket, endpoint, -1))
-        return endpoints[0], endpoints[1]
+        address = address if int(port) else f"{host}:*"
+        self._peers.secure(self.security, address, self._connections[0])
+        self._log_socket.secure(self.security, following, self._connections[1], self._operators and self._operators.keeps)
+        return listen(self._peers, address, -1), listen(self._log_socket, following, -1)
 
     def start(self, endpoints: tuple[str, str]) -> bool:
         """Wait for the workers, then map their regions and take up the role. False if a stop was asked for meanwhile."""
@@ -179,7 +181,9 @@ class RelayProcess:
         self._calls = RelayCalls(self.relay, self._log)
         self.selector.add(self._admin, partial(self._on_call, self._admin))
         self.selector.add(self._peers, self._on_peer, self._unfinished[0].heard)
+        self.selector.add(self._log_socket, lambda _subscription: None, self._unfinished[1].heard)
         self.selector.add_bell(self._bell.fileno(), self._on_bell)
+        self.security.watch(self.selector.add_bell)
         self._step(events.Started(*endpoints))
         self._look_around(time.monotonic())
         self._step(events.Tick(time.time()))
@@ -262,7 +266,10 @@ class RelayProcess:
     def _look_around(self, now: float) -> None:
         """At what changes now and then in this instance."""
         self._look_at = now + LINK_LOOK_MS / 1000
-        for unfinished in self._unfinished:
+        # Publishing may have consumed the signal of a subscription.
+        self.selector.used(self._log_socket)
+        for connections, unfinished in zip(self._connections, self._unfinished, strict=True):
+            connections.update()
             unfinished.look()
         if (self._directory.version, self.relay.restarts.needs_workers) != self._version:
             self._follow_directory()
@@ -459,6 +466,8 @@ class RelayProcess:
         self._bell.silence()
 
     def _on_peer(self, message: list[bytes]) -> None:
+        if self._peers.is_revoked:
+            return None
         if len(message) != 2:
             return self._on_call(self._peers, message)
         try:

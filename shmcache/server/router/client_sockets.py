@@ -145,6 +145,12 @@ class Fronts:
             front.connections.update()
             front.unfinished.look()
 
+    def end(self, revoke: Callable[[int], list[int]]) -> None:
+        """End the connections that `revoke` names for the number of a socket with CURVE."""
+        for number, ((_, has_curve), front) in enumerate(self._fronts.items()):
+            if has_curve:
+                front.connections.end(revoke(number))
+
     def figures(self) -> dict[str, int]:
         """Connections for the statistics."""
         counters = [front.connections for front in self._fronts.values()]

@@ -114,6 +114,8 @@ class Router:
         self._start_bytes, self._shrink_at = private_bytes(), 0.0
         for fd, heard in (fronts.bells() | {native.fileno(): self._take_events}).items():
             self._selector.add_bell(fd, heard)
+        security.sweeps.add(self._sweep)
+        security.watch(self._selector.add_bell)
 
     def run(self, stop: StopFlag) -> None:
         """Route until `stop` is set. Then send nothing new to the workers, and wait briefly for replies."""
@@ -206,6 +208,12 @@ class Router:
                 self._upstream.write(*subject)
             elif kind == "lost":
                 self._workers.note_lost(subject)
+
+    def _sweep(self) -> None:
+        keys = self._network.security.revoked
+        self._take_events()
+        self._upstream.revoke(keys)
+        self._fronts.end(lambda number: self._native.revoke(number, keys))
 
     def _figures(self) -> dict[str, int]:
         figures = dict(zip(_COUNTS, map(sum, zip(*self._native.counts(), strict=True)), strict=True))

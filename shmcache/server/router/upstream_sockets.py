@@ -74,6 +74,10 @@ class UpstreamSocket(Connection):
         self.has_ended |= bool(event["event"] & _ENDS)
         self._wake()
 
+    def _end_revoked(self) -> None:
+        self.has_ended = True
+        self._wake()
+
     def _note_reply(self, message: Message) -> None:
         self._replies.append(message)
         self._wake()

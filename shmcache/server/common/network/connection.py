@@ -59,6 +59,7 @@ class Connection:
         self._has_attachments = has_attachments
         self._router, self._options = router, {"linger": 0} | options
         self.socket: zmq.Socket[bytes] | None = None
+        self._peer_key = b""
         self.request_id = 0
         """Of the latest `call`. It is unique in this process."""
 
@@ -69,17 +70,27 @@ class Connection:
         try:
             for name, value in self._options.items():
                 setattr(socket, name, value)
-            self._network.security.client(socket, self.endpoint, self._router)
+            self._peer_key = self._network.security.client(socket, self.endpoint, self._router)
             self._connect(socket, dns_timeout_s)
         except OPEN_ERRORS:
             socket.close(linger=0)
             raise
         self.socket = socket
+        if self._peer_key:
+            self._network.security.sweeps.add(self._sweep)
         take = self._verify if self._has_checksums else self._take
         self._network.selector.add(socket, take, has_attachments=self._has_attachments)
 
     def _connect(self, socket: Any, dns_timeout_s: float) -> None:
         connect(socket, self.endpoint, dns_timeout_s)
+
+    def _sweep(self) -> None:
+        if self._network.security.distrusts(self._peer_key):
+            self._end_revoked()
+
+    def _end_revoked(self) -> None:
+        """To its owner, the peer is silent."""
+        self.close()
 
     def _verify(self, message: list[bytes]) -> None:
         if (inner := control.unseal(message)) is None:
@@ -106,6 +117,7 @@ class Connection:
 
     def close(self) -> None:
         if self.socket is not None:
+            self._network.security.sweeps.discard(self._sweep)
             self._network.selector.remove(self.socket)
             self.socket.close()
             self.socket = None

@@ -1,13 +1,14 @@
 """`--operator-keys`: which CURVE keys may change roles, or take one (docs/operations/security.md)."""
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from ....errors import ConfigError, ResponseError
 from ....limits import ALLOWED_RELOAD_S
 from ....protocol.connections import curve
 from ....protocol.connections.allowed import AllowList
+from ....protocol.connections.security import Security
 from ....protocol.shm.cluster import ClusterRegion
 
 
@@ -30,7 +31,7 @@ class Operators:
     def __init__(
         self,
         path: str,
-        security: Mapping[str, str],
+        security: Security,
         region: ClusterRegion | None,
         log: Any,
         clock: Callable[[], float] = time.monotonic,
@@ -38,17 +39,14 @@ class Operators:
         """Raises ConfigError."""
         self._listed = AllowList(path, log, clock)
         self._security, self._region, self._log, self._clock = security, region, log, clock
-        self._configured: set[bytes] = set()
+        security.lists.append(self._listed)
         self._registered: set[bytes] = set()
         self._read_at = self._log_at = clock()
 
     def check(self, key: str, call: str) -> None:
         """`key`: the caller's; empty without CURVE. Raises ResponseError."""
         now, found = self._clock(), key.encode()
-        if now >= self._read_at:
-            self._read_at = now + ALLOWED_RELOAD_S
-            self._read_nodes()
-        if key and (found in self._configured or found in self._registered or self._listed.has(found)):
+        if key and (self._is_node(found) or self._listed.has(found)):
             return
         if now >= self._log_at:
             self._log_at = now + ALLOWED_RELOAD_S
@@ -58,13 +56,12 @@ class Operators:
             f"{call!r} needs a node's key, or one of the server's --operator-keys; this key is neither",
         )
 
-    def _read_nodes(self) -> None:
-        if self._region is not None:
+    def keeps(self, key: bytes) -> bool:
+        """Whether the key may go on with what it has begun."""
+        return self._is_node(key) or self._listed.keeps(key)
+
+    def _is_node(self, key: bytes) -> bool:
+        if self._region is not None and self._clock() >= self._read_at:
+            self._read_at = self._clock() + ALLOWED_RELOAD_S
             self._registered = {node.key.encode() for node in self._region.memory().nodes.values()}
-        try:
-            peers = curve.load_peers(self._security["peer_keys"])
-            own = curve.public_key(self._security["server_key"])
-        except ConfigError as error:
-            self._log.error("cannot read the nodes' keys; the previous ones stay in use", reason=str(error))
-        else:
-            self._configured = {own, *([peers] if isinstance(peers, bytes) else peers.values())}
+        return key in self._registered or self._security.is_own_or_peer(key)

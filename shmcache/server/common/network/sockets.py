@@ -6,7 +6,7 @@ import os
 import socket
 import struct
 import time
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from typing import Final
 
 import zmq
@@ -62,7 +62,9 @@ def listen(socket: "zmq.Socket[bytes]", endpoint: str, gid: int) -> str:
         with private_socket(endpoint.removeprefix("ipc://"), gid) if is_local else contextlib.nullcontext():
             bind(socket, endpoint)
     except (zmq.ZMQError, Unresolved) as error:
-        raise zmq.ZMQError(error.errno or errno.ENODEV, f"cannot listen at {endpoint}: {error.strerror}") from None
+        raise zmq.ZMQError(
+            error.errno or errno.ENODEV, f"cannot listen at {endpoint}: {error.strerror}"
+        ) from None
     bound = socket.getsockopt(zmq.LAST_ENDPOINT)
     assert isinstance(bound, bytes)
     return bound.rstrip(b"\0").decode()
@@ -108,7 +110,9 @@ class Handshakes:
             try:
                 # A descriptor of its own: ZeroMQ may close the other one meanwhile.
                 with socket.socket(socket.AF_INET, socket.SOCK_STREAM, fileno=os.dup(fd)) as peer:
-                    acknowledged, received = self._COUNTS.unpack(peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, self._COUNTS.size))
+                    acknowledged, received = self._COUNTS.unpack(
+                        peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, self._COUNTS.size)
+                    )
                     if acknowledged > self._GREETED_BYTES:
                         self._open.discard(fd)
                     elif received > HANDSHAKE_BYTES_MAX:
@@ -140,6 +144,7 @@ class ConnectionCounter:
         self.tcp_since: dict[int, float] = {}
         """When each descriptor of a peer by tcp was accepted."""
         self._handshakes = Handshakes()
+        self._ending: set[int] = set()
         self.failed = 0
         """Handshakes that failed: a key refused, CURVE on one side only, not ZeroMQ, broken off."""
 
@@ -177,9 +182,22 @@ class ConnectionCounter:
                     self.failed += 1
                 else:
                     self._peers.discard(event["value"])
+                    self._ending.discard(event["value"])
                     self.tcp_since.pop(event["value"], None)
                     self._handshakes.ended(event["value"])
         self._handshakes.look()
+
+    def end(self, fds: Iterable[int]) -> None:
+        """Reset those that are peers' connections, dropping unsent data. The next call retries failures."""
+        self.update()
+        self._ending |= self._peers.intersection(fds)
+        for fd in list(self._ending):
+            with contextlib.suppress(OSError), socket.socket(socket.AF_INET, fileno=os.dup(fd)) as peer:
+                # ZeroMQ reports an end before it closes the descriptor, so this is still that connection.
+                self.update()
+                if fd in self._ending:
+                    peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("@ii", 1, 0))
+                    peer.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Stop counting."""
