@@ -212,7 +212,7 @@ class Forwarding:
     def take(self, dealer):
         number = dealer.send("INCR", "k")
         assert select.select([self.native], [], [], 30)[0]
-        [(_, message)] = self.native.take_events()
+        [(_, (message, _key))] = self.native.take_events()
         self.native.finish(message[:-2], number, None)
         return message
 
