@@ -351,6 +351,10 @@ MALLOC_KEPT_BYTES: Final = 16 * 1024 * 1024
 """Free memory that a process of the instance keeps for its next messages."""
 RESHARD_PARTS: Final = 16
 """Data of an earlier run move to another number of workers in so many parts: beside them so much memory is needed for a moment."""
+RESHARD_SPARE_DIVISOR: Final = RESHARD_PARTS // 2
+"""A move that the start can do without needs this part of the data's size free."""
+RESHARD_ENTRY_BYTES: Final = 20
+"""And this much for each entry, because an old shard keeps its index until all of it is copied."""
 RESHARD_PART_BYTES_MIN: Final = 2 << 20
 RESHARD_FRAME_BYTES: Final = 2 << 20
 """Copied at a time by each thread."""

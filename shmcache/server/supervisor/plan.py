@@ -54,6 +54,12 @@ class Plan:
     """See `SlotTable`."""
     usable_cores: int = 1
     stays_awake: bool = False
+    wanted_capacity_bytes: int = 0
+    """The data of an existing region with less capacity move to a new one."""
+
+    @property
+    def capacity_bytes_min(self) -> int:
+        return max(self.shard_memory_bytes, self.wanted_capacity_bytes)
 
     @property
     def table(self) -> SlotTable:

@@ -177,12 +177,12 @@ def adoptable(found: list[Leftover]) -> frozenset[int]:
     return frozenset(item.shard for item in formatted)
 
 
-def fits(item: Leftover, table: SlotTable, memory_bytes: int) -> bool:
+def fits(item: Leftover, table: SlotTable, capacity_bytes: int) -> bool:
     """Whether a worker can take this region as it is."""
     info = item.info
     if info is None:
         return True
-    return item.shard < SHARDS_MAX and (info["shards"], info["is_spread"]) == table and memory_bytes <= info["capacity_bytes"]
+    return item.shard < SHARDS_MAX and (info["shards"], info["is_spread"]) == table and capacity_bytes <= info["capacity_bytes"]
 
 
 def check_space(needed_bytes: int, total_bytes: int, free_bytes: int) -> str | None:

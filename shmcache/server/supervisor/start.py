@@ -55,6 +55,7 @@ from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
 from .security_findings import doubtful_passwords, missing_files
 from .sizing import existing_sizes
+from .startup_data.capacity import with_capacity
 from .startup_data.data_source import (
     add_region,
     begin_worker,
@@ -118,6 +119,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         directory = _take_name(config, plan, held, traits | (Trait.ACKS if config.replication.ack != "0" else Trait.NONE))
         steps = Steps(directory, log)
         joined = next((check_cluster(config, agent, steps, log) for agent in settings[AGENT]), None)
+        plan = with_capacity(config, plan, allowed.memory_bytes, log)
         plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.is_sharded)
         directory.update(slots=plan.table.packed)
         settings[WORKER] = WORKER.settings(config, plan)

@@ -48,7 +48,7 @@ def with_slot_table(config: Config, plan: Plan, *, is_sharded: bool) -> Plan:
         return plan
     with contextlib.suppress(LayoutMismatch):
         left = [] if config.instance.cold else [item for item in leftovers(plan.instance) if item.info]
-        if left and all(fits(item, plan.table, plan.shard_memory_bytes) for item in left):
+        if left and all(fits(item, plan.table, plan.capacity_bytes_min) for item in left):
             return plan
     return replace(plan, is_spread=True)
 
@@ -144,7 +144,7 @@ class _Executor:
             shards=numbers,
             shard_counts=tuple(info["shards"] for info in infos),
             has_keys=any(info["keys"] for info in infos),
-            fits=all(fits(item, plan.table, plan.shard_memory_bytes) for item in self._shards),
+            fits=all(fits(item, plan.table, plan.capacity_bytes_min) for item in self._shards),
             has_short_headers=any(info["has_short_headers"] for info in infos),
         )
         return survey_memory(plan.instance, memory) if numbers else memory

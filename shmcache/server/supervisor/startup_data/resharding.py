@@ -31,21 +31,27 @@ def reshard(config: Config, plan: Plan, found: list[Leftover], log: Any, *, move
     """Move what was `found` and does not fit, or all of it. `progress` is told the permille. Raises NoSpace, EngineError, OSError."""
     began = time.monotonic()
     settings = [replace(worker_settings(config, plan, shard), create=False, data_dir="") for shard in range(plan.workers)]
-    unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.table, plan.shard_memory_bytes))]
-    is_replica = any(item.info is not None and item.info["is_replica"] for item in unfit)
+    unfit = [item for item in found if item.info is not None and (moves_all or not fits(item, plan.table, plan.capacity_bytes_min))]
+    # The new regions count as a replica's during a move, so only the oldest one tells the role.
+    is_replica = _info(min(unfit, key=lambda item: (item.shard < SHARDS_MAX, item.shard)))["is_replica"]
     log.info("moving the data of an earlier run to the new shards", shards=len(unfit), workers=plan.workers, keys=sum(_info(item)["keys"] for item in unfit))
     repair(config, plan, unfit, log, finishes_sweeps=True)
     _forget_positions(plan)
     _set_aside(plan.instance, [item.shard for item in unfit if item.shard < SHARDS_MAX])
     there = {item.shard for item in found if item not in unfit and item.info is not None}
-    targets = [_target(replace(each, create=each.shard not in there), log) for each in settings]
+    old, targets = sorted(_numbers(plan.instance)), []
     try:
+        for each in settings:
+            targets.append(_target(replace(each, create=each.shard not in there), log))
         # What is above the limit is the workers' to say, or to evict.
         for owner, _ in targets:
             owner.configure(replica=True)
-        ShardMover(plan, [owner for owner, _ in targets], progress).move(sorted(_numbers(plan.instance)))
+        mover = ShardMover(plan, [owner for owner, _ in targets], progress)
+        mover.move(old)
         for owner, _ in targets:
             owner.configure(replica=is_replica)
+        # Last: while it exists, the next start repeats the move and restores the role.
+        mover.remove(old[0])
     except _engine.EngineError as error:
         raise NoSpace(f"the data of an earlier run could not all be moved to {plan.workers} worker(s), and are kept: {error}") from None
     finally:

@@ -16,6 +16,7 @@ from ....protocol.shm.names import REGION_KINDS, region_name
 from ....protocol.shm.regions import opened, remove_region
 from ....protocol.shm.streams import stream_threads
 from ..plan import Plan
+from ..regions import SHM
 
 _REPORT_S: Final = 0.2
 
@@ -31,11 +32,11 @@ class ShardMover:
         self._is_stopped = False
 
     def move(self, shards: list[int]) -> None:
-        """Copy and remove these old shards. Raises EngineError, OSError; what is not copied is then kept."""
+        """Copy these old shards, and remove all but the first. Raises EngineError, OSError; what is not copied is then kept."""
         self._done = dict.fromkeys(shards, 0.0)
         with ThreadPoolExecutor(max(1, stream_threads(len(shards))), "reshard") as pool:
             try:
-                running = {pool.submit(self._move, shard) for shard in shards}
+                running = {pool.submit(self._move, shard, stays=shard == shards[0]) for shard in shards}
                 while running:
                     ended, running = wait(running, _REPORT_S, FIRST_EXCEPTION)
                     for future in ended:
@@ -45,9 +46,20 @@ class ShardMover:
                 # Also after Ctrl-C: the pool waits for its threads.
                 self._is_stopped = True
 
-    def _move(self, shard: int) -> None:
-        if self._is_stopped:
-            return
+    def remove(self, shard: int) -> None:
+        """An old shard that is copied."""
+        for kind in ("hints", "data"):
+            with contextlib.suppress(FileNotFoundError):
+                remove_region(region_name(self._instance, shard, kind))
+
+    def _move(self, shard: int, *, stays: bool) -> None:
+        # A start that was killed in `remove` has left a copied shard without its hints.
+        if not self._is_stopped and (SHM / region_name(self._instance, shard, "hints")[1:]).exists():
+            self._copy(shard)
+        if not self._is_stopped and not stays:
+            self.remove(shard)
+
+    def _copy(self, shard: int) -> None:
         data, hints, log = (region_name(self._instance, shard, kind) for kind in REGION_KINDS)
         with opened(data, writable=True) as data_fd, opened(hints, writable=True) as hints_fd:
             with contextlib.suppress(FileNotFoundError):
@@ -57,8 +69,6 @@ class ShardMover:
                 if self._is_stopped:
                     return
                 self._apply(records)
-        for name in (hints, data):
-            remove_region(name)
 
     def _frames(self, shard: int, data_fd: int, hints_fd: int) -> Iterator[bytes]:
         """A frame must be applied before the next is taken, because its source may be released then."""
