@@ -8,8 +8,8 @@ connection that is too far behind. The subscriber reconnects by itself and sees 
 import contextlib
 import fcntl
 import os
+import select
 import socket
-import struct
 import termios
 import time
 from collections import Counter
@@ -19,13 +19,12 @@ from typing import Any, Final
 
 from ...limits import CHANNEL_QUEUE_BYTES_MAX
 from ...protocol.wire.channels import LINK, PROBE
+from ..common.network.tcp import traffic_of
 
 STEP_BYTES: Final = 4 << 20
 """The backlogs are updated each time that the hub has sent this much."""
 _IDLE_S: Final = 1.0
 """A connection whose socket is empty, and has carried nothing for this long, has no backlog."""
-_ACKED: Final = struct.Struct("@120xQ")
-"""`tcpi_bytes_acked` of the kernel's `tcp_info`."""
 
 
 @dataclass(eq=False)
@@ -52,16 +51,21 @@ class _Subscriber:
 
     def subtract_delivered(self, now: float) -> None:
         with self.connection() as connection:
-            is_drained = not any(fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(4)))
-            # Unix sockets have no counter.
-            if connection.family != socket.AF_UNIX:
-                info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ACKED.size)
-                if delivered := _ACKED.unpack(info)[0] - self.acked_bytes:
-                    self.acked_bytes += delivered
-                    self.backlog_bytes -= delivered
-                    self.active_at = now
-                # The socket is also empty while ZeroMQ encrypts a frame.
-                is_drained &= now - self.active_at >= _IDLE_S
+            traffic = traffic_of(connection)
+            if traffic is None and connection.family != socket.AF_UNIX:
+                # gVisor has no TIOCOUTQ either. ZeroMQ keeps the socket full while it has a backlog.
+                poller = select.poll()
+                poller.register(connection, select.POLLOUT)
+                is_drained = bool(poller.poll(0))
+            else:
+                is_drained = not any(fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(4)))
+        if traffic is not None:
+            if delivered := traffic.acked_bytes - self.acked_bytes:
+                self.acked_bytes += delivered
+                self.backlog_bytes -= delivered
+                self.active_at = now
+            # The socket is also empty while ZeroMQ encrypts a frame.
+            is_drained &= now - self.active_at >= _IDLE_S
         if is_drained or self.backlog_bytes <= 0:
             self.backlog_bytes = self.largest_bytes = 0
 

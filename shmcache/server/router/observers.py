@@ -4,7 +4,6 @@ import contextlib
 import hashlib
 import os
 import socket
-import struct
 import time
 from collections import deque
 from collections.abc import Callable
@@ -19,11 +18,10 @@ from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.shm.directory import DirectorySnapshot
 from ...protocol.shm.presence import count_clients
 from ..common.gather import Gatherer, silent_shards
+from ..common.network.tcp import Traffic, traffic_of
 
 Reply = Callable[[dict[str, Any] | BaseException], None]
 
-_TCP_INFO: Final = struct.Struct("@52xI64xQQ")
-"""Of the kernel's tcp_info: last_data_recv (ms), bytes_acked, bytes_received."""
 _OF_KEEPER: Final = ("aof", "last_snapshot", "snapshot_overdue", "records_since_snapshot", "last_error", "save_points", "snapshot_every_ms", "snapshot_after_writes")
 
 
@@ -93,11 +91,13 @@ def _clients(since: dict[int, float]) -> dict[str, Any]:
     rows: list[dict[str, Any]] = []
     for fd, accepted in islice(since.items(), ROUTER_CLIENTS_LISTED_MAX):
         # It may have been closed meanwhile, and its number be a file's.
-        with contextlib.suppress(OSError, struct.error), contextlib.ExitStack() as held:
+        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
             held.callback(os.close, own := os.dup(fd))
             peer = socket.socket(fileno=own)
             held.callback(peer.detach)
-            idle_ms, sent, received = _TCP_INFO.unpack(peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
+            idle_ms, sent, received = traffic_of(peer) or Traffic()
+            if peer.family == socket.AF_UNIX:
+                continue
             host, port, *_ = peer.getpeername()
             address, age = host_and_port(host, port), int(time.monotonic() - accepted)
             rows.append({"addr": address, "age": age, "idle": idle_ms // 1000, "bytes_in": received, "bytes_out": sent})

@@ -1,9 +1,29 @@
-"""Plain TCP sockets of the supervisor, the gateways and the metrics process."""
+"""Plain TCP sockets of the supervisor, the gateways and the metrics process, and the kernel's counters."""
 
 import socket
+import struct
+from typing import Final, NamedTuple
 
 from ....limits import DNS_LISTEN_S
 from ....protocol.connections.host_addresses import addresses_of
+
+_TCP_INFO: Final = struct.Struct("@52xI64xQQ")
+"""Of the kernel's tcp_info: last_data_recv, bytes_acked, bytes_received."""
+
+
+class Traffic(NamedTuple):
+    idle_ms: int = 0
+    acked_bytes: int = 0
+    received_bytes: int = 0
+
+
+def traffic_of(connection: socket.socket) -> Traffic | None:
+    """None if the kernel has counted no byte. It never does for a Unix socket, or in gVisor. Raises OSError."""
+    if connection.family == socket.AF_UNIX:
+        return None
+    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    found = Traffic(*_TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0")))
+    return found if found.acked_bytes or found.received_bytes else None
 
 
 def bound_socket(host: str, port: int, *, shared: bool) -> socket.socket:

@@ -11,18 +11,14 @@ import struct
 import termios
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import zmq
 
 from ....limits import UNFINISHED_LOOK_S, UNFINISHED_SLACK_BYTES
 from ..malloc import private_bytes, release_free_memory
 from .sockets import ConnectionCounter
-
-_RECEIVED: Final = struct.Struct("@Q")
-_RECEIVED_AT: Final = 128
-"""`tcpi_bytes_received` in the kernel's tcp_info."""
-
+from .tcp import traffic_of
 
 Poll = Callable[[], tuple[list[int], bool]]
 """The descriptors by which the engine has taken messages since the last call, and whether another message waits."""
@@ -107,9 +103,10 @@ def _with_socket(fd: int, do: Callable[[socket.socket], int]) -> int:
 
 def _came_bytes(connection: socket.socket) -> int:
     """What libzmq has read of it. Local sockets have no such figure, and files' permissions."""
-    came: int = _RECEIVED.unpack_from(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256), _RECEIVED_AT)[0]
+    if (traffic := traffic_of(connection)) is None:
+        return 0
     unread: int = struct.unpack("@i", fcntl.ioctl(connection, termios.FIONREAD, bytes(4)))[0]
-    return came - unread
+    return traffic.received_bytes - unread
 
 
 def _end(connection: socket.socket) -> int:
