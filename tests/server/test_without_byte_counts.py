@@ -1,12 +1,16 @@
 """The server on a kernel whose TCP_INFO counts no bytes, such as gVisor."""
 
 import contextlib
+import socket
+from types import SimpleNamespace
 
 import pytest
 import zmq
 
 import shmcache
+from shmcache.limits import HANDSHAKE_MS_MAX
 from shmcache.protocol.wire import control
+from shmcache.server.common.network import sockets
 from tests.pubsub.test_sizes import FLOOD, MB, WAIT_S, receives, subscribed
 from tests.support.instance import running_instance, wait_until
 from tests.support.tiers import scaled
@@ -54,3 +58,15 @@ def test_only_a_stalled_subscriber_is_disconnected_and_clients_are_listed(tmp_pa
         router = next(one for one in instance.snapshot().router_endpoints if one.startswith("ipc:"))
         assert control.call(router, "clients", {}, WAIT_S)["tcp"]
         assert instance.child_pids() == children
+
+
+def test_a_connection_is_not_polled_beyond_its_handshake(monkeypatch):
+    clock, polls = SimpleNamespace(monotonic=lambda: now), []
+    monkeypatch.setattr(sockets, "time", clock)
+    monkeypatch.setattr(socket.socket, "getsockopt", lambda *what: polls.append(now) or bytes(what[-1]))
+    handshakes, now = sockets.Handshakes(), 0
+    with socket.socket() as connection:
+        handshakes.began(connection.fileno())
+        for now in range(60):  # noqa: B007
+            handshakes.look()
+    assert 0 < max(polls) <= HANDSHAKE_MS_MAX / 1000 + 1

@@ -4,7 +4,6 @@ import contextlib
 import errno
 import os
 import socket
-import struct
 import time
 from collections.abc import Sequence, Set
 from typing import Final
@@ -24,6 +23,7 @@ from ....protocol.connections.host_addresses import Unresolved
 from ....protocol.connections.socket_files import private_socket
 from ..logs import say_unaccepted
 from ..paths import remove_socket
+from .tcp import traffic_of
 
 _NOW: Final = int(zmq.NOBLOCK)
 _READABLE: Final = int(zmq.POLLIN)
@@ -83,20 +83,19 @@ def keep_alive(socket: "zmq.Socket[bytes]") -> None:
 class Handshakes:
     """Of a socket with CURVE: who sends more than belongs to one before it is over is cut off. ZeroMQ knows one limit for messages, before and after."""
 
-    _COUNTS: Final = struct.Struct("@120xQQ")
-    """Of the kernel's tcp_info: bytes that the peer has acknowledged, and sent."""
     _GREETED_BYTES: Final = 64 + 170
     """What a peer is sent before it shows its key: greeting and WELCOME (ZMTP 3.1, CurveZMQ)."""
 
     def __init__(self) -> None:
-        self._open: set[int] = set()
+        self._open: dict[int, float] = {}
+        """Descriptor -> when ZeroMQ ends its handshake at the latest."""
         self._look_at = 0.0
 
     def began(self, fd: int) -> None:
-        self._open.add(fd)
+        self._open[fd] = time.monotonic() + HANDSHAKE_MS_MAX / 1000
 
     def ended(self, fd: int) -> None:
-        self._open.discard(fd)
+        self._open.pop(fd, None)
 
     def look(self) -> None:
         """Cut off who has sent too much."""
@@ -104,19 +103,20 @@ class Handshakes:
         if not self._open or now < self._look_at:
             return
         self._look_at = now + HANDSHAKE_LOOK_S
-        for fd in list(self._open):
+        for fd, until in list(self._open.items()):
             try:
                 # A descriptor of its own: ZeroMQ may close the other one meanwhile.
                 with socket.socket(socket.AF_INET, socket.SOCK_STREAM, fileno=os.dup(fd)) as peer:
-                    acknowledged, received = self._COUNTS.unpack(peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, self._COUNTS.size))
-                    if acknowledged > self._GREETED_BYTES:
-                        self._open.discard(fd)
-                    elif received > HANDSHAKE_BYTES_MAX:
-                        self._open.discard(fd)
+                    traffic = traffic_of(peer)
+                    # Without byte counts, only the time shows that a handshake is over.
+                    if traffic.acked_bytes > self._GREETED_BYTES if traffic else now > until:
+                        self._open.pop(fd, None)
+                    elif traffic and traffic.received_bytes > HANDSHAKE_BYTES_MAX:
+                        self._open.pop(fd, None)
                         peer.shutdown(socket.SHUT_RDWR)
-            except (OSError, struct.error):
+            except OSError:
                 # It is gone.
-                self._open.discard(fd)
+                self._open.pop(fd, None)
 
 
 class ConnectionCounter:
