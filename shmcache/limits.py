@@ -331,6 +331,10 @@ RUNTIME_TOUCH_S: Final = 3_600.0
 """How often the files in the runtime folder are made young again; systemd's cleaner removes what is ten days old."""
 SAME_SIGNAL_S: Final = 1.0
 """A second signal that comes so soon after the first is the same one; a later one ends the stop by force."""
+OPTION_NUMBER_MAX: Final = 2**53
+"""A larger size or count in an option means this one, which a float holds exactly, and a 64-bit sum with room to spare."""
+OPTION_DURATION_S_MAX: Final = 100 * 365 * 86_400
+"""The same for a duration. Python's timeouts overflow at 292 years."""
 RESTART_WINDOW_S: Final = 10.0
 """Deaths of a child within this time count as one series."""
 RESTART_DELAY_S: Final = 0.1

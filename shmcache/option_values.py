@@ -68,7 +68,7 @@ def parse_time(value: object) -> object:
         return 0
     try:
         return int(float(value) * 1000)
-    except ValueError:
+    except (ValueError, OverflowError):
         pass
     try:
         found = datetime.datetime.fromisoformat(value.strip())

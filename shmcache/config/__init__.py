@@ -193,6 +193,7 @@ def reference() -> str:
         "An option comes from the command line, else the environment, else the TOML file given by",
         "`--config` (its group is the table), else the default. Sizes take KB, MB, GB, TB (powers of 1024).",
         "Durations take ms, s, m, h or d; a bare number has the unit in the table.",
+        "If an option has no maximum, a duration over 100 years or a number over 2^53 counts as that value.",
         "A switch is `--pin` or `--no-pin`, and also takes a value: `--pin no`, `SHMCACHE_PIN=no`.",
         "Options that do not exist, in the file or on the command line, are errors.",
     ]

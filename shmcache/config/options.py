@@ -10,6 +10,7 @@ from ..limits import (
     CHANNEL_MESSAGE_BYTES_MAX,
     CHANNEL_UPSTREAMS_MAX,
     DEFAULT_POLICY,
+    OPTION_NUMBER_MAX,
     PEERS_MAX,
     REPLICAS_MAX,
     ROUTER_THREADS_MAX,
@@ -43,6 +44,11 @@ class Group(BaseModel):
     """Options that stand in one table of the configuration file."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
+
+    @field_validator("*")
+    @classmethod
+    def _saturated(cls, value: object) -> object:
+        return min(value, OPTION_NUMBER_MAX) if isinstance(value, int) else value
 
 
 class InstanceConfig(Group):

@@ -1,13 +1,14 @@
 """One server from the configuration to the exit code: what surrounds the supervisor's loop."""
 
 import contextlib
+import errno
 import os
 import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ... import _engine
 from ...config import Config, format_size
@@ -69,6 +70,11 @@ from .startup_data.partial_data import with_forbidden_slots
 from .startup_data.privacy import Privacy
 from .watch import Supervisor
 
+_HOST_LIMITS: Final = {
+    errno.EMFILE: "the file descriptor limit (ulimit -n, LimitNOFILE=)",
+    errno.EAGAIN: "the process limit (ulimit -u, TasksMax=, docker run --pids-limit)",
+}
+
 
 def run(config: Config, launch: Launch | None = None) -> int:
     """Run an instance in the foreground until SIGTERM or SIGINT; returns one of `exit_codes`.
@@ -85,6 +91,8 @@ def run(config: Config, launch: Launch | None = None) -> int:
     except InstanceExists as error:
         return complain(error, exit_codes.INSTANCE_EXISTS, launch)
     except (ShmcacheError, OSError) as error:
+        if isinstance(error, OSError) and (limit := _HOST_LIMITS.get(error.errno or 0)):
+            return complain(f"{error}: raise {limit}, or lower --workers or --resp-processes", exit_codes.START_FAILED, launch)
         return complain(error, exit_codes.START_FAILED, launch)
     except KeyboardInterrupt:
         return complain("stopped during start-up", exit_codes.STOPPED, launch)
