@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from ...errors import ConfigError
+from ...limits import OPTION_DURATION_S_MAX
 from ...option_values import parse_size
 
 OPTION: Final = "client-output-buffer-limit"
@@ -39,9 +40,10 @@ def checked(text: str) -> Limits:
             raise ConfigError("Invalid client class specified in buffer limit configuration.")
         try:
             hard, soft = (int(parse_size(number)) for number in numbers[:2])  # type: ignore[call-overload]
+            seconds = int(numbers[2])
         except ValueError:
-            hard = soft = -1
+            hard = soft = seconds = -1
         if hard < 0 or not (numbers[2].isascii() and numbers[2].isdigit()):
             raise ConfigError("Error in hard, soft or soft_seconds setting in buffer limit configuration.")
-        found[kind] = Limit(hard, soft, int(numbers[2]))
+        found[kind] = Limit(min(hard, 2**63 - 1), min(soft, 2**63 - 1), min(seconds, OPTION_DURATION_S_MAX))
     return found
