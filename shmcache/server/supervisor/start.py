@@ -72,7 +72,7 @@ from .watch import Supervisor
 
 _HOST_LIMITS: Final = {
     errno.EMFILE: "the file descriptor limit (ulimit -n, LimitNOFILE=)",
-    errno.EAGAIN: "the process limit (ulimit -u, TasksMax=, docker run --pids-limit)",
+    errno.EAGAIN: "the process limit (ulimit -u, TasksMax=, a container's limit of pids)",
 }
 
 

@@ -18,7 +18,7 @@ class Traffic(NamedTuple):
 
 
 def traffic_of(connection: socket.socket) -> Traffic | None:
-    """None if the kernel has counted no byte. It never does for a Unix socket, or in gVisor. Raises OSError."""
+    """None if the kernel has counted no byte, as for a Unix socket, or in gVisor. Raises OSError."""
     if connection.family == socket.AF_UNIX:
         return None
     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)

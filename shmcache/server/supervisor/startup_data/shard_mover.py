@@ -32,7 +32,10 @@ class ShardMover:
         self._is_stopped = False
 
     def move(self, shards: list[int]) -> None:
-        """Copy these old shards, and remove all but the first. Raises EngineError, OSError; what is not copied is then kept."""
+        """Copy these old shards, and remove all but the first.
+
+        Raises EngineError, OSError; what is not copied is then kept.
+        """
         self._done = dict.fromkeys(shards, 0.0)
         with ThreadPoolExecutor(max(1, stream_threads(len(shards))), "reshard") as pool:
             try:
