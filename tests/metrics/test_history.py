@@ -257,8 +257,9 @@ def test_failures_name_their_causes_and_leave_no_sockets(tmp_path):
 @pytest.mark.slow
 def test_a_worker_that_never_serves_is_in_the_history(tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import os, setproctitle; setproctitle.setproctitle = lambda title: 'worker' in title and os._exit(7)")
-    with instance_folder(environment={"PYTHONPATH": str(tmp_path)}) as instance:
+    with instance_folder(environment={"PYTHONPATH": str(tmp_path)}, ephemeral=False) as instance:
         instance.process = instance.launch(**instance.options)
+        assert instance.process.wait(60) == 1 and "lower --workers" in instance.log()
         assert text_of(instance.name, "process_fails") == "worker 0 crashes at every start (exit code 7)"
 
 

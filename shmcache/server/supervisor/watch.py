@@ -489,6 +489,13 @@ class Supervisor:
             if "error" in report and not self._serving and not child.was_ready:
                 raise StartFailed(report["error"])
         self._recorder.note_death(child.role, code, child.error, series >= RESTART_FAILED_DEATHS)
+        # libzmq aborts a process that may start no thread. SIGKILL comes from outside, so it proves nothing.
+        if failed and not self._serving and not child.was_ready and code != -signal.SIGKILL:
+            self._recorder.look()
+            raise StartFailed(
+                f"{child.role} crashes at every start (exit code {code}): see the log. If the host limits processes "
+                "(ulimit -u, TasksMax=), raise that limit, or lower --workers or --resp-processes"
+            )
         delay = restart_delay_s(series, served)
         child.restart_at = now + delay
         fields = {
