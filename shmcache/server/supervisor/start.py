@@ -1,13 +1,14 @@
 """One server from the configuration to the exit code: what surrounds the supervisor's loop."""
 
 import contextlib
+import errno
 import os
 import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ... import _engine
 from ...config import Config, format_size
@@ -55,6 +56,7 @@ from .resp_address import addresses, begin_port
 from .runtime_files import RuntimeFiles, adopt_libraries, remove_sockets
 from .security_findings import doubtful_passwords, missing_files
 from .sizing import existing_sizes
+from .startup_data.capacity import with_capacity
 from .startup_data.data_source import (
     add_region,
     begin_worker,
@@ -67,6 +69,11 @@ from .startup_data.data_source import (
 from .startup_data.partial_data import with_forbidden_slots
 from .startup_data.privacy import Privacy
 from .watch import Supervisor
+
+_HOST_LIMITS: Final = {
+    errno.EMFILE: "the file descriptor limit (ulimit -n, LimitNOFILE=)",
+    errno.EAGAIN: "the process limit (ulimit -u, TasksMax=, a container's limit of pids)",
+}
 
 
 def run(config: Config, launch: Launch | None = None) -> int:
@@ -84,6 +91,8 @@ def run(config: Config, launch: Launch | None = None) -> int:
     except InstanceExists as error:
         return complain(error, exit_codes.INSTANCE_EXISTS, launch)
     except (ShmcacheError, OSError) as error:
+        if isinstance(error, OSError) and (limit := _HOST_LIMITS.get(error.errno or 0)):
+            return complain(f"{error}: raise {limit}, or lower --workers or --resp-processes", exit_codes.START_FAILED, launch)
         return complain(error, exit_codes.START_FAILED, launch)
     except KeyboardInterrupt:
         return complain("stopped during start-up", exit_codes.STOPPED, launch)
@@ -118,6 +127,7 @@ def _run(config: Config, launch: Launch | None) -> int:
         directory = _take_name(config, plan, held, traits | (Trait.ACKS if config.replication.ack != "0" else Trait.NONE))
         steps = Steps(directory, log)
         joined = next((check_cluster(config, agent, steps, log) for agent in settings[AGENT]), None)
+        plan = with_capacity(config, plan, allowed.memory_bytes, log)
         plan = with_slot_table(config, plan, is_sharded=joined is not None and joined.is_sharded)
         directory.update(slots=plan.table.packed)
         settings[WORKER] = WORKER.settings(config, plan)
