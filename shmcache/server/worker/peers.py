@@ -57,6 +57,11 @@ class PeerLines:
         with opened(region_name(self._instance, shard, "data")) as fd:
             return os.dup(fd)
 
+    def open_hints(self, shard: int) -> int:
+        """A descriptor of the shard's hints, which the caller owns."""
+        with opened(region_name(self._instance, shard, "hints"), writable=True) as fd:
+            return os.dup(fd)
+
     def is_stopped(self, shard: int) -> bool:
         """Whether the shard's worker is stopped, by a signal or a debugger."""
         thread = read_main_thread(self._directory.snapshot().shards[shard].owner_pid)

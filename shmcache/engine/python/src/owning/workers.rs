@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use shm::layout::header;
 use shm::log::pacing::WatchedLog;
 use shm::memory::ReaderMap;
+use shm::reader::ShardReader;
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
@@ -49,15 +50,27 @@ impl Workers for PyWorkers {
         WatchedLog::open(unsafe { owned_fd(fd) }.as_fd()).ok()
     }
 
-    #[allow(unsafe_code)]
     fn map_header(&mut self, shard: u16) -> Option<ReaderMap> {
-        let fd: i32 = Python::attach(|py| self.open.call_method1(py, "open_data", (shard,)).ok()?.extract(py).ok())?;
+        ReaderMap::new(self.open_data(shard)?.as_fd(), header::BYTES).ok()
+    }
+
+    fn open_reader(&mut self, shard: u16) -> Option<ShardReader> {
+        ShardReader::open(self.open_data(shard)?.as_fd(), self.open_region("open_hints", shard)?.as_fd()).ok()
+    }
+}
+
+impl PyWorkers {
+    #[allow(unsafe_code)]
+    fn open_region(&self, method: &str, shard: u16) -> Option<File> {
+        let fd: i32 = Python::attach(|py| self.open.call_method1(py, method, (shard,)).ok()?.extract(py).ok())?;
         // SAFETY: Python gives the descriptor away, as `_engine.pyi` requires.
-        let (file, mut state) = (File::from(unsafe { owned_fd(fd) }), [0; 8]);
+        Some(File::from(unsafe { owned_fd(fd) }))
+    }
+
+    fn open_data(&self, shard: u16) -> Option<File> {
+        let (file, mut state) = (self.open_region("open_data", shard)?, [0; 8]);
         // The header of a new region may have no memory yet, and reading its mapping could raise SIGBUS.
-        file.read_exact_at(&mut state, header::STATE)
-            .ok()
-            .filter(|()| state != [0; 8])?;
-        ReaderMap::new(file.as_fd(), header::BYTES).ok()
+        file.read_exact_at(&mut state, header::STATE).ok()?;
+        (state != [0; 8]).then_some(file)
     }
 }

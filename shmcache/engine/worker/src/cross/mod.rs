@@ -21,6 +21,7 @@ pub mod peers;
 mod previous;
 pub(crate) mod round;
 mod split;
+mod unlocked;
 mod workers;
 
 pub use answer::{failure_in, Answer};
@@ -56,6 +57,9 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
     if is_elsewhere {
         // Its sender knows other owners than there are.
         return Err(moved());
+    }
+    if let Some(result) = unlocked::run(owner, spec, args, out) {
+        return result;
     }
     let (mark, mut locks_all) = (out.mark(), false);
     loop {

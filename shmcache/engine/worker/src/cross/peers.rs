@@ -76,6 +76,8 @@ pub struct Peers {
     slots: Vec<u16>,
     lines: Vec<Option<Line>>,
     logs: Vec<Option<Box<WatchedLog>>>,
+    /// By shard, once `unlocked.rs` has needed it.
+    pub(super) readers: Vec<Option<shm::reader::ShardReader>>,
     /// By shard: its worker has not confirmed its last commit, so its log may lack that part so far.
     is_unconfirmed: Vec<bool>,
     pub(super) workers: Box<dyn Workers>,
@@ -132,6 +134,7 @@ impl Peers {
             slots,
             lines: (0..shards).map(|_| None).collect(),
             logs: (0..shards).map(|_| None).collect(),
+            readers: (0..shards).map(|_| None).collect(),
             is_unconfirmed: vec![false; shards],
             workers,
             is_unresponsive: vec![false; shards],

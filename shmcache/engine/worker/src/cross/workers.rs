@@ -3,6 +3,7 @@
 use protocol::lines::Line;
 use shm::log::pacing::WatchedLog;
 use shm::memory::ReaderMap;
+use shm::reader::ShardReader;
 
 pub trait Workers: Send + Sync {
     /// A new channel to a shard's worker; None if the worker has not accepted it yet. Only the first call for a
@@ -20,4 +21,7 @@ pub trait Workers: Send + Sync {
 
     /// The header of the shard's data region; None if it has none yet.
     fn map_header(&mut self, shard: u16) -> Option<ReaderMap>;
+
+    /// None if the shard has no data region yet.
+    fn open_reader(&mut self, shard: u16) -> Option<ShardReader>;
 }

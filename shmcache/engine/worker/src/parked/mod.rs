@@ -185,7 +185,10 @@ impl Owner {
             }
             let key = &request.args[*at][..];
             let is_local = self.shard_of(key) == self.own_shard();
-            let mut newest = decoded(&self.attempt(&[b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"], is_local)).checked()?;
+            let mut newest = match (!is_local).then(|| self.last_ids(&[key])).flatten() {
+                Some(ids) => Answer::Bytes(ids[0].unwrap_or_default().to_string().into_bytes()),
+                None => decoded(&self.attempt(&[b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"], is_local)).checked()?,
+            };
             while let Answer::Array(items) = newest {
                 newest = items.into_iter().next().unwrap_or(Answer::Nil);
             }

@@ -25,6 +25,9 @@ const ARGUMENT_BYTES: usize = 32;
 const PLACE_BYTES: usize = 512;
 /// Set in the id of another worker's watch, which therefore stands behind all commands.
 const WATCH: u64 = 1 << 63;
+/// An empty queue keeps its AWAIT for this long, because a consumer repeats its command as soon as it has timed out.
+const IDLE_US: u64 = 100_000;
+const IDLE_QUEUES_MAX: usize = 1024;
 
 /// The frame that a waiter came in.
 #[derive(Clone, Copy)]
@@ -96,6 +99,8 @@ pub struct Parked {
     requests: BTreeSet<(u64, u64, u64)>,
     /// (when, id)
     timeouts: BTreeSet<(u64, u64)>,
+    /// Queues that were left empty with an AWAIT out, and when they are to be removed unless they have waiters again.
+    idle: VecDeque<(u64, Topic)>,
     last_id: u64,
     bytes: usize,
     pub(super) watches: Watches,
@@ -186,7 +191,9 @@ impl Parked {
         if self.has_ready() || self.has_deferred() || !self.replies.is_empty() {
             return Some(Duration::ZERO);
         }
-        Some(Duration::from_micros(self.timeouts.first()?.0.saturating_sub(monotonic_us())))
+        let timeout = self.timeouts.first().map(|first| first.0);
+        let until_us = timeout.into_iter().chain(self.idle.front().map(|first| first.0)).min()?;
+        Some(Duration::from_micros(until_us.saturating_sub(monotonic_us())))
     }
 
     /// The waiting commands, and the keys of this shard that commands of any shard wait for.
@@ -223,6 +230,10 @@ impl Parked {
             awaited.is_remote = topic.shard.is_some();
             awaited.queues.entry(topic.want.clone()).or_default().ids.insert(id);
         }
+        // The worker need not wake up for these.
+        while self.idle.back().is_some_and(|(_, idle)| topics.contains(idle)) {
+            self.idle.pop_back();
+        }
         let until_us = monotonic_us().saturating_add(request.timeout_ms.saturating_mul(1000));
         if request.timeout_ms > 0 {
             self.timeouts.insert((until_us, id));
@@ -246,22 +257,28 @@ impl Parked {
         self.requests.remove(&(waiter.origin.line, waiter.origin.request(), id));
         for topic in &waiter.topics {
             // A command may name a key twice.
-            let Some(awaited) = self.keys.get_mut(&topic.key) else {
-                continue;
-            };
-            let Some(queue) = awaited.queues.get_mut(&topic.want) else {
-                continue;
-            };
-            queue.ids.remove(&id);
-            if queue.ids.is_empty() {
-                queue.watch.inspect(|&watch| self.watches.cancel(watch));
-                awaited.queues.remove(&topic.want);
-                if awaited.queues.is_empty() {
-                    self.keys.remove(&topic.key);
-                }
+            let Some(queue) = self.queue(topic) else { continue };
+            let is_left = queue.ids.remove(&id) && queue.ids.is_empty();
+            if is_left && queue.watch.is_some() && self.idle.len() < IDLE_QUEUES_MAX {
+                self.idle.push_back((monotonic_us() + IDLE_US, topic.clone()));
+            } else if is_left {
+                self.remove_if_empty(topic);
             }
         }
         Some(waiter)
+    }
+
+    fn remove_if_empty(&mut self, topic: &Topic) {
+        let Some(awaited) = self.keys.get_mut(&topic.key) else {
+            return;
+        };
+        if let Some(queue) = awaited.queues.get(&topic.want).filter(|queue| queue.ids.is_empty()) {
+            queue.watch.inspect(|&watch| self.watches.cancel(watch));
+            awaited.queues.remove(&topic.want);
+        }
+        if awaited.queues.is_empty() {
+            self.keys.remove(&topic.key);
+        }
     }
 
     pub(super) fn queue(&mut self, topic: &Topic) -> Option<&mut Queue> {
@@ -322,6 +339,10 @@ impl Parked {
     }
 
     pub(super) fn expire(&mut self) {
+        while self.idle.front().is_some_and(|(until_us, _)| *until_us <= monotonic_us()) {
+            let (_, topic) = self.idle.pop_front().expect("there is one");
+            self.remove_if_empty(&topic);
+        }
         while let Some(&(_, id)) = self.timeouts.first().filter(|(until_us, _)| *until_us <= monotonic_us()) {
             let waiter = self.waiters[&id].clone();
             match waiter

@@ -5,7 +5,7 @@
 //! an attempt and the next AWAIT. Its result is the number of elements, so that no more waiters are tried than can succeed.
 
 use super::request::Want;
-use super::table::{Parked, Topic};
+use super::table::{Parked, Queue, Topic};
 use super::{encoded, unavailable};
 use crate::cross::peers::batch;
 use crate::cross::Answer;
@@ -54,7 +54,8 @@ impl Owner {
     /// Park an AWAIT for a queue of another shard's key, unless the queue is empty or has one.
     pub(super) fn watch(&mut self, topic: &Topic) {
         let Some(shard) = topic.shard else { return };
-        if self.parked.queue(topic).is_none_or(|queue| queue.watch.is_some()) {
+        let needs_none = |queue: &mut Queue| queue.ids.is_empty() || queue.watch.is_some();
+        if self.parked.queue(topic).is_none_or(needs_none) {
             return;
         }
         if !self.parked.watches.lines.contains_key(&shard) {
@@ -133,7 +134,7 @@ impl Parked {
         let Some(topic) = self.watches.topics.remove(&request) else {
             return;
         };
-        self.queue(&topic).expect("an empty queue cancels its watch").watch = None;
+        self.queue(&topic).expect("a removed queue cancels its watch").watch = None;
         match (result, &topic.want) {
             (Some(Answer::Int(elements)), Want::List | Want::Zset) => self.defer(&topic, elements as u64),
             (Some(Answer::Int(_)), _) => self.defer(&topic, u64::MAX),

@@ -33,6 +33,11 @@ impl Cluster {
 }
 
 impl Owner {
+    /// None outside of a cluster.
+    pub(crate) fn live_slots(&self) -> Option<ServedSlots> {
+        self.slots.cluster.as_ref().map(|cluster| cluster.live.clone())
+    }
+
     /// Obey the lease and the served slots of this cluster region from now on; None: the shard is in no cluster.
     pub fn set_cluster(&mut self, live: Option<ServedSlots>) {
         self.slots.cluster = live.map(|live| {
