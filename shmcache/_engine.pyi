@@ -353,8 +353,6 @@ class Port:
     def states(self, ids: list[int]) -> list[tuple[tuple[Any, ...], tuple[Any, ...]]]: ...
     def totals(self) -> list[int]:
         """The fields of `gateway.connection.Totals`."""
-    def gauges(self) -> list[int]:
-        """Tracked keys, their readers, tracked prefixes, parked commands."""
     def subscribers(self, channels: list[bytes]) -> list[int]:
         """The ids of the connections that are subscribed to one of these, by name or by a pattern."""
     def take_counts(self) -> list[tuple[tuple[int, ...], float, dict[str, int], dict[str, Any]]]: ...
@@ -1123,7 +1121,8 @@ class Owner:
     ) -> None:
         """Carry out commands whose keys lie in several shards, if this one is the lowest of them. `slots`: as in the directory. `open(shard)` gives the
         descriptors of a new line to another worker, memory and bell, or None. `is_stopped(shard)`: whether that worker's process is stopped.
-        `open_log(shard)`: a new descriptor of its write log, for back-pressure."""
+        `open_log(shard)`: a new descriptor of its write log, for back-pressure. `open.open_data(shard)` and `open.open_hints(shard)`
+        give descriptors of its other regions away."""
     def execute_for(self, payload: bytes, flags: int, line: int, ticket: int) -> bytes | int:
         """For tests: as `execute`; leases that it gets end with `line` (0: none). With a `ticket` other than 0 its only command may wait.
 

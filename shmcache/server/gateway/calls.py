@@ -2,6 +2,7 @@
 
 import time
 from functools import partial
+from inspect import iscoroutine
 from typing import Any
 
 from ..._engine import DATABASE_PREFIXES, with_prefix, without_prefixes
@@ -15,6 +16,7 @@ from .administration import stale_data
 from .connection import Connection
 from .replies import NO_REPLY, encode, error_line
 from .rows import Row, find
+from .turns import is_handshake
 
 
 def _row(args: list[bytes]) -> Row:
@@ -84,7 +86,12 @@ async def await_slot(client: Connection, args: list[bytes]) -> bytes | None:
 async def call(client: Connection, args: list[Any]) -> bytes:
     """The reply to a command that the port does not answer itself."""
     gateway, row = client.gateway, _row(args)
+    users_seen = gateway.guard.seen
+    if not is_handshake(args):
+        await gateway.turns.take()
     gateway.guard.keep_up()
+    if gateway.guard.seen != users_seen and (refusal := gateway.guard.refusal(client, row, args)):
+        return client.encode(gateway.refuses(row, args, refusal))
     if client.database:
         args = with_prefix(DATABASE_PREFIXES[client.database], args)
     if row.handler is None:
@@ -94,7 +101,7 @@ async def call(client: Connection, args: list[Any]) -> bytes:
     try:
         if client.slot is None:
             value = row.handler(client, args)
-            value = await value if row.is_async else value
+            value = await value if iscoroutine(value) else value
         else:
             value = await gateway.serve(client, client.slot, partial(row.handler, client, args))
     except ShmcacheError as error:

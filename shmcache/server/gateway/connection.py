@@ -16,14 +16,19 @@ _KINDS: Final = (CHANNEL, PATTERN, SHARD)
 
 
 class Totals(NamedTuple):
-    """Of all connections. The port adds them up, because a `State` for each takes far longer."""
+    """Of all connections. The port keeps them up to date (`census.rs`)."""
 
     clients: int
     buffer_bytes: int
-    tracking: int
     subscribed: int
     watching: int
+    blocked: int
+    tracking: int
+    tracked_keys: int
+    tracked_items: int
+    tracked_prefixes: int
     largest_input_bytes: int
+    """In the last second or two, as is the next."""
     largest_output_bytes: int
     watched_keys: int
     awaited_keys: int
@@ -88,7 +93,8 @@ class Connection:
         """Keys and tokens of its leases, the oldest first."""
         self.is_closing = self.is_closed = self.has_hung_up = False
         self.task: asyncio.Task[None] | None = None
-        """It answers what the port has asked. The next four fields are of that command."""
+        """It answers what the port has asked. The next five fields are of that command."""
+        self.asked_ns = 0
         self.database = 0
         self.queued: list[list[bytes]] | None = None
         """None outside of a transaction. It has the transaction's commands only for EXEC."""

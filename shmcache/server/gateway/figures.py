@@ -11,7 +11,7 @@ from ...limits import LISTED_CLIENTS_MAX
 from ...protocol.connections.socket_files import private_socket
 from ..common.paths import figures_path
 from ..common.stats import process_stats
-from .commands.client_commands import fields_of, with_states
+from .commands.client_commands import fields_of, in_slices
 
 if TYPE_CHECKING:
     from .gateway import Gateway
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 _REQUEST_BYTES_MAX: Final = 4_096
 _WAIT_S_MAX: Final = 5.0
 _LOOKS: Final = 16
-_CLIENTS_A_TURN: Final = 100
 
 
 class Figures:
@@ -98,10 +97,8 @@ class Figures:
     async def _client_list(self) -> str:
         """The fields of CLIENT LIST as JSON. It is encoded in slices, so that clients are served meanwhile."""
         clients, rows = list(self._gateway.clients.values()), []
-        for begin in range(0, min(len(clients), LISTED_CLIENTS_MAX), _CLIENTS_A_TURN):
-            some = clients[begin : min(begin + _CLIENTS_A_TURN, LISTED_CLIENTS_MAX)]
-            rows += [json.dumps(fields_of(*pair)) for pair in with_states(self._gateway, some)]
-            await asyncio.sleep(0)
+        async for some in in_slices(self._gateway, clients[:LISTED_CLIENTS_MAX]):
+            rows += [json.dumps(fields_of(*pair)) for pair in some]
         count = len(rows) + len(clients[LISTED_CLIENTS_MAX:])
         return f'{{"clients": {count}, "client_list": [{", ".join(rows)}]}}'
 

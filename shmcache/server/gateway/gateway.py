@@ -51,6 +51,7 @@ from .replies import ERRORS, NotPrimary
 from .rows import Row
 from .tls import Certificates
 from .topology import GatewayRoute, Topology
+from .turns import SharedResults, Turns
 
 if TYPE_CHECKING:
     from .failover.node import Node
@@ -84,6 +85,7 @@ class Gateway:
         self.stopping: asyncio.Future[None] = loop.create_future()
         self.pause, self.busy = Pause(self), Busy(self)
         self.shard_stats = ShardStats(self)
+        self.turns, self.infos = Turns(), SharedResults()
         self.clients_possible = max(1, raise_descriptor_limit() - RESP_DESCRIPTORS_KEPT)
         """With the descriptors that this process may have."""
         self.clients_max: int = settings.clients_max
@@ -110,6 +112,7 @@ class Gateway:
         """Counters of the workers at the last CONFIG RESETSTAT."""
         self.calls, self.figures, self.slowlog = CallStats(), Figures(self), SlowLog()
         self._configured: Any = None
+        self._heard_ns = 0
         self._doorbells: list[Doorbell] = []
         self._permits = contextlib.ExitStack()
         self.topology = Topology(self)
@@ -259,7 +262,7 @@ class Gateway:
 
     @property
     def blocked_clients(self) -> int:
-        return self.port.gauges()[3] + len(self.blocked) + self.pause.held_clients
+        return self.client_totals().blocked + len(self.blocked) + self.pause.held_clients
 
     def unblock(self, client: Connection, with_error: bool) -> int:
         """End the wait of a client that is in a blocking command. Returns how many there were."""
@@ -293,7 +296,9 @@ class Gateway:
 
     # --- the port's events --------------------------------------------------------------------------
     def hear(self) -> None:
-        for name, *fields in self.port.take_events():
+        events = self.port.take_events()
+        self._heard_ns = time.monotonic_ns()
+        for name, *fields in events:
             try:
                 self._take_event(name, fields)
             except Exception:  # other connections wait for the later events
@@ -327,6 +332,7 @@ class Gateway:
                 self._forget(client)
                 client.abort()
         else:
+            client.asked_ns = self._heard_ns
             client.task = self.start(self._answer(client, name, fields[1:]))
 
     async def _answer(self, client: Connection, name: str, fields: list[Any]) -> None:
@@ -366,6 +372,7 @@ class Gateway:
         while True:
             await asyncio.sleep(_HOUSEKEEPING_S)
             self.figures.look()
+            self.infos.clear()
             self.topology.check_disk_path()
             # Clients that only listen or wait bring no packet to notice a change by.
             self.keep_up()

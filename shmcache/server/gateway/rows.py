@@ -1,7 +1,6 @@
 """One row for every command that the port knows, and what answers it. No I/O."""
 
 from collections.abc import Callable
-from inspect import iscoroutinefunction
 from typing import Any, Final
 
 from ..._engine import COMMANDS, OTHERS, CommandSpec
@@ -22,7 +21,6 @@ class Row(CommandSpec):
 
     handler: Handler | None = None
     """None: the port or the shards answer it."""
-    is_async = False
 
     def __init__(self, *_: Any) -> None:
         self.local = "local" in self.flags
@@ -49,11 +47,10 @@ def answers(*names: str) -> Callable[[Handler], Handler]:
         for name in names:
             command, _, part = name.partition(" ")
             row = ROWS[command]
-            row.is_async = iscoroutinefunction(handler)
             row.handler = handler
             if command in SUBCOMMANDS:
                 row.parts[part] = handler
-                row.handler = _answer_later(row) if row.is_async else _answer(row)
+                row.handler = _answer(row)
         return handler
 
     return register
@@ -62,13 +59,6 @@ def answers(*names: str) -> Callable[[Handler], Handler]:
 def _answer(row: Row) -> Handler:
     """By the function for the subcommand."""
     return lambda client, args: _help(row.name, args) or row.parts[_part_of(args)](client, args)
-
-
-def _answer_later(row: Row) -> Handler:
-    async def answer(client: Any, args: list[Any]) -> Any:
-        return _help(row.name, args) or await row.parts[_part_of(args)](client, args)
-
-    return answer
 
 
 def _part_of(args: list[Any]) -> str:

@@ -468,52 +468,8 @@ impl PyPort {
         found.into_iter().flatten().collect()
     }
 
-    /// As `Totals` in `gateway/connection.py`.
     fn totals(&self, py: Python) -> Vec<usize> {
-        let found = self.each(py, false, |io| {
-            let (mut sums, mut largest, mut keys) = ([0; 5], [0; 2], [Vec::new(), Vec::new()]);
-            for own in io.connections.values() {
-                let (input, output) = (own.input.rest().len(), own.output.rest().len());
-                let queued = own.transaction.as_ref().map_or(0, |queued| queued.requests.len());
-                let flags = [
-                    own.tracking.is_some(),
-                    own.topics.iter().any(|names| !names.is_empty()),
-                    !own.watched.is_empty(),
-                ];
-                let counts = [1, input + output + queued].into_iter().chain(flags.map(usize::from));
-                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-                largest = [largest[0].max(input), largest[1].max(output)];
-                keys[0].extend(own.watched.keys().cloned());
-                keys[1].extend(own.is_blocked().then(|| own.awaited()).into_iter().flatten());
-            }
-            (sums, largest, keys)
-        });
-        let sums = (0..5).map(|at| found.iter().map(|thread| thread.0[at]).sum());
-        let largest = (0..2).map(|at| found.iter().map(|thread| thread.1[at]).max().unwrap_or(0));
-        let keys = (0..2).map(|at| {
-            found
-                .iter()
-                .flat_map(|thread| &thread.2[at])
-                .collect::<std::collections::HashSet<_>>()
-                .len()
-        });
-        sums.chain(largest).chain(keys).collect()
-    }
-
-    fn gauges(&self, py: Python) -> [usize; 4] {
-        let found = self.each(py, false, |io| {
-            let (readers, parked) = (
-                &io.cx.changes.readers,
-                io.connections.values().filter(|own| own.is_blocked()).count(),
-            );
-            [
-                readers.len(),
-                readers.values().map(|ids| ids.len()).sum(),
-                io.cx.changes.prefixes.len(),
-                parked,
-            ]
-        });
-        std::array::from_fn(|at| found.iter().map(|gauges| gauges[at]).sum())
+        py.detach(|| net::port::totals(&self.threads))
     }
 
     fn subscribers(&self, py: Python, channels: Vec<Vec<u8>>) -> Vec<u64> {

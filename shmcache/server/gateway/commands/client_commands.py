@@ -1,7 +1,7 @@
 """CLIENT and its subcommands."""
 
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import AsyncIterator, Iterable
+from typing import Any, Final
 
 from ....errors import CommandFailed
 from ..arguments import integer, syntax, word
@@ -9,9 +9,11 @@ from ..connection import Connection, State
 from ..diagnostics.memory_figures import held_bytes
 from ..replies import NO_REPLY, Verbatim
 from ..rows import answers
-from .client_filters import chosen
+from .client_filters import Listed, chosen
 from .libraries import has_detecting_name
 from .session_commands import check_name
+
+_CLIENTS_A_TURN: Final = 100
 
 
 def with_states(gateway: Any, clients: Iterable[Connection], own: Connection | None = None) -> list[tuple[Connection, State]]:
@@ -90,17 +92,26 @@ def _info(client: Connection, args: list[bytes]) -> Any:
     return Verbatim(line(client) + "\n")
 
 
+async def in_slices(gateway: Any, clients: list[Connection], own: Connection | None = None) -> AsyncIterator[Listed]:
+    """As `with_states`. Each slice takes a turn of its own."""
+    for begin in range(0, len(clients), _CLIENTS_A_TURN):
+        if begin:
+            await gateway.turns.take()
+        yield with_states(gateway, clients[begin : begin + _CLIENTS_A_TURN], own)
+
+
 @answers("CLIENT LIST")
-def _list(client: Connection, args: list[bytes]) -> Any:
-    listed = with_states(client.gateway, client.gateway.clients.values(), client)
-    return Verbatim("".join(line(*pair) + "\n" for pair in chosen(client, listed, args[2:], kills=False)))
+async def _list(client: Connection, args: list[bytes]) -> Any:
+    slices = in_slices(client.gateway, list(client.gateway.clients.values()), client)
+    return Verbatim("".join([line(*pair) + "\n" async for some in slices for pair in chosen(client, some, args[2:], kills=False)]))
 
 
 @answers("CLIENT KILL")
-def _kill(client: Connection, args: list[bytes]) -> Any:
-    listed = with_states(client.gateway, client.gateway.clients.values(), client)
+async def _kill(client: Connection, args: list[bytes]) -> Any:
+    slices = in_slices(client.gateway, list(client.gateway.clients.values()), client)
     filters = [b"ADDR", args[2], b"SKIPME", b"no"] if len(args) == 3 else args[2:]
-    victims = [other for other, _ in chosen(client, listed, filters, kills=True)]
+    found = [other async for some in slices for other, _ in chosen(client, some, filters, kills=True)]
+    victims = [other for other in found if other is client or not other.is_closing]
     if len(args) == 3 and not victims:
         raise CommandFailed("ERR", "No such client")
     _end(client, victims)

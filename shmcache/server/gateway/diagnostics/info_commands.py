@@ -46,6 +46,12 @@ async def info(client: Connection, args: list[bytes]) -> Any:
     by_default = not asked or "default" in asked
     known = _OF_SENTINEL if client.is_sentinel else SECTIONS
     chosen = [name for name in known if asked & _ALL or name in asked or (by_default and name not in _NOT_BY_DEFAULT)]
+    kind = client.is_sentinel, client.has_tls, *chosen
+    return await client.gateway.infos.get(kind, client.asked_ns, lambda: _sections(client, chosen))
+
+
+async def _sections(client: Connection, chosen: list[str]) -> Verbatim:
+    """Other clients get the same text, so only the kind of this one's port may matter."""
     gateway = client.gateway
     gateway.count()
     shards = await gateway.shard_stats.read() if set(chosen) & {"memory", "stats", "keyspace", "persistence", "cpu", "replication"} else []
@@ -223,6 +229,7 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
     # A killed worker loses the counts since its last tick, which CONFIG RESETSTAT may have seen.
     counts = {name: max(0, _total(shards, name) - gateway.base.get(name, 0)) for name in ("expired", "evicted", "hits", "misses")}
     ops, in_kbps, out_kbps = gateway.figures.rates()
+    totals = gateway.client_totals()
     return {
         "total_connections_received": gateway.connections,
         "total_commands_processed": gateway.commands,
@@ -262,7 +269,9 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "active_defrag_key_misses": 0,
         "total_active_defrag_time": 0,
         "current_active_defrag_time": 0,
-        **dict(zip(("tracking_total_keys", "tracking_total_items", "tracking_total_prefixes"), gateway.port.gauges(), strict=False)),
+        "tracking_total_keys": totals.tracked_keys,
+        "tracking_total_items": totals.tracked_items,
+        "tracking_total_prefixes": totals.tracked_prefixes,
         "unexpected_error_replies": 0,
         "total_error_replies": sum(gateway.errors.values()),
         "dump_payload_sanitizations": 0,

@@ -1,5 +1,6 @@
 //! One client: its state, and the loop that takes requests in and puts replies out in their order.
 
+use super::census::Share;
 use super::lookahead::look_ahead;
 use super::permits::Permitted;
 use super::reading::WAIT_CREDIT;
@@ -103,6 +104,7 @@ pub struct Connection {
     pub(super) is_refused: bool,
     /// Python has taken its `Arrival`.
     pub(super) is_known: bool,
+    pub(super) share: Share,
 
     pub resp3: bool,
     pub database: u8,
@@ -196,6 +198,7 @@ impl Connection {
             complaint: "",
             is_refused: false,
             is_known: false,
+            share: Share::default(),
             resp3: false,
             database: 0,
             needs_login: true,

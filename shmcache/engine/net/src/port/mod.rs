@@ -5,6 +5,7 @@
 
 mod accepting;
 mod batches;
+mod census;
 mod commands;
 mod connection;
 mod flow_control;
@@ -30,6 +31,7 @@ mod waves;
 
 pub use self::permits::Permits;
 pub use accepting::{Accepted, Arrival, PortKind, Welcome};
+pub use census::totals;
 pub use connection::{Closing, Connection, Verdict};
 pub use redirects::Redirects;
 pub use thread::{Io, Thread};
@@ -171,6 +173,8 @@ pub struct Shared {
     id_base: u64,
     next_id: AtomicU64,
     clients: AtomicUsize,
+    watched_keys: census::KeyCounts,
+    awaited_keys: census::KeyCounts,
     /// The last interval in which some thread has reported `Event::Late`.
     late_in: AtomicU64,
     /// None if their region could not be made.
@@ -190,6 +194,8 @@ impl Shared {
             id_base: gateway << ID_BITS,
             next_id: AtomicU64::new((gateway << ID_BITS) + 1),
             clients: AtomicUsize::new(0),
+            watched_keys: Default::default(),
+            awaited_keys: Default::default(),
             late_in: AtomicU64::new(0),
             permits,
             events: EventQueue::new()?,
@@ -230,6 +236,7 @@ pub struct Context {
     /// What workers have told of scripts, by their hashes.
     scripts: Map<waves::Known>,
     pub counts: Counts,
+    census: census::Census,
     /// Connections that can go on.
     due: Vec<u64>,
     /// Connections whose next read waits for the end of a backlog.

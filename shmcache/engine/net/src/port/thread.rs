@@ -89,6 +89,7 @@ impl Thread {
             unsubscribed: Vec::new(),
             scripts: Default::default(),
             counts: Default::default(),
+            census: Default::default(),
             due: Vec::new(),
             deferred: Default::default(),
             now,
@@ -348,7 +349,7 @@ impl Io {
         false
     }
 
-    /// Close the connection if it is over, or have epoll tell when its socket has room.
+    /// Close the connection if it is over. Otherwise count it, and have epoll tell when its socket has room.
     pub(super) fn look_after(&mut self, id: u64) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
@@ -356,10 +357,13 @@ impl Io {
         if connection.closing == Closing::Now {
             connection.unpark(&mut self.cx, super::Verdict::Nil);
             connection.reset(&mut self.cx);
+            connection.uncount(&mut self.cx);
             self.epoll.remove(&connection.stream.socket);
             let connection = self.connections.remove(&id).expect("it was found");
-            self.see_off(&connection);
-        } else if connection.stream.is_full && !std::mem::replace(&mut connection.awaits_room, true) {
+            return self.see_off(&connection);
+        }
+        connection.recount(&mut self.cx);
+        if connection.stream.is_full && !std::mem::replace(&mut connection.awaits_room, true) {
             self.epoll.add_writes(&connection.stream.socket, id);
         }
     }
@@ -428,18 +432,20 @@ impl Io {
         if cx.feed.is_waiting() {
             hear_hub(cx, &mut self.connections, id_base, true);
         }
+        if sweeps {
+            self.swept = cx.now;
+            cx.census.age_peaks();
+        }
         if sweeps || cx.changes.clients > 0 {
             for connection in self.connections.values_mut() {
                 if sweeps {
                     connection.sweep(cx);
+                    connection.recount(cx);
                 }
                 if connection.closing == Closing::Now || connection.tell_blocked(cx) {
                     cx.due.push(connection.id);
                 }
             }
-        }
-        if sweeps {
-            self.swept = cx.now;
         }
     }
 

@@ -58,8 +58,10 @@ pub struct Changes {
     was_needed: bool,
     pub clients: usize,
     /// Oldest first.
-    pub readers: LinkedHashMap<Vec<u8>, HashSet<u64>>,
-    pub prefixes: BTreeMap<Vec<u8>, HashSet<u64>>,
+    readers: LinkedHashMap<Vec<u8>, HashSet<u64>>,
+    /// The ids in all of these sets.
+    items: usize,
+    prefixes: BTreeMap<Vec<u8>, HashSet<u64>>,
     /// With whether it has NOLOOP.
     trackers: HashMap<u64, bool>,
     watchers: HashMap<Vec<u8>, HashSet<u64>>,
@@ -93,6 +95,11 @@ impl Changes {
         {
             *tailer = LogTailer::register(log.as_fd(), &self.name, None).ok();
         }
+    }
+
+    /// Tracking clients, tracked keys, their readers, and tracked prefixes.
+    pub(super) fn totals(&self) -> [usize; 4] {
+        [self.clients, self.readers.len(), self.items, self.prefixes.len()]
     }
 
     pub fn is_open(&self) -> bool {
@@ -176,7 +183,9 @@ impl Changes {
         let Some(mut readers) = self.readers.remove(key) else { return };
         self.notices
             .extend(readers.iter().map(|&id| (id, Notice::Reads(key.to_vec(), stamp))));
+        self.items -= readers.len();
         readers.retain(|id| stamp != 0 && self.trackers.get(id) == Some(&true));
+        self.items += readers.len();
         if !readers.is_empty() {
             self.readers.insert(key.to_vec(), readers);
         }
@@ -185,6 +194,7 @@ impl Changes {
     fn tell_all(&mut self) {
         if !self.readers.is_empty() || !self.prefixes.is_empty() {
             self.readers.clear();
+            self.items = 0;
             self.notices
                 .extend(self.trackers.keys().map(|&id| (id, Notice::Changed(None))));
         }
@@ -216,6 +226,7 @@ impl Changes {
             Some(readers) => readers.insert(id),
             None => self.readers.insert(key.clone(), HashSet::from([id])).is_none(),
         });
+        self.items += keys.len();
         self.limit(keys_max);
         keys
     }
@@ -229,11 +240,9 @@ impl Changes {
 
     pub fn forget(&mut self, id: u64, keys: &[Vec<u8>]) {
         for key in keys {
-            if self
-                .readers
-                .get_mut(key)
-                .is_some_and(|readers| readers.remove(&id) && readers.is_empty())
-            {
+            let Some(readers) = self.readers.get_mut(key) else { continue };
+            self.items -= usize::from(readers.remove(&id));
+            if readers.is_empty() {
                 self.readers.remove(key);
             }
         }
@@ -322,6 +331,7 @@ impl Connection {
         changes.clients = changes.trackers.len();
         if changes.clients == 0 {
             changes.readers.clear();
+            changes.items = 0;
         }
     }
 

@@ -93,6 +93,8 @@ impl Connection {
     pub(super) fn discard(&mut self, cx: &mut Context) {
         self.transaction = None;
         if !self.watched.is_empty() {
+            let counts = &cx.shared.watched_keys;
+            self.watched.keys().for_each(|key| counts.remove(counts.hash(key)));
             cx.changes.unwatch(self.id, std::mem::take(&mut self.watched).into_keys());
         }
     }
@@ -116,6 +118,7 @@ impl Connection {
                     .map_or(Reach::Any, |topology| Reach::One(topology.slots.shard_of(&key)));
                 self.queue.write(&mut unit, "KEYSTAMP", &[&key], Form::Watched(key.clone()));
                 self.queue.add(unit);
+                cx.shared.watched_keys.add(cx.shared.watched_keys.hash(&key));
                 cx.changes.watch(self.id, key);
             }
         }

@@ -1,0 +1,127 @@
+//! What INFO says of all connections. The totals follow each connection, so reading them visits none.
+
+use super::connection::{Connection, Wait};
+use super::{lock, Context, Io, Map, Thread};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex};
+
+/// So that threads seldom wait for each other.
+const STRIPES: usize = 32;
+
+/// Counts distinct keys of all threads, by their hashes.
+#[derive(Default)]
+pub struct KeyCounts {
+    hasher: RandomState,
+    /// How often each key was added.
+    stripes: [Mutex<Map<usize>>; STRIPES],
+}
+
+impl KeyCounts {
+    pub fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash_one(key)
+    }
+
+    fn stripe(&self, hash: u64) -> &Mutex<Map<usize>> {
+        &self.stripes[(hash >> 32) as usize % STRIPES]
+    }
+
+    pub fn add(&self, hash: u64) {
+        *lock(self.stripe(hash)).entry(hash).or_default() += 1;
+    }
+
+    pub fn remove(&self, hash: u64) {
+        let mut counts = lock(self.stripe(hash));
+        if let Some(count @ 1..) = counts.remove(&hash).map(|count| count - 1) {
+            counts.insert(hash, count);
+        }
+    }
+
+    fn distinct(&self) -> usize {
+        self.stripes.iter().map(|stripe| lock(stripe).len()).sum()
+    }
+}
+
+/// Bytes in buffers and transactions; subscribed, watching and blocked clients.
+type Sums = [usize; 4];
+
+/// What the totals have of one connection.
+#[derive(Default)]
+pub(super) struct Share {
+    sums: Sums,
+    /// Shard and frame of its parked command, and the hashes of that command's keys.
+    parked: Option<(u16, u64)>,
+    awaited: Vec<u64>,
+}
+
+/// Of one thread.
+#[derive(Default)]
+pub(super) struct Census {
+    sums: Sums,
+    /// The largest input and output since the last sweep, and between the two last ones.
+    peaks: [[usize; 2]; 2],
+}
+
+impl Census {
+    /// A sweep begins, which counts each connection again.
+    pub fn age_peaks(&mut self) {
+        self.peaks = [[0; 2], self.peaks[0]];
+    }
+}
+
+impl Connection {
+    /// Bring the totals up to date with this connection, after it has had its turn.
+    #[inline]
+    pub(super) fn recount(&mut self, cx: &mut Context) {
+        let (input, output) = (self.input.rest().len(), self.output.rest().len());
+        let queued = self.transaction.as_ref().map_or(0, |queued| queued.requests.len());
+        let sums = [
+            input + output + queued,
+            self.is_subscribed().into(),
+            (!self.watched.is_empty()).into(),
+            self.is_blocked().into(),
+        ];
+        let parked = match self.wait {
+            Wait::Parked(shard, frame) => Some((shard, frame)),
+            _ => None,
+        };
+        let peaks = &mut cx.census.peaks[0];
+        *peaks = [peaks[0].max(input), peaks[1].max(output)];
+        if (sums, parked) != (self.share.sums, self.share.parked) {
+            self.set_share(cx, sums, parked);
+        }
+    }
+
+    /// The connection ends.
+    pub(super) fn uncount(&mut self, cx: &mut Context) {
+        self.set_share(cx, Sums::default(), None);
+    }
+
+    fn set_share(&mut self, cx: &mut Context, sums: Sums, parked: Option<(u16, u64)>) {
+        let former = std::mem::replace(&mut self.share.sums, sums);
+        cx.census.sums = std::array::from_fn(|at| cx.census.sums[at] + sums[at] - former[at]);
+        if std::mem::replace(&mut self.share.parked, parked) != parked {
+            let (counts, keys) = (&cx.shared.awaited_keys, parked.map(|_| self.awaited()));
+            let hashes: Vec<u64> = keys.iter().flatten().map(|key| counts.hash(key)).collect();
+            hashes.iter().for_each(|&hash| counts.add(hash));
+            let former = std::mem::replace(&mut self.share.awaited, hashes);
+            former.into_iter().for_each(|hash| counts.remove(hash));
+        }
+    }
+}
+
+/// The fields of `Totals` in `gateway/connection.py`.
+pub fn totals(threads: &[Arc<Thread>]) -> Vec<usize> {
+    let (mut sums, mut peaks, mut keys) = ([0; 9], [0; 2], [0; 2]);
+    let mut add = |Io { cx, connections, .. }: &mut Io| {
+        let (census, changes) = (&cx.census, &cx.changes);
+        let own = [connections.len()].into_iter().chain(census.sums).chain(changes.totals());
+        sums.iter_mut().zip(own).for_each(|(sum, count)| *sum += count);
+        // A thread without connections does not sweep.
+        if !connections.is_empty() {
+            peaks = std::array::from_fn(|at| peaks[at].max(census.peaks[0][at]).max(census.peaks[1][at]));
+        }
+        keys = [&cx.shared.watched_keys, &cx.shared.awaited_keys].map(KeyCounts::distinct);
+    };
+    threads.iter().for_each(|thread| thread.with(false, &mut add));
+    [&sums[..], &peaks, &keys].concat()
+}
