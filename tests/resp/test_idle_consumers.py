@@ -4,8 +4,8 @@ import pytest
 import redis
 
 import shmcache
-from tests.support.units import A, B, C
 from tests.support.instance import running_instance, wait_until
+from tests.support.units import A, B, C
 from tests.support.wire import wire
 
 KEYS = f"{A} {B} {C}"
