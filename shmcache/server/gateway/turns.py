@@ -12,7 +12,7 @@ _OF_CLIENT: Final = frozenset({b"SETNAME", b"ID", b"TRACKING", b"NO-EVICT", b"NO
 
 
 def is_handshake(args: list[bytes]) -> bool:
-    """Whether libraries send this on connecting, and it takes constant time. The port answers SELECT and SETINFO."""
+    """Whether it is a quick command that libraries send on connecting. The port answers the others."""
     name = args[0].upper()
     return name in _HANDSHAKE or (name == b"CLIENT" and len(args) > 1 and args[1].upper() in _OF_CLIENT)
 
@@ -31,7 +31,7 @@ class Turns:
 
 
 class SharedResults:
-    """A request shares a computation that has begun after its arrival, and so shows all that was done before."""
+    """A request shares a computation that has begun after its arrival, so it misses no earlier change."""
 
     def __init__(self) -> None:
         self._latest: dict[Hashable, tuple[int, asyncio.Task[Any]]] = {}

@@ -1,6 +1,8 @@
 //! One client: its state, and the loop that takes requests in and puts replies out in their order.
 
-use super::census::Share;
+pub(super) mod census;
+
+use self::census::Share;
 use super::lookahead::look_ahead;
 use super::permits::Permitted;
 use super::reading::WAIT_CREDIT;

@@ -5,7 +5,6 @@
 
 mod accepting;
 mod batches;
-mod census;
 mod commands;
 mod connection;
 mod flow_control;
@@ -31,8 +30,7 @@ mod waves;
 
 pub use self::permits::Permits;
 pub use accepting::{Accepted, Arrival, PortKind, Welcome};
-pub use census::totals;
-pub use connection::{Closing, Connection, Verdict};
+pub use connection::{census::totals, Closing, Connection, Verdict};
 pub use redirects::Redirects;
 pub use thread::{Io, Thread};
 pub use tracking::Tracking;
@@ -40,6 +38,7 @@ pub use waves::{Failure, Handed, Outcome};
 
 use crate::hub::feed::Feed;
 use crate::sharing::{lock, EventQueue};
+use connection::census;
 use protocol::calls::Calls;
 use protocol::plan::SlotMap;
 use protocol::sockets::Alarm;

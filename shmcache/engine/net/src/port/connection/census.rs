@@ -1,7 +1,7 @@
 //! What INFO says of all connections. The totals follow each connection, so reading them visits none.
 
-use super::connection::{Connection, Wait};
-use super::{lock, Context, Io, Map, Thread};
+use super::{Connection, Wait};
+use crate::port::{lock, Context, Io, Map, Thread};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 
@@ -46,7 +46,7 @@ type Sums = [usize; 4];
 
 /// What the totals have of one connection.
 #[derive(Default)]
-pub(super) struct Share {
+pub(in crate::port) struct Share {
     sums: Sums,
     /// Shard and frame of its parked command, and the hashes of that command's keys.
     parked: Option<(u16, u64)>,
@@ -55,7 +55,7 @@ pub(super) struct Share {
 
 /// Of one thread.
 #[derive(Default)]
-pub(super) struct Census {
+pub(in crate::port) struct Census {
     sums: Sums,
     /// The largest input and output since the last sweep, and between the two last ones.
     peaks: [[usize; 2]; 2],
@@ -71,7 +71,7 @@ impl Census {
 impl Connection {
     /// Bring the totals up to date with this connection, after it has had its turn.
     #[inline]
-    pub(super) fn recount(&mut self, cx: &mut Context) {
+    pub(in crate::port) fn recount(&mut self, cx: &mut Context) {
         let (input, output) = (self.input.rest().len(), self.output.rest().len());
         let queued = self.transaction.as_ref().map_or(0, |queued| queued.requests.len());
         let sums = [
@@ -92,7 +92,7 @@ impl Connection {
     }
 
     /// The connection ends.
-    pub(super) fn uncount(&mut self, cx: &mut Context) {
+    pub(in crate::port) fn uncount(&mut self, cx: &mut Context) {
         self.set_share(cx, Sums::default(), None);
     }
 
