@@ -30,7 +30,7 @@ mod waves;
 
 pub use self::permits::Permits;
 pub use accepting::{Accepted, Arrival, PortKind, Welcome};
-pub use connection::{Closing, Connection, Verdict};
+pub use connection::{census::totals, Closing, Connection, Verdict};
 pub use redirects::Redirects;
 pub use thread::{Io, Thread};
 pub use tracking::Tracking;
@@ -38,6 +38,7 @@ pub use waves::{Failure, Handed, Outcome};
 
 use crate::hub::feed::Feed;
 use crate::sharing::{lock, EventQueue};
+use connection::census;
 use protocol::calls::Calls;
 use protocol::plan::SlotMap;
 use protocol::sockets::Alarm;
@@ -171,6 +172,8 @@ pub struct Shared {
     id_base: u64,
     next_id: AtomicU64,
     clients: AtomicUsize,
+    watched_keys: census::KeyCounts,
+    awaited_keys: census::KeyCounts,
     /// The last interval in which some thread has reported `Event::Late`.
     late_in: AtomicU64,
     /// None if their region could not be made.
@@ -190,6 +193,8 @@ impl Shared {
             id_base: gateway << ID_BITS,
             next_id: AtomicU64::new((gateway << ID_BITS) + 1),
             clients: AtomicUsize::new(0),
+            watched_keys: Default::default(),
+            awaited_keys: Default::default(),
             late_in: AtomicU64::new(0),
             permits,
             events: EventQueue::new()?,
@@ -230,6 +235,7 @@ pub struct Context {
     /// What workers have told of scripts, by their hashes.
     scripts: Map<waves::Known>,
     pub counts: Counts,
+    census: census::Census,
     /// Connections that can go on.
     due: Vec<u64>,
     /// Connections whose next read waits for the end of a backlog.
