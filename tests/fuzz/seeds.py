@@ -11,9 +11,11 @@ from pathlib import Path
 
 import msgpack
 
+from shmcache import Client
 from shmcache._engine import DumpFile
 from shmcache.persistence.blocks import BlockReader, FileKind
 from tests.resp.test_script_libraries import json_case, pattern_case, struct_case, value
+from tests.support.payloads import OLDER, sealed
 from tests.support.write_commands import WRITES, setup
 
 FIXTURES = Path(__file__).resolve().parents[1] / "fixtures"
@@ -50,6 +52,17 @@ def redis_files() -> Seeds:
             kind, _, _, payload, _ = found
             if payload and kind != "library":
                 yield "restore", b"R" + payload[:-8]
+
+
+def payloads() -> Seeds:
+    for version, data, _ in OLDER.values():
+        yield "restore", b"R" + (sealed(data, version) if version else data)[:-8]
+    for elements in (3, 200):
+        with Client(f"memory://seeds-{elements}") as client:
+            for command in setup(elements):
+                client.execute_command(*command)
+            for key in ("list", "set", "hash", "zset", "stream"):
+                yield "restore", b"R" + client.dump(key)[:-8]
     for payload in json.loads((FIXTURES / "transfer/dumps-v1.json").read_text())["keys"].values():
         yield "restore", b"F" + base64.b64decode(payload)[:-4]
 
@@ -87,7 +100,7 @@ def scripts() -> Seeds:
 
 
 def main(directory: Path) -> None:
-    for target, seed in (*requests(), *redis_files(), *data_files(), *scripts()):
+    for target, seed in (*requests(), *redis_files(), *payloads(), *data_files(), *scripts()):
         (directory / target).mkdir(parents=True, exist_ok=True)
         (directory / target / hashlib.sha1(seed).hexdigest()).write_bytes(seed[:SEED_BYTES_MAX])
 

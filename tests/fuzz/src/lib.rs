@@ -110,9 +110,10 @@ impl Shard {
         }
     }
 
-    /// Runs the housekeeping, and checks the shard's accounts.
+    /// Checks the shard's accounts before and after the housekeeping.
     pub fn verify(&mut self) {
-        self.owner.tick(Duration::from_millis(10)).expect("a consistent region");
+        self.owner.verify().expect("consistent accounts");
+        self.owner.tick(Duration::from_secs(1)).expect("a consistent region");
         self.owner.verify().expect("consistent accounts");
     }
 }
