@@ -10,6 +10,7 @@ use protocol::Refused;
 use shm::layout::*;
 use shm::log::record::{record_bytes, records, Effect, Record, HEADER_BYTES};
 use shm::log::sweep::Sweep;
+use shm::parts::is_part_key;
 use std::collections::VecDeque;
 
 /// Fewer bytes of records may leave most of a new slab empty.
@@ -462,6 +463,9 @@ pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), Appl
         return Err(ApplyError::Corrupt(at, "its value is a tombstone"));
     }
     match record.effect {
+        Effect::Set if record.kind != Kind::String && !record.kind.is_collection() && !is_part_key(record.key) => {
+            Err(ApplyError::Corrupt(at, "its value belongs to a collection, but its key is no subkey"))
+        }
         Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
         Effect::Patch if record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
         Effect::Flush if !single => Err(ApplyError::Corrupt(at, "a flush cannot be part of a group")),

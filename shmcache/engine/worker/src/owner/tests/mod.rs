@@ -7,6 +7,7 @@ mod group;
 mod hash;
 mod list;
 mod reader;
+mod replay;
 mod room;
 mod stories;
 mod stream;
