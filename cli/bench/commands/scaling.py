@@ -1,13 +1,19 @@
-"""`shmcache bench scaling`: whether any command's cost grows faster than its number of elements."""
+"""`shmcache bench scaling`: whether any command's cost grows faster than it does in Redis."""
 
 from typing import Annotated
 
 import typer
 
 from shmcache._engine import POLICIES
+from shmcache.errors import ShmcacheError
 
 from ...common.options import Json
 from ..common.results import chosen_rows, emit, worker_counts
+
+_ROWS_HELP = (
+    "Rows to measure, comma-separated: commands, GROUP:COMMAND, or the groups arguments, elements, others, "
+    "keys, pending, consumers, connections. By default it measures all, and the table has only the misses."
+)
 
 
 def scaling(
@@ -16,21 +22,43 @@ def scaling(
     ] = 50_000,
     workers: Annotated[
         str, typer.Option("--workers", help="Worker counts to measure, comma-separated.")
-    ] = "1,2",
+    ] = "1,8",
     policies: Annotated[
-        str, typer.Option("--policies", help="Eviction policies to measure, comma-separated; default: all.")
-    ] = "",
-    rows: Annotated[str, typer.Option("--rows", help="Rows to measure, comma-separated; default: all.")] = "",
+        str, typer.Option("--policies", help="Eviction policies to measure, comma-separated, or `all`.")
+    ] = "allkeys-density",
+    rows: Annotated[str, typer.Option("--rows", help=_ROWS_HELP)] = "",
     as_json: Json = False,
 ) -> None:
-    """Measure how the CPU time grows when a command gets ten times the elements."""
-    from .scaling_cases import CASES
-    from .scaling_rows import run
+    """Compare with Redis how each command's CPU time grows with ten times the data or connections."""
+    from ..common.contest import RunFailed
+    from ..common.launcher import PeerMissing
+    from .scaling_rows import MISSED, run
 
-    found = run(
-        elements,
-        worker_counts(workers),
-        chosen_rows(policies, tuple(POLICIES)) if policies else list(POLICIES),
-        chosen_rows(rows, tuple(CASES)) if rows else list(CASES),
-    )
+    names = list(POLICIES) if policies in ("", "all") else chosen_rows(policies, tuple(POLICIES))
+    try:
+        found = run(elements, worker_counts(workers), names, chosen_cases(rows))
+    except (PeerMissing, RunFailed) as error:
+        raise ShmcacheError(str(error)) from None
+    if not rows and not as_json:
+        found = [row for row in found if row.note.startswith(MISSED) or row.value is None]
     emit({"benchmark": "scaling", "elements": elements}, f"scaling, {elements:,} elements", found, as_json)
+
+
+def chosen_cases(rows: str) -> dict[str, list[str]]:
+    """The cases of each group that `--rows` selects."""
+    from .scaling_states import GROUPS
+
+    selected: dict[str, list[tuple[str, str]]] = {}
+    for title, group in GROUPS.items():
+        for name in group.cases:
+            commands = [command.split()[0] for command in name.rpartition("=>")[2].split(";")]
+            for word in (title, *commands, *(f"{title}:{command}" for command in commands)):
+                selected.setdefault(word, []).append((title, name))
+    if unknown := set(rows.split(",") if rows else ()) - set(selected):
+        raise typer.BadParameter(f"unknown row {', '.join(map(repr, sorted(unknown)))}. {_ROWS_HELP}")
+    chosen: dict[str, list[str]] = {}
+    for title, name in dict.fromkeys(
+        one for word in (rows.split(",") if rows else GROUPS) for one in selected[word]
+    ):
+        chosen.setdefault(title, []).append(name)
+    return chosen

@@ -1,4 +1,4 @@
-"""The commands of `shmcache bench scaling`. With two workers, `a` and `b` lie in different shards."""
+"""The cases of `shmcache bench scaling` whose arguments grow. `a` and `b` lie in different shards."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
@@ -20,14 +20,25 @@ class Case:
     commands: Commands
     is_full: bool = False
     """The cache has to evict for the commands."""
+    keeps_data: bool = False
+    """The next case can use the same keys."""
+    has_keys: bool = False
+    in_transaction: bool = True
+    """It is also measured between MULTI and EXEC."""
+    in_redis: Commands | None = None
+    """What Redis executes instead."""
+    clients: int = 1
+    """So many connections send the commands at once."""
+    is_connecting: bool = False
+    """Opening the connections is measured too."""
 
 
-def _flat(rows: Iterable[Iterable[Any]]) -> list[Any]:
+def flat(rows: Iterable[Iterable[Any]]) -> list[Any]:
     return [word for row in rows for word in row]
 
 
 def _pairs(count: int) -> list[int]:
-    return _flat((number, number) for number in range(count))
+    return flat((number, number) for number in range(count))
 
 
 def _ids(count: int) -> list[str]:
@@ -40,7 +51,7 @@ def _keys(count: int) -> list[str]:
 
 def _one(*words: Any) -> Commands:
     """One command. A callable word gives its arguments for the number of elements."""
-    return lambda count: [tuple(_flat(word(count) if callable(word) else [word] for word in words))]
+    return lambda count: [tuple(flat(word(count) if callable(word) else [word] for word in words))]
 
 
 def _count(count: int) -> list[int]:
@@ -54,13 +65,13 @@ def _many_keys(count: int) -> list[Any]:
 def _many(name: str, *before: Any) -> Commands:
     """Many collections. A long element makes each a large one."""
     return lambda count: [
-        (name, key, *_flat((*before, f"{key}:{number:070}") for number in range(_PER_KEY)))
+        (name, key, *flat((*before, f"{key}:{number:070}") for number in range(_PER_KEY)))
         for key in _keys(count // _PER_KEY)
     ]
 
 
 def _strings(count: int) -> list[Any]:
-    return _flat((key, 1) for key in _keys(count))
+    return flat((key, 1) for key in _keys(count))
 
 
 def _entries(count: int) -> list[Command]:
@@ -72,7 +83,7 @@ def _long_member(count: int) -> list[bytes]:
 
 
 def _places(count: int) -> list[Any]:
-    return _flat((number / count, number % 100 / 100, number) for number in range(count))
+    return flat((number / count, number % 100 / 100, number) for number in range(count))
 
 
 _STRINGS: Final = _one("MSET", _strings)
@@ -97,7 +108,7 @@ CASES: Final[dict[str, Case]] = {
     "KEYS": Case((_STRINGS,), _one("KEYS", "*")),
     "BITOP": Case((_STRINGS,), _one("BITOP", "OR", "c", _keys)),
     "BITFIELD": Case(
-        (), _one("BITFIELD", "a", lambda count: _flat(("SET", "u8", f"#{at}", 1) for at in range(count)))
+        (), _one("BITFIELD", "a", lambda count: flat(("SET", "u8", f"#{at}", 1) for at in range(count)))
     ),
     "PFADD": Case((), _one("PFADD", "a", range)),
     "SET-each": Case((), lambda count: [("SET", key, 1) for key in _keys(count)]),
@@ -151,7 +162,7 @@ CASES: Final[dict[str, Case]] = {
     "COPY": Case(_SET, _one("COPY", "a", "b")),
     "RENAME": Case(_ZSET, _one("RENAME", "a", "b")),
     "ZADD": Case((), _ZSETS[0]),
-    "ZADD-ties": Case((), _one("ZADD", "a", lambda count: _flat((0, number) for number in range(count)))),
+    "ZADD-ties": Case((), _one("ZADD", "a", lambda count: flat((0, number) for number in range(count)))),
     "ZADD-bytes": Case((), _one("ZADD", "a", 1, _long_member)),
     "ZSCAN": Case(_ZSET, _one("ZSCAN", "a", 0, "COUNT", _count)),
     "ZRANGE": Case(_ZSET, _one("ZRANGE", "a", 0, -1, "WITHSCORES")),
