@@ -93,6 +93,10 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
                     with pytest.raises(redis.ResponseError, match="the reply is larger than"):
                         client.pipeline(is_transaction).execute_command(*words).execute()
                     assert growth() < 2 * 12 * MB + 8 * MB, (line, is_transaction)
+            # After a wait, the next blocking command is parked without a first attempt.
+            assert client.blpop("none", 0.01) is None
+            with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+                client.blmpop(1, 1, "list", direction="LEFT", count=9999)
             writes = client.pipeline().set("written", 1)
             for n in numbers:
                 writes.getex(f"big:{n % 9}", ex=99)

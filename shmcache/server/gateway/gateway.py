@@ -76,7 +76,7 @@ class Gateway:
         self._channels = LoopChannels(speaks_for_many=True)
         self._tasks: set[asyncio.Task[None]] = set()
         self.roster = Clients(self)
-        self.guard = Guard(settings, self.roster.all, log)
+        self.guard = Guard(settings, self.roster, log)
         self.certificates = Certificates(settings.tls, log) if settings.tls else None
         self.monitors: set[Connection] = set()
         self.blocked: dict[int, Callable[[bool], object]] = {}

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,6 +18,7 @@ from .shared import SharedUsers
 from .users import DEFAULT, User
 
 if TYPE_CHECKING:
+    from ..clients import Clients
     from ..connection import Connection
 
 NOAUTH: Final = ResponseError("NOAUTH", "Authentication required.")
@@ -47,13 +48,13 @@ def _rights(user: User) -> bytes | None:
 class Guard:
     """The users of a gateway. `Connection` keeps `user` and `is_authenticated` for it."""
 
-    def __init__(self, settings: GatewaySettings, clients: Callable[[], dict[int, "Connection"]], log: Any) -> None:
+    def __init__(self, settings: GatewaySettings, roster: "Clients", log: Any) -> None:
         """Raises ConfigError."""
         self._shared = SharedUsers(Path(settings.folder), settings.instance, settings.users_turn)
         self._sentinel_users: dict[str, User] = {}
         if settings.sentinel or settings.sentinel_tls:
             self._sentinel_users = sentinel_user.load(Path(settings.folder), settings.instance)
-        self._clients, self._log = clients, log
+        self._roster, self._log = roster, log
         self._protects: bool = settings.protected
         self.acl_file: str = settings.acl_file
         self.journal = Journal()
@@ -108,9 +109,11 @@ class Guard:
         """`author`: the task of the client that has made the change. It still gets its reply."""
         before, self._applied, self.seen = self._applied, self.users, self._shared.seen
         affected = []
-        for client in list(self._clients().values()):
+        # Only Python logs a client in as another user than the default one.
+        clients = self._roster.known if self.users.get(DEFAULT) is before.get(DEFAULT) else self._roster.all()
+        for client in list(clients.values()):
             former, user = before.get(client.user, _NOBODY), self.users.get(client.user)
-            if client.is_sentinel or (user is former and client.user != DEFAULT):
+            if client.is_sentinel or user is former:
                 continue
             if user is not None:
                 client.refresh()

@@ -9,7 +9,7 @@ from ..connection import Connection, State
 from ..diagnostics.memory_figures import held_bytes
 from ..replies import NO_REPLY, Verbatim
 from ..rows import answers
-from .client_filters import Listed, chosen
+from .client_filters import Listed, candidates, chosen
 from .libraries import has_detecting_name
 from .session_commands import check_name
 
@@ -102,14 +102,14 @@ async def in_slices(gateway: Any, clients: list[Connection], own: Connection | N
 
 @answers("CLIENT LIST")
 async def _list(client: Connection, args: list[bytes]) -> Any:
-    slices = in_slices(client.gateway, list(client.gateway.clients.values()), client)
+    slices = in_slices(client.gateway, candidates(client, args[2:]), client)
     return Verbatim("".join([line(*pair) + "\n" async for some in slices for pair in chosen(client, some, args[2:], kills=False)]))
 
 
 @answers("CLIENT KILL")
 async def _kill(client: Connection, args: list[bytes]) -> Any:
-    slices = in_slices(client.gateway, list(client.gateway.clients.values()), client)
     filters = [b"ADDR", args[2], b"SKIPME", b"no"] if len(args) == 3 else args[2:]
+    slices = in_slices(client.gateway, candidates(client, filters), client)
     found = [other async for some in slices for other, _ in chosen(client, some, filters, kills=True)]
     victims = [other for other in found if other is client or not other.is_closing]
     if len(args) == 3 and not victims:

@@ -21,6 +21,16 @@ _TEXTS: Final[dict[str, Callable[[Connection, State], str | bytes]]] = {
 }
 
 
+def candidates(client: Connection, words: list[bytes]) -> list[Connection]:
+    """The clients that the filters have to see. With a first filter by id, those are only the named ones."""
+    if not words or word(words[0]) != "ID":
+        return list(client.gateway.clients.values())
+    ids = {int(text) for text in words[1:] if text.isdigit() and len(text) < 20}
+    # The caller is always among them, so that wrong filters get their error.
+    found = (client.gateway.roster.get(id_) for id_ in sorted({client.id, *ids}))
+    return [other for other in found if other is not None]
+
+
 def chosen(client: Connection, listed: Listed, words: list[bytes], *, kills: bool) -> Listed:
     """The clients that pass all filters. Raises CommandFailed."""
     skips_own, at = kills, 0

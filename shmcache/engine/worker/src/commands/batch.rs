@@ -202,6 +202,7 @@ impl Owner {
     /// Run a batch. The reply's array has one result per command, in order.
     pub fn execute(&mut self, payload: &[u8], flags: u32, latencies: &mut Latencies) -> Result<Vec<u8>, Unfit> {
         let mut job = Job::new(payload, flags)?;
+        job.caller.reply_room = self.reply_room();
         self.run_job(&mut job, latencies)?;
         Ok(job.out)
     }

@@ -133,7 +133,9 @@ impl Owner {
         if !request.as_ref().is_some_and(|request| request.is_watch) {
             let is_read_only = origin.header[1] & header::READ_ONLY != 0;
             let retract = (!is_read_only).then(|| self.parked.announce_write(&origin));
-            let reply = self.execute(alone, if is_read_only { FLAG_READ_ONLY } else { 0 }, latencies)?;
+            let reply = self.with_reply_room(origin.reply_room, |owner| {
+                owner.execute(alone, if is_read_only { FLAG_READ_ONLY } else { 0 }, latencies)
+            })?;
             if request.is_none() || reply[1..] != *NIL {
                 return Ok(Some(reply_with(&reply[1..])));
             }
@@ -333,7 +335,8 @@ impl Owner {
         let mut is_picked =
             |other: &Topic| other == topic || reads_all && other.shard.is_none() && other.want.is_met(self, &other.key);
         let picked: Vec<usize> = (0..waiter.topics.len()).filter(|&at| is_picked(&waiter.topics[at])).collect();
-        let result = self.attempt(&request.command_for(&picked), is_local);
+        let command = request.command_for(&picked);
+        let result = self.with_reply_room(waiter.origin.reply_room, |owner| owner.attempt(&command, is_local));
         let mut type_of = |key: &[u8]| match decoded(&self.attempt(&[b"TYPE", key], is_local)) {
             Answer::Status(name) => name.into_bytes(),
             Answer::Bytes(name) => name,

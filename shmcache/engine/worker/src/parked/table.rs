@@ -35,6 +35,7 @@ pub struct Origin {
     pub line: u64,
     pub header: Header,
     pub ack: Ack,
+    pub reply_room: protocol::reply::ReplyRoom,
 }
 
 impl Origin {

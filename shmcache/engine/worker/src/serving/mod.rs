@@ -424,7 +424,7 @@ fn answer(
         // What is malformed changes nothing, and is passed on to who can say what is wrong with it.
         // So is a command that has to wait.
         let reply = if let Some(command) = parked::command_of(batch) {
-            let origin = parked::Origin { line: number, header: *header, ack: frame.ack };
+            let origin = parked::Origin { line: number, header: *header, ack: frame.ack, reply_room: line.reply_room() };
             let Some(executed) = owner.park(origin, command, latencies).transpose() else {
                 return Ok(Answered::Done);
             };

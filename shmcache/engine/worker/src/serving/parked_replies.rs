@@ -60,7 +60,7 @@ impl Lines {
         owner.serve_parked(latencies);
         for reply in std::mem::take(&mut owner.parked.replies) {
             turn.served += 1;
-            let Origin { line, header, ack } = reply.origin;
+            let Origin { line, header, ack, .. } = reply.origin;
             if reply.lease.is_some() {
                 let frame = Admitted::new(line, &header, ack, reply.lease, HAS_WRITTEN);
                 self.finish(&frame, Route::Line(line), reply.payload, &reply.rests, owner);

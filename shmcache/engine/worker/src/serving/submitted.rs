@@ -77,12 +77,21 @@ impl Lines {
                 return Submitted::Taken;
             }
         };
+        let reply_room = self.lines.get(&line).map(|line| line.reply_room()).unwrap_or_default();
         let changes_before = library_changes(owner);
         let outcome = if let Some(command) = parked::command_of(batch).filter(|_| line != 0) {
-            let reply = owner.park(parked::Origin { line, header, ack }, command, latencies);
+            let reply = owner.park(
+                parked::Origin {
+                    line,
+                    header,
+                    ack,
+                    reply_room,
+                },
+                command,
+                latencies,
+            );
             reply.map(|reply| reply.map(Outcome::Reply))
         } else {
-            let reply_room = self.lines.get(&line).map(|line| line.reply_room()).unwrap_or_default();
             let note = |job: &Job| frame.note_writes(job, &self.rule);
             owner
                 .execute_noting(
