@@ -262,7 +262,7 @@ class _Meter:
 
 
 def _settled(cpu_us: Callable[[], float], pause_s: float = _SETTLE_S) -> float:
-    """The CPU time once the server is idle: it may work on after a reply, and a running process's clock lags."""
+    """The CPU time once the server is idle. It may work on after a reply, and its clock lags meanwhile."""
     now_us = cpu_us()
     for _ in range(_SETTLES_MAX):
         time.sleep(pause_s)
