@@ -9,8 +9,9 @@ use super::commands::Timer;
 use super::connection::{Closing, Connection, Verdict, Wait};
 use super::huge::Huge;
 use super::shards::{Item, Lane, Shard};
-use super::units::{write_command, Form, Kind, State, Unit, BY_DIGEST, BY_TEXT, MULTI};
+use super::units::{write_command, Form, Kind, Queue, State, Unit, BY_DIGEST, BY_TEXT, MULTI};
 use super::{Context, Event};
+use protocol::decode::BRIEF_REPLY_BYTES;
 use protocol::lines::header::ASKS_CONFINED;
 use protocol::plan::{Reach, Wave};
 use protocol::pushes::Effect;
@@ -112,6 +113,30 @@ impl Unit {
     }
 }
 
+/// A worker stops a frame whose reply is full. The rest is sent again as the client reads, however often that takes.
+impl Queue {
+    fn is_cut_short(&self) -> bool {
+        let is_left = |unit: &Unit| matches!(unit.state, State::Failed(Failure::NotExecuted));
+        self.units.get(self.written).is_some_and(is_left) && !self.reads.is_open
+    }
+
+    fn drop_written_replies(&mut self) {
+        let mut kept = Vec::new();
+        for unit in &mut self.units[self.written..] {
+            if let State::Done(reply) = &mut unit.state {
+                let start = kept.len();
+                kept.extend_from_slice(&self.replies[reply.clone()]);
+                *reply = start..kept.len();
+            }
+        }
+        // A try that has brought so much was no failure.
+        if self.replies.len() - kept.len() > BRIEF_REPLY_BYTES {
+            self.units[self.written..].iter_mut().for_each(|unit| unit.tries = 0);
+        }
+        self.replies = kept;
+    }
+}
+
 impl Connection {
     /// No unit is in flight: write out the replies that are in order, and send the next wave.
     pub(super) fn dispatch(&mut self, cx: &mut Context) {
@@ -139,6 +164,12 @@ impl Connection {
             self.verdict = None;
         }
         timer.stop(cx);
+        if self.queue.replies.len() > BRIEF_REPLY_BYTES && self.queue.is_cut_short() {
+            self.queue.drop_written_replies();
+        }
+        if self.is_stalled() && self.queue.is_cut_short() {
+            return;
+        }
         let queue = &mut self.queue;
         let Some(first) = queue.units.get(queue.written) else {
             if queue.written > 0 {
