@@ -905,8 +905,6 @@ RESP_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
 """What a client may send while its blocking command waits; with more it is closed (CONFIG SET client-query-buffer-limit)."""
 RESP_QUERY_LIMIT_BYTES_MIN: Final = 1024 * 1024
 """The least that this can be set to."""
-RESP_SOCKET_BYTES_MAX: Final = 8 << 20
-"""The kernel may take so much of a reply at once, which then does not count towards `--resp-output`."""
 RESP_DEATHS_MAX: Final = 2
 """A request is refused once workers have died in it so often."""
 RESP_LOSSES_MAX: Final = 8

@@ -37,6 +37,7 @@ LIKE_REDIS = f"""GEOSEARCHSTORE $ @geo {CIRCLE}|GEOSEARCHSTORE $ @geo {CIRCLE} D
     |SORT @list GET %* STORE $|SORT @list BY @w* STORE @list|SORT @list BY nosort STORE $
     |SORT @list BY %h*->f GET %h*->f GET @w* GET # GET @w*->f|SORT @zset BY %h*->f DESC LIMIT 1 2 GET %h*
     |SORT @zset BY nosort DESC LIMIT 1 1 GET @w*|SORT @list BY @w* ALPHA LIMIT 2 -1|SORT @words BY @*
+    |SORT @list BY nosort BY @w*
     |BITOP AND $ @short @long b|BITOP OR $ @none a @long|BITOP XOR $ @long $ @short|BITOP NOT $ @long
     |BITOP OR $ @none @empty|BITOP OR $ @short @list|BITOP NOT $ @short a|BITOP WRONG $ @list"""
 """`$` is the destination, `%` its hash tag, and `@` that of the sources."""

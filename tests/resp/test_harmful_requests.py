@@ -55,7 +55,8 @@ LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids
     |XRANGE stream - +|XREAD STREAMS stream list-less 0 0|XINFO STREAM stream FULL COUNT 0|KEYS key*
     |LPOP list 9999|RPOP list 9999|LMPOP 2 none list LEFT COUNT 9999|SPOP set 9999|ZPOPMIN zset 9999
     |ZMPOP 2 none zset MAX COUNT 9999|BLMPOP 1 1 list LEFT COUNT 9999|XREADGROUP GROUP old c STREAMS stream 0
-    |HGETDEL hash FIELDS 2000 *|HGETEX hash EX 99 FIELDS 2000 *|XCLAIM stream old other 0 *|MGET big:*"""
+    |HGETDEL hash FIELDS 2000 *|HGETEX hash EX 99 FIELDS 2000 *|XCLAIM stream old other 0 *|MGET big:*
+    |GEORADIUS zset -180 -85.05 9999 km"""
 """Each would return 80 MB or more. A last `*` stands for 2,000 numbers."""
 
 
@@ -107,6 +108,32 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
         assert client.eval("return #redis.call('LRANGE', KEYS[1], 0, 499)", 1, "list") == 500
         assert len(client.lrange("list", 0, 99)) == 100
         client.close()
+
+
+@pytest.mark.parametrize(
+    "pop", [("LPOP", "queue"), ("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "queue")]
+)
+def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
+    with (
+        running_instance(workers=2, resp="127.0.0.1:0", resp_output="32MB", memory="1GB") as instance,
+        redis.Redis(port=instance.resp_port, retry=None) as client,
+    ):
+        pops, elements = client.pipeline(False), [b"%01000000d" % n for n in range(200)]
+        for element in elements:
+            client.rpush("queue", element)
+            pops.execute_command(*pop).incr("pops")
+        with private_growth(instance) as growth:
+            results = pops.execute()
+            assert growth() < 2 * 40 * MB
+        assert results[::2] == elements
+        assert results[1::2] == [*range(1, 201)]
+        # These fit in MessagePack, but not in RESP.
+        client.eval(
+            "for _ = 1, 1000 do redis.call('RPUSH', KEYS[1], unpack(ARGV)) end", 1, "short", *["x"] * 6_000
+        )
+        with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+            client.lpop("short", 6_000_000)
+        assert client.llen("short") == 6_000_000
 
 
 @contextmanager

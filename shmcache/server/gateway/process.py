@@ -7,9 +7,9 @@ from typing import Any
 
 import uvloop
 
-from ..._engine import Port, limit_replies
+from ..._engine import RESP_SOCKET_BYTES_MAX, Port, limit_replies
 from ...errors import ShmcacheError
-from ...limits import RESP_BIND_S_MAX, RESP_DRAIN_S_MAX, RESP_SOCKET_BYTES_MAX
+from ...limits import RESP_BIND_S_MAX, RESP_DRAIN_S_MAX
 from ..common import exit_codes
 from ..common.network.tcp import bound_socket
 from ..common.role import StopFlag, process_main, report, start_failed

@@ -47,6 +47,11 @@ pub trait Encoder: Sink {
 /// The limit of this process's replies, from shared memory and from workers. An application may read as much as it likes.
 pub static REPLY_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
+/// The kernel may take so much of a reply at once, which then does not count towards `--resp-output`.
+pub const SOCKET_BYTES_MAX: usize = 8 << 20;
+/// What a short string takes in RESP in addition to what it takes in MessagePack.
+pub const RESP_FRAMING_BYTES: usize = 6;
+
 /// The bytes that a reply may still take. Without it, a command could build gigabytes before their size is checked.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplyRoom(pub usize);
@@ -77,6 +82,21 @@ impl ReplyRoom {
     #[inline]
     pub fn copy(&mut self, value: &[u8]) -> Result<Vec<u8>, Refused> {
         self.take(value.len()).map(|()| value.to_vec())
+    }
+
+    /// For a write, whose reply must certainly arrive. The Redis port's limit includes what a socket may take at once.
+    #[inline]
+    pub fn certain(self) -> ReplyRoom {
+        match self.0.saturating_add(SOCKET_BYTES_MAX) > MAX_REPLY_BYTES {
+            true => self,
+            false => ReplyRoom(self.0.saturating_sub(SOCKET_BYTES_MAX)),
+        }
+    }
+
+    /// As `copy`, with the framing of RESP.
+    #[inline]
+    pub fn copy_popped(&mut self, value: &[u8]) -> Result<Vec<u8>, Refused> {
+        self.take(value.len() + RESP_FRAMING_BYTES).map(|()| value.to_vec())
     }
 
     /// Whether an encoded result says that there was no room.

@@ -10,10 +10,10 @@ use crate::view::{Elements, View};
 use crate::zset_view::{look, Ranked};
 use crate::zsets::scores_of;
 use protocol::number::int_arg;
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::scores::{score_arg, ScoreBound};
 use protocol::table::Command;
-use protocol::{Args, Fail};
+use protocol::{Args, Fail, Refused};
 
 /// Cells that a box may touch: as many as a circle of the size of a cell does.
 const CELLS_MAX: u32 = 9;
@@ -353,7 +353,8 @@ pub fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Foun
     let Some(center) = query.center else { return Ok(Vec::new()) };
     let ranges = cover(&center, query.shape.reach(&center));
     let enough = if query.any { query.count } else { usize::MAX };
-    let mut found = look(view, key, |ranked| search(ranked, &ranges, &center, query.shape, enough))?;
+    let room = if query.count == 0 && query.target.is_none() { view.reply_room() } else { ReplyRoom::UNLIMITED };
+    let mut found = look(view, key, |ranked| search(ranked, &ranges, &center, query.shape, enough, room))??;
     if query.sorted != Sorted::Not {
         found.sort_by(|one, other| one.distance.total_cmp(&other.distance));
         if query.sorted == Sorted::Farthest {
@@ -366,7 +367,15 @@ pub fn find<V: View>(view: &mut V, key: &[u8], query: &Query) -> Result<Vec<Foun
     Ok(found)
 }
 
-fn search(ranked: &Ranked<impl Elements>, ranges: &[(f64, f64)], center: &Point, shape: Shape, enough: usize) -> Vec<Found> {
+fn search(
+    ranked: &Ranked<impl Elements>,
+    ranges: &[(f64, f64)],
+    center: &Point,
+    shape: Shape,
+    enough: usize,
+    mut room: ReplyRoom,
+) -> Result<Vec<Found>, Refused> {
+    let mut fits = Ok(());
     let bound = |score| ScoreBound { score, excluded: false };
     let mut found = Vec::new();
     // `each` cannot stop, so it gets a page at a time.
@@ -383,16 +392,12 @@ fn search(ranked: &Ranked<impl Elements>, ranges: &[(f64, f64)], center: &Point,
             }
             let point = Point::of_score(score);
             if let Some(distance) = shape.distance(center, &point) {
-                found.push(Found {
-                    member: member.to_vec(),
-                    score,
-                    point,
-                    distance,
-                });
+                fits = room.copy(member).map(|member| found.push(Found { member, score, point, distance }));
             }
         });
+        fits?;
     }
-    found
+    Ok(found)
 }
 
 pub fn write(query: &Query, found: &[Found], out: &mut impl Sink) {

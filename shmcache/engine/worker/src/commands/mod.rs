@@ -73,8 +73,8 @@ impl Owner {
     #[inline]
     pub(crate) fn carry_out(&mut self, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
         let mark = out.mark();
-        // A write has taken effect by the time its reply is too large.
-        let room = if spec.flags & protocol::table::WRITE == 0 { self.reply_room() } else { ReplyRoom::UNLIMITED };
+        // A write has taken effect by the time its reply is too large, unless only an option such as STORE makes it one.
+        let room = if spec.flags & protocol::table::WRITE == 0 || spec.named.is_some() { self.reply_room() } else { ReplyRoom::UNLIMITED };
         Bounded::within(out, room, |out| match self.try_run(spec, args, out) {
             Err(fail) if fail.code == "MOVED" && self.reaches() => {
                 out.rewind(mark);

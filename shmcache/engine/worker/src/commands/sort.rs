@@ -77,8 +77,16 @@ impl Options<'_> {
         run(&args)
     }
 
-    /// The result. `elements`: all of them if other keys have the weights; otherwise the chosen ones, in order.
-    pub fn apply_patterns(&self, owner: &mut Owner, mut elements: Vec<Vec<u8>>, look_up: LookUp) -> Result<Values, Fail> {
+    /// Write the reply, or give `store` the values of the list to store.
+    /// `elements`: all of them if other keys have the weights; otherwise the chosen ones, in order.
+    pub fn apply_patterns(
+        &self,
+        owner: &mut Owner,
+        mut elements: Vec<Vec<u8>>,
+        look_up: LookUp,
+        out: &mut impl Sink,
+        mut store: impl FnMut(Vec<u8>),
+    ) -> Result<(), Fail> {
         if let Some(pattern) = self.weights() {
             let weights = values_for(owner, pattern, &elements, look_up, &mut Options::room_for(owner, false))?;
             elements = sorted(weights.iter().map(Option::as_deref).zip(elements), self)?;
@@ -86,18 +94,33 @@ impl Options<'_> {
             elements.truncate(chosen.end);
             elements.drain(..chosen.start);
         }
+        if self.store.is_none() {
+            out.array(elements.len() * self.get.len().max(1));
+        }
+        let mut emit = |value: Option<Vec<u8>>| match self.store {
+            Some(_) => store(value.unwrap_or_default()),
+            None => write_value(value.as_deref(), out),
+        };
         if self.get.is_empty() {
-            return Ok(elements.into_iter().map(Some).collect());
+            elements.into_iter().map(Some).for_each(emit);
+            return Ok(());
         }
-        // Missing values take memory, too.
-        Options::room_for(owner, false).take(elements.len() * self.get.len() * size_of::<Option<Vec<u8>>>())?;
-        let (mut room, mut columns) = (Options::room_for(owner, self.store.is_none()), Vec::new());
-        for pattern in &self.get {
-            columns.push(values_for(owner, pattern, &elements, look_up, &mut room)?);
+        let mut room = Options::room_for(owner, self.store.is_none());
+        // A missing value takes room, too: that of RESP's nil, or of an element to store.
+        let missing_bytes = if self.store.is_none() { 3 } else { size_of::<Element>() };
+        for rows in elements.chunks((LOOKUPS_MAX * 16 / self.get.len()).clamp(1, LOOKUPS_MAX)) {
+            let columns = self.get.iter().map(|pattern| values_for(owner, pattern, rows, look_up, &mut room));
+            let mut columns: Vec<Values> = columns.collect::<Result<_, _>>()?;
+            for row in 0..rows.len() {
+                for column in &mut columns {
+                    if column[row].is_none() {
+                        room.take(missing_bytes)?;
+                    }
+                    emit(column[row].take());
+                }
+            }
         }
-        let mut values = Vec::with_capacity(elements.len() * columns.len());
-        (0..elements.len()).for_each(|row| values.extend(columns.iter_mut().map(|column| column[row].take())));
-        Ok(values)
+        Ok(())
     }
 }
 
@@ -130,7 +153,7 @@ pub fn parse<'a>(args: &[&'a [u8]], may_store: bool) -> Result<Options<'a>, Fail
                 rest
             }
             (b"by", [pattern, rest @ ..]) => {
-                options.by = Some(pattern);
+                options.by = options.by.filter(|_| options.is_unsorted()).or(Some(pattern));
                 rest
             }
             (b"get", [pattern, rest @ ..]) => {
@@ -154,30 +177,15 @@ pub fn run(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let is_ro = protocol::table::find(args[0]).is_some_and(|spec| spec.command == Command::SortRo);
     let mut options = parse(&args[2..], !is_ro)?;
     let elements = elements_of(owner, args[1], &mut options)?;
-    let values = options.apply_patterns(owner, elements, look_up)?;
-    match options.store {
-        None => write(values, out),
-        Some(target) => {
-            let list: Vec<Element> = values
-                .into_iter()
-                .map(|value| Element {
-                    value: value.unwrap_or_default(),
-                    ..Element::default()
-                })
-                .collect();
-            if list.is_empty() {
-                owner.set_event(event("del"));
-            }
-            owner.store(target, Kind::List, &list, 0)?;
-            out.int(list.len() as i64);
-        }
+    let mut list = Vec::new();
+    options.apply_patterns(owner, elements, look_up, out, |value| list.push(Element { value, ..Element::default() }))?;
+    let Some(target) = options.store else { return Ok(()) };
+    if list.is_empty() {
+        owner.set_event(event("del"));
     }
+    owner.store(target, Kind::List, &list, 0)?;
+    out.int(list.len() as i64);
     Ok(())
-}
-
-pub fn write(values: Values, out: &mut impl Sink) {
-    out.array(values.len());
-    values.into_iter().for_each(|value| write_value(value.as_deref(), out));
 }
 
 /// The elements for `Options::apply_patterns`.

@@ -77,7 +77,7 @@ pub(crate) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Resu
         Opened::Compact(entry) => {
             let list = owner.small(&entry);
             let (gone, kept) = divide(list.count, end, count);
-            let popped = list.some(gone).strings().map(|element| room.copy(element)).collect::<Result<_, _>>()?;
+            let popped = list.some(gone).strings().map(|element| room.copy_popped(element)).collect::<Result<_, _>>()?;
             if kept.is_empty() {
                 owner.remove(key);
             } else {
@@ -92,7 +92,7 @@ pub(crate) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Resu
         Opened::Large(large) if owner.length(&large) == 0 => return Ok(None),
         Opened::Large(large) => {
             let (gone, kept) = divide(owner.length(&large), end, count);
-            let popped = owner.list_range(&large, gone).map(|element| room.copy(element)).collect::<Result<_, _>>()?;
+            let popped = owner.list_range(&large, gone).map(|element| room.copy_popped(element)).collect::<Result<_, _>>()?;
             owner.keep_elements(key, &large, kept)?;
             popped
         }

@@ -11,9 +11,10 @@ use crate::owner::collections::large::Large;
 use crate::owner::collections::stream::{Consumer, Group, Pending, StreamId};
 use crate::owner::Owner;
 use protocol::number::int_arg;
-use protocol::reply::{ReplyRoom, Sink};
+use protocol::reply::{ReplyRoom, Sink, RESP_FRAMING_BYTES};
 use protocol::table::Command;
 use protocol::{Args, Fail, Refused};
+use shm::compact::Compact;
 use shm::databases::bare;
 use shm::events;
 
@@ -24,8 +25,6 @@ const FORMS: &[Form] = &[
     ("createconsumer", 5..=5),
     ("delconsumer", 5..=5),
 ];
-/// What an entry's id and framing take in a reply, about.
-const ID_BYTES: usize = 24;
 
 pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     match command {
@@ -93,10 +92,10 @@ pub(super) fn meet_in_vain(owner: &mut Owner, key: &[u8], large: &Large, group: 
     }
 }
 
-/// How many of these entries a reply gets: all if they fit. Otherwise it gets only a small share of its room, because the
-/// Redis port may close a connection whose reply is near the limit. The consumer gets the others with its next reads.
+/// How many of these entries a reply gets: all if they fit. Otherwise it gets a quarter of its room, because the Redis
+/// port's limit also counts the connection's other replies. The consumer gets the others with its next reads.
 pub(super) fn count_that_fit(entry_bytes: impl Iterator<Item = usize>, room: &mut ReplyRoom) -> Result<usize, Fail> {
-    let (mut share, mut in_share, mut count) = (ReplyRoom(room.0 / 16), 0, 0);
+    let (mut share, mut in_share, mut count) = (ReplyRoom(room.0 / 4), 0, 0);
     for bytes in entry_bytes {
         match room.take(bytes) {
             Ok(()) => (in_share, count) = (in_share + usize::from(share.take(bytes).is_ok()), count + 1),
@@ -109,7 +108,12 @@ pub(super) fn count_that_fit(entry_bytes: impl Iterator<Item = usize>, room: &mu
 
 /// What an entry takes in a reply.
 pub(super) fn entry_bytes(owner: &Owner, large: &Large, id: StreamId) -> usize {
-    ID_BYTES + owner.stream_entry(large, id).map_or(0, <[u8]>::len)
+    bytes_in_reply(owner.stream_entry(large, id).unwrap_or_default())
+}
+
+fn bytes_in_reply(value: &[u8]) -> usize {
+    const ID_BYTES: usize = 40;
+    ID_BYTES + value.len() + Compact::parse(value).map_or(0, |fields| fields.count * 2 * RESP_FRAMING_BYTES)
 }
 
 /// Whether a read that has already delivered entries ends here, instead of failing.
@@ -272,7 +276,7 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
     let reads = Reads::parse(args, true)?;
     let (group, consumer) = reads.group.expect("it was asked for");
     // All of it is looked at before anything is done.
-    let (mut wanted, mut room) = (Vec::new(), owner.reply_room());
+    let (mut wanted, mut room) = (Vec::new(), owner.reply_room().certain());
     for (&key, &id) in reads.keys.iter().zip(reads.ids) {
         let large = stream(owner, key)?.filter(|large| owner.group(large, group).is_some());
         let large = large.ok_or_else(|| no_group(key, group, " in XREADGROUP with GROUP option"))?;
@@ -379,7 +383,7 @@ fn deliver(owner: &mut Owner, key: &[u8], large: &Large, reads: &Reads, most: us
     let Some(first) = group.last.next() else { return Ok(None) };
     let ranks = owner.entry_ranks(large, first, StreamId::MAX);
     let items = || owner.known_order(large).range(ranks.clone()).take(most);
-    let count = count_that_fit(items().map(|item| ID_BYTES + owner.item_value(item).len()), room)?;
+    let count = count_that_fit(items().map(|item| bytes_in_reply(owner.item_value(item))), room)?;
     let mut ids: Vec<StreamId> = items().take(count).map(|item| owner.entry_id(item)).collect();
     if ids.is_empty() {
         return Ok(None);

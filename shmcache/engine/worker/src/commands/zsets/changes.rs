@@ -201,7 +201,11 @@ pub fn take_ranks(
     let taken = look(owner, key, |ranked| {
         let ranks = choose(ranked.count());
         let (mut taken, count) = (Vec::new(), ranks.len());
-        ranked.each(ranks, false, |(score, member)| taken.extend(room.copy(member).map(|member| (score, member))));
+        ranked.each(ranks, false, |(score, member)| {
+            // A score as text, and the framing of a pair.
+            let copied = room.take(36).and_then(|()| room.copy_popped(member));
+            taken.extend(copied.map(|member| (score, member)));
+        });
         (taken.len() == count).then_some(taken).ok_or(protocol::Refused::ReplyTooLarge)
     })??;
     if !taken.is_empty() {

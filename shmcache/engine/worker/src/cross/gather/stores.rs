@@ -50,15 +50,9 @@ pub fn sort(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) ->
     let found = options.as_read(key, |read| owner.for_reply(room, |owner| owner.at(shard, read)))?;
     let elements = strings(&found).map(<[u8]>::to_vec).collect();
     drop(found);
-    let values = options.apply_patterns(owner, elements, look_up)?;
-    let Some(target) = options.store else {
-        sort::write(values, out);
-        return Ok(());
-    };
     let mut list = Writing::new(Kind::List, 0, false);
-    values
-        .into_iter()
-        .for_each(|value| list.put(&[], &value.unwrap_or_default(), 0));
+    options.apply_patterns(owner, elements, look_up, out, |value| list.put(&[], &value, 0))?;
+    let Some(target) = options.store else { return Ok(()) };
     store(owner, spec, target, (list.count() as usize, list.finish()), out)
 }
 

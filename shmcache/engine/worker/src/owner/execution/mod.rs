@@ -44,7 +44,7 @@ impl Owner {
     #[inline]
     pub(crate) fn room_for_pops(&self, count: usize) -> ReplyRoom {
         if count > 1 {
-            self.reply_room()
+            self.reply_room().certain()
         } else {
             ReplyRoom::UNLIMITED
         }
