@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 
 import shmcache
 from shmcache._engine import key_slot
@@ -61,8 +62,8 @@ def three() -> Iterator[RunningInstance]:
 def observers(three: RunningInstance, redis_server_program: str) -> Iterator[list[Observer]]:
     with ExitStack() as stack:
         one = stack.enter_context(running_instance(workers=1, resp="127.0.0.1:0"))
-        redis = stack.enter_context(real_redis(redis_server_program))
-        ports = three.resp_port, one.resp_port, redis.port
+        theirs = stack.enter_context(real_redis(redis_server_program))
+        ports = three.resp_port, one.resp_port, theirs.port
         yield [stack.enter_context(closing(Observer(port))) for port in ports]
 
 
@@ -137,6 +138,34 @@ def test_an_intersection_stops_at_its_limit(three, command):
         for limit in 1, 999, 1_000, 1_001, 1_999, 2_000:
             assert client.execute_command(command, 3, *sets, "LIMIT", limit) == min(limit, 1_000)
         client.delete(*sets)
+
+
+@pytest.mark.slow
+def test_large_sources_are_read_in_pages_with_the_same_results(redis_server_program):
+    with ExitStack() as stack:
+        ours = stack.enter_context(
+            running_instance(workers=3, resp="127.0.0.1:0", resp_output="4MB", memory="256MB")
+        )
+        theirs = stack.enter_context(real_redis(redis_server_program))
+        answers = []
+        for port in ours.resp_port, theirs.port:
+            client = stack.enter_context(redis.Redis(port=port))
+            for tag, first in ("a", 0), ("b", 2_900), ("c", 50):
+                members = {b"%03000d" % n: n % 7 - first for n in range(first, first + 3_000)}
+                client.zadd(f"{{{tag}}}z", members)
+                client.sadd(f"{{{tag}}}s", *members)
+            answers.append(
+                [
+                    client.sinter("{a}s", "{b}s", "{c}s"),
+                    client.sdiff("{a}s", "{c}s", "none"),
+                    client.sintercard(2, ["{a}s", "{c}s"]),
+                    client.zinter({"{a}z": 2, "{b}s": 3, "{c}z": -1}, withscores=True),
+                    client.zdiff(["{c}z", "{a}s"], withscores=True),
+                    client.zdiff(["{c}s", "{a}z", "{b}z"], withscores=True),
+                    client.zintercard(2, ["{a}z", "{c}z"]),
+                ]
+            )
+        assert answers[0] == answers[1]
 
 
 def peak_bytes(pid: int) -> int:

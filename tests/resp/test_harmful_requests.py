@@ -56,7 +56,7 @@ LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids
     |LPOP list 9999|RPOP list 9999|LMPOP 2 none list LEFT COUNT 9999|SPOP set 9999|ZPOPMIN zset 9999
     |ZMPOP 2 none zset MAX COUNT 9999|BLMPOP 1 1 list LEFT COUNT 9999|XREADGROUP GROUP old c STREAMS stream 0
     |HGETDEL hash FIELDS 2000 *|HGETEX hash EX 99 FIELDS 2000 *|XCLAIM stream old other 0 *|MGET big:*
-    |GEORADIUS zset -180 -85.05 9999 km"""
+    |GEORADIUS zset -180 -85.05 9999 km|SDIFF set a b c|ZDIFF 4 zset a b c|ZINTER 2 zset set"""
 """Each would return 80 MB or more. A last `*` stands for 2,000 numbers."""
 
 
@@ -103,6 +103,8 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
                 writes.getex(f"big:{n % 9}", ex=99)
             with pytest.raises(redis.ResponseError, match="the reply is larger than"):
                 writes.execute()
+            assert growth() < 2 * 12 * MB + 8 * MB
+            assert client.zdiff(["zset", "set"]) == []
             assert growth() < 2 * 12 * MB + 8 * MB
         assert state() == before
         assert client.eval("return #redis.call('LRANGE', KEYS[1], 0, 499)", 1, "list") == 500

@@ -47,9 +47,9 @@ pub fn run(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> 
     }
 }
 
-/// Run commands whose first argument is their key, with one request for each shard.
+/// Run commands on single keys, with one request for each shard. The key follows the command's name, or MEMORY USAGE.
 fn each(owner: &mut Owner, commands: Vec<Vec<&[u8]>>) -> Result<Vec<Answer>, Fail> {
-    let mut places: Vec<(u16, usize)> = commands.iter().map(|args| owner.shard_of(args[1])).zip(0..).collect();
+    let mut places: Vec<(u16, usize)> = commands.iter().map(|args| owner.shard_of(args[1 + usize::from(args[0] == b"MEMORY")])).zip(0..).collect();
     places.sort_unstable();
     let mut answers = vec![Answer::Nil; commands.len()];
     for same in places.chunk_by(|one, other| one.0 == other.0) {

@@ -11,9 +11,11 @@ use crate::owner::Owner;
 use crate::rdb::writing::Writing;
 use crate::rdb::Payload;
 use protocol::reply::{ReplyRoom, Sink};
+use protocol::results::Malformed;
 use protocol::scores::score_arg;
-use protocol::table::{Spec, WRITE};
+use protocol::table::{Command, Spec, WRITE};
 use protocol::{Args, Fail};
+use reads::scan::cursor_arg;
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
 use shm::name_sets::NameSet;
@@ -21,17 +23,14 @@ use shm::name_sets::NameSet;
 /// Members that one request looks up.
 const PROBE_MEMBERS_MAX: usize = 1_000;
 const PAGE_MEMBERS_MAX: usize = 4 * PROBE_MEMBERS_MAX;
+const PAGE_BYTES: usize = 512 << 10;
 /// A lookup costs about as much as copying this many members.
 const PROBE_COST: usize = 4;
 
 pub fn sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let (operation, keys, limit) = sets::algebra::parse(spec.command, args)?;
     let kinds = vec![Kind::Set; keys.len()];
-    let sizes = sizes_of(owner, keys, &kinds)?;
-    if let Some(limit) = limit.filter(|&limit| sizes.iter().all(|&size| size > limit)) {
-        return count_common(owner, keys, &kinds, &sizes, limit).map(|count| out.int(count as i64));
-    }
-    let sources = fetch(owner, spec, keys, &kinds, sizes, operation)?;
+    let sources = fetch(owner, spec, keys, &kinds, operation, limit.unwrap_or(usize::MAX))?;
     let mut all = sources.iter().map(|(_, members)| members.iter().map(|(_, name)| &name[..]));
     let members: Vec<&[u8]> = if operation == Operation::Union {
         let mut seen = NameSet::default();
@@ -76,11 +75,7 @@ pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl S
     });
     let kinds: Vec<Kind> = kinds.collect::<Result<_, _>>()?;
     let options = request.options()?;
-    let sizes = sizes_of(owner, request.keys, &kinds)?;
-    if sizes.iter().all(|&size| size > options.limit) {
-        return count_common(owner, request.keys, &kinds, &sizes, options.limit).map(|count| out.int(count as i64));
-    }
-    let fetched = fetch(owner, spec, request.keys, &kinds, sizes, request.operation)?;
+    let fetched = fetch(owner, spec, request.keys, &kinds, request.operation, options.limit)?;
     let sources: Vec<Source> = fetched
         .iter()
         .map(|(size, members)| Source::Fetched(*size, members))
@@ -110,64 +105,26 @@ pub fn select(owner: &mut Owner, read: &Args) -> Result<Vec<Member>, Fail> {
     probe(owner, read[1], Kind::Zset, &strings(&found).collect::<Vec<_>>())
 }
 
-fn sizes_of(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind]) -> Result<Vec<usize>, Fail> {
-    let counts = keys
-        .iter()
-        .zip(kinds)
-        .map(|(&key, &kind)| vec![if kind == Kind::Set { &b"SCARD"[..] } else { b"ZCARD" }, key]);
-    Ok(each(owner, counts.collect())?
-        .iter()
-        .map(|size| size.int() as usize)
-        .collect())
-}
-
-/// The size of an intersection, up to `limit`. The smallest source is read in pages, which double, until that is reached.
-fn count_common(owner: &mut Owner, keys: &[&[u8]], kinds: &[Kind], sizes: &[usize], limit: usize) -> Result<usize, Fail> {
-    let base = (0..keys.len()).min_by_key(|&at| sizes[at]).unwrap_or(0);
-    let (key, shard) = (keys[base], owner.shard_of(keys[base]));
-    let (mut count, mut cursor, mut page) = (0, b"0".to_vec(), limit.min(PAGE_MEMBERS_MAX));
-    let mut read = 0;
-    while count < limit && read < sizes[base] {
-        let found = if kinds[base] == Kind::Set {
-            // No member comes twice, because the shard is locked.
-            let step = owner.at(shard, &[b"SSCAN", key, &cursor, b"COUNT", page.to_string().as_bytes()])?;
-            let Answer::Array(mut step) = step else { break };
-            let (Some(found), Some(Answer::Bytes(next))) = (step.pop(), step.pop()) else {
-                break;
-            };
-            cursor = next;
-            found
-        } else {
-            let (first, last) = (read.to_string(), (read + page - 1).to_string());
-            owner.at(shard, &[b"ZRANGE", key, first.as_bytes(), last.as_bytes()])?
-        };
-        let mut members: Vec<Vec<u8>> = strings(&found).map(<[u8]>::to_vec).collect();
-        read = if kinds[base] == Kind::Set && cursor == b"0" {
-            sizes[base]
-        } else {
-            read + members.len().max(1)
-        };
-        for at in (0..keys.len()).filter(|&at| at != base) {
-            let names: Vec<&[u8]> = members.iter().map(|name| &name[..]).collect();
-            members = probe(owner, keys[at], kinds[at], &names)?
-                .into_iter()
-                .map(|(_, name)| name)
-                .collect();
-        }
-        (count, page) = (count + members.len(), (2 * page).min(PAGE_MEMBERS_MAX));
-    }
-    Ok(count.min(limit))
-}
-
-/// The size of each source, and those of its members that can affect the result.
+/// The size of each source, and those of its members that can affect the result. `limit`: that of a count.
 fn fetch(
     owner: &mut Owner,
     spec: &Spec,
     keys: &[&[u8]],
     kinds: &[Kind],
-    sizes: Vec<usize>,
     operation: Operation,
+    limit: usize,
 ) -> Result<Vec<(usize, Vec<Member>)>, Fail> {
+    let questions = keys.iter().zip(kinds).flat_map(|(&key, &kind)| {
+        [
+            vec![if kind == Kind::Set { &b"SCARD"[..] } else { b"ZCARD" }, key],
+            vec![b"MEMORY", b"USAGE", key],
+        ]
+    });
+    let answers = each(owner, questions.collect())?;
+    let (sizes, bytes): (Vec<usize>, Vec<usize>) = answers
+        .chunks(2)
+        .map(|two| (two[0].int() as usize, two[1].int() as usize))
+        .unzip();
     let base = match operation {
         Operation::Union => (0..keys.len()).max_by_key(|&at| sizes[at]),
         Operation::Intersection => (0..keys.len()).min_by_key(|&at| sizes[at]),
@@ -175,6 +132,25 @@ fn fetch(
     };
     let base = base.unwrap_or(0);
     let (whole, probed): (Vec<usize>, Vec<usize>) = (0..keys.len()).partition(|&at| sizes[at] <= sizes[base] * PROBE_COST);
+    let is_large = spec.flags & WRITE == 0 && whole.iter().map(|&at| bytes[at]).sum::<usize>() > owner.reply_room().0 / 2;
+    if operation != Operation::Union && (is_large || limit < sizes[base]) {
+        let page = (PAGE_BYTES * sizes[base] / bytes[base].max(1)).clamp(1, PAGE_MEMBERS_MAX);
+        let only_counts = matches!(spec.command, Command::Sintercard | Command::Zintercard);
+        let room = if only_counts {
+            ReplyRoom::UNLIMITED
+        } else {
+            owner.reply_room()
+        };
+        let paging = Paging {
+            keys,
+            kinds,
+            base,
+            operation,
+            page,
+            limit,
+        };
+        return Ok(sizes.into_iter().zip(paging.fetch(owner, room)?).collect());
+    }
     let mut members = vec![Vec::new(); keys.len()];
     let mut room = ReplyRoom::UNLIMITED;
     if operation == Operation::Union && spec.flags & WRITE == 0 {
@@ -196,6 +172,64 @@ fn fetch(
         members[at] = probe(owner, keys[at], kinds[at], &names)?;
     }
     Ok(sizes.into_iter().zip(members).collect())
+}
+
+/// An intersection or a difference that reads its base in pages, and keeps only the members of the result.
+struct Paging<'a> {
+    keys: &'a Args<'a>,
+    kinds: &'a [Kind],
+    base: usize,
+    operation: Operation,
+    /// The largest page. The first has at most `limit` members, and the next ones double.
+    page: usize,
+    limit: usize,
+}
+
+impl Paging<'_> {
+    fn fetch(&self, owner: &mut Owner, mut room: ReplyRoom) -> Result<Vec<Vec<Member>>, Fail> {
+        let mut members = vec![Vec::new(); self.keys.len()];
+        let (mut cursor, mut page) = (Some(0), self.limit.min(self.page));
+        while let Some(from) = cursor.filter(|_| members[self.base].len() < self.limit) {
+            let found;
+            (cursor, found) = self.read(owner, from, page)?;
+            let mut names: Vec<&[u8]> = strings(&found).collect();
+            let mut probed = vec![Vec::new(); self.keys.len()];
+            for at in (0..self.keys.len()).filter(|&at| at != self.base) {
+                probed[at] = probe(owner, self.keys[at], self.kinds[at], &names)?;
+                let has: NameSet = probed[at].iter().map(|(_, name)| &name[..]).collect();
+                names.retain(|name| has.contains(name) == (self.operation == Operation::Intersection));
+            }
+            names.iter().try_for_each(|name| room.take(name.len()))?;
+            probed[self.base] = probe(owner, self.keys[self.base], self.kinds[self.base], &names)?;
+            let kept: NameSet = names.into_iter().collect();
+            for (all, some) in members.iter_mut().zip(probed) {
+                all.extend(some.into_iter().filter(|(_, name)| kept.contains(&name[..])));
+            }
+            page = (2 * page).min(self.page);
+        }
+        Ok(members)
+    }
+
+    /// The next cursor, and the names of a page. None comes twice, because the shard is locked.
+    fn read(&self, owner: &mut Owner, cursor: u64, count: usize) -> Result<(Option<u64>, Answer), Fail> {
+        let (key, first) = (self.keys[self.base], cursor.to_string());
+        if self.kinds[self.base] == Kind::Zset {
+            let next = cursor + count as u64;
+            let found = owner.at(
+                owner.shard_of(key),
+                &[b"ZRANGE", key, first.as_bytes(), (next - 1).to_string().as_bytes()],
+            )?;
+            return Ok(((elements(&found).len() == count).then_some(next), found));
+        }
+        let step = owner.at(
+            owner.shard_of(key),
+            &[b"SSCAN", key, first.as_bytes(), b"COUNT", count.to_string().as_bytes()],
+        )?;
+        let [Answer::Bytes(next), found] = elements(&step) else {
+            return Err(Malformed.into());
+        };
+        Ok((Some(cursor_arg(next)?).filter(|&next| next != 0), found.clone()))
+    }
 }
 
 /// Those of `names` that the key has, with their scores.
