@@ -172,9 +172,9 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     (
         "XREADGROUP, XCLAIM, XAUTOCLAIM",
         "An attempt that delivers nothing is not replicated or saved. So after a restart, a promotion or a "
-        "slot move, XINFO CONSUMERS counts `idle` from then; a copy of the stream has only the last delivery. "
-        "Creating a consumer aborts a WATCH of the stream. XAUTOCLAIM and a read with `>` deliver only "
-        "the entries that fit into one reply.",
+        "slot move, XINFO CONSUMERS counts `idle` from then; a copy of the stream has only the last "
+        "delivery. Creating a consumer aborts a WATCH of the stream. XAUTOCLAIM and a read with `>` deliver "
+        "only the entries that fit into one reply.",
     ),
     ("XINFO GROUPS, XINFO STREAM", "`lag` is nil where Redis reports a negative number."),
     ("XINFO STREAM", "`radix-tree-keys` and `radix-tree-nodes` are made up: there is no radix tree."),
