@@ -112,10 +112,10 @@ def test_an_export_or_a_scan_fails_if_slots_move(grown, node, capsys, monkeypatc
     def after_a_move(function, target):
         targets = [target]
 
-        def wrapped(*arguments):
+        def wrapped(*arguments, **options):
             if targets:
                 grown.move("0-999", targets.pop())
-            return function(*arguments)
+            return function(*arguments, **options)
 
         return wrapped
 
