@@ -15,7 +15,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("LEASE, FILL, LEAVE, UNLEASE", "Redis has no such command. See [leases](../internals/leases.md)."),
     (
         "PEERDEL",
-        "Redis has no such command. See [active-active](../operations/replication.md#invalidate-keys).",
+        "Redis has no such command. See [active-active](../operations/replication.md#invalidate-keys). "
+        "A transaction refuses it.",
     ),
     (
         "UNCOUNTED, CACHECOUNT",

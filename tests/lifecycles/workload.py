@@ -151,8 +151,8 @@ def _comparable(kind: str, replies: list) -> tuple:
         case "+zset":
             items = list(zip(items[::2], (f"{float(score):.9g}" for score in items[1::2]), strict=True))
         case "+stream":
-            # Name, consumers, pending entries and last delivered id.
-            items += [group[:9] for group in groups[0][1:]]
+            # Name, pending entries and last delivered id.
+            items += groups[0][1:]
     return size, items
 
 

@@ -70,7 +70,8 @@ class Observer:
             channel, event = (part.decode() for part in self._listener.read()[-2:])
             if "marker" in channel:
                 awaited -= event == "set"
-            else:
+            # Redis 7.0 creates a consumer only when it gets an entry.
+            elif event != "xgroup-createconsumer":
                 found.append((channel.removeprefix("__keyspace@"), event))
         return found
 

@@ -35,7 +35,12 @@ def test_an_empty_attempt_creates_its_consumer_and_then_resets_its_idle_time_wit
         for stream in "stu":
             client.xgroup_create(stream, "g", "$", mkstream=True)
         client.xgroup_createconsumer("s", "g", "gone")
-        poll()
+        client.config_set("notify-keyspace-events", "Et")
+        with client.pubsub() as events:
+            events.subscribe("__keyevent@0__:xgroup-createconsumer")
+            assert events.get_message(timeout=30)["type"] == "subscribe"
+            poll()
+            assert events.get_message(timeout=30)["data"] in {*"stu"}
         time.sleep(0.5)
         start, writes = time.time(), client.info("persistence")["rdb_changes_since_last_save"]
         poll()

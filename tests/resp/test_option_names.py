@@ -222,6 +222,8 @@ def test_names_that_are_spelled_like_options(name, servers):
     for seed in range(rounds):
         form = Form(name, random.Random(f"{name} {seed}"))
         words, data, database, in_transaction = form.words, form.data(), seed % 2, seed % 3 == 2
+        # A transaction refuses it.
+        in_transaction &= name != "PEERDEL"
         reference = servers["redis" if is_known and not form.options & NEWER_OPTIONS else "1 workers"][0]
         reply, stored = through_port(reference, data, database, words, in_transaction)
         is_error = isinstance(reply, str) and reply.startswith("-")

@@ -66,8 +66,11 @@ class Client:
 
 
 def _without_progress(reply: list[Any]) -> list[Any]:
-    """Redis 7.0 miscounts the last two fields of XINFO GROUPS. tests/engine/test_stream_groups.py compares them with 8.8."""
-    return reply[:-4] if reply[-4::2] == [b"entries-read", b"lag"] else reply
+    """Redis 7.0 miscounts the last two fields of XINFO GROUPS, and omits consumers that got nothing.
+
+    tests/engine/test_stream_groups.py compares these fields with 8.8.
+    """
+    return reply[:3] + reply[5:-4] if reply[-4::2] == [b"entries-read", b"lag"] else reply
 
 
 def story(pick: random.Random, steps: int) -> list[Step]:
