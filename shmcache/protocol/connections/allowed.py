@@ -91,7 +91,7 @@ class AllowList:
             return
         self._seen, self._is_valid = signature, False
         if signature == errno.ENOENT:
-            # Whoever takes the whole list away means it, as far as new connections go.
+            # A missing list admits no new connection, but it revokes no key.
             self._keys = frozenset()
             self._log.error("a list of keys is missing", path=str(self._path))
             return
