@@ -341,8 +341,11 @@ class Port:
     def set_caching(self, id: int, caching: bool) -> None: ...
     def answer(self, id: int, reply: bytes | None) -> None:
         """The reply to a call. For a check, None allows the command and a reply refuses it."""
-    def finish(self, id: int, outcomes: list[tuple[bool, bytes]]) -> None:
-        """For each unit that was handed over: True and its msgpack results, or False and its RESP reply."""
+    def finish(self, id: int, outcomes: Sequence[tuple[bool, bytes] | None]) -> None:
+        """For each unit that was handed over: True and its msgpack results, or False and its RESP reply.
+
+        None: it was not executed, and the port goes on with it when the client has read its replies.
+        """
     def push(self, id: int, data: bytes) -> None: ...
     def expect_acks(self) -> None:
         """The workers hold the replies to writes for replicas."""

@@ -909,6 +909,8 @@ RESP_DEATHS_MAX: Final = 2
 """A request is refused once workers have died in it so often."""
 RESP_LOSSES_MAX: Final = 8
 """The same, for each shard, if they have died while it waited, or are of the previous release."""
+RESP_HANDED_RESULT_BYTES: Final = 1 << 20
+"""With so many bytes of results, Python returns the rest of a pipeline to the port."""
 RESP_TIMEOUT_S: Final = 5.0
 """For one message to a worker, retries included."""
 RESP_FAILOVER_HOLD_MS: Final = 3_000

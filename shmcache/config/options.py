@@ -200,7 +200,7 @@ class SecurityConfig(Group):
     )
     authorized: str = Field(
         default="",
-        description="Public keys of the clients and peers that may connect: a directory of `.pub` files, or a file of lines `KEY NAME`. Changes apply to new connections.",
+        description="Public keys of the clients and peers that may connect: a directory of `.pub` files, or a file of lines `KEY NAME`. A removed key loses its connections within a second.",
     )
     peer_keys: str = Field(
         default="",

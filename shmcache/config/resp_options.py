@@ -51,7 +51,7 @@ class RespConfig(Group):
     resp_output: Size = Field(
         default=1 << 30,
         ge=1 << 20,
-        description="Maximum size of one client's unsent replies; beyond it the connection is closed.",
+        description="Maximum size of a reply. A client with more unsent replies is closed if it stops reading.",
         json_schema_extra={"unit": "bytes"},
     )
 

@@ -2,6 +2,7 @@
 
 import re
 import threading
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -9,6 +10,8 @@ import pytest
 import redis
 
 import shmcache.errors
+from tests.replication.pairs import primary, replica
+from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import running_instance, wait_until
 
 pytestmark = pytest.mark.slow
@@ -56,8 +59,11 @@ LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids
     |LPOP list 9999|RPOP list 9999|LMPOP 2 none list LEFT COUNT 9999|SPOP set 9999|ZPOPMIN zset 9999
     |ZMPOP 2 none zset MAX COUNT 9999|BLMPOP 1 1 list LEFT COUNT 9999|XREADGROUP GROUP old c STREAMS stream 0
     |HGETDEL hash FIELDS 2000 *|HGETEX hash EX 99 FIELDS 2000 *|XCLAIM stream old other 0 *|MGET big:*
-    |GEORADIUS zset -180 -85.05 9999 km|SDIFF set a b c|ZDIFF 4 zset a b c|ZINTER 2 zset set"""
-"""Each would return 80 MB or more. A last `*` stands for 2,000 numbers."""
+    |GEORADIUS zset -180 -85.05 9999 km|SDIFF set a b c|ZDIFF 4 zset a b c|ZINTER 2 zset set
+    |SUNION set a b c|ZUNION 4 zset a b c|GETDEL huge|GETSET huge x|SET huge x GET|GETEX huge EX 99|DUMP huge
+    |LPOP one|BRPOP none one 1|LMOVE one one LEFT RIGHT|LMOVE one a LEFT LEFT|RPOPLPUSH one b|BLMOVE one c LEFT LEFT 1
+    |SPOP member|ZPOPMIN scored|BZPOPMAX none scored 1|HGETDEL field FIELDS 1 f|XPENDING named group - + 9999"""
+"""Each would return 40 MB or more. A last `*` stands for 2,000 numbers."""
 
 
 @pytest.mark.parametrize("workers", [1, 3])
@@ -70,6 +76,12 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             writes = client.pipeline(False).rpush("list", value).sadd("set", value).hset("hash", n, value)
             writes.zadd("zset", {value: n}).xadd("stream", {"f": value}, id=n).set(b"key" + value, 1)
             writes.set(f"big:{n % 9}", value).hset(f"hash{n % 9}", "f", value).rpush("ids", n % 9).execute()
+            client.xadd("named", {"f": 1})
+        huge = bytes(40 * MB)
+        client.pipeline(False).set("huge", huge).rpush("one", huge).hset("field", "f", huge).execute()
+        client.pipeline(False).sadd("member", huge).zadd("scored", {huge: 1}).execute()
+        client.xgroup_create("named", "group", 0)
+        client.xreadgroup("group", value, {"named": ">"})
         client.xgroup_create("stream", "old", 0)
         delivered = 0
         while found := client.xreadgroup("old", "c", {"stream": ">"}):
@@ -80,6 +92,7 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             sizes = (
                 client.pipeline(False).llen("list").scard("set").hlen("hash").zcard("zset").httl("hash", 1)
             )
+            sizes.strlen("huge").ttl("huge").exists("one", "field", "member", "scored", "a", "b", "c")
             return sizes.xpending("stream", "old").get("written").execute()
 
         before = state()
@@ -90,7 +103,7 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
                     words[-1:] = [
                         words[-1].replace("*", str(n if words[-1] == "*" else n % 9)) for n in numbers
                     ]
-                for is_transaction in (False, True)[words[0] == "DUMP" :]:
+                for is_transaction in (False, True):
                     with pytest.raises(redis.ResponseError, match="the reply is larger than"):
                         client.pipeline(is_transaction).execute_command(*words).execute()
                     assert growth() < 2 * 12 * MB + 8 * MB, (line, is_transaction)
@@ -106,6 +119,19 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             assert growth() < 2 * 12 * MB + 8 * MB
             assert client.zdiff(["zset", "set"]) == []
             assert growth() < 2 * 12 * MB + 8 * MB
+            # Sources with the same members need one copy of them.
+            for n in range(30):
+                client.zrangestore(f"same:{n}", "zset", 0, 49)
+            growth()
+            assert len(client.zunion([f"same:{n}" for n in range(30)])) == 50
+            assert len(client.zinter([f"same:{n}" for n in range(30)])) == 50
+            assert growth() < 2 * 12 * MB + 8 * MB
+        for script in (
+            "return redis.call('LPOP', KEYS[1], 500)",
+            "return redis.call('LRANGE', KEYS[1], 0, 499)",
+        ):
+            with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+                client.eval(script, 1, "list")
         assert state() == before
         assert client.eval("return #redis.call('LRANGE', KEYS[1], 0, 499)", 1, "list") == 500
         assert len(client.lrange("list", 0, 99)) == 100
@@ -129,6 +155,14 @@ def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
             assert growth() < 2 * 40 * MB
         assert results[::2] == elements
         assert results[1::2] == [*range(1, 201)]
+        # The reply exceeds --resp-output, and the client begins to read it a moment late.
+        client.rpush("queue", bytes(39 * MB))
+        late = redis.Connection(port=instance.resp_port)
+        late.send_command(*pop)
+        assert late.can_read(timeout=30)
+        time.sleep(0.1)
+        assert len(late.read_response()) == 39 * MB
+        late.disconnect()
         # These fit in MessagePack, but not in RESP.
         client.eval(
             "for _ = 1, 1000 do redis.call('RPUSH', KEYS[1], unpack(ARGV)) end", 1, "short", *["x"] * 6_000
@@ -136,6 +170,24 @@ def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
         with pytest.raises(redis.ResponseError, match="the reply is larger than"):
             client.lpop("short", 6_000_000)
         assert client.llen("short") == 6_000_000
+
+
+def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_replies():
+    with (
+        primary(workers=2) as one,
+        replica(one, workers=1, forward_writes=True, resp="127.0.0.1:0") as two,
+        redis.Redis(port=two.resp_port, retry=None) as client,
+    ):
+        wait_forwarding(two)
+        client.set("value", bytes(MB))
+        commands = client.pipeline(False)
+        for _ in range(300):
+            commands.eval("return redis.call('GETEX', KEYS[1], 'EX', 99)", 1, "value").incr("count")
+        with private_growth(two) as growth:
+            results = commands.execute()
+            assert growth() < 50 * MB
+        assert [*map(len, results[::2])] == [MB] * 300
+        assert results[1::2] == [*range(1, 301)]
 
 
 @contextmanager

@@ -3,14 +3,18 @@
 The client's retry loop repeats what the workers refuse. The port turns the results into replies.
 """
 
+from collections.abc import Collection
 from functools import partial
 from itertools import groupby
 from typing import Any
 
 from ..._engine import are_repeatable
 from ...client.pubsub.hub import asking
+from ...client.requests.batches import Batch
+from ...client.requests.retry import Planning
 from ...client.requests.shards import ShardPlanner
 from ...client.requests.transactions import TransactionPlanner
+from ...client.routing.exchange import Request
 from ...client.routing.policy import refusal_error, silence_error
 from ...errors import (
     IN_MEMORY,
@@ -24,7 +28,7 @@ from ...errors import (
     ShmcacheError,
     WrongSet,
 )
-from ...limits import RESP_TIMEOUT_S
+from ...limits import RESP_HANDED_RESULT_BYTES, RESP_TIMEOUT_S
 from ...protocol.commands import READ_ONLY, SCRIPTED, slot_of_key
 from ...protocol.wire import codec
 from . import blocking
@@ -36,6 +40,51 @@ from .rows import ROWS
 Handed = tuple[bytes, bool, bool, bool, bytes | None, int | None]
 """Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal;
 their slot, with `--resp-cluster`."""
+
+
+class _Postponed(ShmcacheError):
+    """The result of a unit that goes back to the port, because the client should first read its replies."""
+
+
+class _Budget:
+    """Bounds the results that Python collects for one connection."""
+
+    def __init__(self) -> None:
+        self.requests: list[Request] = []
+        self._bytes = 0
+
+    def add(self, result: Any) -> None:
+        if isinstance(result, bytes | str):
+            self._bytes += len(result)
+        elif isinstance(result, Collection):
+            for element in result.items() if isinstance(result, dict) else result:
+                if self._bytes > RESP_HANDED_RESULT_BYTES:
+                    break
+                self.add(element)
+        self._bytes += 1
+
+    def count_replies(self) -> None:
+        while self.requests:
+            self.add(self.requests.pop().outcome)
+
+    def is_spent(self) -> bool:
+        return self._bytes > RESP_HANDED_RESULT_BYTES
+
+
+class _Planner(ShardPlanner):
+    """Begins no further wave once the budget is spent."""
+
+    budget: _Budget
+
+    def request(self, batch: Batch) -> Request:
+        self.budget.requests.append(request := super().request(batch))
+        return request
+
+    def plan(self, units: list[Any], at_first: bool) -> Planning:
+        self.budget.count_replies()
+        if self.budget.is_spent():
+            raise _Postponed
+        return super().plan(units, at_first)
 
 
 class Unit:
@@ -64,14 +113,14 @@ def _may_have_happened(error: Any) -> bool:
     return is_in_memory or isinstance(error, NotReplicated | OutcomeUnknown | CacheTimeout)
 
 
-async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, bytes]]:
-    """For each unit: True and its results, or False and its reply."""
+async def execute(client: Connection, handed: list[Handed]) -> list[tuple[bool, bytes] | None]:
+    """For each unit: True and its results, False and its reply, or None if it is postponed."""
     units = [Unit(one) for one in handed]
     with client.gateway.guard.running(client, [command for unit in units for command in unit.commands]):
         return await _execute(client, units)
 
 
-async def _execute(client: Connection, units: list[Unit]) -> list[tuple[bool, bytes]]:
+async def _execute(client: Connection, units: list[Unit]) -> list[tuple[bool, bytes] | None]:
     gateway = client.gateway
     gateway.keep_up()
     later = None
@@ -92,9 +141,9 @@ async def _execute(client: Connection, units: list[Unit]) -> list[tuple[bool, by
     is_moving = cutovers is not None and (
         cutovers.is_expected or any(isinstance(unit.refusal, WrongSet) for unit in units)
     )
-    waiting = (unit for unit in units if not unit.is_done)
+    waiting, budget = (unit for unit in units if not unit.is_done), _Budget()
     for is_plain, run in groupby(waiting, key=lambda unit: unit.is_plain and not is_moving):
-        await (_plain if is_plain else _one_by_one)(client, list(run))
+        await (_plain if is_plain else _one_by_one)(client, list(run), budget)
     if gateway.settings.resp_cluster:
         for unit in units:
             await _redirect(client, unit)
@@ -110,42 +159,48 @@ async def _redirect(client: Connection, unit: Unit) -> None:
         unit.result = await client.gateway.redirected(client, results[0], commands)
 
 
-async def _plain(client: Connection, units: list[Unit]) -> None:
+async def _plain(client: Connection, units: list[Unit], budget: _Budget) -> None:
     """A lost frame may have had the command that kills its worker, so its units are repeated alone."""
     last_lost, at = max((at for at, unit in enumerate(units) if unit.is_lost), default=-1), 0
     # While a shard does not answer, each unit would wait for its own timeout.
     while at <= last_lost and not (at and _is_refusal(units[at - 1].result)):
-        await _one_by_one(client, [units[at]])
+        await _one_by_one(client, [units[at]], budget)
         at += 1
     if at < len(units):
-        await _pipeline(client, units[at:])
+        await _pipeline(client, units[at:], budget)
 
 
-async def _pipeline(client: Connection, units: list[Unit]) -> None:
+async def _pipeline(client: Connection, units: list[Unit], budget: _Budget) -> None:
     gateway = client.gateway
     commands = [tuple(unit.commands[0]) for unit in units]
+    planner = _Planner(gateway.route, Attempts.of(gateway, client))
+    planner.budget = budget
     try:
-        steps = ShardPlanner(gateway.route, Attempts.of(gateway, client)).steps(commands)
-        results = await gateway.run(steps)
+        results = await gateway.run(planner.steps(commands))
     except ShmcacheError as error:
         results = [error] * len(units)
+    budget.count_replies()
     for unit, result in zip(units, results, strict=True):
         unit.result = result
     if gateway.settings.resp_cluster:
-        await _one_by_one(client, [unit for unit in units if isinstance(unit.result, WrongSet)])
+        await _one_by_one(client, [unit for unit in units if isinstance(unit.result, WrongSet)], budget)
     if any(unit.writes for unit in units):
         # A frame may be refused for its writes (too few replicas, a full disk). Its reads are repeated.
         failed = [unit for unit in units if not unit.writes and _is_refusal(unit.result)]
-        await _one_by_one(client, [unit for unit in failed if not _may_have_happened(unit.result)])
+        await _one_by_one(client, [unit for unit in failed if not _may_have_happened(unit.result)], budget)
 
 
 def _is_refusal(result: Any) -> bool:
     return isinstance(result, ShmcacheError) and not isinstance(result, ResponseError)
 
 
-async def _one_by_one(client: Connection, units: list[Unit]) -> None:
+async def _one_by_one(client: Connection, units: list[Unit], budget: _Budget) -> None:
     for unit in units:
-        unit.result = await client.gateway.serve(client, unit.slot, partial(_attempt, client, unit))
+        if budget.is_spent():
+            unit.result = _Postponed()
+        else:
+            unit.result = await client.gateway.serve(client, unit.slot, partial(_attempt, client, unit))
+            budget.add(unit.result)
 
 
 async def _attempt(client: Connection, unit: Unit) -> Any:
@@ -168,8 +223,11 @@ async def _attempt(client: Connection, unit: Unit) -> Any:
     return results[0]
 
 
-def _outcome(client: Connection, unit: Unit) -> tuple[bool, bytes]:
-    result = unit.result
+def _outcome(client: Connection, unit: Unit) -> tuple[bool, bytes] | None:
+    # A large result is freed as soon as it is encoded.
+    result, unit.result = unit.result, None
+    if isinstance(result, _Postponed):
+        return None
     if isinstance(result, blocking.Withdrawn):
         return False, b""
     if unit.is_lost and unit.writes and (_is_refusal(result) or isinstance(result, ReadOnly)):

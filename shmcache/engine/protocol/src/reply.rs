@@ -84,15 +84,6 @@ impl ReplyRoom {
         self.take(value.len()).map(|()| value.to_vec())
     }
 
-    /// For a write, whose reply must certainly arrive. The Redis port's limit includes what a socket may take at once.
-    #[inline]
-    pub fn certain(self) -> ReplyRoom {
-        match self.0.saturating_add(SOCKET_BYTES_MAX) > MAX_REPLY_BYTES {
-            true => self,
-            false => ReplyRoom(self.0.saturating_sub(SOCKET_BYTES_MAX)),
-        }
-    }
-
     /// As `copy`, with the framing of RESP.
     #[inline]
     pub fn copy_popped(&mut self, value: &[u8]) -> Result<Vec<u8>, Refused> {

@@ -437,12 +437,13 @@ impl PyPort {
         self.change(py, id, |connection, cx| connection.answer(cx, reply));
     }
 
-    fn finish(&self, py: Python, id: u64, outcomes: Vec<(bool, Bound<PyBytes>)>) {
-        let outcome = |outcome: &(bool, Bound<PyBytes>)| match outcome {
-            (true, results) => Outcome::Results(results.as_bytes().to_vec()),
-            (false, reply) => Outcome::Reply(reply.as_bytes().to_vec()),
-        };
-        let outcomes = outcomes.iter().map(outcome).collect();
+    fn finish(&self, py: Python, id: u64, outcomes: Vec<Option<(bool, Bound<PyBytes>)>>) {
+        let outcomes = outcomes.iter().map(|outcome| match outcome {
+            Some((true, results)) => Outcome::Results(results.as_bytes()),
+            Some((false, reply)) => Outcome::Reply(reply.as_bytes()),
+            None => Outcome::Postponed,
+        });
+        let outcomes = outcomes.collect();
         self.change(py, id, |connection, cx| connection.finish(cx, outcomes));
     }
 

@@ -4,6 +4,7 @@ use super::connection::{Closing, Connection, Verdict, Wait};
 use super::stream::Buffer;
 use super::units::{Kind, Queue};
 use super::{tls, Context, Event};
+use protocol::reply::{ReplyRoom, SOCKET_BYTES_MAX};
 use protocol::sockets;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ const INPUT_HIGH_BYTES: usize = 32 << 10;
 /// After a read of this size, the next one waits while a shard has a backlog. The data then crosses the thread within the processor's cache.
 const BULK_BYTES: usize = 8 << 10;
 const INPUT_LOGIN_BYTES_MAX: usize = 1 << 20;
+const READING_PAUSE_MAX: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long frees its buffers.
 const IDLE_TIME: Duration = Duration::from_secs(2);
@@ -147,15 +149,26 @@ impl Connection {
             self.is_monitor || self.is_subscribed(),
         );
         let (hard_bytes, soft_bytes, seconds) = cx.options.output[usize::from(listens)];
+        let is_over = hard_bytes > 0 && unsent > hard_bytes && (listens || !self.may_exceed(cx, hard_bytes, unsent));
         let since = &mut self.over_soft_limit_since;
         *since = (soft_bytes > 0 && unsent > soft_bytes).then(|| since.unwrap_or(cx.now));
-        if hard_bytes > 0 && unsent > hard_bytes || since.is_some_and(|since| cx.now - since > Duration::from_secs(seconds)) {
+        if is_over || since.is_some_and(|since| cx.now - since > Duration::from_secs(seconds)) {
             self.give_up(if listens {
                 "it does not read its messages"
             } else {
                 "it does not read its replies"
             });
         }
+    }
+
+    /// `--resp-output` does not close a client that is reading, because its replies may have popped elements.
+    /// Its further commands wait meanwhile. A lower `client-output-buffer-limit` applies at once, as in Redis.
+    #[cold]
+    fn may_exceed(&self, cx: &Context, limit: usize, unsent: usize) -> bool {
+        let room = ReplyRoom::of_process().0;
+        let may_grow = !self.is_stalled() || self.tracking.is_some();
+        let is_reading = cx.now.saturating_duration_since(self.written) < READING_PAUSE_MAX;
+        limit + SOCKET_BYTES_MAX >= room && is_reading && !(may_grow && unsent / 2 > room)
     }
 
     /// Once a second: timeouts, and the buffers of an idle connection.

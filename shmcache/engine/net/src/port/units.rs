@@ -89,6 +89,8 @@ pub struct Unit {
     pub namings: u8,
     /// A blocking command that has found nothing, or was parked.
     pub has_waited: bool,
+    /// Python has it, because its worker ended.
+    pub was_lost: bool,
     /// It has SCRIPT or FUNCTION commands, which Python sends.
     pub is_for_python: bool,
     pub is_silent: bool,
@@ -129,6 +131,7 @@ impl Queue {
             script: 0,
             namings: 0,
             has_waited: false,
+            was_lost: false,
             is_for_python: false,
             is_silent,
             tries: 0,

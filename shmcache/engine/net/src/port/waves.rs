@@ -64,11 +64,13 @@ pub struct Handed {
 }
 
 /// What Python has made of it.
-pub enum Outcome {
+pub enum Outcome<'a> {
     /// A msgpack array.
-    Results(Vec<u8>),
+    Results(&'a [u8]),
     /// A reply for the whole unit, as RESP.
-    Reply(Vec<u8>),
+    Reply(&'a [u8]),
+    /// It was not executed, because the client should first read the earlier replies.
+    Postponed,
 }
 
 impl Context {
@@ -113,10 +115,10 @@ impl Unit {
     }
 }
 
-/// A worker stops a frame whose reply is full. The rest is sent again as the client reads, however often that takes.
+/// A worker stops a frame whose reply is full, and so does Python. The rest is sent again as the client reads, however often that takes.
 impl Queue {
     fn is_cut_short(&self) -> bool {
-        let is_left = |unit: &Unit| matches!(unit.state, State::Failed(Failure::NotExecuted));
+        let is_left = |unit: &Unit| matches!(unit.state, State::Failed(Failure::NotExecuted | Failure::Lost));
         self.units.get(self.written).is_some_and(is_left) && !self.reads.is_open
     }
 
@@ -383,6 +385,7 @@ impl Connection {
         let blocking = wave.iter().position(|&at| self.queue.units[at].kind == Kind::Blocking);
         let handed = wave[..blocking.map_or(wave.len(), |at| at + 1)].iter().map(|&at| {
             let state = std::mem::replace(&mut self.queue.units[at].state, State::Sent);
+            self.queue.units[at].was_lost = matches!(state, State::Failed(Failure::Lost));
             let unit = &self.queue.units[at];
             let is_transaction = matches!(unit.kind, Kind::Transaction { .. });
             let mut commands = Vec::new();
@@ -421,12 +424,16 @@ impl Connection {
         let handed = (0..self.queue.units.len()).filter(|&at| matches!(self.queue.units[at].state, State::Sent));
         for (at, outcome) in handed.collect::<Vec<_>>().into_iter().zip(outcomes) {
             match outcome {
+                Outcome::Postponed => {
+                    let unit = &mut self.queue.units[at];
+                    unit.state = State::Failed(if unit.was_lost { Failure::Lost } else { Failure::NotExecuted });
+                }
                 Outcome::Reply(reply) => {
                     self.doubt_stamps(cx, at);
-                    self.complete(at, |out| out.extend_from_slice(&reply));
+                    self.complete(at, |out| out.extend_from_slice(reply));
                 }
                 Outcome::Results(payload) => {
-                    let mut results = Results(&payload);
+                    let mut results = Results(payload);
                     if results.array().and_then(|_| self.take_results(cx, at, &mut results)).is_err() {
                         self.closing = Closing::Now;
                     }

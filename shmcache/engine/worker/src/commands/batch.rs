@@ -11,6 +11,7 @@ use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
 use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES};
+use protocol::lines::header::UNORDERED;
 use protocol::reply::{ReplyRoom, Sink};
 use protocol::results::error_code;
 use protocol::table::Spec;
@@ -371,7 +372,7 @@ impl Owner {
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
         let (mut room, mut frame_room) = (job.reply_room().unwrap_or(ReplyRoom(0)), job.caller.reply_room);
-        let Job { batch, flags, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
+        let Job { batch, flags, request, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -396,7 +397,7 @@ impl Owner {
                 return self.refuse(fail, out);
             }
             let (requester, may_write) = (requester.unwrap_or_default(), *flags & FLAG_READ_ONLY == 0);
-            let mut request = Request { entry, args: &args, requester, may_write, place: number, was_stopped: *stopped == Some(number), is_confined: false, may_push: true, has_written: false };
+            let mut request = Request { entry, args: &args, requester, may_write, reply_room: room, place: number, was_stopped: *stopped == Some(number), is_confined: false, may_push: true, has_written: false };
             let ended = self.run_scripting(&mut request, watch.latencies, out);
             // A sync may have reached another shard before the script locked it.
             if let (true, Err(fail)) = (entry.runs_script(), self.check_complete()) {
@@ -430,8 +431,8 @@ impl Owner {
             self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
         }
         let later = (number + 1..end).map(|number| batch.args(number));
-        if spec.command == table::Command::Dump && !self.in_group() {
-            // The gateway needs it for MIGRATE, whose own reply is short.
+        if spec.command == table::Command::Dump && *request & UNORDERED == 0 && !self.in_group() {
+            // No Redis client has sent it, but the gateway, for MIGRATE. That command's own reply is short.
             (room, frame_room) = Default::default();
         }
         let count = self.with_reply_room(room, |owner| {

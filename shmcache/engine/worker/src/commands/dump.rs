@@ -34,10 +34,11 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
-pub fn dump(owner: &mut Owner, key: &[u8], room: ReplyRoom) -> Result<Option<Vec<u8>>, Fail> {
+pub fn dump(owner: &mut Owner, key: &[u8], mut room: ReplyRoom) -> Result<Option<Vec<u8>>, Fail> {
     let Some(entry) = owner.access(key) else { return Ok(None) };
     let kind = entry.meta.kind();
     if !kind.is_collection() {
+        room.take(owner.value(&entry).len())?;
         return Ok(Some(string_payload(owner.value(&entry))));
     }
     let writing = match owner.opened(key, kind, entry) {

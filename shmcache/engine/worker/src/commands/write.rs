@@ -154,13 +154,13 @@ pub(super) fn string_entry(owner: &mut Owner, key: &[u8]) -> Result<Option<Entry
     Ok(entry)
 }
 
-/// A copy of the value: it must outlive the write that follows.
+/// A copy of the value for the reply: it must outlive the write that follows.
 pub(super) fn string_value(owner: &mut Owner, key: &[u8]) -> Result<Option<Vec<u8>>, Fail> {
     let entry = owner.access(key);
     if let Some(entry) = &entry {
         expect_string(entry.meta.kind_code())?;
     }
-    Ok(entry.map(|entry| owner.value(&entry).to_vec()))
+    Ok(entry.map(|entry| owner.reply_room().copy(owner.value(&entry))).transpose()?)
 }
 
 pub(super) fn write_option(value: Option<&[u8]>, out: &mut impl Sink) {

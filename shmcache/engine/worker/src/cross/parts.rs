@@ -103,7 +103,7 @@ pub fn move_element(owner: &mut Owner, command: Command, args: &Args, out: &mut 
     }
     let (source, target) = (owner.shard_of(from), owner.shard_of(to));
     let place: &[u8] = if takes_left { b"0" } else { b"-1" };
-    let element = match owner.at(source, &[b"LINDEX", from, place])? {
+    let element = match owner.for_reply(owner.reply_room(), |owner| owner.at(source, &[b"LINDEX", from, place]))? {
         Answer::Bytes(element) => element,
         _ => {
             out.nil();

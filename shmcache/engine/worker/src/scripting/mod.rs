@@ -171,6 +171,8 @@ pub struct Request<'a> {
     pub args: &'a Args<'a>,
     pub requester: Requester<'a>,
     pub may_write: bool,
+    /// For the result. The commands that a script calls have the default.
+    pub reply_room: protocol::reply::ReplyRoom,
     /// The position in the batch.
     pub place: usize,
     /// Whether the script was stopped. If its round runs again unit by unit, it fails at once.
@@ -339,7 +341,7 @@ impl Scripts {
                 .owner
                 .begin_guessing(xxhash_rust::xxh3::xxh3_64(program.name.as_bytes()), attempt.may_guess);
         }
-        let result = self.runtime.run(&program, &mut session, attempt.now, out);
+        let result = self.runtime.run(&program, &mut session, attempt.now, request.reply_room, out);
         request.has_written |= session.has_written;
         owner.end_script();
         result

@@ -9,6 +9,7 @@ use super::shebang::Flags;
 use super::timer::Timer;
 use super::{errors, sandbox, values, Failure, Settings};
 use protocol::keys::script_keys;
+use protocol::reply::ReplyRoom;
 use protocol::{Args, Fail};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -192,7 +193,14 @@ impl Runtime {
     }
 
     /// Runs a program with the keys and arguments of the session's command, and writes its result.
-    pub fn run(&mut self, program: &Program, session: &mut Session, now: Instant, out: &mut Vec<u8>) -> Result<(), Failure> {
+    pub fn run(
+        &mut self,
+        program: &Program,
+        session: &mut Session,
+        now: Instant,
+        room: ReplyRoom,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
         let (start, keys) = (out.len(), script_keys(session.command));
         let lists = [&session.command[keys.clone()], &session.command[keys.end..]];
         let result = self.with(Some(session), |lua| {
@@ -207,9 +215,11 @@ impl Runtime {
                 enter(lua, 0, now);
                 set_arguments(lua, None);
             }
-            values::write_result(lua, out)
+            values::write_result(lua, room, out)
         });
         let interrupted = match result {
+            // The caller would never see what the script has popped.
+            Ok(Err(fail)) if session.has_written => return Err(Failure::Abort(fail)),
             Ok(written) => return Ok(written?),
             Err(interrupted) => interrupted,
         };

@@ -5,9 +5,9 @@ use super::limits::{RESULT_DEPTH_MAX, RESULT_VALUES_MAX};
 use super::lua::{read_number, Lua, Type};
 use super::stdlib::cmsgpack::{count_keys, read, write_map, Item};
 use super::{is_retried, lossy};
-use protocol::reply::Sink;
+use protocol::reply::{ReplyRoom, Sink};
 use protocol::reply_types::Reply;
-use protocol::{Fail, WRONG_SET};
+use protocol::{Fail, REPLY_TOO_LARGE, WRONG_SET};
 
 /// The extension type of a set, whose data is an array.
 const SET_EXTENSION: u8 = 2;
@@ -115,7 +115,7 @@ pub fn make_set(out: &mut Vec<u8>, start: usize) {
 }
 
 /// Writes the value on top as a script's result.
-pub fn write_result(lua: &Lua, out: &mut Vec<u8>) -> Result<(), Fail> {
+pub fn write_result(lua: &Lua, room: ReplyRoom, out: &mut Vec<u8>) -> Result<(), Fail> {
     let is_resp3 = lua.with_session(|session| session.is_resp3) == Some(true);
     Writer {
         lua,
@@ -123,6 +123,7 @@ pub fn write_result(lua: &Lua, out: &mut Vec<u8>) -> Result<(), Fail> {
         values: 0,
         is_cyclic: false,
         start: out.len(),
+        room,
         out,
     }
     .value(1)
@@ -133,6 +134,7 @@ struct Writer<'a> {
     lua: &'a Lua,
     out: &'a mut Vec<u8>,
     start: usize,
+    room: ReplyRoom,
     values: usize,
     is_cyclic: bool,
     is_resp3: bool,
@@ -144,8 +146,12 @@ impl Writer<'_> {
         let (lua, top) = (self.lua, self.lua.top());
         match lua.kind(top) {
             _ if depth > RESULT_DEPTH_MAX => self.cut_cycle()?,
-            // SAFETY: the string is copied before it is popped.
-            Type::String => self.out.bytes(unsafe { lua.check_text(top) }),
+            Type::String => {
+                // SAFETY: the string is copied before it is popped.
+                let text = unsafe { lua.check_text(top) };
+                self.room.take(text.len()).map_err(|_| REPLY_TOO_LARGE)?;
+                self.out.bytes(text);
+            }
             // Like C's conversion on x86, which Redis uses.
             Type::Number => self.out.int(
                 Some(lua.number(top))

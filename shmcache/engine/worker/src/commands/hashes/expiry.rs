@@ -118,7 +118,7 @@ fn write_values(owner: &mut Owner, key: &[u8], fields: &[&[u8]], deletes: bool, 
     let mut seen = (deletes && fields.len() > 1).then(NameSet::default);
     let opened = owner.open(key, Kind::Hash)?;
     // The fields change only after this.
-    protocol::reply::Bounded::within(out, owner.room_for_pops(fields.len()), |out| {
+    protocol::reply::Bounded::within(out, owner.reply_room(), |out| {
         out.array(fields.len());
         for field in fields {
             match &opened {

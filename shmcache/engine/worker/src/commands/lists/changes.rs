@@ -70,7 +70,7 @@ pub(super) fn push(owner: &mut Owner, key: &[u8], elements: &[&[u8]], end: End, 
 
 /// Take up to `count` elements from an end; None without a list.
 pub(crate) fn pop(owner: &mut Owner, key: &[u8], end: End, count: usize) -> Result<Option<Vec<Vec<u8>>>, Fail> {
-    let mut room = owner.room_for_pops(count);
+    let mut room = owner.reply_room();
     let mut popped: Vec<Vec<u8>> = match owner.open(key, Kind::List)? {
         Opened::Missing => return Ok(None),
         _ if count == 0 => Vec::new(),
@@ -216,18 +216,20 @@ pub(super) fn trim(owner: &mut Owner, key: &[u8], first: i64, last: i64) -> Resu
 
 /// The element at an end; None without a list.
 pub(super) fn peek(owner: &mut Owner, key: &[u8], end: End) -> Result<Option<Vec<u8>>, Fail> {
-    Ok(match owner.open(key, Kind::List)? {
+    let mut room = owner.reply_room();
+    let element = match owner.open(key, Kind::List)? {
         Opened::Missing => None,
         Opened::Compact(entry) => {
             let list = owner.small(&entry);
             let (outermost, _) = divide(list.count, end, 1);
-            list.some(outermost).strings().next().map(<[u8]>::to_vec)
+            list.some(outermost).strings().next().map(|element| room.copy_popped(element))
         }
         Opened::Large(large) => {
             let (outermost, _) = divide(owner.length(&large), end, 1);
-            owner.list_range(&large, outermost).next().map(<[u8]>::to_vec)
+            owner.list_range(&large, outermost).next().map(|element| room.copy_popped(element))
         }
-    })
+    };
+    Ok(element.transpose()?)
 }
 
 /// Take the element, which is at one end of a list, and put it to the other end, or the same one.

@@ -216,7 +216,7 @@ fn pop(owner: &mut Owner, key: &[u8], count: usize) -> Result<Vec<Vec<u8>>, Fail
         }
         Opened::Large(large) => {
             let items = different_items(owner.order(&large), count, &mut dice);
-            let mut room = owner.room_for_pops(count);
+            let mut room = owner.reply_room();
             let members: Vec<Vec<u8>> = items.into_iter().map(|item| room.copy_popped(owner.item_name(item))).collect::<Result<_, _>>()?;
             if members.len() == owner.length(&large) {
                 // Its parts are freed in slices, between commands.

@@ -99,7 +99,7 @@ fn claim(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail
     let ids: Vec<StreamId> = args[5..].iter().map_while(|text| parse_id(text, 0)).collect();
     let terms = Terms::parse(&args[5 + ids.len()..], least_idle, owner.now_ms)?;
     if !terms.only_ids {
-        let mut room = owner.reply_room().certain();
+        let mut room = owner.reply_room();
         ids.iter().try_for_each(|&id| room.take(entry_bytes(owner, &large, id)))?;
     }
     let claimed = owner.several(key, 2 * ids.len() + 2, |owner| {
@@ -196,7 +196,7 @@ fn claim_next(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(),
         .map(|pending| pending.id)
         .collect();
     let sizes = ahead.iter().take(looks).map(|&id| if only_ids { 0 } else { entry_bytes(owner, &large, id) });
-    let looks = count_that_fit(sizes, &mut owner.reply_room().certain())?;
+    let looks = count_that_fit(sizes, &mut owner.reply_room())?;
     let (claimed, gone, next) = owner.several(key, ahead.len().min(most) + 2, |owner| {
         let (mut claimed, mut gone, mut next) = (Vec::new(), Vec::new(), StreamId::default());
         for (number, &id) in ahead.iter().enumerate() {

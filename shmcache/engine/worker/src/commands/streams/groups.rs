@@ -276,7 +276,7 @@ fn read(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail>
     let reads = Reads::parse(args, true)?;
     let (group, consumer) = reads.group.expect("it was asked for");
     // All of it is looked at before anything is done.
-    let (mut wanted, mut room) = (Vec::new(), owner.reply_room().certain());
+    let (mut wanted, mut room) = (Vec::new(), owner.reply_room());
     for (&key, &id) in reads.keys.iter().zip(reads.ids) {
         let large = stream(owner, key)?.filter(|large| owner.group(large, group).is_some());
         let large = large.ok_or_else(|| no_group(key, group, " in XREADGROUP with GROUP option"))?;
@@ -483,12 +483,16 @@ fn pending(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
     let (large, _) = group_at(owner, key, name)?;
     let now = owner.now_ms;
     let idle = |pending: &Pending| now.saturating_sub(pending.delivered_ms) as i64;
-    let chosen = |all: &mut dyn Iterator<Item = Pending>| all.filter(|pending| idle(pending) >= least_idle).take(most).collect();
+    let mut room = owner.reply_room();
+    let mut chosen = |all: &mut dyn Iterator<Item = Pending>| -> Result<Vec<Pending>, Fail> {
+        let found = all.filter(|pending| idle(pending) >= least_idle).take(most);
+        found.map(|pending| Ok(room.take(pending.consumer.len()).map(|()| pending)?)).collect()
+    };
     let found: Vec<Pending> = match args.get(at + 3) {
-        Some(consumer) => chosen(&mut owner.pendings_of(&large, name, consumer, first).take_while(|pending| pending.id <= last)),
+        Some(consumer) => chosen(&mut owner.pendings_of(&large, name, consumer, first).take_while(|pending| pending.id <= last))?,
         None => {
             let ranks = owner.pending_ranks(&large, name, first, last);
-            chosen(&mut owner.pendings(&large, ranks))
+            chosen(&mut owner.pendings(&large, ranks))?
         }
     };
     out.array(found.len());

@@ -6,7 +6,7 @@ use super::progress::Extent;
 use super::{stream, write_entries, write_id};
 use crate::commands::subcommand::{subcommand, Form};
 use crate::owner::collections::large::Large;
-use crate::owner::collections::stream::{Group, Pending, StreamId};
+use crate::owner::collections::stream::{Group, StreamId};
 use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
@@ -160,18 +160,19 @@ fn write_group(owner: &mut Owner, large: &Large, group: &[u8], most: usize, out:
     field("consumers", out).array(names.len());
     for name in names {
         let (seen, count) = (owner.seen_consumer(large, group, &name), pending_count(owner, large, group, &name));
-        let of_it: Vec<Pending> = owner.pendings_of(large, group, &name, StreamId::default()).take(most).collect();
+        let of_it = owner.pendings_of(large, group, &name, StreamId::default()).take(most);
+        let of_it: Vec<_> = of_it.map(|pending| (pending.id, pending.delivered_ms, pending.count)).collect();
         out.array(10);
         field("name", out).bytes(&name);
         field("seen-time", out).int(seen.map_or(0, |consumer| consumer.seen_ms as i64));
         field("active-time", out).int(seen.map_or(-1, |consumer| consumer.active_ms as i64));
         field("pel-count", out).int(count as i64);
         field("pending", out).array(of_it.len());
-        for pending in of_it {
+        for (id, delivered_ms, deliveries) in of_it {
             out.array(3);
-            write_id(pending.id, out);
-            out.int(pending.delivered_ms as i64);
-            out.int(pending.count as i64);
+            write_id(id, out);
+            out.int(delivered_ms as i64);
+            out.int(deliveries as i64);
         }
     }
 }

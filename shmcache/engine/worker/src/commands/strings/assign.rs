@@ -172,7 +172,7 @@ pub fn set(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fa
         owner.use_key(args[1])
     };
     let old = if get {
-        entry.map(|entry| owner.value(&entry).to_vec())
+        entry.map(|entry| owner.reply_room().copy(owner.value(&entry))).transpose()?
     } else {
         None
     };
@@ -281,6 +281,7 @@ pub fn getex(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
         return Ok(());
     };
     expect_string(entry.meta.kind_code())?;
+    owner.reply_room().take(owner.value(&entry).len())?;
     // If the deadline is refused, so is this.
     out.bytes(owner.value(&entry));
     let deadline = match lifetime {

@@ -170,7 +170,8 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     Ok(())
 }
 
-pub type Member = (f64, Vec<u8>);
+/// Several sources can share a name.
+pub type Member = (f64, std::rc::Rc<[u8]>);
 
 pub enum Source<'a> {
     /// The size of a key in any shard, and those of its members that can affect the result.

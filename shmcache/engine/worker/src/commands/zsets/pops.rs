@@ -55,7 +55,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
 
 /// Up to `count` members from an end, that one first.
 fn pop(owner: &mut Owner, key: &[u8], highest: bool, count: usize) -> Result<Vec<(f64, Vec<u8>)>, Fail> {
-    let mut taken = take_ranks(owner, key, owner.room_for_pops(count), |length| {
+    let mut taken = take_ranks(owner, key, owner.reply_room(), |length| {
         let count = count.min(length);
         if highest {
             length - count..length

@@ -19,6 +19,8 @@ use reads::scan::cursor_arg;
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
 use shm::name_sets::NameSet;
+use std::collections::HashSet;
+use std::rc::Rc;
 
 /// Members that one request looks up.
 const PROBE_MEMBERS_MAX: usize = 1_000;
@@ -114,17 +116,14 @@ fn fetch(
     operation: Operation,
     limit: usize,
 ) -> Result<Vec<(usize, Vec<Member>)>, Fail> {
-    let questions = keys.iter().zip(kinds).flat_map(|(&key, &kind)| {
-        [
-            vec![if kind == Kind::Set { &b"SCARD"[..] } else { b"ZCARD" }, key],
-            vec![b"MEMORY", b"USAGE", key],
-        ]
-    });
-    let answers = each(owner, questions.collect())?;
-    let (sizes, bytes): (Vec<usize>, Vec<usize>) = answers
-        .chunks(2)
-        .map(|two| (two[0].int() as usize, two[1].int() as usize))
-        .unzip();
+    let counts =
+        (keys.iter().zip(kinds)).map(|(&key, &kind)| vec![if kind == Kind::Set { &b"SCARD"[..] } else { b"ZCARD" }, key]);
+    let questions = counts.chain(keys.iter().map(|&key| vec![&b"MEMORY"[..], b"USAGE", key]));
+    let numbers: Vec<usize> = each(owner, questions.collect())?
+        .iter()
+        .map(|one| one.int() as usize)
+        .collect();
+    let (sizes, bytes) = numbers.split_at(keys.len());
     let base = match operation {
         Operation::Union => (0..keys.len()).max_by_key(|&at| sizes[at]),
         Operation::Intersection => (0..keys.len()).min_by_key(|&at| sizes[at]),
@@ -133,37 +132,33 @@ fn fetch(
     let base = base.unwrap_or(0);
     let (whole, probed): (Vec<usize>, Vec<usize>) = (0..keys.len()).partition(|&at| sizes[at] <= sizes[base] * PROBE_COST);
     let is_large = spec.flags & WRITE == 0 && whole.iter().map(|&at| bytes[at]).sum::<usize>() > owner.reply_room().0 / 2;
-    if operation != Operation::Union && (is_large || limit < sizes[base]) {
-        let page = (PAGE_BYTES * sizes[base] / bytes[base].max(1)).clamp(1, PAGE_MEMBERS_MAX);
+    if is_large || limit < sizes[base] {
         let only_counts = matches!(spec.command, Command::Sintercard | Command::Zintercard);
         let room = if only_counts {
             ReplyRoom::UNLIMITED
         } else {
             owner.reply_room()
         };
+        let page = |at: usize| (PAGE_BYTES * sizes[at] / bytes[at].max(1)).clamp(1, PAGE_MEMBERS_MAX);
         let paging = Paging {
             keys,
             kinds,
-            base,
-            operation,
-            page,
-            limit,
+            pages: (0..keys.len()).map(page).collect(),
         };
-        return Ok(sizes.into_iter().zip(paging.fetch(owner, room)?).collect());
+        let members = match operation {
+            Operation::Union => paging.unite(owner, room)?,
+            _ => paging.filter(owner, base, operation, limit, room)?,
+        };
+        return Ok(sizes.iter().copied().zip(members).collect());
     }
-    let mut members = vec![Vec::new(); keys.len()];
-    let mut room = ReplyRoom::UNLIMITED;
-    if operation == Operation::Union && spec.flags & WRITE == 0 {
-        // The reply has the members of each source, perhaps without their scores.
-        room = ReplyRoom(sizes.iter().map(|size| owner.reply_room().0 + size * size_of::<f64>()).sum());
-    }
-    let dumps = owner.for_reply(room, |owner| {
+    let mut members: Vec<Vec<Member>> = vec![Vec::new(); keys.len()];
+    let dumps = owner.for_reply(ReplyRoom::UNLIMITED, |owner| {
         each(owner, whole.iter().map(|&at| vec![&b"DUMP"[..], keys[at]]).collect())
     })?;
     for (at, dump) in whole.into_iter().zip(dumps) {
         let Answer::Bytes(dump) = dump else { continue };
         Payload::open(&dump, owner.granted_bytes().max(owner.instance_bytes()) as usize)?.visit(&mut |name, value, _| {
-            members[at].push((if kinds[at] == Kind::Set { 1.0 } else { score_of(value) }, name.to_vec()));
+            members[at].push((if kinds[at] == Kind::Set { 1.0 } else { score_of(value) }, name.into()));
             Ok(())
         })?;
     }
@@ -171,49 +166,78 @@ fn fetch(
         let names: Vec<&[u8]> = members[base].iter().map(|(_, name)| &name[..]).collect();
         members[at] = probe(owner, keys[at], kinds[at], &names)?;
     }
-    Ok(sizes.into_iter().zip(members).collect())
+    Ok(sizes.iter().copied().zip(members).collect())
 }
 
-/// An intersection or a difference that reads its base in pages, and keeps only the members of the result.
+/// Reads sources in pages. It keeps only the members of the result, and one copy of each name.
 struct Paging<'a> {
     keys: &'a Args<'a>,
     kinds: &'a [Kind],
-    base: usize,
-    operation: Operation,
-    /// The largest page. The first has at most `limit` members, and the next ones double.
-    page: usize,
-    limit: usize,
+    /// The members in the largest page of each source.
+    pages: Vec<usize>,
 }
 
 impl Paging<'_> {
-    fn fetch(&self, owner: &mut Owner, mut room: ReplyRoom) -> Result<Vec<Vec<Member>>, Fail> {
+    fn unite(&self, owner: &mut Owner, mut room: ReplyRoom) -> Result<Vec<Vec<Member>>, Fail> {
+        let (mut members, mut names) = (vec![Vec::new(); self.keys.len()], HashSet::<Rc<[u8]>>::new());
+        for (at, all) in members.iter_mut().enumerate() {
+            let mut cursor = Some(0);
+            while let Some(from) = cursor {
+                let found;
+                (cursor, found) = self.read(owner, at, from, self.pages[at])?;
+                for (score, name) in probe(owner, self.keys[at], self.kinds[at], &strings(&found).collect::<Vec<_>>())? {
+                    if let Some(known) = names.get(&name) {
+                        all.push((score, known.clone()));
+                    } else {
+                        room.take(name.len())?;
+                        names.insert(name.clone());
+                        all.push((score, name));
+                    }
+                }
+            }
+        }
+        Ok(members)
+    }
+
+    /// An intersection or a difference. The first page of `base` has at most `limit` members, and the next ones double.
+    fn filter(
+        &self,
+        owner: &mut Owner,
+        base: usize,
+        operation: Operation,
+        limit: usize,
+        mut room: ReplyRoom,
+    ) -> Result<Vec<Vec<Member>>, Fail> {
         let mut members = vec![Vec::new(); self.keys.len()];
-        let (mut cursor, mut page) = (Some(0), self.limit.min(self.page));
-        while let Some(from) = cursor.filter(|_| members[self.base].len() < self.limit) {
+        let (mut cursor, mut page) = (Some(0), limit.min(self.pages[base]));
+        while let Some(from) = cursor.filter(|_| members[base].len() < limit) {
             let found;
-            (cursor, found) = self.read(owner, from, page)?;
+            (cursor, found) = self.read(owner, base, from, page)?;
             let mut names: Vec<&[u8]> = strings(&found).collect();
             let mut probed = vec![Vec::new(); self.keys.len()];
-            for at in (0..self.keys.len()).filter(|&at| at != self.base) {
+            for at in (0..self.keys.len()).filter(|&at| at != base) {
                 probed[at] = probe(owner, self.keys[at], self.kinds[at], &names)?;
                 let has: NameSet = probed[at].iter().map(|(_, name)| &name[..]).collect();
-                names.retain(|name| has.contains(name) == (self.operation == Operation::Intersection));
+                names.retain(|name| has.contains(name) == (operation == Operation::Intersection));
             }
             names.iter().try_for_each(|name| room.take(name.len()))?;
-            probed[self.base] = probe(owner, self.keys[self.base], self.kinds[self.base], &names)?;
-            let kept: NameSet = names.into_iter().collect();
+            probed[base] = probe(owner, self.keys[base], self.kinds[base], &names)?;
+            let kept: HashSet<Rc<[u8]>> = probed[base].iter().map(|(_, name)| name.clone()).collect();
             for (all, some) in members.iter_mut().zip(probed) {
-                all.extend(some.into_iter().filter(|(_, name)| kept.contains(&name[..])));
+                all.extend(
+                    some.into_iter()
+                        .filter_map(|(score, name)| Some((score, kept.get(&name)?.clone()))),
+                );
             }
-            page = (2 * page).min(self.page);
+            page = (2 * page).min(self.pages[base]);
         }
         Ok(members)
     }
 
     /// The next cursor, and the names of a page. None comes twice, because the shard is locked.
-    fn read(&self, owner: &mut Owner, cursor: u64, count: usize) -> Result<(Option<u64>, Answer), Fail> {
-        let (key, first) = (self.keys[self.base], cursor.to_string());
-        if self.kinds[self.base] == Kind::Zset {
+    fn read(&self, owner: &mut Owner, at: usize, cursor: u64, count: usize) -> Result<(Option<u64>, Answer), Fail> {
+        let (key, first) = (self.keys[at], cursor.to_string());
+        if self.kinds[at] == Kind::Zset {
             let next = cursor + count as u64;
             let found = owner.at(
                 owner.shard_of(key),
@@ -240,8 +264,8 @@ pub fn probe(owner: &mut Owner, key: &[u8], kind: Kind, names: &[&[u8]]) -> Resu
         let answers = owner.at(owner.shard_of(key), &[&[command, key], names].concat())?;
         for (name, answer) in names.iter().zip(elements(&answers)) {
             match answer {
-                Answer::Int(1) => found.push((1.0, name.to_vec())),
-                Answer::Bytes(score) => found.push((score_arg(score)?, name.to_vec())),
+                Answer::Int(1) => found.push((1.0, Rc::from(*name))),
+                Answer::Bytes(score) => found.push((score_arg(score)?, Rc::from(*name))),
                 _ => {}
             }
         }

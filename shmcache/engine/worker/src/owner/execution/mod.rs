@@ -35,19 +35,10 @@ impl Owner {
         self.execution.event = event;
     }
 
-    /// For the running command. A write checks it before it changes anything, unless its reply is one value.
+    /// For the running command. A write checks it before it changes anything.
     #[inline]
     pub(crate) fn reply_room(&self) -> ReplyRoom {
         self.execution.reply_room
-    }
-
-    #[inline]
-    pub(crate) fn room_for_pops(&self, count: usize) -> ReplyRoom {
-        if count > 1 {
-            self.reply_room().certain()
-        } else {
-            ReplyRoom::UNLIMITED
-        }
     }
 
     #[inline(always)]
