@@ -18,6 +18,8 @@ pub const MIN_LOG_BYTES: u64 = 64 << 10;
 pub const SMALL_VALUE_BYTES: usize = 1024;
 /// See `wants_value`.
 const UNREAD_VALUE_BYTES: usize = 8 << 10;
+/// See `make_room`.
+const PREFETCH_BYTES: u64 = 2 << 10;
 /// See `spill`.
 const PIECE_BYTES: usize = 256 << 10;
 
@@ -437,6 +439,9 @@ impl LogWriter {
                 (self.tail, self.tail_at) = (self.head, self.head_at);
                 break;
             }
+            // Each record's header tells where the next one is, so the processor cannot load them ahead.
+            let ahead_at = log::RING_AT + self.tail_at + PREFETCH_BYTES;
+            (0..length.min(PREFETCH_BYTES / 2)).step_by(64).for_each(|line| self.map.prefetch(ahead_at + line));
             self.tail += length;
             self.tail_at = self.behind(self.tail_at, length);
         }

@@ -39,6 +39,22 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicU8};
 
+/// Ask the processor to load this into its cache.
+#[inline(always)]
+pub fn prefetch<T>(address: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch has no effect on memory, and cannot fault.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch(address.cast(), std::arch::x86_64::_MM_HINT_T0)
+    }
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: as above.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(readonly, nostack, preserves_flags))
+    }
+    let _ = address;
+}
+
 /// No smaller region gets huge pages from a `Collapser`.
 const ALIGNED_BYTES_MIN: u64 = 32 * EXTENT_BYTES;
 
@@ -267,19 +283,9 @@ impl Mapping {
 
     #[inline(always)]
     fn prefetch(&self, at: u64) {
-        #[cfg(target_arch = "x86_64")]
         if at < self.bytes {
-            // SAFETY: a prefetch has no effect on memory and the address is inside the mapping.
-            unsafe { std::arch::x86_64::_mm_prefetch(self.base.add(at as usize).cast(), std::arch::x86_64::_MM_HINT_T0) }
+            prefetch(self.base.wrapping_add(at as usize));
         }
-        #[cfg(target_arch = "aarch64")]
-        if at < self.bytes {
-            // SAFETY: as above.
-            unsafe {
-                std::arch::asm!("prfm pldl1keep, [{}]", in(reg) self.base.add(at as usize), options(readonly, nostack, preserves_flags))
-            }
-        }
-        let _ = at;
     }
 }
 

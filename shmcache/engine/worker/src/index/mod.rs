@@ -48,6 +48,8 @@ pub struct Found {
 
 /// Keys whose memory is fetched at a time: about what a core keeps track of.
 pub const EXPECTED: usize = 16;
+/// Overflow buckets of a chain that are prefetched. Longer chains are rare.
+pub const EXPECTED_LINKS: usize = 3;
 
 /// Count a step along a chain. A region whose chains have no end is damaged beyond what a repair mends: the owner stops, loudly.
 #[inline(always)]
@@ -131,8 +133,8 @@ impl Index {
             let next = Self::expect_in(map, self.span_of(self.state.bucket_of(hash)), hash);
             chained.extend(next.map(|span| (span, hash)));
         }
-        for (span, hash) in chained {
-            Self::expect_in(map, span, hash);
+        for _ in 0..EXPECTED_LINKS {
+            chained.retain(|(span, hash)| Self::expect_in(map, *span, *hash).map(|next| *span = next).is_some());
         }
     }
 

@@ -4,7 +4,7 @@
 //! another's ghost.
 
 use shm::hints::density_mark::{self, MARKS};
-use shm::memory::PrivateVec;
+use shm::memory::{prefetch, PrivateVec};
 use std::ops::Range;
 
 const WAYS: usize = 8;
@@ -18,6 +18,8 @@ const MARK_MASK: u16 = MARKS as u16 - 1;
 pub struct Ghosts {
     sets: PrivateVec<[u16; WAYS]>,
     charged_bytes: u64,
+    /// Hash and mark of the last evicted key.
+    latest: Option<(u64, u8)>,
 }
 
 fn fingerprint(hash: u64) -> u16 {
@@ -73,12 +75,24 @@ impl Ghosts {
     /// None while there is no table. The hash's low bits choose the bucket, and evictions go by buckets.
     #[inline]
     fn set_of(&mut self, hash: u64) -> Option<&mut [u16; WAYS]> {
-        let number = (u64::from((hash >> 23) as u32) * self.sets()) >> 32;
-        self.sets.get_mut(number as usize)
+        let number = self.number_of(hash);
+        self.sets.get_mut(number)
     }
 
-    /// Returns the mark of the ghost that had to go for it: the oldest of a full set.
+    #[inline]
+    fn number_of(&self, hash: u64) -> usize {
+        ((u64::from((hash >> 23) as u32) * self.sets()) >> 32) as usize
+    }
+
+    #[inline]
+    pub fn prefetch(&self, hash: u64) {
+        self.sets.get(self.number_of(hash)).into_iter().for_each(|set| prefetch(set));
+    }
+
+    /// The ghost enters its set at the next call, when that is in the processor's cache. Returns the mark of a ghost that had to go: the oldest of a full set.
     pub fn insert(&mut self, hash: u64, mark: u8) -> Option<u8> {
+        self.prefetch(hash);
+        let (hash, mark) = self.latest.replace((hash, mark))?;
         let age = |ghost: u16| {
             if ghost == 0 {
                 usize::MAX
@@ -94,6 +108,9 @@ impl Ghosts {
     /// Remove the ghost of a key, and return its mark.
     #[inline]
     pub fn take(&mut self, hash: u64) -> Option<u8> {
+        if let Some((_, mark)) = self.latest.take_if(|latest| latest.0 == hash && !self.sets.is_empty()) {
+            return Some(density_mark::index(mark) as u8);
+        }
         let ghost = self
             .set_of(hash)?
             .iter_mut()

@@ -114,6 +114,12 @@ impl Evictor {
         hints.touch(at, hints::COMMON_PLACE, mode, clock, factor, || self.random());
     }
 
+    /// A key with this hash may be about to be added.
+    #[inline]
+    pub fn expect_key(&self, hash: u64) {
+        self.density.ghosts.prefetch(hash);
+    }
+
     /// All entries are gone.
     pub fn forget(&mut self) {
         self.pool.clear();

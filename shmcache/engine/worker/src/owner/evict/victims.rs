@@ -5,7 +5,7 @@
 //! Victims are chosen in groups and prefetched, but each is checked again and evicted only when its memory is needed.
 
 use super::density::IDLE_SCORE;
-use crate::index::{Found, Place};
+use crate::index::{Found, Place, EXPECTED_LINKS};
 use crate::owner::Owner;
 use shm::layout::policy::Policy;
 use shm::layout::*;
@@ -17,7 +17,7 @@ const GROUP_MAX: u64 = 16;
 const KEYS_PER_VICTIM: u64 = 256;
 /// Buckets that a sampling looks into. Keys may be sparse among subkeys, or among keys without a TTL.
 const PROBES_MAX: u64 = 4096;
-/// So many buckets ahead, an overflow bucket is prefetched.
+/// The sampling prefetches each link of a chain so many buckets earlier than the next link.
 const BUCKETS_AHEAD: u64 = 6;
 /// After so many of the newest keys in a row, the first of them is evicted. A group's sample has about three.
 const NEWEST_PASSED_MAX: u32 = 8;
@@ -233,7 +233,7 @@ impl Owner {
             }
             let bucket = if pool.hand + 1 < buckets { pool.hand + 1 } else { 0 };
             pool.hand = bucket;
-            self.prefetch_overflow((bucket + BUCKETS_AHEAD).min(buckets - 1));
+            self.prefetch_chains(bucket, buckets - 1);
             self.index
                 .for_each(&self.map, bucket, |place, word| consider(&mut pool, place, word));
         }
@@ -270,9 +270,30 @@ impl Owner {
         );
     }
 
+    /// For the buckets after this one. A link of a chain is known only when the bucket before it has arrived.
+    #[inline]
+    fn prefetch_chains(&self, bucket: u64, last: u64) {
+        let ahead = |depth: usize| (bucket + BUCKETS_AHEAD * (EXPECTED_LINKS + 1 - depth) as u64).min(last);
+        let first_at = self.index.bucket_at(ahead(0));
+        self.map.prefetch(first_at);
+        self.hints.prefetch(self.index.mark_at(first_at));
+        (0..EXPECTED_LINKS).for_each(|depth| self.prefetch_link(ahead(depth + 1), depth));
+    }
+
     #[inline]
     pub(in crate::owner) fn prefetch_overflow(&self, bucket: u64) {
-        if let Some(overflow) = self.map.link_of(self.index.span_of(bucket)) {
+        self.prefetch_link(bucket, 0);
+    }
+
+    /// Prefetch the overflow bucket that follows so many others, and its marks.
+    #[inline]
+    fn prefetch_link(&self, bucket: u64, depth: usize) {
+        if let Some(overflow) = self
+            .index
+            .chain(&self.map, bucket)
+            .nth(depth)
+            .and_then(|span| self.map.link_of(span))
+        {
             self.map.prefetch(overflow.at());
             self.hints.prefetch(self.index.mark_at(overflow.at()));
         }

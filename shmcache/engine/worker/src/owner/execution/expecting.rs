@@ -70,6 +70,7 @@ impl Owner {
             _ => Some(self.index.hash(head[1])),
         });
         self.expect(hashes.collect());
+        sets.iter().for_each(|&(hash, _)| self.evictor.expect_key(hash));
         self.expect_resizes(&sets);
     }
 
