@@ -1,6 +1,7 @@
 """The state of an instance as its regions show it. No process is asked, so a hung one delays nothing."""
 
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple
 
@@ -53,9 +54,12 @@ def _shard(instance: str, shard: int) -> dict[str, Any]:
         return _engine.region_info(data) | {"local_hits": hits, "local_misses": misses}
 
 
-def read_vitals(instance: str, shards: int) -> Vitals:
-    """Raises OSError, EngineError, ShmcacheError."""
-    found = Vitals(time.time(), time.monotonic(), [_shard(instance, shard) for shard in range(shards)])
+def read_vitals(instance: str, shards: int, pause: Callable[[], None] = lambda: None) -> Vitals:
+    """`pause` is called after each shard. Raises OSError, EngineError, ShmcacheError."""
+    found = Vitals(time.time(), time.monotonic(), [])
+    for shard in range(shards):
+        found.shards.append(_shard(instance, shard))
+        pause()
     with suppress(InstanceNotFound), closing(replication.ReplicationRegion.open(instance)) as relay:
         is_replica = bool(relay.word(replication.Word.IS_REPLICA))
         current_ms = relay.word(replication.Word.CURRENT_AS_OF_MS)

@@ -1,7 +1,6 @@
 """The supervisor's side of the history. A fault here is logged once and never reaches the instance."""
 
 import contextlib
-import os
 import time
 from collections import deque
 from typing import Any, Final, Self
@@ -17,6 +16,7 @@ from ...observation.events import decide_events, reported
 from ...observation.history import DAY, HOUR, Event, HistoryWriter, Ring, read_history
 from ...observation.vitals import Vitals, read_vitals, row_between
 from .plan import Plan
+from .yielding import give_way
 
 _ROW_S: Final = {HOUR: 3600 / HISTORY_HOUR_ROWS, DAY: 86_400 / HISTORY_DAY_ROWS}
 
@@ -76,11 +76,11 @@ class Recorder:
             writer.add_event(self._reports.popleft())
         if not self._has_begun:
             return
-        # Linux may queue a thread that serves a request behind this one. So the periodic work is done in parts.
-        os.sched_yield()
-        now = read_vitals(self._plan.instance, self._plan.workers)
-        os.sched_yield()
+        give_way()
+        now = read_vitals(self._plan.instance, self._plan.workers, give_way)
+        give_way()
         events, self._lasting = decide_events(self._last or self._at_start(now), now, self._lasting)
+        give_way()
         self._last = now
         writer.pulse(now.time)
         for event in events:

@@ -49,6 +49,7 @@ from .restarting.watchdog import Watchdog
 from .runtime_files import RuntimeFiles
 from .security_findings import findings
 from .startup_data.privacy import Privacy
+from .yielding import give_way
 
 _LOOP_S_MAX: Final = 1.0
 
@@ -135,6 +136,7 @@ class Supervisor:
                 self._step(min(_LOOP_S_MAX, self._watchdog.wait_s(), self._balancer.wait_s()))
                 self._steps.follow_restore()
                 self._balancer.look()
+                give_way()
                 self._kill_stalled_workers()
                 self._mark_sharded()
                 reap_orphans(self._children)
@@ -354,10 +356,13 @@ class Supervisor:
         if not self._serving or self._signals or time.monotonic() < self._look_at:
             return
         self._look_at = time.monotonic() + _LOOP_S_MAX
+        give_way()
         self._directory.publish_offsets()
         self._requests.renew()
+        give_way()
         self._report_removed_names()
         for child in self._children:
+            give_way()
             if child.ready and not all(path.exists() for path in child.sockets) and not (self._rolling and self._rolling.expects(child)):
                 self._log.warning("a socket file was removed: restarting its process", role=child.role)
                 child.ready = False

@@ -13,10 +13,13 @@ const UNFINISHED_PAUSE: Duration = Duration::from_micros(500);
 const DORMANT_AFTER: Duration = Duration::from_secs(5);
 /// Without requests, only the CPU time and the mean TTL of the summary get stale.
 const IDLE_SUMMARY_PAUSE: Duration = Duration::from_secs(10);
-/// The longest work of a tick, roughly; half of it with requests.
+/// The longest work of a tick, roughly. With requests it is half of that if the work is urgent, and otherwise a quarter.
 const WORK: Duration = Duration::from_millis(1);
 /// With requests, a tick works for this part of the pause before it. Short ticks keep the tail latency low.
 const PAUSE_PER_WORK: u32 = 4;
+/// Between sparse requests, ticks are short and follow each other closely. The pause lets other threads use the core.
+const SHORT_WORK: Duration = Duration::from_micros(125);
+const SHORT_PAUSE: Duration = Duration::from_micros(25);
 
 #[derive(Default)]
 pub struct Ticks {
@@ -24,6 +27,8 @@ pub struct Ticks {
     /// The owner's count of messages at the last tick.
     messages: u64,
     was_busy: bool,
+    /// A request has come within `IDLE_PAUSE`.
+    expects_requests: bool,
     is_unfinished: bool,
     /// The last tick that followed requests, or the first tick.
     busy_at: Option<Instant>,
@@ -55,6 +60,7 @@ impl Ticks {
         ) {
             (false, false) => self.dormant_pause.unwrap_or(IDLE_PAUSE),
             (false, true) => BUSY_PAUSE,
+            (true, false) if !self.was_busy && self.expects_requests => SHORT_PAUSE,
             (true, false) if !self.was_busy => Duration::ZERO,
             (true, _) if owner.is_housekeeping_urgent() => Duration::ZERO,
             (true, _) => UNFINISHED_PAUSE,
@@ -65,10 +71,11 @@ impl Ticks {
 
     fn budget(&self, owner: &Owner) -> Duration {
         match self.last.filter(|_| self.is_unfinished || owner.has_goal()) {
+            _ if !self.was_busy && self.expects_requests => SHORT_WORK,
             _ if !self.was_busy => WORK,
             Some(_) if owner.is_housekeeping_urgent() => WORK / 2,
-            Some(last) => (last.elapsed().max(UNFINISHED_PAUSE) / PAUSE_PER_WORK).min(WORK / 2),
-            None => UNFINISHED_PAUSE / PAUSE_PER_WORK,
+            Some(last) => (last.elapsed().max(UNFINISHED_PAUSE) / PAUSE_PER_WORK).min(2 * SHORT_WORK),
+            None => SHORT_WORK,
         }
     }
 
@@ -91,7 +98,7 @@ impl Ticks {
             owner.summarize();
         }
         let busy_at = self.busy_at.filter(|_| !self.was_busy).unwrap_or(now);
-        self.busy_at = Some(busy_at);
+        (self.busy_at, self.expects_requests) = (Some(busy_at), now - busy_at < IDLE_PAUSE);
         let is_dormant = now - busy_at >= DORMANT_AFTER && !owner.polls_shared_memory() && !owner.has_pages_to_offer();
         self.dormant_pause = is_dormant.then(|| owner.next_expiry_in().min(self.dormant_pause_max).max(IDLE_PAUSE));
         Ok(())
