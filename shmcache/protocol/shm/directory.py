@@ -360,6 +360,8 @@ class Directory:
         )  # fmt: skip
         self._body_bytes = _HEADER.unpack(self._map[: _HEADER.size])[4]
         self.traits = _traits(fd)
+        self._decoded: tuple[int, DirectorySnapshot | None] = -1, None
+        """The last snapshot and its version. Decoding one takes time in proportion to the shards."""
         if len(self._map) < _HEADER.size + 2 * self._body_bytes:
             raise LayoutMismatch(f"{whose} is shorter than its header declares: use the same release of shmcache on both sides")
 
@@ -403,10 +405,12 @@ class Directory:
     def snapshot(self) -> DirectorySnapshot:
         """The directory now. Raises Unavailable if what it holds is damaged."""
         for _ in range(_READ_ATTEMPTS_MAX):
-            version = self.version
-            start = _HEADER.size + (version & 1) * self._body_bytes
-            found = unpack_body(self._map[start : start + self._body_bytes])
+            version, (known, found) = self.version, self._decoded
+            if version != known:
+                start = _HEADER.size + (version & 1) * self._body_bytes
+                found = unpack_body(self._map[start : start + self._body_bytes])
             if found is not None:
+                self._decoded = version, found
                 return replace(found, state="retired") if self.retired else found
             time.sleep(_READ_PAUSE_S)
         raise Unavailable(f"the directory of instance {self.instance!r} is corrupt")
