@@ -51,6 +51,7 @@ _SET: Final = Work("SET", [["SET", _KEY, _VALUE]])
 WORKS: Final = {
     "get": _GET,
     "set": _SET,
+    "hset": Work("HSET", [["HSET", "hash", f"field:{_RANDOM}", _VALUE]]),
     "lpush": Work("LPUSH", [["LPUSH", _LIST, _VALUE]], keys=0),
     "mset": Work("MSET of 10", [["MSET", *[_KEY, _VALUE] * 10]]),
     "del": Work("DEL of 3", [["DEL", _KEY, _KEY, _KEY]]),

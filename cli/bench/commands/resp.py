@@ -23,6 +23,7 @@ from ..common.cores import on_cores
 from ..common.launcher import HOST, PeerMissing
 from ..common.plot import Plot
 from ..common.results import Row, chosen_rows, emit, missing
+from ..common.timing import percentiles
 from .command import CORES
 from .groups import attempt
 from .port_rows import GENERATOR_BUSY_MAX
@@ -88,7 +89,7 @@ WORKS: Final = {
     "zrange-large": Work("ZRANGE of 20 in 1,000", 0.5, f"ZRANGE board:{_ID} 0 19 WITHSCORES", 81),
     "lrange": Work("LRANGE of 10 in 1,000, one client", 0.5, f"LRANGE list:{_ID} 0 9", 21, 100, clients=1),
 }
-ROWS, _PEERS = (*WORKS, "large", "paced"), (*PEERS, MEMCACHED)
+ROWS, _PEERS = (*WORKS, "large", "full", "first", "paced"), (*PEERS, MEMCACHED)
 
 
 def _template(server: Server, commands: list[list[str]], by_router: bool = False) -> bytes:
@@ -175,6 +176,38 @@ def _large(among: list[Server], size: int, rounds: int) -> list[Row]:
     return [replace(row, cpu_us=None, peer_cpu_us=None) for row in rows]
 
 
+def _full(names: list[str], earlier: str, memory: int, seconds: float, rounds: int) -> list[Row]:
+    """The keys are drawn from so many that nearly all are new."""
+    with contextlib.ExitStack() as running:
+        among = [running.enter_context(contest.server(name, earlier, memory=memory)) for name in names]
+        for server in among:
+            _fill(server, _set, 0, memory // 150)
+            _check_full(server)
+        work = Work(f"SET of new keys, full cache of {memory / 1e9:.2g} GB", 1.1, set_share=1)
+        return _rates(among, work, 9 * _FIRST_ID, seconds, rounds)
+
+
+def _first(names: list[str], earlier: str, workers: int, count: int) -> list[Row]:
+    """Workers open their channels to each other for the first cross-shard commands."""
+    mset, samples = ["MSET", *[_KEY, "v" * 64] * 10], {}
+    for name in names:
+        with contest.server(name, earlier, workers=workers) as server, load.connections(server.port, 1) as one:
+            template, ids, costs = _template(server, [mset]), range(_FIRST_ID, _FIRST_ID + 100_000), []
+            for _ in range(3):
+                packets = [template % tuple(random.choices(ids, k=10)) for _ in range(count)]
+                cpu_us = server.cpu_meter()
+                load.drive(one, packets, 1, count)
+                costs.append(max(1, cpu_us()) / count)
+        samples[name] = [Sample(costs[0] / costs[-1], costs[0])]
+    return compare(f"first {count:,} MSETs against later ones, {workers} workers", "ratio", "<= 2", samples)
+
+
+def _check_full(server: Server) -> None:
+    with server.client() as client:
+        if not client.info("stats")["evicted_keys"]:
+            raise RunFailed(f"{server.name} did not become full")
+
+
 class _PacedLoad:
     """GETs and SETs of new keys. A GET chooses among all keys so far, so it can miss in a full cache."""
 
@@ -198,7 +231,8 @@ class _PacedLoad:
             cpu_us, count, steal_s = self._server.cpu_meter(), len(packets), psutil.cpu_times().steal
             result = load.drive(one, packets, (2, 2, 2, 4), count, PACED_PER_S, may_miss=True)
         steal_s = round(psutil.cpu_times().steal - steal_s, 2)
-        return steal_s / self._seconds, Sample(result.p99_us, cpu_us() / count)
+        of_sets = percentiles(result.own_ns[3::4]).p99_us
+        return steal_s / self._seconds, Sample(result.p99_us, cpu_us() / count, of_sets)
 
 
 def _quietest(run: Callable[[], tuple[float, Sample]], rounds: int) -> tuple[float, list[Sample]]:
@@ -223,9 +257,7 @@ def _paced(names: list[str], earlier: str, memory: int, seconds: float, rounds: 
                 steal_share, states[state][name] = _quietest(paced.run, rounds)
                 if steal_share > STEAL_SHARE_MAX:
                     notes[state] += f"invalid: {name} had {steal_share:.0%} steal time; "
-            with server.client() as client:
-                if not client.info("stats")["evicted_keys"]:
-                    raise RunFailed(f"{name} did not become full")
+            _check_full(server)
     title, target = f"paced p99, cache of {memory / 1e9:.2g} GB", "<= 1000, or >= 0.67x"
     return [
         replace(row, note=(notes[state] + row.note).removesuffix("; "))
@@ -275,7 +307,13 @@ def resp(
         if "large" in chosen:
             found += attempt("large", "stalls", partial(_large, with_resp, min(10**8, 20 * keys), rounds))
         running.close()
+        names, memory = [server.name for server in with_resp], max(8 << 20, 800 * keys)
+        if "full" in chosen:
+            quarter = max(8 << 20, memory // 4)
+            found += attempt("full", "keyspace", partial(_full, names, against, quarter, seconds, rounds))
+        if "first" in chosen:
+            size = min(64, 2 + keys // 10_000), min(1500, keys // 10)
+            found += attempt("first", "stalls", partial(_first, names, against, *size))
         if "paced" in chosen:
-            names, memory = [server.name for server in with_resp], max(8 << 20, 800 * keys)
             found += attempt("paced", "stalls", partial(_paced, names, against, memory, 4 * seconds, rounds))
     emit({"benchmark": "resp", "keys": keys}, f"resp, {keys:,} keys", found, as_json, plot)

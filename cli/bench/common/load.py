@@ -34,6 +34,8 @@ class Result:
     """From the time when a packet was due to the generator's turn to it. Part of `p99_us`."""
     busy: float
     """The generator's CPU time, as a share of one core."""
+    own_ns: list[int]
+    """With one connection and a fixed rate: for each packet, the time from sending it to its reply."""
 
 
 @dataclass(slots=True)
@@ -163,4 +165,9 @@ def drive(
                     _send(connection.socket, next_packet())
         elapsed_ns, cpu_ns = clock() - began, time.thread_time_ns() - cpu_before
     p99_us, lag_p99_us = percentiles(latencies).p99_us, percentiles(lags).p99_us
-    return Result(elapsed_ns / 1e9, p99_us, lag_p99_us, cpu_ns / elapsed_ns)
+    own_ns = []
+    if per_s and len(sockets) == 1:
+        # A packet is sent when the generator turns to it, or else when the reply before it arrives.
+        waits = map(max, lags, [0, *(latency - int(step_ns) for latency in latencies)])
+        own_ns = [latency - wait for latency, wait in zip(latencies, waits, strict=True)]
+    return Result(elapsed_ns / 1e9, p99_us, lag_p99_us, cpu_ns / elapsed_ns, own_ns)
