@@ -875,10 +875,10 @@ class Lines:
     def set_waiting(self, sender: tuple[int, int], is_waiting: bool) -> None:
         """While a sender (`sender_of`) waits, `serve` passes all its frames on. It begins that itself when it passes on a `Suspended` as payload."""
 
-    def learn(self, options: bytes, ack: tuple[int, int | None]) -> None:
-        """From now on, `serve` also executes batches behind these encoded options."""
+    def learn(self, encoded: bytes, options: tuple[tuple[int, int | None], int | None]) -> None:
+        """From now on, `serve` also executes batches behind these options: acknowledgements, and a reply limit."""
 
-    def submit(self, owner: Owner, message: list[Any], batch: bytes, ack: tuple[int, int | None], refusal: tuple[str, str] | None, ticket: int) -> int | Suspended | None:
+    def submit(self, owner: Owner, message: list[Any], batch: bytes, options: tuple[tuple[int, int | None], int | None], refusal: tuple[str, str] | None, ticket: int) -> int | Suspended | None:
         """Admit and execute a batch, and send or hold its reply. Returns None then; a number as `Owner.execute_for`."""
 
     def resume(self, owner: Owner, message: list[Any], job: Suspended, may_wait: tuple[bool, bool], refusal: tuple[str, str] | None) -> bool:

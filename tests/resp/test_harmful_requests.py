@@ -1,6 +1,7 @@
 """A read cannot build a reply without bound, and a request that kills its worker is not repeated for ever."""
 
 import re
+import socket
 import threading
 import time
 from contextlib import contextmanager
@@ -77,6 +78,8 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             writes.zadd("zset", {value: n}).xadd("stream", {"f": value}, id=n).set(b"key" + value, 1)
             writes.set(f"big:{n % 9}", value).hset(f"hash{n % 9}", "f", value).rpush("ids", n % 9).execute()
             client.xadd("named", {"f": 1})
+        for name in "abc":
+            client.zadd(f"short:{name}", dict.fromkeys(numbers, 1))
         huge = bytes(40 * MB)
         client.pipeline(False).set("huge", huge).rpush("one", huge).hset("field", "f", huge).execute()
         client.pipeline(False).sadd("member", huge).zadd("scored", {huge: 1}).execute()
@@ -125,10 +128,18 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             growth()
             assert len(client.zunion([f"same:{n}" for n in range(30)])) == 50
             assert len(client.zinter([f"same:{n}" for n in range(30)])) == 50
+            assert client.zinterstore("stored", [f"same:{n}" for n in range(30)]) == 50
+            assert client.zunionstore("stored", ["same:0", "same:1", "same:2"] * 200) == 50
+            assert client.zscore("stored", b"%040000d" % 2) == 1_200
+            assert client.zdiffstore("stored", ["same:0", "a", "b", "same:0"]) == 0
+            assert client.zintercard(3_000, ["short:a", "short:b", "short:c"] * 1_000) == 2_000
+            # The ids repeat nine weights.
+            assert client.sort("ids", 0, 1, by="big:*", alpha=True, desc=True) == [b"2"]
             assert growth() < 2 * 12 * MB + 8 * MB
         for script in (
             "return redis.call('LPOP', KEYS[1], 500)",
             "return redis.call('LRANGE', KEYS[1], 0, 499)",
+            "return {ok = redis.call('LPOP', KEYS[1]):rep(500)}",
         ):
             with pytest.raises(redis.ResponseError, match="the reply is larger than"):
                 client.eval(script, 1, "list")
@@ -155,14 +166,18 @@ def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
             assert growth() < 2 * 40 * MB
         assert results[::2] == elements
         assert results[1::2] == [*range(1, 201)]
-        # The reply exceeds --resp-output, and the client begins to read it a moment late.
+        # The reply exceeds --resp-output, and the client reads its start slowly.
         client.rpush("queue", bytes(39 * MB))
-        late = redis.Connection(port=instance.resp_port)
-        late.send_command(*pop)
-        assert late.can_read(timeout=30)
-        time.sleep(0.1)
-        assert len(late.read_response()) == 39 * MB
-        late.disconnect()
+        with (
+            socket.create_connection(("127.0.0.1", instance.resp_port)) as slow,
+            slow.makefile("rb") as reply,
+        ):
+            slow.sendall(b"".join(redis.Connection().pack_command(*pop)))
+            assert reply.readline() == b"$%d\r\n" % (39 * MB)
+            for _ in range(32):
+                reply.read(MB // 32)
+                time.sleep(0.12)
+            assert len(reply.read(38 * MB)) == 38 * MB
         # These fit in MessagePack, but not in RESP.
         client.eval(
             "for _ = 1, 1000 do redis.call('RPUSH', KEYS[1], unpack(ARGV)) end", 1, "short", *["x"] * 6_000
@@ -173,9 +188,10 @@ def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
 
 
 def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_replies():
+    options = {"resp": "127.0.0.1:0", "resp_output": "4MB"}
     with (
-        primary(workers=2) as one,
-        replica(one, workers=1, forward_writes=True, resp="127.0.0.1:0") as two,
+        primary(workers=2, memory="256MB") as one,
+        replica(one, workers=1, memory="256MB", forward_writes=True, **options) as two,
         redis.Redis(port=two.resp_port, retry=None) as client,
     ):
         wait_forwarding(two)
@@ -183,11 +199,20 @@ def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_re
         commands = client.pipeline(False)
         for _ in range(300):
             commands.eval("return redis.call('GETEX', KEYS[1], 'EX', 99)", 1, "value").incr("count")
+        for _ in range(300):
+            commands.getex("value", ex=99).incr("count")
         with private_growth(two) as growth:
             results = commands.execute()
             assert growth() < 50 * MB
-        assert [*map(len, results[::2])] == [MB] * 300
-        assert results[1::2] == [*range(1, 301)]
+        assert [*map(len, results[::2])] == [MB] * 600
+        assert results[1::2] == [*range(1, 601)]
+        client.rpush("queue", *[bytes(MB)] * 20)
+        for is_transaction in (False, True):
+            with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+                client.pipeline(is_transaction).lpop("queue", 20).execute()
+        with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+            client.blmpop(1, 1, "queue", direction="LEFT", count=20)
+        assert client.rpush("queue", 1) == 21
 
 
 @contextmanager

@@ -65,7 +65,7 @@ async def block(client: Connection, work: Coroutine[Any, Any, Any]) -> Any:
 async def _tries(client: Connection, args: tuple[Any, ...]) -> Any:
     gateway = client.gateway
     ended: asyncio.Future[bool] = gateway.loop.create_future()
-    steps = waiting_steps(args, Session(gateway.route, gateway.hub))
+    steps = waiting_steps(args, Session(gateway.route, gateway.hub, gateway.write_options))
     result: Any = None
     try:
         while True:

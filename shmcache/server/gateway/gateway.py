@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..._engine import EngineError, Port, Retired
+from ..._engine import RESP_SOCKET_BYTES_MAX, EngineError, Port, Retired
 from ...client.pubsub.hub import hub_steps
 from ...client.requests.local import read
 from ...client.requests.shards import command_steps
@@ -51,6 +51,7 @@ from .rows import Row
 from .tls import Certificates
 from .topology import GatewayRoute, Topology
 from .turns import SharedResults, Turns
+from .write_options import WriteOptions
 
 if TYPE_CHECKING:
     from .failover.node import Node
@@ -72,6 +73,7 @@ class Gateway:
 
             self.node = node.Node(self)
         self.route = GatewayRoute(self.instance, False) if self.node is None else self.node.route
+        self.write_options = WriteOptions(settings.output_bytes + RESP_SOCKET_BYTES_MAX, lambda: self.route.write_slots.forwarded)
         self.hub = HubRoute(self.route)
         self._channels = LoopChannels(speaks_for_many=True)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -195,7 +197,7 @@ class Gateway:
 
     async def ask(self, *args: Any, attempts: Attempts | None = None) -> Any:
         """The result of one command to the shards. It waits for an instance that restarts. Raises ShmcacheError."""
-        return await self.run(command_steps(self.route, args, attempts or Attempts.of(self)))
+        return await self.run(command_steps(self.route, args, attempts or Attempts.of(self), self.write_options))
 
     async def run_script(self, args: list[Any], attempts: Attempts | None = None) -> Any:
         """The same for a command that may be a script: other clients are told if it takes long."""

@@ -173,7 +173,7 @@ async def _plain(client: Connection, units: list[Unit], budget: _Budget) -> None
 async def _pipeline(client: Connection, units: list[Unit], budget: _Budget) -> None:
     gateway = client.gateway
     commands = [tuple(unit.commands[0]) for unit in units]
-    planner = _Planner(gateway.route, Attempts.of(gateway, client))
+    planner = _Planner(gateway.route, Attempts.of(gateway, client), gateway.write_options)
     planner.budget = budget
     try:
         results = await gateway.run(planner.steps(commands))
@@ -253,5 +253,8 @@ async def transaction(
     client: Connection, commands: list[list[Any]], attempts: Attempts | None = None
 ) -> list[Any]:
     """The results of a transaction. Raises ShmcacheError."""
-    planner = TransactionPlanner(client.gateway.route, attempts or Attempts.of(client.gateway, client))
-    return list(await client.gateway.run(planner.steps(commands)))
+    gateway = client.gateway
+    planner = TransactionPlanner(
+        gateway.route, attempts or Attempts.of(gateway, client), gateway.write_options
+    )
+    return list(await gateway.run(planner.steps(commands)))

@@ -42,12 +42,15 @@ class Admission:
         payload = message[-1]
         options, batch = split_options(payload) if header.flags & frames.OPTIONS else ({}, payload)
         encoded, ack = payload[: len(payload) - len(batch)], self._ack(options)
-        is_learnable = options and ack[0] and options.keys() <= _ACK_OPTIONS
+        meaning = ack, options.get("reply_bytes")
+        is_learnable = (options and ack[0] and options.keys() <= _ACK_OPTIONS) or [*options] == [
+            "reply_bytes"
+        ]
         if is_learnable and encoded not in self._learned and len(self._learned) < HELD_QUEUES_MAX:
             self._learned.add(encoded)
-            self._lines.learn(encoded, ack)
+            self._lines.learn(encoded, meaning)
         refusal = self._replicating.refuse(header.flags, header.slot, options)
-        run = partial(self._lines.submit, self._owner, message, batch, ack, refusal)
+        run = partial(self._lines.submit, self._owner, message, batch, meaning, refusal)
         job = self._waiters.execute(message, run, ticket)
         if job is not None:
             message[-1] = encoded

@@ -19,7 +19,7 @@ from .import_lock import ImportLock
 from .listener import Doors
 from .scripts import log_libraries
 
-_NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp"})
+_NUMBERS: Final = frozenset({"ack_timeout_ms", "max_staleness_ms", "after_stamp", "reply_bytes"})
 """Options that are whole numbers: checked before anything is executed."""
 
 Refusal = tuple[str, str]

@@ -323,6 +323,12 @@ fn addressed(message: &Bound<PyList>) -> PyResult<(Route, Header)> {
     Ok((route, *header(message.get_item(at)?.extract()?)?))
 }
 
+type PyOptions = (PyAck, Option<usize>);
+
+fn options((level, reply_bytes): PyOptions) -> worker::serving::Options {
+    worker::serving::Options { ack: ack(level), reply_room: reply_bytes.map(protocol::reply::ReplyRoom) }
+}
+
 fn passed(py: Python<'_>, frame: worker::serving::Passed) -> PyResult<Passed<'_>> {
     let payload = match frame.suspended {
         Some(waiting) => PySuspended(waiting).into_bound_py_any(py)?,
@@ -420,8 +426,8 @@ impl PyLines {
         self.lines.waiting.set(sender, is_waiting);
     }
 
-    fn learn(&mut self, options: Vec<u8>, ack: PyAck) {
-        self.lines.known_options.push((options, self::ack(ack)));
+    fn learn(&mut self, encoded: Vec<u8>, options: PyOptions) {
+        self.lines.known_options.push((encoded, self::options(options)));
     }
 
     #[setter]
@@ -434,9 +440,9 @@ impl PyLines {
         Ok(self.lines.admit_call(route, &header, owner.parts()?.0))
     }
 
-    fn submit(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, batch: &[u8], ack: PyAck, refusal: Option<Refusal>, ticket: u64) -> PyResult<Option<Py<PyAny>>> {
+    fn submit(&mut self, owner: &mut PyOwner, message: &Bound<PyList>, batch: &[u8], options: PyOptions, refusal: Option<Refusal>, ticket: u64) -> PyResult<Option<Py<PyAny>>> {
         let ((route, header), (owner, latencies)) = (addressed(message)?, owner.parts()?);
-        match self.lines.submit(Request { route, header, batch, ack: self::ack(ack), refusal, ticket }, owner, latencies) {
+        match self.lines.submit(Request { route, header, batch, options: self::options(options), refusal, ticket }, owner, latencies) {
             Submitted::Taken => Ok(None),
             Submitted::Ticketed(former) => former.into_py_any(message.py()).map(Some),
             Submitted::Suspended(waiting) => PySuspended(waiting).into_py_any(message.py()).map(Some),

@@ -172,7 +172,11 @@ impl Connection {
     }
 
     /// Once a second: timeouts, and the buffers of an idle connection.
-    pub(super) fn sweep(&mut self, cx: &Context) {
+    pub(super) fn sweep(&mut self, cx: &mut Context) {
+        if self.is_stalled() && std::mem::take(&mut self.stream.is_full) {
+            // Epoll reports room only when a third of the socket's buffer is free, which a slow client takes seconds to read.
+            self.flush(cx, false);
+        }
         self.check_output(cx);
         let (idle, timeout) = (cx.now.saturating_duration_since(self.heard), cx.options.idle_timeout);
         let may_stay = self.wait != Wait::Nothing || self.is_monitor || self.is_subscribed();

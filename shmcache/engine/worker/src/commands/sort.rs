@@ -14,6 +14,7 @@ use shm::events::event;
 use shm::layout::{Kind, MAX_KEY_BYTES};
 use shm::parts::is_reserved;
 use std::cmp::Ordering;
+use std::collections::HashMap;
 
 /// Keys that one call of a `LookUp` gets.
 const LOOKUPS_MAX: usize = 4096;
@@ -52,16 +53,17 @@ impl Options<'_> {
         self.by.filter(|pattern| pattern.contains(&b'*'))
     }
 
-    /// Values that do not become the reply may be as large as the data, and only repetitions make them larger.
-    fn room_for(owner: &Owner, is_reply: bool) -> ReplyRoom {
-        match is_reply {
-            true => owner.reply_room(),
-            false => ReplyRoom(ReplyRoom::default().0.max(owner.granted_bytes().max(owner.instance_bytes()) as usize)),
+    /// A list to store may be as large as the data.
+    fn room_for_result(&self, owner: &Owner) -> ReplyRoom {
+        match self.store {
+            None => owner.reply_room(),
+            Some(_) => ReplyRoom(ReplyRoom::default().0.max(owner.granted_bytes().max(owner.instance_bytes()) as usize)),
         }
     }
 
     pub fn room_for_elements(&self, owner: &Owner) -> ReplyRoom {
-        Options::room_for(owner, self.store.is_none() && self.get.is_empty() && self.weights().is_none())
+        let are_result = self.get.is_empty() && self.weights().is_none();
+        self.room_for_result(owner).max(if are_result { ReplyRoom(0) } else { ReplyRoom::default() })
     }
 
     /// Call `run` with the SORT_RO command that returns the elements for `apply_patterns`.
@@ -88,8 +90,17 @@ impl Options<'_> {
         mut store: impl FnMut(Vec<u8>),
     ) -> Result<(), Fail> {
         if let Some(pattern) = self.weights() {
-            let weights = values_for(owner, pattern, &elements, look_up, &mut Options::room_for(owner, false))?;
-            elements = sorted(weights.iter().map(Option::as_deref).zip(elements), self)?;
+            // The repeated elements of a list share their weight.
+            let (mut distinct, mut places) = (Vec::new(), HashMap::with_capacity(elements.len()));
+            let mut place_of = |element| {
+                *places.entry(element).or_insert_with(|| {
+                    distinct.push(element);
+                    distinct.len() - 1
+                })
+            };
+            let places: Vec<usize> = elements.iter().map(|element| place_of(&element[..])).collect();
+            let weights = values_for(owner, pattern, &distinct, look_up, &mut ReplyRoom::default())?;
+            elements = sorted(places.into_iter().map(|at| weights[at].as_deref()).zip(elements), self)?;
             let chosen = limits(self, elements.len());
             elements.truncate(chosen.end);
             elements.drain(..chosen.start);
@@ -105,7 +116,7 @@ impl Options<'_> {
             elements.into_iter().map(Some).for_each(emit);
             return Ok(());
         }
-        let mut room = Options::room_for(owner, self.store.is_none());
+        let mut room = self.room_for_result(owner);
         // A missing value takes room, too: that of RESP's nil, or of an element to store.
         let missing_bytes = if self.store.is_none() { 3 } else { size_of::<Element>() };
         for rows in elements.chunks((LOOKUPS_MAX * 16 / self.get.len()).clamp(1, LOOKUPS_MAX)) {
@@ -251,6 +262,7 @@ fn sorted<'a, E: Ord>(elements: impl Iterator<Item = (Option<&'a [u8]>, E)>, opt
     weighed.sort_by(|(one, element), (other, another)| {
         let order = match (one, other) {
             (Weight::Number(one), Weight::Number(other)) => one.partial_cmp(other).unwrap_or(Ordering::Equal),
+            (Weight::Text(Some(one)), Weight::Text(Some(other))) if std::ptr::eq(*one, *other) => Ordering::Equal,
             (Weight::Text(one), Weight::Text(other)) => one.cmp(other),
             _ => unreachable!("all have weights of one kind"),
         };
@@ -284,9 +296,9 @@ fn number(text: &[u8]) -> Result<f64, Fail> {
 }
 
 /// The value of the key (or of a hash's field) that a pattern names for each element; `#` is the element itself.
-fn values_for(owner: &mut Owner, pattern: &[u8], elements: &[Vec<u8>], look_up: LookUp, room: &mut ReplyRoom) -> Result<Values, Fail> {
+fn values_for(owner: &mut Owner, pattern: &[u8], elements: &[impl AsRef<[u8]>], look_up: LookUp, room: &mut ReplyRoom) -> Result<Values, Fail> {
     if pattern == b"#" {
-        return Ok(elements.iter().map(|element| room.copy(element).map(Some)).collect::<Result<_, _>>()?);
+        return Ok(elements.iter().map(|element| room.copy(element.as_ref()).map(Some)).collect::<Result<_, _>>()?);
     }
     let Some(star) = pattern.iter().position(|&byte| byte == b'*') else {
         return Ok(vec![None; elements.len()]);
@@ -304,11 +316,11 @@ fn values_for(owner: &mut Owner, pattern: &[u8], elements: &[Vec<u8>], look_up: 
     let mut values = Vec::with_capacity(elements.len());
     for elements in elements.chunks(LOOKUPS_MAX) {
         // No user's key has a reserved name, or a longer one.
-        let key_of = |element: &Vec<u8>| {
+        let key_of = |element: &[u8]| {
             let fits = before.len() + element.len() + after.len() <= MAX_KEY_BYTES;
             fits.then(|| [before, element, after].concat()).filter(|key| !is_reserved(key))
         };
-        let keys: Values = elements.iter().map(key_of).collect();
+        let keys: Values = elements.iter().map(AsRef::as_ref).map(key_of).collect();
         let valid: Vec<&[u8]> = keys.iter().filter_map(Option::as_deref).collect();
         let mut found = look_up(owner, &valid, field, room)?.into_iter();
         values.extend(keys.iter().map(|key| key.as_ref().and_then(|_| found.next()?)));

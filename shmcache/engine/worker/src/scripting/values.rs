@@ -146,12 +146,8 @@ impl Writer<'_> {
         let (lua, top) = (self.lua, self.lua.top());
         match lua.kind(top) {
             _ if depth > RESULT_DEPTH_MAX => self.cut_cycle()?,
-            Type::String => {
-                // SAFETY: the string is copied before it is popped.
-                let text = unsafe { lua.check_text(top) };
-                self.room.take(text.len()).map_err(|_| REPLY_TOO_LARGE)?;
-                self.out.bytes(text);
-            }
+            // SAFETY: the string is copied before it is popped.
+            Type::String => self.out.bytes(unsafe { lua.check_text(top) }),
             // Like C's conversion on x86, which Redis uses.
             Type::Number => self.out.int(
                 Some(lua.number(top))
@@ -165,6 +161,9 @@ impl Writer<'_> {
         }
         lua.set_top(top - 1);
         self.values += 1;
+        if self.out.len() - self.start > self.room.0 {
+            return Err(REPLY_TOO_LARGE);
+        }
         if self.values > RESULT_VALUES_MAX || !lua.allows_output(self.out.len() - self.start) {
             return Err(TOO_LARGE);
         }

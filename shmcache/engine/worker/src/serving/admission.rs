@@ -1,12 +1,12 @@
 //! The rules for every batch, whichever way it arrives: `admit` before it runs, `conclude` after it, `release` if its reply was held.
 
 use super::held::{Body, Held, HeldReplies, Progress};
-use super::{Lines, Route, Rule};
+use super::{Lines, Options, Route, Rule};
 use crate::ack::{Ack, Pause, PAUSED};
 use crate::commands::batch::Job;
 use crate::owner::Owner;
 use protocol::lines::{header, Header};
-use protocol::reply::{is_refused, write_error, Sink};
+use protocol::reply::{is_refused, write_error, ReplyRoom, Sink};
 use rmp::Marker;
 use shm::clock::{is_to_come, monotonic_us};
 
@@ -48,6 +48,8 @@ pub struct Admitted {
     pub(super) line: u64,
     pub(super) header: Header,
     pub(super) ack: Ack,
+    /// As in `Options`.
+    pub(super) reply_room: Option<ReplyRoom>,
     /// The epoch of the primary lease, if it may write.
     pub(super) lease: Option<u64>,
     /// The log's position before it.
@@ -65,11 +67,17 @@ impl Admitted {
             line,
             header: *header,
             ack,
+            reply_room: None,
             lease,
             before,
             script_flags: 0,
             has_only_read: false,
         }
+    }
+
+    #[inline]
+    pub(super) fn room_within(&self, of_line: ReplyRoom) -> ReplyRoom {
+        self.reply_room.map_or(of_line, |room| room.min(of_line))
     }
 
     /// Whether its reply waits if it has written.
@@ -107,7 +115,12 @@ pub(super) fn is_late(header: &Header) -> bool {
 }
 
 #[inline]
-pub(super) fn admit(line: u64, header: &Header, ack: Ack, owner: &mut Owner) -> Result<Admitted, Denied> {
+pub(super) fn admit(
+    line: u64,
+    header: &Header,
+    Options { ack, reply_room }: Options,
+    owner: &mut Owner,
+) -> Result<Admitted, Denied> {
     if is_late(header) {
         return Err(Denied::Late);
     }
@@ -115,7 +128,10 @@ pub(super) fn admit(line: u64, header: &Header, ack: Ack, owner: &mut Owner) -> 
     match may_write.then(|| owner.recent_lease_epoch()) {
         Some(0) => Err(Denied::NoLease),
         Some(_) if owner.parked.pause.delays(ack) => Err(Denied::Paused),
-        lease => Ok(Admitted::new(line, header, ack, lease, owner.log_position())),
+        lease => Ok(Admitted {
+            reply_room,
+            ..Admitted::new(line, header, ack, lease, owner.log_position())
+        }),
     }
 }
 

@@ -4,7 +4,6 @@
 
 use super::submitted::{Request, Submitted};
 use super::{Lines, Route, Turn};
-use crate::ack::Ack;
 use crate::commands::latencies::Latencies;
 use crate::owner::lease_table::{OWN_LINE, TICKET_LATER};
 use crate::owner::ticks::Ticks;
@@ -71,7 +70,7 @@ impl Embedded {
             route,
             header,
             batch,
-            ack: Ack::default(),
+            options: Default::default(),
             refusal: None,
             ticket,
         };

@@ -76,6 +76,14 @@ pub struct Rule {
     pub held_limit: usize,
 }
 
+/// What the options before a batch mean to the engine.
+#[derive(Clone, Copy, Default)]
+pub struct Options {
+    pub ack: Ack,
+    /// The limit of a replica's Redis port that has forwarded the batch. Such a batch is also brief.
+    pub reply_room: Option<ReplyRoom>,
+}
+
 /// Where a reply goes.
 #[derive(Clone)]
 pub enum Route {
@@ -142,8 +150,8 @@ pub struct Lines {
     pub outbox: Vec<Vec<Vec<u8>>>,
     /// Replies to `OWN_LINE` that the caller has yet to take.
     own_replies: Vec<(Header, Vec<u8>)>,
-    /// Encoded options that ask only for acknowledgements. Batches behind them are plain.
-    pub known_options: Vec<(Vec<u8>, Ack)>,
+    /// Encoded options that ask only for acknowledgements or a reply limit. Batches behind them are plain.
+    pub known_options: Vec<(Vec<u8>, Options)>,
     /// Requests that were refused for lack of the primary lease.
     pub fenced_writes: u64,
     pub waiting: WaitingSenders,
@@ -382,7 +390,7 @@ fn answer(
     owner: &mut Owner,
     latencies: &mut Latencies,
     rule: &Rule,
-    (held, known_options, waiting): (&mut HeldReplies, &[(Vec<u8>, Ack)], &WaitingSenders),
+    (held, known_options, waiting): (&mut HeldReplies, &[(Vec<u8>, Options)], &WaitingSenders),
     queued: &mut Queue,
 ) -> Result<Answered, Gone> {
     line.push()?;
@@ -400,7 +408,7 @@ fn answer(
     let may_run = !is_behind && rule.mode == Mode::Answers;
     // A frame that is denied is passed on, and refused when it is submitted.
     let admitted = plain(header, payload, known_options, rule).filter(|_| may_run);
-    let admitted = admitted.and_then(|(ack, batch)| Some((admit(number, header, ack, owner).ok()?, batch)));
+    let admitted = admitted.and_then(|(options, batch)| Some((admit(number, header, options, owner).ok()?, batch)));
     let sender = sender_of(number, request_id(header));
     if queued.has(sender) {
         // No frame overtakes an earlier one of its sender.
@@ -424,7 +432,7 @@ fn answer(
         // What is malformed changes nothing, and is passed on to who can say what is wrong with it.
         // So is a command that has to wait.
         let reply = if let Some(command) = parked::command_of(batch) {
-            let origin = parked::Origin { line: number, header: *header, ack: frame.ack, reply_room: line.reply_room() };
+            let origin = parked::Origin { line: number, header: *header, ack: frame.ack, reply_room: frame.room_within(line.reply_room()) };
             let Some(executed) = owner.park(origin, command, latencies).transpose() else {
                 return Ok(Answered::Done);
             };
@@ -484,24 +492,25 @@ pub fn request_id(header: &Header) -> u64 {
 }
 
 #[inline(always)]
-fn job_flags(header: &Header) -> u32 {
+fn job_flags(header: &Header, reply_room: Option<ReplyRoom>) -> u32 {
     let flag = |bit: u8, flag: u32| if header[1] & bit != 0 { flag } else { 0 };
     if header[1] == header::READ_ONLY | header::BRIEF && request_id(header) & header::UNORDERED != 0 {
         return FLAG_READ_ONLY | FLAG_BRIEF;
     }
-    flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS)
+    let brief = reply_room.map_or(0, |_| FLAG_BRIEF);
+    brief | flag(header::TRANSACTION, FLAG_TRANSACTION) | flag(header::READ_ONLY, FLAG_READ_ONLY) | flag(header::SCRIPTS, FLAG_SCRIPTS)
 }
 
 #[inline(always)]
 fn job_of<'a>(frame: &Admitted, batch: &'a [u8], reply_room: ReplyRoom, owner: &Owner) -> Result<Job<'a>, Unfit> {
-    let mut job = Job::new(batch, job_flags(&frame.header))?;
+    let mut job = Job::new(batch, job_flags(&frame.header, frame.reply_room))?;
     if job.has_function_command() {
         // It runs alone, so that `Lines::submit` sees whether it has changed the libraries.
         return Err(Unfit::Malformed("FUNCTION is passed on"));
     }
     job.allow_waits(owner);
     job.request = request_id(&frame.header);
-    job.caller = Caller { line: frame.line, ticket: TICKET_LATER, reply_room };
+    job.caller = Caller { line: frame.line, ticket: TICKET_LATER, reply_room: frame.room_within(reply_room) };
     Ok(job)
 }
 
@@ -533,15 +542,15 @@ fn asked(line: &mut Line, owner: &mut Owner, header: &Header, payload: &[u8], mo
     })
 }
 
-/// The acknowledgements and the batch of a frame that needs nothing but the engine.
+/// The options and the batch of a frame that needs nothing but the engine.
 #[inline]
-fn plain<'a>(header: &Header, payload: &'a [u8], known_options: &[(Vec<u8>, Ack)], rule: &Rule) -> Option<(Ack, &'a [u8])> {
+fn plain<'a>(header: &Header, payload: &'a [u8], known_options: &[(Vec<u8>, Options)], rule: &Rule) -> Option<(Options, &'a [u8])> {
     let slot = u16::from_le_bytes([header[2], header[3]]);
     if header[0] != header::VERSION || header[1] & !header::PLAIN != 0 || slot > header::SLOT_MAX {
         None
     } else if header[1] & header::OPTIONS == 0 {
-        Some((Ack { level: rule.ack, timeout_ms: None }, payload))
+        Some((Options { ack: Ack { level: rule.ack, timeout_ms: None }, reply_room: None }, payload))
     } else {
-        known_options.iter().find_map(|(options, ack)| Some((*ack, payload.strip_prefix(&options[..])?)))
+        known_options.iter().find_map(|(encoded, options)| Some((*options, payload.strip_prefix(&encoded[..])?)))
     }
 }

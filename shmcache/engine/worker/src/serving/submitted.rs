@@ -1,7 +1,7 @@
 //! Batches that the worker hands to the engine: those of its ZeroMQ socket, and those that `Lines::turn` has passed on.
 
 use super::admission::{admit, conclude, refused, reply_header, Admitted, Denied, Refusal, HAS_WRITTEN};
-use super::{job_flags, request_id, Lines, Route};
+use super::{job_flags, request_id, Lines, Options, Route};
 use crate::ack::Ack;
 use crate::commands::batch::{may_only_read, Job, FLAG_READ_ONLY, FLAG_SCRIPTS};
 use crate::commands::latencies::Latencies;
@@ -19,7 +19,7 @@ pub struct Request<'a> {
     pub route: Route,
     pub header: Header,
     pub batch: &'a [u8],
-    pub ack: Ack,
+    pub options: Options,
     /// Why the worker's role, replicas or disk do not allow this request now.
     pub refusal: Option<Refusal<'a>>,
     /// Lets the batch's only command wait for a lock or a load lease; 0: it must not.
@@ -55,13 +55,13 @@ impl Admitted {
 
 impl Lines {
     pub fn submit(&mut self, request: Request, owner: &mut Owner, latencies: &mut Latencies) -> Submitted {
-        let (route, header, batch, ack) = (request.route, request.header, request.batch, request.ack);
-        let (line, ticket, flags) = (route.line(), request.ticket, job_flags(&header));
+        let (route, header, batch, ack) = (request.route, request.header, request.batch, request.options.ack);
+        let (line, ticket, flags) = (route.line(), request.ticket, job_flags(&header, request.options.reply_room));
         latencies.slow.request = request_id(&header);
         // Makes the check in `admit` exact.
         owner.lease_epoch();
         self.note_pause(owner);
-        let admitted = admit(line, &header, ack, owner);
+        let admitted = admit(line, &header, request.options, owner);
         let paused = matches!(admitted, Err(Denied::Paused)).then(|| Denied::Paused.refusal());
         let mut frame = match (admitted, request.refusal.or(paused)) {
             (Ok(frame), None) => frame,
@@ -77,7 +77,7 @@ impl Lines {
                 return Submitted::Taken;
             }
         };
-        let reply_room = self.lines.get(&line).map(|line| line.reply_room()).unwrap_or_default();
+        let reply_room = frame.room_within(self.lines.get(&line).map(|line| line.reply_room()).unwrap_or_default());
         let changes_before = library_changes(owner);
         let outcome = if let Some(command) = parked::command_of(batch).filter(|_| line != 0) {
             let reply = owner.park(
@@ -124,7 +124,7 @@ impl Lines {
     /// Whether a control call with this header may be executed. If not, it has been answered.
     pub fn admit_call(&mut self, route: Route, header: &Header, owner: &mut Owner) -> bool {
         owner.lease_epoch();
-        let denied = admit(route.line(), header, Ack::default(), owner).err();
+        let denied = admit(route.line(), header, Options::default(), owner).err();
         denied.inspect(|&denied| self.deny(route, header, denied, owner)).is_none()
     }
 

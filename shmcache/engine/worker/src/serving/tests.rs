@@ -96,9 +96,12 @@ fn replies_behind_known_options_wait_for_replicas() {
     );
     lines.known_options.push((
         OPTIONS.to_vec(),
-        Ack {
-            level: 1,
-            timeout_ms: None,
+        super::Options {
+            ack: Ack {
+                level: 1,
+                timeout_ms: None,
+            },
+            reply_room: None,
         },
     ));
     let (served, passed, position) = ask(&mut client, &mut lines, &mut owner, 2, SET);

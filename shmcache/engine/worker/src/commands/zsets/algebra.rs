@@ -14,6 +14,7 @@ use shm::events::event;
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
 use shm::name_sets::NameMap;
+use std::rc::Rc;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Operation {
@@ -171,7 +172,7 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
 }
 
 /// Several sources can share a name.
-pub type Member = (f64, std::rc::Rc<[u8]>);
+pub type Member = (f64, Rc<[u8]>);
 
 pub enum Source<'a> {
     /// The size of a key in any shard, and those of its members that can affect the result.
@@ -288,7 +289,13 @@ fn intersection<'a>(owner: &'a Owner, sources: &[Source<'a>], options: &Options)
     if first.len(owner) == 0 {
         return Vec::new();
     }
-    let others: Vec<(Scores, f64)> = others.iter().map(|(source, weight)| (source.table(owner), *weight)).collect();
+    // A key that is named repeatedly is fetched once, and gets one table.
+    let mut shared = std::collections::HashMap::new();
+    let mut table = |source: &Source<'a>| match source {
+        Source::Fetched(_, members) => Rc::clone(shared.entry(members.as_ptr()).or_insert_with(|| Rc::new(source.table(owner)))),
+        _ => Rc::new(source.table(owner)),
+    };
+    let others: Vec<(Rc<Scores>, f64)> = others.iter().map(|(source, weight)| (table(source), *weight)).collect();
     let common = first.each(owner).filter_map(|(score, member)| {
         let mut sum = finite_or_zero(score * weight);
         for (scores, weight) in &others {

@@ -19,7 +19,7 @@ use reads::scan::cursor_arg;
 use shm::layout::roots::score_of;
 use shm::layout::Kind;
 use shm::name_sets::NameSet;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 /// Members that one request looks up.
@@ -32,7 +32,15 @@ const PROBE_COST: usize = 4;
 pub fn sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let (operation, keys, limit) = sets::algebra::parse(spec.command, args)?;
     let kinds = vec![Kind::Set; keys.len()];
-    let sources = fetch(owner, spec, keys, &kinds, operation, limit.unwrap_or(usize::MAX))?;
+    let keys = &distinct(keys, operation).0;
+    let sources = fetch(
+        owner,
+        spec,
+        keys,
+        &kinds[..keys.len()],
+        operation,
+        limit.unwrap_or(usize::MAX),
+    )?;
     let mut all = sources.iter().map(|(_, members)| members.iter().map(|(_, name)| &name[..]));
     let members: Vec<&[u8]> = if operation == Operation::Union {
         let mut seen = NameSet::default();
@@ -69,7 +77,8 @@ pub fn sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) ->
 
 pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let request = zsets::algebra::Request::parse(spec.command, args)?;
-    let types = each(owner, request.keys.iter().map(|&key| vec![&b"TYPE"[..], key]).collect())?;
+    let (keys, places) = distinct(request.keys, request.operation);
+    let types = each(owner, keys.iter().map(|&key| vec![&b"TYPE"[..], key]).collect())?;
     let kinds = types.iter().map(|name| match name {
         Answer::Status(name) if name == "set" => Ok(Kind::Set),
         Answer::Status(name) if name == "zset" || name == "none" => Ok(Kind::Zset),
@@ -77,10 +86,10 @@ pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl S
     });
     let kinds: Vec<Kind> = kinds.collect::<Result<_, _>>()?;
     let options = request.options()?;
-    let fetched = fetch(owner, spec, request.keys, &kinds, request.operation, options.limit)?;
-    let sources: Vec<Source> = fetched
-        .iter()
-        .map(|(size, members)| Source::Fetched(*size, members))
+    let fetched = fetch(owner, spec, &keys, &kinds, request.operation, options.limit)?;
+    let sources: Vec<Source> = places
+        .into_iter()
+        .map(|at| Source::Fetched(fetched[at].0, &fetched[at].1))
         .collect();
     let Some(result) = request.combine(owner, &sources, &options, out) else {
         return Ok(());
@@ -107,6 +116,21 @@ pub fn select(owner: &mut Owner, read: &Args) -> Result<Vec<Member>, Fail> {
     probe(owner, read[1], Kind::Zset, &strings(&found).collect::<Vec<_>>())
 }
 
+/// The keys to fetch, and the place of each given key among them. The first key of a difference has a role of its own.
+fn distinct<'a>(keys: &Args<'a>, operation: Operation) -> (Vec<&'a [u8]>, Vec<usize>) {
+    let (mut found, mut places) = (Vec::new(), HashMap::new());
+    let place_of = |(at, &key): (usize, &&'a [u8])| {
+        *places
+            .entry((key, at == 0 && operation == Operation::Difference))
+            .or_insert_with(|| {
+                found.push(key);
+                found.len() - 1
+            })
+    };
+    let places = keys.iter().enumerate().map(place_of).collect();
+    (found, places)
+}
+
 /// The size of each source, and those of its members that can affect the result. `limit`: that of a count.
 fn fetch(
     owner: &mut Owner,
@@ -131,10 +155,10 @@ fn fetch(
     };
     let base = base.unwrap_or(0);
     let (whole, probed): (Vec<usize>, Vec<usize>) = (0..keys.len()).partition(|&at| sizes[at] <= sizes[base] * PROBE_COST);
-    let is_large = spec.flags & WRITE == 0 && whole.iter().map(|&at| bytes[at]).sum::<usize>() > owner.reply_room().0 / 2;
+    let is_large = whole.iter().map(|&at| bytes[at]).sum::<usize>() > owner.reply_room().0 / 2;
     if is_large || limit < sizes[base] {
         let only_counts = matches!(spec.command, Command::Sintercard | Command::Zintercard);
-        let room = if only_counts {
+        let room = if only_counts || spec.flags & WRITE != 0 {
             ReplyRoom::UNLIMITED
         } else {
             owner.reply_room()
