@@ -61,9 +61,10 @@ LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids
     |ZMPOP 2 none zset MAX COUNT 9999|BLMPOP 1 1 list LEFT COUNT 9999|XREADGROUP GROUP old c STREAMS stream 0
     |HGETDEL hash FIELDS 2000 *|HGETEX hash EX 99 FIELDS 2000 *|XCLAIM stream old other 0 *|MGET big:*
     |GEORADIUS zset -180 -85.05 9999 km|SDIFF set a b c|ZDIFF 4 zset a b c|ZINTER 2 zset set
-    |SUNION set a b c|ZUNION 4 zset a b c|GETDEL huge|GETSET huge x|SET huge x GET|GETEX huge EX 99|DUMP huge
-    |LPOP one|BRPOP none one 1|LMOVE one one LEFT RIGHT|LMOVE one a LEFT LEFT|RPOPLPUSH one b|BLMOVE one c LEFT LEFT 1
-    |SPOP member|ZPOPMIN scored|BZPOPMAX none scored 1|HGETDEL field FIELDS 1 f|XPENDING named group - + 9999"""
+    |SUNION set a b c|ZUNION 4 zset a b c|GETDEL huge|GETSET huge x|SET huge x GET|GETEX huge EX 99
+    |DUMP huge|LPOP one|BRPOP none one 1|LMOVE one one LEFT RIGHT|LMOVE one a LEFT LEFT|RPOPLPUSH one b
+    |BLMOVE one c LEFT LEFT 1|SPOP member|ZPOPMIN scored|BZPOPMAX none scored 1|HGETDEL field FIELDS 1 f
+    |XPENDING named group - + 9999"""
 """Each would return 40 MB or more. A last `*` stands for 2,000 numbers."""
 
 

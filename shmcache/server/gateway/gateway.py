@@ -51,7 +51,6 @@ from .rows import Row
 from .tls import Certificates
 from .topology import GatewayRoute, Topology
 from .turns import SharedResults, Turns
-from .write_options import WriteOptions
 
 if TYPE_CHECKING:
     from .failover.node import Node
@@ -73,7 +72,7 @@ class Gateway:
 
             self.node = node.Node(self)
         self.route = GatewayRoute(self.instance, False) if self.node is None else self.node.route
-        self.write_options = WriteOptions(settings.output_bytes + RESP_SOCKET_BYTES_MAX, lambda: self.route.write_slots.forwarded)
+        self.write_options = units.WriteOptions(settings.output_bytes + RESP_SOCKET_BYTES_MAX, lambda: self.route.write_slots.forwarded)
         self.hub = HubRoute(self.route)
         self._channels = LoopChannels(speaks_for_many=True)
         self._tasks: set[asyncio.Task[None]] = set()

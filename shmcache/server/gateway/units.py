@@ -3,7 +3,7 @@
 The client's retry loop repeats what the workers refuse. The port turns the results into replies.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import groupby
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 from ..._engine import are_repeatable
 from ...client.pubsub.hub import asking
 from ...client.requests.batches import Batch
+from ...client.requests.options import RequestOptions
 from ...client.requests.retry import Planning
 from ...client.requests.shards import ShardPlanner
 from ...client.requests.transactions import TransactionPlanner
@@ -40,6 +41,21 @@ from .rows import ROWS
 Handed = tuple[bytes, bool, bool, bool, bytes | None, int | None]
 """Commands; whether they are a transaction, block, and were lost with their worker; the worker's refusal;
 their slot, with `--resp-cluster`."""
+
+
+class WriteOptions(RequestOptions):
+    """A local worker finds the reply limit in its channel. A forwarded batch has to take it along."""
+
+    _forwards: Callable[[], bool]
+    _encoded: bytes
+
+    def __init__(self, reply_bytes: int, forwards: Callable[[], bool]) -> None:
+        super().__init__()
+        vars(self).update(_forwards=forwards, _encoded=codec.encode_options({"reply_bytes": reply_bytes}))
+
+    @property
+    def for_writes(self) -> bytes:
+        return self._encoded if self._forwards() else b""
 
 
 class _Postponed(ShmcacheError):

@@ -1,4 +1,4 @@
-"""Linux may queue a thread that serves a request behind the supervisor, so periodic work is done in pieces."""
+"""Linux may queue a request's thread behind the supervisor, so periodic work is done in pieces."""
 
 import os
 import time
