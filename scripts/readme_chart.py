@@ -19,7 +19,6 @@ PAIRS = (
     ("GET", BUSY, "local", "GET", "redis-py"),
     ("GET", IDLE, "local", "GET after 1 ms idle", "redis-py"),
     ("SET", BUSY, "commands", "SET of 64 bytes", "redis-py, redis-server"),
-    ("SET", IDLE, "commands", "SET after 1 ms idle", "redis-py, redis-server"),
     ("memoized string", BUSY, "cache", "memoize, hit with two arguments", "diskcache"),
     ("memoized Pydantic model", BUSY, "cache", MODEL, "diskcache"),
     ("memoized Pydantic model", IDLE, "cache", f"{MODEL}, after 1 ms idle", "diskcache"),

@@ -1,12 +1,14 @@
 """`shmcache bench report`: run the headline benchmarks and write their results page."""
 
+import contextlib
 import json
+import math
 import os
 import re
 import subprocess
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -28,11 +30,13 @@ class Section:
     trial: str = "--keys 500"
     """Options that are appended for a trial run."""
     only: str = ""
-    """A pattern for the rows to show, where another section already has the others."""
+    """A pattern for the rows to show. results.json has all of them."""
     command: str = ""
     """The subcommand of a section that runs only if `--only` names it. Otherwise the section's name."""
 
 
+_NO_PEERS: Final = frozenset({"dict", "functools.lru_cache", "LocMemCache", "--aof off"})
+"""Baselines: caches that processes cannot share, and shmcache with another option."""
 _KINDS: Final = {
     "64-json": "64 bytes of JSON",
     "64-random": "64 random bytes",
@@ -52,59 +56,78 @@ _MOVES: Final = (
 
 SECTIONS: Final = {
     "local": Section("Local reads", "The Python client reads shared memory; redis-py uses a Unix socket."),
+    "cache": Section(
+        "Cache",
+        "`shmcache.Cache` and other Python caching libraries. django-vcache keeps local copies.",
+        "--rows hit,model,write,django",
+        "--seconds 0.002",
+        "^(memoize, (hit with two arguments|miss|hit of a Pydantic model)|set with a TTL|lock and unlock)$"
+        "|^Django, whole request",
+    ),
     "commands": Section(
         "Single commands",
         "One Python client waits for each reply; redis-py uses a Unix socket.",
-        "--rows set,idle,crowded,port,connections,sparse,contended,queues,client,router,remote,workers",
+        "--rows set,port:hset,port:lpush,port:xadd,port:multi,port:eval1,port:set16k,queues,"
+        "router:get,workers:2,workers:64,remote:get,remote:pipeline --pipelines 16",
         "--seconds 0.005 --rounds 1",
+        "^(?!EVAL, two keys|.*, encrypted$)",
+    ),
+    "resp": Section(
+        "Redis port",
+        "Requests choose at random among five million strings of 100 to 300 bytes, or among collections. "
+        "Redis and Valkey have `allkeys-lru`.",
+        "--rows get,mget,unpipelined,mix,set,hgetall,lrange,full,paced",
+        "--keys 500 --seconds 0.005 --rounds 1",
+    ),
+    "pubsub": Section(
+        "Pub/sub",
+        "`local` is the Python client; `RESP` is the Redis port. "
+        "The server has `--channel-queue 1000000`, so that it drops no message.",
+        only="RESP subscriber, p50|fan-out",
+    ),
+    "memory": Section(
+        "Memory per key",
+        "Overhead in addition to key and value, with a million keys.",
+        "--keys 1000000 --rows keys",
+        "--keys 50000 --rows keys",
+        "committed pages",
+    ),
+    "replication": Section(
+        "Replication",
+        "The primary and the replica have half of the cores each, and "
+        "`--workers 1 --log-size 64MB --curve off`.",
+        only="^sustained|^lag.*p99|^full sync|^SET, then WAIT 1, (pair|cluster)|^SET with ack=1, pair",
+    ),
+    "persistence": Section(
+        "Persistence",
+        "Both servers write to the same disk. shmcache has `--workers 1 --log-size 64MB`.",
+        only="^snapshot|^restore, to|kill -9|^SETs with",
     ),
     "languages": Section(
         "Shared-memory reads for Redis clients",
         "One client waits for each reply, over a Unix socket. At shmcache it has its "
         "[adapter](../../guides/local-reads.md). Values have 64 bytes. The mix is per command.",
         trial="--calls 10 --rounds 1",
+        command="languages",
     ),
     "network": Section(
-        "Pipelined writes", "One local client sends pipelines of 100 commands.", only="batches"
-    ),
-    "cache": Section(
-        "Cache",
-        "`shmcache.Cache` and other Python caching libraries.",
-        trial="--seconds 0.002 --processes 4 --mb 1",
-    ),
-    "resp": Section(
-        "Redis port",
-        "Requests choose at random among five million strings of 100 to 300 bytes, or among collections. "
-        "Redis and Valkey have `allkeys-lru`.",
-        trial="--keys 500 --seconds 0.005 --rounds 1",
-    ),
-    "pubsub": Section(
-        "Pub/sub",
-        "`local` is the Python client; `RESP` is the Redis port. "
-        "The server has `--channel-queue 1000000`, so that it drops no message.",
-    ),
-    "memory": Section(
-        "Memory per key",
-        "Overhead in addition to key and value.",
-        "--keys 10000000 --rows keys",
-        "--keys 50000 --rows keys",
+        "Pipelined writes",
+        "One local client sends pipelines of 100 commands.",
+        only="batches",
+        command="network",
     ),
     "collections": Section(
         "Collections",
         "Local reads of small collections, and memory use. The rows from GEOSEARCHSTORE on are "
         "[cross-shard commands](../benchmarks.md#large-cross-shard-commands) with eight workers.",
+        command="collections",
     ),
-    "replication": Section(
-        "Replication",
-        "The primary and the replica have half of the cores each, and "
-        "`--workers 1 --log-size 64MB --curve off`. A row says if it is encrypted.",
+    "contention": Section(
+        "Reads under write load", "One process reads the keys that another overwrites.", command="contention"
     ),
-    "persistence": Section(
-        "Persistence",
-        "Both servers write to the same disk. shmcache has `--workers 1 --log-size 64MB`.",
+    "growth": Section(
+        "Pauses during growth", "One shard grows from empty, measured in the engine.", command="growth"
     ),
-    "contention": Section("Reads under write load", "One process reads the keys that another overwrites."),
-    "growth": Section("Pauses during growth", "One shard grows from empty, measured in the engine."),
     "bulk": Section(
         "Bulk operations, 1 GB",
         _BULK,
@@ -157,7 +180,11 @@ GROUPS: Final = {
         "50 connections over loopback; `-P 16` means pipelines of 16. The ratio compares the CPU time per "
         "request. For `p99 at half`, all servers get half of the slowest one's rate.",
     ),
-    "stalls": ("Slow calls", "In the paced rows, one connection sends 4,000 requests a second."),
+    "stalls": (
+        "Slow calls",
+        "One connection sends 4,000 requests a second. The result counts from when a request was due. The "
+        "column `p99` is that of the SETs alone, from when they were sent.",
+    ),
     "connections": ("New connections", "One client connects over loopback, reads a key and closes."),
     "sparse": ("Sparse writes", "One connection to the Redis port."),
     "contended": (
@@ -171,11 +198,11 @@ GROUPS: Final = {
     "client": ("Multi-key and asyncio calls", "The Python client; redis-py uses a Unix socket."),
     "router": (
         "The router",
-        "50 ZeroMQ connections over loopback, and as many to Redis. Encrypted means CURVE or TLS.",
+        "50 ZeroMQ connections over loopback, and as many to Redis.",
     ),
     "workers": (
         "Many workers",
-        "Rows of the Redis port with 2, 16 and 64 workers, which share the machine's cores.",
+        "Rows of the Redis port with 2 and 64 workers, which share the machine's cores.",
     ),
     "remote": (
         "The Python client over TCP",
@@ -200,8 +227,9 @@ def report(
         typer.Option(
             "--only",
             help="Run only these benchmarks (comma-separated) and keep the directory's other results. "
-            "An empty list only redraws. The long ones run only this way: bulk, bulk-64-json, "
-            "bulk-64-random, bulk-1k-json, bulk-1k-random, moves, moves-large and import.",
+            "An empty list only redraws. These run only this way: languages, network, collections, "
+            "contention, growth, bulk, bulk-64-json, bulk-64-random, bulk-1k-json, bulk-1k-random, moves, "
+            "moves-large and import.",
         ),
     ] = None,
     trial: Annotated[
@@ -209,12 +237,12 @@ def report(
     ] = False,
     libraries: Libraries = None,
 ) -> None:
-    """Run the headline benchmarks (30 to 40 minutes) and write their tables, plots and hardware."""
+    """Run the headline benchmarks (about 15 minutes) and write their tables, plots and hardware."""
     require_matplotlib()
     headlines = [name for name, section in SECTIONS.items() if not section.command]
     names = headlines if only is None else chosen_rows(only, tuple(SECTIONS)) if only else []
     file = directory / "results.json"
-    setup = _setup()
+    setup = _setup(directory)
     results: dict[str, Any] = {"setup": setup, "benchmarks": {}}
     try:
         if file.exists():
@@ -238,7 +266,7 @@ def report(
             failed.append(name)
     for name, section in SECTIONS.items():
         picture = directory / f"{name}.svg"
-        if name not in results["benchmarks"] or not draw(picture, section.title, _bars(_rows(results, name))):
+        if name not in results["benchmarks"] or not draw(picture, section.title, _rows(results, name)):
             picture.unlink(missing_ok=True)
     (directory / "README.md").write_text(page(results))
     print(directory / "README.md")
@@ -247,12 +275,16 @@ def report(
         raise typer.Exit(1)
 
 
-def _setup() -> dict[str, Any]:
+def _setup(directory: Path) -> dict[str, Any]:
     from .common.machine import hardware, versions
 
     # Names only: the values can be secrets.
     variables = sorted(name for name in os.environ if name.startswith("SHMCACHE_"))
-    return {"hardware": hardware(), "versions": versions(), "variables": variables}
+    found = {"hardware": hardware(), "versions": versions(), "variables": variables}
+    with contextlib.suppress(OSError, subprocess.CalledProcessError):
+        words = "git", "-C", directory, "rev-parse", "--short=8", "HEAD"
+        found["commit"] = subprocess.check_output(words, text=True, stderr=subprocess.DEVNULL).strip()
+    return found
 
 
 def _measure(name: str, trial: bool, libraries: Path | None) -> dict[str, Any] | None:
@@ -283,19 +315,42 @@ def _measure(name: str, trial: bool, libraries: Path | None) -> dict[str, Any] |
 
 
 def _rows(results: dict[str, Any], name: str) -> list[Row]:
-    rows = [Row(**row) for row in results["benchmarks"][name]["rows"]]
-    works = [row.work for row in rows]
-    shown = (row for row in rows if re.search(SECTIONS[name].only, row.work))
-    return sorted(shown, key=lambda row: works.index(row.work))
+    """One row for each work that is shown: that of the best peer."""
+    works: dict[tuple[str, str], list[Row]] = {}
+    for row in (Row(**row) for row in results["benchmarks"][name]["rows"]):
+        if re.search(SECTIONS[name].only, row.work) and row.peer not in _NO_PEERS and not _lacks_peer(row):
+            works.setdefault((row.group, row.work), []).append(row)
+    return [_best(rows) for rows in works.values()]
 
 
-def _bars(rows: list[Row]) -> list[Row]:
-    """Keeps only the best peer for each work in a group."""
-    worst_first = sorted((row for row in rows if row.ratio), key=lambda row: row.ratio or 0)
+def _best(rows: list[Row]) -> Row:
+    """If that peer is no Redis, its note has the ratio to the best one that is."""
+    ranked = sorted(rows, key=lambda row: row.ratio or math.inf)
+    redis = next((row for row in ranked if row.ratio and re.search("(?i)redis|valkey", row.peer)), ranked[0])
+    if redis is ranked[0]:
+        return redis
+    notes = f"{times(redis.ratio or 0)} against {redis.peer}", ranked[0].note
+    return replace(ranked[0], note="; ".join(filter(None, notes)))
+
+
+def _lacks_peer(row: Row) -> bool:
+    return row.note.startswith(("peer missing", "skipped"))
+
+
+def _summary(results: dict[str, Any]) -> list[str]:
+    lines = ["| section | rows | shmcache leads | within 10 % | a peer leads |", "| --- " * 5 + "|"]
+    for name, section in SECTIONS.items():
+        if name in results["benchmarks"]:
+            ratios = [row.ratio for row in _rows(results, name) if row.ratio]
+            ahead, behind = sum(one > 1.1 for one in ratios), sum(one < 1 / 1.1 for one in ratios)
+            cells = section.title, len(ratios), ahead, len(ratios) - ahead - behind, behind
+            lines.append(f"| {' | '.join(map(str, cells))} |")
     return [
-        row
-        for row in rows
-        if not row.group or row is next((one for one in worst_first if one.work == row.work), None)
+        "Each row compares shmcache with the best peer that ran. See also [the goals](../benchmarks.md#the-goals), "
+        "and [why Redis wins where it does](further.md#where-redis-wins-and-why).",
+        "",
+        *lines,
+        "",
     ]
 
 
@@ -303,6 +358,7 @@ def _setup_lines(setup: dict[str, Any]) -> list[str]:
     return [
         f"* Hardware: {setup['hardware']}.",
         f"* Versions: {', '.join(f'{name} {version}' for name, version in setup['versions'].items())}.",
+        *([f"* Commit: {setup['commit']}."] if "commit" in setup else []),
         *(f"* The environment variable `{name}` was set." for name in setup["variables"]),
     ]
 
@@ -314,6 +370,7 @@ def page(results: dict[str, Any]) -> str:
     if any(found["trial"] for found in benchmarks.values()):
         lines += ["**This is a trial run with tiny sizes. Its results mean nothing.**", ""]
     lines += [
+        *_summary(results),
         *_setup_lines(setup),
         "* Servers have default options, except for `--memory`, addresses and what a section names.",
         "* Unless a row says otherwise, times are medians. A ratio above 1 means that shmcache is better; "
@@ -335,6 +392,10 @@ def page(results: dict[str, Any]) -> str:
             ]
             if own := benchmarks[name].get("setup"):
                 lines += ["This section was measured with a different set-up:", "", *_setup_lines(own), ""]
+            if absent := {
+                row["peer"] or row["work"] for row in benchmarks[name]["rows"] if _lacks_peer(Row(**row))
+            }:
+                lines += [f"Not installed: {', '.join(sorted(absent))}.", ""]
             if any(row.ratio for row in rows):
                 lines += [f"![{section.title}: ratios to the peers]({name}.svg)", ""]
             for group in dict.fromkeys(row.group for row in rows):
@@ -345,16 +406,14 @@ def page(results: dict[str, Any]) -> str:
 
 
 def _table(rows: list[Row]) -> list[str]:
-    """Leaves out empty columns, and does not repeat our result for each further peer."""
+    """Leaves out empty columns."""
     head = (
         *("work", "shmcache", "p99", "CPU", "p99 at half"),
         *("peer", "peer's result", "peer's p99", "peer's CPU", "peer's p99 at half", "ratio", "note"),
     )
     body = []
-    for before, row in zip([None, *rows], rows, strict=False):
+    for row in rows:
         ours = [row.work, *_cells(row.value, row.unit, row.p99_us, row.cpu_us, row.half_p99_us)]
-        if before is not None and (before.work, before.value) == (row.work, row.value):
-            ours = [""] * len(ours)
         theirs = _cells(row.peer_value, row.unit, row.peer_p99_us, row.peer_cpu_us, row.peer_half_p99_us)
         ratio = "" if not row.ratio else times(row.ratio) if row.ratio >= 1 else f"**{times(row.ratio)}**"
         body.append([*ours, row.peer, *theirs, ratio, re.sub("noisy: .*", "noisy", row.note)])

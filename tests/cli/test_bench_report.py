@@ -39,6 +39,14 @@ def test_the_published_page_is_that_of_its_results() -> None:
     assert (PUBLISHED / "README.md").read_text() == report.page(results)
 
 
+def test_the_published_results_are_few_and_of_one_run() -> None:
+    results = json.loads((PUBLISHED / "results.json").read_text())
+    assert results["setup"]["commit"]
+    assert not any("setup" in found or found["trial"] for found in results["benchmarks"].values())
+    assert sum(len(report._rows(results, name)) for name in results["benchmarks"]) <= 60
+    assert sum(len(page.read_text().split()) for page in PUBLISHED.glob("*.md")) < 7_000
+
+
 def test_the_chart_of_the_readme_is_that_of_the_published_results() -> None:
     """If not, run `python scripts/readme_chart.py > docs/assets/latency.svg`."""
     chart = runpy.run_path(str(ROOT / "scripts/readme_chart.py"))["chart"]()
@@ -79,15 +87,17 @@ def test_a_report_keeps_other_results_and_survives_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows = [dataclasses.asdict(row) for row in ROWS]
-    earlier = {"pubsub": {"command": "shmcache bench pubsub", "trial": False, "rows": rows}}
-    (tmp_path / "results.json").write_text(json.dumps({"setup": report._setup(), "benchmarks": earlier}))
+    earlier = {"resp": {"command": "shmcache bench resp", "trial": False, "rows": rows}}
+    (tmp_path / "results.json").write_text(
+        json.dumps({"setup": report._setup(tmp_path), "benchmarks": earlier})
+    )
     monkeypatch.setitem(report.SECTIONS, "local", report.Section("Broken", "", trial="--no-such-option"))
     code, output = bench("report", tmp_path, "--trial", "--only", "local,growth")
     assert code == 1 and "--only local" in output
     page = (tmp_path / "README.md").read_text()
-    assert "| 400x |" in page and "| **0.50x** |" in page and "(pubsub.svg)" in page
+    assert "| 400x |" in page and "| **0.50x** |" in page and "(resp.svg)" in page
     assert "trial run" in page and "longest single SET" in page and "Broken" not in page
-    assert [path.name for path in tmp_path.glob("*.svg")] == ["pubsub.svg"]
+    assert [path.name for path in tmp_path.glob("*.svg")] == ["resp.svg"]
 
 
 @pytest.mark.slow
@@ -103,4 +113,5 @@ def test_a_section_from_another_machine_has_its_own_setup(
     top, section = (tmp_path / "README.md").read_text().split("## Single commands")
     assert "an abacus" in top and "GB RAM" not in top and "GB RAM" in section
     assert "| DEL | 9 per s | 7 us | Redis | 3 per s | 8 us | 3.0x |" in section.split("### ")[1]
+    assert "Valkey" not in section.split("### ")[1]
     assert "against Redis" in (tmp_path / "commands.svg").read_text()

@@ -36,9 +36,7 @@ def run(keys: int) -> list[Row]:
                 peer_get, peer_mget = per_call_us(redis.get, few, 50), per_call_us(redis.mget, [hundred] * 40, 20)
                 gets: Calls = {"shmcache": partial(client.get, few[0]), "redis-py": partial(redis.get, few[0])}
                 idle = in_turns("GET after 1 ms idle", "", gets, IDLE_ROUND_S, IDLE_S)
-            get_again = per_call_us(client.get, few)
-            best = min(get, get_again)
-            rows.append(Row("GET", best, "us", "<= 0.25, >= 200x", "redis-py", peer_get, peer_get / best, **times))
+            rows.append(Row("GET", get, "us", "<= 0.25, >= 200x", "redis-py", peer_get, peer_get / get, **times))
             rows.append(Row("MGET of 100", mget, "us", ">= 10x", "redis-py", peer_mget, peer_mget / mget))
         except PeerMissing as reason:
             rows += [Row("GET", get, "us", "<= 0.25", **times), missing("GET", "redis-py", str(reason))]

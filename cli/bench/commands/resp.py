@@ -108,6 +108,9 @@ def _fill(server: Server, write: Command, first: int, end: int) -> None:
         for at in range(0, len(starts), FILL_PACKETS_MAX):
             packets = [template % tuple(range(n, n + batch)) for n in starts[at : at + FILL_PACKETS_MAX]]
             load.drive(sockets, packets, batch, len(packets))
+        if server.name in PEERS:
+            # Each lookup advances the rehashing that a fill leaves unfinished, which would slow the first rows.
+            load.drive(sockets, [load.encode([["EXISTS", *["absent"] * 1000]])], 1, 1 + (end - first) // 500)
 
 
 def _rates(among: list[Server], work: Work, keys: int, seconds: float, rounds: int) -> list[Row]:
@@ -121,7 +124,8 @@ def _rates(among: list[Server], work: Work, keys: int, seconds: float, rounds: i
         count = max(work.clients, int(requests / work.pipeline))
         by_router = work.by_router and server.name in (OURS, EARLIER)
         templates = [_template(server, one, by_router) for one in pipelines[:count]]
-        read_lines = 1 if by_router else 2 * len(read) - 1 if server.name == MEMCACHED else work.lines
+        # Memcached's last line of an MGET stands for RESP's first.
+        read_lines = 1 if by_router else work.lines
         lines = [sum(read_lines if words is read else 1 for words in one) for one in pipelines]
         # Each packet has new keys: a repeated one would find its data in the processor's cache.
         ids = enumerate(np.random.default_rng().integers(keys, size=(count, max(widths))) + _FIRST_ID)

@@ -55,11 +55,14 @@ def encode(commands: Iterable[Sequence[str]]) -> bytes:
 
 
 def encode_for_memcached(commands: Iterable[Sequence[str]]) -> bytes:
-    """Only SET, GET and MGET."""
-    return "".join(
-        f"set {rest[0]} 0 0 {len(rest[1])}\r\n{rest[1]}\r\n" if name == "SET" else f"get {' '.join(rest)}\r\n"
-        for name, *rest in commands
-    ).encode("ascii")
+    """Only SET, GET and MGET. In a pipeline, the meta command `mg` is much faster than `get` of one key."""
+
+    def line(name: str, key: str, *rest: str) -> str:
+        if name == "SET":
+            return f"set {key} 0 0 {len(rest[0])}\r\n{rest[0]}\r\n"
+        return f"mg {key} v\r\n" if name == "GET" else f"get {' '.join([key, *rest])}\r\n"
+
+    return "".join(line(*words) for words in commands).encode("ascii")
 
 
 @contextlib.contextmanager

@@ -10,7 +10,18 @@ from pathlib import Path
 from typing import Final
 
 _PROGRAMS: Final = ("redis-server", "valkey-server", "memcached")
-_PACKAGES: Final = ("redis", "hiredis", "lmdb", "diskcache", "dogpile.cache", "Django", "pyzmq")
+_PACKAGES: Final = (
+    "redis",
+    "hiredis",
+    "lmdb",
+    "diskcache",
+    "dogpile.cache",
+    "Django",
+    "django-redis",
+    "django-vcache",
+    "warp_cache",
+    "pyzmq",
+)
 _VERSION_S_MAX: Final = 10.0
 
 

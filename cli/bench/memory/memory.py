@@ -72,20 +72,22 @@ def _overhead(keys: int) -> Iterator[Row]:
         for batch in batches:
             client.mset({key_of(n): VALUE for n in batch})
         used, committed = client.info()["used_memory"], _instance_bytes(name) - empty
-    try:
-        with redis_server() as server:
-            redis, before = server.client, server.client.info()
-            resident = _resident_bytes(before["process_id"])
-            for batch in batches:
-                redis.mset({key_of(n): VALUE for n in batch})
-            resident = _resident_bytes(before["process_id"]) - resident
-            peer_used = redis.info("memory")["used_memory"] - before["used_memory"]
-        yield row("used_memory", "<= 24", used, "Redis", peer_used)
-        yield row("committed pages", "<= 24, >= 3.7x", committed, "Redis", resident)
-    except PeerMissing as reason:
-        yield row("used_memory", "<= 24", used)
-        yield row("committed pages", "<= 24", committed)
-        yield missing("memory", "Redis", str(reason))
+    for peer, program in (("Redis", "redis-server"), ("Valkey", "valkey-server")):
+        try:
+            with redis_server(name=program) as server:
+                redis, before = server.client, server.client.info()
+                resident = _resident_bytes(before["process_id"])
+                for batch in batches:
+                    redis.mset({key_of(n): VALUE for n in batch})
+                resident = _resident_bytes(before["process_id"]) - resident
+                peer_used = redis.info("memory")["used_memory"] - before["used_memory"]
+            yield row("used_memory", "<= 24", used, peer, peer_used)
+            yield row("committed pages", "<= 24", committed, peer, resident)
+        except PeerMissing as reason:
+            if peer == "Redis":
+                yield row("used_memory", "<= 24", used)
+                yield row("committed pages", "<= 24", committed)
+            yield missing("memory", peer, str(reason))
     try:
         with memcached_socket("-m", str(memory_for(keys) >> 20)) as connection:
             pid = int(memcached_stats(connection)["pid"])
