@@ -14,6 +14,7 @@ from .common.instance import add_choice
 from .common.options import add_key_options
 from .common.outcome import NO_CONNECTION, fail, one_line_errors
 from .common.spellings import add_spellings
+from .common.topics import ByTopic
 from .data.redis_cli import refuse_before_command
 
 _GROUPS: dict[str, tuple[str, ...]] = {
@@ -51,6 +52,7 @@ def build(modules: tuple[str, ...] = tuple(_GROUPS)) -> typer.Typer:
     """App with the commands of the named modules."""
     app = typer.Typer(
         name="shmcache",
+        cls=ByTopic,
         help="A Redis-like cache in POSIX shared memory.",
         no_args_is_help=True,
         add_completion=False,

@@ -12,6 +12,7 @@ from typing import Any, Final, get_args, get_origin, get_type_hints
 import typer
 
 from .app import build
+from .common.topics import ORDER, TOPICS
 
 _INTRODUCTION: Final = """\
 # Command line
@@ -76,19 +77,6 @@ Other commands finish their work.
 | `NO_COLOR` | turns off colours |
 """
 
-_TOPICS: Final = {
-    "[Running an instance](../operations/running.md)": "serve stop restart",
-    "Reading and writing data": "get set del scan exec publish subscribe",
-    "[Monitoring](../operations/monitoring.md)": "status stats top page history log",
-    "[Troubleshooting](../operations/troubleshooting.md#doctor)": "doctor",
-    "[Replication](../operations/replication.md)": "replicas replicate promote demote switchover verify",
-    "[Clusters](../operations/cluster.md)": "cluster",
-    "[Backups](../operations/persistence.md), [import and export](../operations/import-export.md)": (
-        "snapshot aof import"
-    ),
-    "[CURVE and encryption keys](../operations/security.md)": "keys",
-    "[Benchmarks](benchmarks.md)": "bench",
-}
 _SHARED: Final = ("instance_argument", "instance_option", "instance_url", "server_key", "client_key")
 """Parameters that most commands have. The page describes them once."""
 _PLACEHOLDERS: Final = {int: "N", float: "NUMBER", Path: "PATH"}
@@ -186,12 +174,11 @@ def _section(words: str, command: Any) -> Iterator[str]:
 def reference() -> str:
     """The text of docs/reference/cli.md."""
     root: Any = typer.main.get_command(build())
-    order = " ".join(_TOPICS.values()).split()
-    assert sorted(order) == sorted(root.commands), "each command belongs to one of _TOPICS"
-    found = {name: dict(commands(root.commands[name], f"shmcache {name}")) for name in order}
+    assert sorted(ORDER) == sorted(root.commands), "each command belongs to one of TOPICS"
+    found = {name: dict(commands(root.commands[name], f"shmcache {name}")) for name in ORDER}
 
     lines = [_INTRODUCTION, "| topic | commands |", "| --- | --- |"]
-    for topic, names in _TOPICS.items():
+    for topic, names in TOPICS.items():
         listed = (words for name in names.split() for words in found[name])
         links = (f"[`{words.partition(' ')[2]}`](#{words.replace(' ', '-')})" for words in listed)
         lines.append(f"| {topic} | {', '.join(links)} |")

@@ -2,7 +2,7 @@
 
 import contextlib
 import inspect
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import typer
 from typer.core import TyperCommand
@@ -14,6 +14,11 @@ from .common.connection import chosen
 from .common.declarations import CONTEXT, declare, keyword
 from .common.instance import Instance, local_name
 from .common.options import finite
+
+_USUAL: Final = ("name", "memory", "policy", "workers", "resp", "resp_password_file", "listen", "data_dir", "aof", "metrics", "page", "config")
+"""The options that the help of `serve` shows first."""
+_HYPHEN: Final = "\N{NON-BREAKING HYPHEN}"
+"""Keeps `allkeys-lru` and `--data-dir` whole while the help is wrapped."""
 
 
 def register(app: typer.Typer) -> None:
@@ -27,14 +32,17 @@ class _PlainHelp(TyperCommand):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         groups: dict[str, list[tuple[str, str]]] = {}
         options: list[Any] = list(self.get_params(ctx))
-        for option in options:
+        usual = [option for name in _USUAL for option in options if option.name == name]
+        for option in usual + [option for option in options if option not in usual]:
             flags = " / ".join([*option.opts, *option.secondary_opts]) + ("" if option.is_flag else f" {option.metavar}")
-            groups.setdefault(getattr(option, "rich_help_panel", None) or "options", []).append((flags, option.help))
+            group = "common options" if option in usual else getattr(option, "rich_help_panel", None) or "help"
+            groups.setdefault(group, []).append((flags, option.help))
         self.format_usage(ctx, formatter)
         self.format_help_text(ctx, formatter)
         for group, rows in groups.items():
             with formatter.section(group.capitalize()):
-                formatter.write_dl(rows, col_max=28)
+                formatter.write_dl([(flags, text.replace("-", _HYPHEN)) for flags, text in rows], col_max=28)
+        formatter.buffer[:] = [text.replace(_HYPHEN, "-") for text in formatter.buffer]
 
 
 def _parameter(option: Any) -> inspect.Parameter:

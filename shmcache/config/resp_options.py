@@ -59,7 +59,7 @@ class RespConfig(Group):
         default="",
         description="Password of the user `default`. Other users of the host can read a command line, so prefer the environment variable or a file.",
     )
-    resp_password_file: str = Field(default="", description="File with that password as its only line, mode 0600.")
+    resp_password_file: str = Field(default="", description="File with the password for Redis clients as its only line, mode 0600.")
     resp_acl_file: str = Field(
         default="", description="ACL file with one `user NAME ...` per line; ACL LOAD reloads it and ACL SAVE replaces it (docs/guides/redis-clients.md)."
     )
