@@ -2,16 +2,14 @@
 
 import dataclasses
 import json
+import shutil
+import sys
 from typing import Annotated
 
 import typer
 
-from shmcache.protocol.shown import shown
-
 from ..common.instance import InstanceOrAll
 from ..common.options import Json
-
-_MARKS = {"ok": "ok  ", "warn": "warn", "fail": "FAIL"}
 
 
 def register(app: typer.Typer) -> None:
@@ -27,22 +25,15 @@ def doctor(
 ) -> None:
     """Check this host and its instances, and suggest fixes. Exits with 1 if a check fails."""
     from .facts import all_checks
+    from .report import report
 
     removed = _clean(name, yes, quiet=as_json) if clean else []
     checks = all_checks(None if name in removed else name, disk)
     if as_json:
         print(json.dumps({"checks": [dataclasses.asdict(check) for check in checks], "removed": removed}, indent=1))
     else:
-        width = max(len(check.name) for check in checks)
-        for check in checks:
-            print(f"{_MARKS[check.level]}  {check.name:<{width}}  {shown(check.finding)}")
-            if check.advice:
-                print(f"{'':6}{'':<{width}}  -> {shown(check.advice)}")
-            if check.command:
-                print(f"{'':6}{'':<{width}}     {shown(check.command)}")
-            for place, option in (("serve option:", check.serve_option), ("container option:", check.container_option)):
-                if option:
-                    print(f"{'':6}{place:>{width}}     {shown(option)}")
+        # A pipe gets whole lines, for grep.
+        print(*report(checks, shutil.get_terminal_size((sys.maxsize, 0)).columns), sep="\n")
     if any(check.level == "fail" for check in checks):
         raise typer.Exit(1)
 

@@ -18,6 +18,7 @@ DESCRIPTORS_SHARE_MAX: Final = 0.8
 CHANNEL_BYTES_NOTABLE: Final = 128 * MIB
 CROSS_SHARE_MAX: Final = 0.1
 CROSS_WORKERS_MIN: Final = 8
+CROSS_SHARE_FEW_WORKERS_MAX: Final = 0.5
 CROSS_COMMANDS_MIN: Final = 10_000
 SYNC_MS_MAX: Final = {"always": 10, "everysec": 500}
 IMAGE_HOME: Final = "/var/lib/shmcache"
@@ -74,9 +75,13 @@ def check_channels(instance: str, sizes: Sequence[int], spare_bytes: int | None)
 def check_cross_shard(instance: str, workers: int, cross_commands: int, commands: int) -> Check:
     name, share = f"cross-shard commands of {instance}", min(1, cross_commands / max(1, commands))
     finding = f"{100 * share:.1f} % of the workers' commands"
-    if share <= CROSS_SHARE_MAX or workers < CROSS_WORKERS_MIN or cross_commands < CROSS_COMMANDS_MIN:
+    share_max = CROSS_SHARE_MAX if workers >= CROSS_WORKERS_MIN else CROSS_SHARE_FEW_WORKERS_MAX
+    if share <= share_max or workers == 1 or cross_commands < CROSS_COMMANDS_MIN:
         return Check(name, "ok", finding)
-    advice = "they do not get faster with more workers: give the keys of one job queue or transaction a common {hash tag}"
+    advice = (
+        "they do not get faster with more workers. Job queues belong in their own instance, with `--workers 1 --policy noeviction`. "
+        "Otherwise, give the keys of one transaction a common {hash tag}"
+    )
     return Check(name, "warn", finding, advice, command_for(instance, "top"))
 
 
