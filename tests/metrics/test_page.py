@@ -262,3 +262,18 @@ def test_more_memory_is_measured_while_the_page_is_open(tab: Chrome):
         assert then / now == pytest.approx(1.2, abs=0.07)
         tab.get("about:blank")
         wait_until(lambda: ".hints" not in Path(f"/proc/{instance.child_pid('metrics')}/maps").read_text(), 60)
+
+
+@pytest.mark.slow
+def test_the_table_of_shards_fits_with_large_numbers(address: Address, tab: Chrome):
+    tab.get(address.url)
+    expect(tab, "shards", "Ops/s")
+    cut_off = """
+        const cells = ["63 down", null, "12,345,678", "100.0 %", "100.0 %", "1023.9 MB (ceiling 1023.9 MB)", "1,234,567", "1,234,567", "1023.9 MB"];
+        const box = document.getElementById("shards");
+        for (const row of box.querySelectorAll("tr:has(td)")) cells.forEach((text, at) => text && (row.cells[at].textContent = text));
+        return box.scrollWidth - box.clientWidth;
+    """
+    for width in (1300, 1100, 1500, 700):
+        set_size(tab, width, 1000)
+        assert tab.execute_script(cut_off) == 0, width
