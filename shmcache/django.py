@@ -5,10 +5,13 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from asgiref.sync import sync_to_async
 from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH
 from django.core.exceptions import ImproperlyConfigured
+
+# isort: split
+# After Django, so that the error names Django if neither is installed.
+from asgiref.sync import sync_to_async
 
 from .cache.backend import BackendCache, namespace, seal_keys
 from .cache.state import MISSING, UNSURE

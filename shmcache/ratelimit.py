@@ -6,9 +6,16 @@ The storages are the library's own Redis storages around our clients.
 from typing import Any, Final
 from urllib.parse import quote
 
-import limits.aio.storage
-import limits.storage
-from limits.aio.storage.redis.redispy import RedispyBridge
+import limits
+
+try:
+    import limits.aio.storage
+    import limits.storage
+    from limits.aio.storage.redis.redispy import RedispyBridge
+except ImportError as error:
+    raise ImportError(
+        f"shmcache.ratelimit needs limits 5.8 or later, not {limits.__version__}: pip install 'limits>=5.8'"
+    ) from error
 
 from .cache.arguments import Seconds, milliseconds
 from .cache.fingerprints.functions import calling_project, fingerprint_of

@@ -1,0 +1,89 @@
+"""What a new user sees first: help, `doctor` at 80 columns, and the errors of missing libraries."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from shmcache.cli.doctor import facts
+from shmcache.cli.doctor.checks import Check
+from shmcache.cli.doctor.instance_checks import check_cross_shard
+from shmcache.config import OPTIONS
+from tests.support.words import in_process
+
+Capture = pytest.CaptureFixture[str]
+
+
+def python(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, *words], cwd=folder, capture_output=True, text=True, check=False)
+
+
+def test_help_groups_the_commands(capsys: Capture) -> None:
+    text = in_process(capsys, "--help").stdout.decode()
+    order = r"Running an instance.* serve .*Monitoring.* status .* stats .* top .*Benchmarks.* bench "
+    assert re.search(order, text, re.DOTALL)
+    assert " Commands " not in text
+
+
+def test_serve_shows_the_usual_options_first_and_each_option_once(capsys: Capture) -> None:
+    text = in_process(capsys, "serve", "--help").stdout.decode()
+    flags = re.findall(r"^  (--[\w-]+)", text, re.MULTILINE)
+    assert {"--name", "--memory", "--policy", "--resp", "--data-dir", "--config"} <= set(flags[:12])
+    assert sorted(flags) == sorted([*(option.flag for option in OPTIONS), "--config", "--help"])
+    assert not re.search(r"\w-\n", text)
+
+
+def test_doctor_wraps_between_words_and_ends_with_the_problems(
+    capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command = "echo " + "long " * 20 + "command"
+    advice = "well-known " * 6 + "`shmcache stop main --purge` helps"
+    checks = [
+        Check("broken", "fail", "systemd-timesyncd " * 9, advice, command),
+        Check("doubtful", "warn", "little", "add more", serve_option="--memory 1GB"),
+        Check("fine", "ok", "systemd-timesyncd " * 9),
+        Check("a check of an instance that has a very long name", "ok", "systemd-timesyncd " * 9),
+    ]
+    monkeypatch.setattr(facts, "all_checks", lambda *_: checks)
+    monkeypatch.setenv("COLUMNS", "80")
+    done = in_process(capsys, "doctor")
+    text = done.stdout.decode()
+    assert [line.strip() for line in text.splitlines() if len(line) > 80] == [command]
+    assert (text.count("systemd-timesyncd"), text.count("well-known")) == (27, 6)
+    assert "`shmcache stop main --purge`" in text
+    assert re.findall(r"^(ok|warn|FAIL) ", text, re.MULTILINE) == ["ok", "ok", "warn", "FAIL"]
+    assert text.endswith("\n2 ok, 1 warning, 1 failure\n")
+    assert done.returncode == 1
+
+
+@pytest.mark.parametrize(("workers", "crossing"), [(2, 60_000), (8, 20_000)])
+def test_doctor_names_the_remedy_for_job_queues(workers: int, crossing: int) -> None:
+    check = check_cross_shard("x", workers, crossing, 100_000)
+    assert check.level == "warn"
+    assert "own instance, with `--workers 1 --policy noeviction`" in check.advice
+
+
+def test_the_package_runs_as_a_module(tmp_path: Path) -> None:
+    assert python(tmp_path, "-m", "shmcache", "--version").stdout[:1].isdigit()
+
+
+@pytest.mark.parametrize(
+    ("backend", "absent"),
+    [
+        ("django", "django asgiref"),
+        ("flask", "flask_caching flask cachelib"),
+    ],
+)
+def test_a_backend_names_the_library_to_install(tmp_path: Path, backend: str, absent: str) -> None:
+    program = f"import sys; sys.modules |= dict.fromkeys({absent.split()}); import shmcache.{backend}"
+    error = python(tmp_path, "-c", program).stderr.splitlines()[-1]
+    assert error.startswith(f"ModuleNotFoundError: No module named '{absent.split()[0]}")
+
+
+def test_an_old_limits_names_the_version_that_is_needed(tmp_path: Path) -> None:
+    version = "3.14.1"
+    (tmp_path / "limits.py").write_text(f"__version__ = {version!r}")
+    error = python(tmp_path, "-c", "import shmcache.ratelimit").stderr.splitlines()[-1]
+    assert error.startswith(f"ImportError: shmcache.ratelimit needs limits 5.8 or later, not {version}")
