@@ -346,7 +346,8 @@ def _summary(results: dict[str, Any]) -> list[str]:
             cells = section.title, len(ratios), ahead, len(ratios) - ahead - behind, behind
             lines.append(f"| {' | '.join(map(str, cells))} |")
     return [
-        "Each row compares shmcache with the best peer that ran. See also [the goals](../benchmarks.md#the-goals), "
+        "Each row compares shmcache with the best peer that ran. "
+        "See also [the goals](../benchmarks.md#the-goals), "
         "and [why Redis wins where it does](further.md#where-redis-wins-and-why).",
         "",
         *lines,

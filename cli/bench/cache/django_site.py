@@ -32,8 +32,11 @@ _PAGE: Final = """{% load cache %}<h1>{{ product.0 }}</h1>
 <p>{{ profile.name }}: {{ order.items|length }} items</p>
 {% cache 600 menu %}{% for entry in menu %}<a href="/{{ entry }}">{{ entry }}</a>{% endfor %}{% endcache %}
 {% if flags.prices %}<p>{{ prices|length }} offers</p>{% endif %}"""
-_LOCAL_COPIES: Final = {"CLIENT_SIDE_CACHE": {"ENABLED": True}, "SERIALIZER": "pickle"}
-"""For django-vcache, which needs Python 3.12. Its default serializer cannot store the order."""
+_VCACHE: Final = {
+    "KEY_PREFIX": "v",
+    "OPTIONS": {"CLIENT_SIDE_CACHE": {"ENABLED": True}, "SERIALIZER": "pickle"},
+}
+"""django-vcache needs Python 3.12. It shares django-redis' server, and only pickle can store the order."""
 _PRICES: Final = {f"price:{number}": number * 1.5 for number in range(5)}
 _VALUES: Final = {
     "flags": {"prices": True, "beta": False},
@@ -124,8 +127,8 @@ def run(url: str, redis_url: str, directory: str, seconds: float) -> list[Row]:
         ("LocMemCache", "django.core.cache.backends.locmem.LocMemCache", "bench"),
     ):
         if location and find_spec(backend.partition(".")[0]):
-            options = _LOCAL_COPIES if name == "django-vcache" else {}
-            backends[name] = import_string(backend)(location, {"TIMEOUT": 86_400, "OPTIONS": options})
+            own = _VCACHE if name == "django-vcache" else {}
+            backends[name] = import_string(backend)(location, {"TIMEOUT": 86_400, **own})
         else:
             rows.append(missing("Django", name, "it is not installed"))
     if "diskcache" in backends:
