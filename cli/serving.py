@@ -34,7 +34,7 @@ class _PlainHelp(TyperCommand):
         options: list[Any] = list(self.get_params(ctx))
         usual = [option for name in _USUAL for option in options if option.name == name]
         for option in usual + [option for option in options if option not in usual]:
-            flags = " / ".join([*option.opts, *option.secondary_opts]) + ("" if option.is_flag else f" {option.metavar}")
+            flags = " / ".join([*sorted(option.opts), *option.secondary_opts]) + ("" if option.is_flag else f" {option.metavar}")
             group = "common options" if option in usual else getattr(option, "rich_help_panel", None) or "help"
             groups.setdefault(group, []).append((flags, option.help))
         self.format_usage(ctx, formatter)

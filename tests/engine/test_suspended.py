@@ -35,7 +35,7 @@ def reply_of(lines):
 
 def start(owner, *commands):
     lines = _engine.Lines(MB)
-    job = lines.submit(owner, MESSAGE, codec.encode_commands(commands), (0, None), None, 0)
+    job = lines.submit(owner, MESSAGE, codec.encode_commands(commands), ((0, None), None), None, 0)
     return codec.decode_results(reply_of(lines)) if job is None else job
 
 
