@@ -31,7 +31,7 @@ LAYERS = (
     {"cache"},
     {"aio", "Cache", "cached", "django", "django_extras", "dogpile", "cachelib", "flask", "ratelimit", "redis", "library", "testing"},
     {"pytest_plugin"},
-    {"cli"},
+    {"cli", "__main__"},
 )
 """A module imports from its own part of the package and from lower layers."""
 CONFIG = {"option_values"}

@@ -462,6 +462,10 @@ pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), Appl
     if record.kind == Kind::Tombstone {
         return Err(ApplyError::Corrupt(at, "its value is a tombstone"));
     }
+    // The shard's clock would adopt it, and then overflow.
+    if record.stamp > i64::MAX as u64 {
+        return Err(ApplyError::Corrupt(at, "its stamp is thousands of years ahead"));
+    }
     match record.effect {
         Effect::Set if record.kind != Kind::String && !record.kind.is_collection() && !is_part_key(record.key) => {
             Err(ApplyError::Corrupt(at, "its value belongs to a collection, but its key is no subkey"))
