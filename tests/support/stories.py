@@ -206,7 +206,10 @@ def difference(tellers: dict[str, Teller], steps: Sequence[Step], resp: int) -> 
             if not is_same or any(replies[name] != replies[ours] for name in replies if name != theirs):
                 return at, f"{words}: {replies}"
     states = {name: teller.state() for name, teller in tellers.items()}
-    for name, state in states.items():
+    # Two deadlines that are a moment apart can be rounded to different minutes.
+    close = {(*row[:3], row[3] + step): row[3] for row in states[theirs] if row[3] > 0 for step in (-1, 1)}
+    for name, rows in states.items():
+        state = [(*row[:3], close.get(row[:4], row[3]), *row[4:]) for row in rows]
         if state != states[theirs]:
             only = [row for row in state if row not in states[theirs]], [row for row in states[theirs] if row not in state]
             return len(steps) - 1, f"at the end {name} has {only[0]}, {theirs} {only[1]}"

@@ -24,3 +24,12 @@ fn an_element_under_an_ordinary_key_is_corrupt() {
         assert_eq!(owner.verify(), Ok(0));
     }
 }
+
+#[test]
+fn a_stamp_that_would_overflow_the_clock_is_corrupt() {
+    let regions = Regions::new();
+    let mut owner = regions.create(4 << 20, 1 << 20, Policy::NoEviction);
+    let data = crate::owner::testing::set_record(b"key", b"value", u64::MAX);
+    assert!(matches!(owner.apply(&data), Err(ApplyError::Corrupt(0, _))));
+    assert!(owner.last_stamp() < 1 << 63);
+}
