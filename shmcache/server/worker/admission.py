@@ -43,9 +43,8 @@ class Admission:
         options, batch = split_options(payload) if header.flags & frames.OPTIONS else ({}, payload)
         encoded, ack = payload[: len(payload) - len(batch)], self._ack(options)
         meaning = ack, options.get("reply_bytes")
-        is_learnable = (options and ack[0] and options.keys() <= _ACK_OPTIONS) or [*options] == [
-            "reply_bytes"
-        ]
+        only_asks_acks = options and ack[0] and options.keys() <= _ACK_OPTIONS
+        is_learnable = only_asks_acks or options.keys() == {"reply_bytes"}
         if is_learnable and encoded not in self._learned and len(self._learned) < HELD_QUEUES_MAX:
             self._learned.add(encoded)
             self._lines.learn(encoded, meaning)
