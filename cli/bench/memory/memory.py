@@ -82,7 +82,8 @@ def _overhead(keys: int) -> Iterator[Row]:
                 resident = _resident_bytes(before["process_id"]) - resident
                 peer_used = redis.info("memory")["used_memory"] - before["used_memory"]
             yield row("used_memory", "<= 24", used, peer, peer_used)
-            yield row("committed pages", "<= 24", committed, peer, resident)
+            target = "<= 24, >= 3.7x" if peer == "Redis" else "<= 24"
+            yield row("committed pages", target, committed, peer, resident)
         except PeerMissing as reason:
             if peer == "Redis":
                 yield row("used_memory", "<= 24", used)
