@@ -79,7 +79,7 @@ def check_cross_shard(instance: str, workers: int, cross_commands: int, commands
     if share <= share_max or workers == 1 or cross_commands < CROSS_COMMANDS_MIN:
         return Check(name, "ok", finding)
     advice = (
-        "they do not get faster with more workers. Job queues belong in their own instance, with `--workers 1 --policy noeviction`. "
+        "they do not get faster with more workers. Job queues belong in a separate instance, with `--workers 1 --policy noeviction`. "
         "Otherwise, give the keys of one transaction a common {hash tag}"
     )
     return Check(name, "warn", finding, advice, command_for(instance, "top"))

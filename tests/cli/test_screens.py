@@ -62,7 +62,7 @@ def test_doctor_wraps_between_words_and_ends_with_the_problems(
 def test_doctor_names_the_remedy_for_job_queues(workers: int, crossing: int) -> None:
     check = check_cross_shard("x", workers, crossing, 100_000)
     assert check.level == "warn"
-    assert "own instance, with `--workers 1 --policy noeviction`" in check.advice
+    assert "a separate instance, with `--workers 1 --policy noeviction`" in check.advice
 
 
 def test_the_package_runs_as_a_module(tmp_path: Path) -> None:
