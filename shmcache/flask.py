@@ -33,9 +33,7 @@ class Cache(ShmCache, BaseCache):
         url = args[0] if args else options.pop("url", config.get("CACHE_SHMCACHE_URL"))
         key_prefix = options.pop("key_prefix", config.get("CACHE_KEY_PREFIX"))
         home = os.path.join(app.root_path, app.name.rpartition(".")[2])
-        options.setdefault(
-            "prefix", namespace("flask", None if key_prefix == _UNSET_PREFIX else key_prefix, url, home)
-        )
+        options.setdefault("prefix", namespace("flask", None if key_prefix == _UNSET_PREFIX else key_prefix, url, home))
         backend = cls(url or None, *args[1:], **options)
         backend._sealing_app = None if "pickle" in options else app
         return backend
@@ -46,6 +44,4 @@ class Cache(ShmCache, BaseCache):
         app = self._sealing_app
         if app is None or not app.secret_key:
             return self._configured
-        return self._configured.sealed_with(
-            seal_keys([app.secret_key, *(app.config.get("SECRET_KEY_FALLBACKS") or ())])
-        )
+        return self._configured.sealed_with(seal_keys([app.secret_key, *(app.config.get("SECRET_KEY_FALLBACKS") or ())]))
