@@ -348,6 +348,8 @@ def copy(
             state.database = database
             while True:
                 cursor, keys = source.scan(state.cursor, state.match, page)
+                if rate:
+                    time.sleep(max(0.0, began + (state.seen + len(keys) - seen_before) / rate - time.monotonic()))
                 for record in source.records(keys):
                     loader.add(f"after {state.seen} keys", record)
                 loader.checkpoint()
@@ -360,8 +362,6 @@ def copy(
                 if time.monotonic() - noted >= IMPORT_STATE_S:
                     state.save(path)
                     noted = time.monotonic()
-                if rate:
-                    time.sleep(max(0.0, began + (state.seen - seen_before) / rate - time.monotonic()))
     except BaseException:
         if state.is_begun:
             state.save(path)

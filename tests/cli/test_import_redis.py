@@ -100,8 +100,20 @@ def test_match_database_and_rate(redis: RealRedis, target: RunningInstance, tmp_
     done = shmcache("import", url, target.tcp, "--match", "a*", "--rate", "50", "--json", cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["written"] == 100
-    assert time.monotonic() - began > 1.5
+    assert time.monotonic() - began >= 2
     assert keys_there(target) == 100
+
+
+@pytest.mark.slow
+def test_the_rate_limits_databases_of_one_page(redis: RealRedis, target: RunningInstance, tmp_path: Path):
+    for database in range(10):
+        redis.client.execute_command("SELECT", database)
+        redis.client.mset({f"key{n}": n for n in range(20)})
+    done = shmcache("import", redis.url.removesuffix("/0"), target.tcp, "--rate", "200", "--json", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    result = json.loads(done.stdout)
+    assert result["written"] == 200
+    assert result["seconds"] >= 1
 
 
 @pytest.mark.slow
