@@ -331,3 +331,21 @@ def test_keys_of_scripts_in_another_database_and_in_a_transaction(tracked, clien
         other.set("a", 3)
         tracked("", invalid("a"))
         tracked("client tracking off", OK)
+
+
+@pytest.mark.parametrize("database", [0, 3])
+def test_a_broadcast_names_only_keys_that_the_user_may_read(tracked, client, wire, database):
+    client.execute_command("ACL", "SETUSER", "app", "reset", "on", "nopass", "+@all", "~a:*", "%W~w:*", "(%R~r:* +get)")
+    try:
+        tracked("auth app any", OK)
+        tracked("client tracking on bcast", OK)
+        writer = wire()
+        writer.ask(b"select %d\r\n" % database, OK)
+        for key in "a:1", "r:1":
+            writer.ask(b"set other 1\r\nset w:1 1\r\n", OK * 2)
+            writer.ask(b"set %b 1\r\n" % key.encode(), OK)
+            tracked("", invalid(key))
+        client.flushall()
+        tracked("", ALL)
+    finally:
+        client.acl_deluser("app")

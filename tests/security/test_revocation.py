@@ -516,6 +516,7 @@ OTHERS = [
     acl_row("tracking without its command", "-client|tracking", TRACK, "SET KEY 1", INVALIDATED),
     acl_row("tracking without its key", "resetkeys ~b*", TRACK, "SET KEY 1", INVALIDATED),
     acl_row("tracking without reads", "-@read", TRACK, "SET KEY 1", INVALIDATED),
+    acl_row("BCAST", "resetkeys ~b*", "CLIENT TRACKING ON BCAST PREFIX KEY;PING", "SET KEY 1", INVALIDATED),
     acl_row("RDB file", "-sync", "SYNC", "", b"\xff" + bytes(8)),
 ]
 # Each changes the path of all other commands.

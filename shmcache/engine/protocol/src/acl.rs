@@ -182,6 +182,14 @@ impl Rights {
         })
     }
 
+    /// Whether a key rule allows reading this key, which has no database prefix.
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        let allows = |(pattern, has): &(Vec<u8>, u8)| has & READ != 0 && matches(pattern, key);
+        self.0
+            .iter()
+            .any(|selector| selector.keys.as_ref().is_none_or(|patterns| patterns.iter().any(allows)))
+    }
+
     /// A subscription to a pattern needs a rule with exactly that pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.0.iter().any(|selector| selector.allows_channel(name, is_pattern))

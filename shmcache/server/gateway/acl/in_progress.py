@@ -16,7 +16,7 @@ _SUBSCRIBES: Final = {CHANNEL: b"SUBSCRIBE", PATTERN: b"PSUBSCRIBE", SHARD: b"SS
 
 def has_lost(client: "Connection", former: User, user: User, running: list[list[Any]]) -> bool:
     """Whether the client uses a permission that only `former` has. `running`: its commands in Python."""
-    if client.tracking is not None and not client.tracking.is_broadcast and not user.reads_all_of(former):
+    if client.tracking is not None and not user.reads_all_of(former):
         return True
     state = client.state
     if any(not user.allows_channel(name, kind == PATTERN) for kind, name in state.subscriptions):

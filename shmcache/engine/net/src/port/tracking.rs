@@ -400,11 +400,14 @@ impl Connection {
                     Notice::Changed(keys) => keys,
                     _ => return,
                 };
+                // A prefix can match keys that the user has no permission for.
+                let rights = self.rights.as_ref().filter(|_| tracking.is_broadcast);
                 let of_others = |keys: Vec<(Vec<u8>, u64)>| -> Request {
                     let keys = keys
                         .iter()
                         .filter(|(key, stamp)| !tracking.is_own(key, *stamp))
-                        .map(|(key, _)| bare(key));
+                        .map(|(key, _)| bare(key))
+                        .filter(|key| rights.is_none_or(|rights| rights.may_read(key)));
                     keys.collect::<LinkedHashSet<_>>().into_iter().map(<[u8]>::to_vec).collect()
                 };
                 match keys.map(of_others) {
