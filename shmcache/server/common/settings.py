@@ -7,6 +7,7 @@ what it is not given. A new field without a default, and one that goes, need a n
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Self
 
+from ..._engine import RESP_SOCKET_BYTES_MAX
 from ...limits import WORKER_TIMEOUT_MS_MIN
 from ...replication.settings import RelayOptions
 
@@ -306,6 +307,11 @@ class GatewaySettings(Settings):
     forward_writes: bool = False
     """As the operator gave it. In a cluster the replication region always says yes, for native clients."""
     ack: str = "0"
+
+    @property
+    def reply_bytes(self) -> int:
+        """The largest reply. `output_bytes` limits only the part that the socket's buffer does not take."""
+        return self.output_bytes + RESP_SOCKET_BYTES_MAX
 
     @classmethod
     def from_json(cls, found: dict[str, Any]) -> Self:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from ..._engine import RESP_SOCKET_BYTES_MAX, EngineError, Port, Retired
+from ..._engine import EngineError, Port, Retired
 from ...client.pubsub.hub import hub_steps
 from ...client.requests.local import read
 from ...client.requests.shards import command_steps
@@ -72,7 +72,7 @@ class Gateway:
 
             self.node = node.Node(self)
         self.route = GatewayRoute(self.instance, False) if self.node is None else self.node.route
-        self.write_options = units.WriteOptions(settings.output_bytes + RESP_SOCKET_BYTES_MAX, lambda: self.route.write_slots.forwarded)
+        self.write_options = units.WriteOptions(settings.reply_bytes, lambda: self.route.write_slots.forwarded)
         self.hub = HubRoute(self.route)
         self._channels = LoopChannels(speaks_for_many=True)
         self._tasks: set[asyncio.Task[None]] = set()

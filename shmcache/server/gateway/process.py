@@ -7,7 +7,7 @@ from typing import Any
 
 import uvloop
 
-from ..._engine import RESP_SOCKET_BYTES_MAX, Port, limit_replies
+from ..._engine import Port, limit_replies
 from ...errors import ShmcacheError
 from ...limits import RESP_BIND_S_MAX, RESP_DRAIN_S_MAX
 from ..common import exit_codes
@@ -105,7 +105,7 @@ async def _serve(settings: GatewaySettings, log: Any, flag: StopFlag) -> int:
 @process_main("gateway", GatewaySettings)
 def main(settings: GatewaySettings, stop: StopFlag, log: Any) -> int:
     """Serve until SIGTERM, which the event loop takes over; returns the exit code."""
-    limit_replies(settings.output_bytes + RESP_SOCKET_BYTES_MAX)
+    limit_replies(settings.reply_bytes)
     # libuv always tries io_uring.
     new_loop = uvloop.new_event_loop if Port.may_try_io_uring() else asyncio.new_event_loop
     try:
