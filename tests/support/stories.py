@@ -5,6 +5,7 @@ import random
 import re
 import select
 import socket
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -153,14 +154,9 @@ class Teller:
             names = sorted(key.decode() for key in keys)
             about = client.ask(*(words for name in names for words in (["TYPE", name], ["EXPIRETIME", name])))
             values = client.ask(*(VALUES[kind](name) for name, kind in zip(names, about[::2], strict=True)))
-            rows = zip(names, about[::2], map(near, about[1::2]), map(unordered, values), strict=True)
+            rows = zip(names, about[::2], about[1::2], map(unordered, values), strict=True)
             found += [(database, *row) for row in rows]
         return found
-
-
-def near(deadline: int) -> int:
-    """Servers were told at other moments."""
-    return (deadline + 30) // 60 if deadline > 0 else deadline
 
 
 VALUES: Final[dict[str, Callable[[str], list[str]]]] = {
@@ -196,8 +192,11 @@ def difference(tellers: dict[str, Teller], steps: Sequence[Step], resp: int) -> 
     theirs, ours, *_ = tellers
     for teller in tellers.values():
         teller.begin(resp)
+    longest_step_s = 0.0
     for at, step in enumerate(steps):
+        began = time.time()
         found = {name: teller.tell(step) for name, teller in tellers.items()}
+        longest_step_s = max(longest_step_s, time.time() - began)
         for place, words in enumerate(step[2]):
             if words[0] == "OBJECT":
                 continue
@@ -206,8 +205,9 @@ def difference(tellers: dict[str, Teller], steps: Sequence[Step], resp: int) -> 
             if not is_same or any(replies[name] != replies[ours] for name in replies if name != theirs):
                 return at, f"{words}: {replies}"
     states = {name: teller.state() for name, teller in tellers.items()}
-    # Two deadlines that are a moment apart can be rounded to different minutes.
-    close = {(*row[:3], row[3] + step): row[3] for row in states[theirs] if row[3] > 0 for step in (-1, 1)}
+    # The servers get a step one after another, and round expiry times to seconds.
+    slack = range(-int(longest_step_s) - 2, int(longest_step_s) + 3)
+    close = {(*row[:3], row[3] + step): row[3] for row in states[theirs] if row[3] > 0 for step in slack}
     for name, rows in states.items():
         state = [(*row[:3], close.get(row[:4], row[3]), *row[4:]) for row in rows]
         if state != states[theirs]:
