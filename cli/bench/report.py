@@ -70,7 +70,7 @@ SECTIONS: Final = {
         "--rows set,port:hset,port:lpush,port:xadd,port:multi,port:eval1,port:set16k,queues,"
         "router:get,workers:2,workers:64,remote:get,remote:pipeline --pipelines 16",
         "--seconds 0.005 --rounds 1",
-        "^(?!EVAL, two keys|.*, encrypted$)",
+        "^(?!.*, encrypted$)",
     ),
     "resp": Section(
         "Redis port",
@@ -96,12 +96,13 @@ SECTIONS: Final = {
         "Replication",
         "The primary and the replica have half of the cores each, and "
         "`--workers 1 --log-size 64MB --curve off`.",
-        only="^sustained|^lag.*p99|^full sync|^SET, then WAIT 1, (pair|cluster)|^SET with ack=1, pair",
+        only="^sustained|^throughput|^lag.*p99|^full sync|^SET p99 during|^SET, then WAIT 1, (pair|cluster)"
+        "|^SET and WAIT 1 in a pipeline, pair|^SET with ack=1, (pair|p99)",
     ),
     "persistence": Section(
         "Persistence",
         "Both servers write to the same disk. shmcache has `--workers 1 --log-size 64MB`.",
-        only="^snapshot|^restore, to|kill -9|^SETs with",
+        only="^snapshot|^SET p99 during|^restore, to|kill -9|^SETs with",
     ),
     "languages": Section(
         "Shared-memory reads for Redis clients",
@@ -193,7 +194,8 @@ GROUPS: Final = {
     ),
     "queues": (
         "Job queues",
-        "Empty jobs through the Redis port, ten at a time. BullMQ is its Python package.",
+        "Empty jobs through the Redis port, ten at a time. BullMQ is its Python package. "
+        "shmcache has its default of one worker per core.",
     ),
     "client": ("Multi-key and asyncio calls", "The Python client; redis-py uses a Unix socket."),
     "router": (

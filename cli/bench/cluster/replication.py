@@ -15,7 +15,7 @@ from ...replication import relay_call
 from ..common import temporary
 from ..common.generator import BATCH, Generator, OurGenerator, RedisGenerator
 from ..common.launcher import PeerMissing
-from ..common.peers import redis_server
+from ..common.peers import redis_programs, redis_server
 from ..common.region import VALUE, key_of, memory_for
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, percentiles
@@ -74,12 +74,14 @@ def _between_hosts(keys: int) -> list[Row]:
     with two_hosts() as (here, there, joined):
         with _our_pair(keys, here, there) as pair:
             ours = _measure(pair)
-        try:
-            with _redis_pair(keys, here, there) as pair:
-                theirs = _measure(pair)
-        except PeerMissing as reason:
-            return [*_rows(ours, None, joined, keys), missing("replication", "Redis pair", str(reason))]
-        return _rows(ours, theirs, joined, keys)
+        rows = []
+        for peer, program in redis_programs().items():
+            try:
+                with _redis_pair(program, keys, here, there) as pair:
+                    rows += _rows(ours, peer, _measure(pair), joined, keys)
+            except PeerMissing as reason:
+                rows += [*_rows(ours, peer, None, joined, keys), missing("replication", f"{peer} pair", str(reason))]
+        return rows
 
 
 @contextlib.contextmanager
@@ -110,8 +112,8 @@ def _our_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
 
 
 @contextlib.contextmanager
-def _redis_pair(keys: int, here: Host, there: Host) -> Iterator[Pair]:
-    with redis_server(here.address, here.prefix) as first, redis_server(there.address, there.prefix) as second:
+def _redis_pair(program: str, keys: int, here: Host, there: Host) -> Iterator[Pair]:
+    with redis_server(here.address, here.prefix, program) as first, redis_server(there.address, there.prefix, program) as second:
         primary, replica = first.client, second.client
 
         def write(key: bytes) -> None:
@@ -224,12 +226,12 @@ def _lag(pair: Pair) -> tuple[Percentiles, float]:
     return percentiles(lags), done * BATCH / pair.seconds
 
 
-def _rows(ours: Measured, redis: Measured | None, joined: str, keys: int) -> list[Row]:
+def _rows(ours: Measured, peer: str, redis: Measured | None, joined: str, keys: int) -> list[Row]:
     def row(work: str, unit: str, target: str, value: Callable[[Measured], float], *, more_is_better: bool, note: str = "") -> Row:
         mine = value(ours)
         theirs = value(redis) if redis else None
         ratio = None if not theirs or not mine else (mine / theirs if more_is_better else theirs / mine)
-        return Row(work, round(mine, 3), unit, target, "Redis", theirs, ratio, note=note)
+        return Row(work, round(mine, 3), unit, target, peer, theirs, ratio, note=note)
 
     def during(times: list[Percentiles]) -> float:
         return times[1].p99_us / times[0].p99_us
@@ -241,7 +243,7 @@ def _rows(ours: Measured, redis: Measured | None, joined: str, keys: int) -> lis
         row("throughput with a replica / without", "ratio", ">= 0.9", lambda m: m.followed / m.alone, more_is_better=True),
         row(f"lag at {PACED_PER_S:,} SET/s, p50", "us", "", lambda m: m.lag.p50_us, more_is_better=False, note=paced),
         row(f"lag at {PACED_PER_S:,} SET/s, p99", "us", "<= 5,000", lambda m: m.lag.p99_us, more_is_better=False, note=paced),
-        row("SET with ack=1, p50", "us", "<= 1.3x Redis", lambda m: m.ack.p50_us, more_is_better=False, note="Redis: SET, then WAIT 1"),
+        row("SET with ack=1, p50", "us", "<= 1.3x Redis", lambda m: m.ack.p50_us, more_is_better=False, note=f"{peer}: SET, then WAIT 1"),
         row("SET with ack=1, p99", "us", "", lambda m: m.ack.p99_us, more_is_better=False),
         row("full sync under load", "s", "<= Redis", lambda m: m.copy_s, more_is_better=False, note=f"{keys * 80 / 1e6:,.0f} MB of keys and values"),
         row("GET during full sync, p99", "us", "unchanged", lambda m: m.get[1].p99_us, more_is_better=False, note=calm),

@@ -10,7 +10,7 @@ import selectors
 import socket as sockets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import shmcache
@@ -18,7 +18,7 @@ from shmcache.protocol.wire.streams import FRAME, SUBSCRIBE, Records, record, st
 
 from ..common import temporary
 from ..common.launcher import PeerMissing, free_port
-from ..common.peers import redis_server
+from ..common.peers import redis_programs, redis_server
 from ..common.region import VALUE
 from ..common.results import Row, missing
 from ..common.timing import percentiles
@@ -40,15 +40,19 @@ def run(keys: int) -> list[Row]:
     with temporary.instance(**options) as name, shmcache.connect(f"shm://{name}", timeout=60) as client:
         hub = stream_path(temporary.snapshot_of(name).hub_endpoints[1])
         own = Side(f"shm://{name}", client.publish, lambda: client.publish_many([(CHANNEL, VALUE)] * BATCH), _count_records, hub)
-        try:
-            with redis_server("127.0.0.1") as peer:
-                path, there = peer.path, peer.port
-                return [
-                    *_compare("local ", own, _by_redis(f"unix://{path}", path), keys),
-                    *_compare("RESP ", _by_redis(f"redis://127.0.0.1:{port}", port), _by_redis(f"redis://127.0.0.1:{there}", there), keys),
-                ]
-        except PeerMissing as reason:
-            return [*_compare("local ", own, None, keys), missing("pub/sub", "Redis", str(reason))]
+        rows: list[Row] = []
+        for title, program in redis_programs().items():
+            try:
+                with redis_server("127.0.0.1", name=program) as peer:
+                    path, there = peer.path, peer.port
+                    found = [
+                        *_compare("local ", own, _by_redis(f"unix://{path}", path), keys),
+                        *_compare("RESP ", _by_redis(f"redis://127.0.0.1:{port}", port), _by_redis(f"redis://127.0.0.1:{there}", there), keys),
+                    ]
+                rows += found if title == "Redis" else [replace(row, peer=title) for row in found]
+            except PeerMissing as reason:
+                rows += [*_compare("local ", own, None, keys), missing("pub/sub", title, str(reason))]
+        return rows
 
 
 @dataclass(frozen=True)

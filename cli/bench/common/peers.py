@@ -2,6 +2,7 @@
 
 import contextlib
 import importlib
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -21,6 +22,12 @@ def library(module: str, title: str) -> Any:
     except ImportError:
         requirement = _REQUIREMENTS.get(module, module)
         raise PeerMissing(f"{title} is not installed (pip install {requirement})") from None
+
+
+def redis_programs() -> dict[str, str]:
+    """The programs of Redis and, if it is installed, of Valkey, by their names in a row."""
+    has_valkey = shutil.which("valkey-server") is not None
+    return {"Redis": "redis-server"} | ({"Valkey": "valkey-server"} if has_valkey else {})
 
 
 class _Peer(Process):

@@ -13,7 +13,7 @@ from typing import Any
 
 from ..common.durable_servers import OurServer, RedisServer
 from ..common.launcher import PeerMissing
-from ..common.peers import redis_benchmark
+from ..common.peers import redis_benchmark, redis_programs
 from ..common.region import VALUE, key_of
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, percentiles
@@ -31,7 +31,10 @@ LOOK_S = 0.02
 def run(keys: int) -> list[Row]:
     """`keys` keys of 16 bytes with values of 64."""
     seconds = SECONDS if keys >= KEYS_FOR_FIGURES else SECONDS / 10
-    return [*_snapshots(keys, seconds), *_throughput(min(keys, 100_000), seconds), *_acknowledged(seconds)]
+    rows = [*_snapshots(keys, seconds), *_throughput(min(keys, 100_000), seconds)]
+    for name, program in redis_programs().items():
+        rows += _acknowledged(name, program, seconds)
+    return rows
 
 
 # --- snapshots and restarts -----------------------------------------------------------------------------
@@ -47,12 +50,14 @@ class Measured:
 def _snapshots(keys: int, seconds: float) -> list[Row]:
     with tempfile.TemporaryDirectory() as folder:
         mine = _our_snapshots(Path(folder), keys, seconds)
-    try:
-        with tempfile.TemporaryDirectory() as folder:
-            theirs = _redis_snapshots(Path(folder), keys, seconds)
-    except PeerMissing as reason:
-        return [*_snapshot_rows(mine, None), missing("snapshot", "Redis", str(reason))]
-    return _snapshot_rows(mine, theirs)
+    rows = []
+    for name, program in redis_programs().items():
+        try:
+            with tempfile.TemporaryDirectory() as folder:
+                rows += _snapshot_rows(mine, name, _redis_snapshots(program, Path(folder), keys, seconds))
+        except PeerMissing as reason:
+            rows += [*_snapshot_rows(mine, name, None), missing("snapshot", name, str(reason))]
+    return rows
 
 
 def _our_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
@@ -96,9 +101,9 @@ def _our_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
     return found
 
 
-def _redis_snapshots(folder: Path, keys: int, seconds: float) -> Measured:
+def _redis_snapshots(program: str, folder: Path, keys: int, seconds: float) -> Measured:
     found = Measured()
-    with RedisServer(folder) as server:
+    with RedisServer(folder, name=program) as server:
         with closing(server.generator(keys)) as generator:
             generator.fill()
         found.save_s = _seconds(server.save)
@@ -133,24 +138,24 @@ def _sets(client: Any, keys: int, is_over: Callable[[float], bool]) -> Percentil
     return percentiles(times)
 
 
-def _snapshot_rows(ours: Measured, redis: Measured | None) -> list[Row]:
+def _snapshot_rows(ours: Measured, name: str, redis: Measured | None) -> list[Row]:
     def row(work: str, unit: str, target: str, value: Callable[[Measured], float], note: str = "", peer: Callable[[Measured], float] | None = None) -> Row:
         mine, theirs = value(ours), (peer or value)(redis) if redis else None
         ratio = theirs / mine if theirs and mine else None
-        return Row(work, round(mine, 3), unit, target, "Redis", theirs, ratio, note=note)
+        return Row(work, round(mine, 3), unit, target, name, theirs, ratio, note=note)
 
     def slower(found: Measured) -> float:
         return found.during.p99_us / found.calm.p99_us
 
     p99 = f"p99 {ours.calm.p99_us:.0f} -> {ours.during.p99_us:.0f} us" + (
-        f"; Redis {redis.calm.p99_us:.0f} -> {redis.during.p99_us:.0f} us" if redis else ""
+        f"; {name} {redis.calm.p99_us:.0f} -> {redis.during.p99_us:.0f} us" if redis else ""
     )
     size = f"{ours.region_bytes / (1 << 30):.2f} GB of shared memory"
-    loading = "Redis loads its RDB"
+    loading = f"{name} loads its RDB"
     return [
         row("snapshot", "s", "faster than BGSAVE", lambda m: m.save_s),
         row("SET p99 during a snapshot / before", "ratio", "<= 2", slower, p99),
-        row("extra memory during a snapshot", "MB", "<= 64", lambda m: m.extra_bytes / 1e6, "Redis: copied pages"),
+        row("extra memory during a snapshot", "MB", "<= 64", lambda m: m.extra_bytes / 1e6, f"{name}: copied pages"),
         row("restore, to first reply", "s", "faster than Redis", lambda m: m.restore_s),
         row("restore with one worker per core", "s", "faster than Redis", lambda m: m.restore_all_s, "from the snapshot of one worker"),
         row("warm restart after a stop", "s", "<= 1", lambda m: m.warm_s, f"{size}; {loading}", lambda m: m.restore_s),
@@ -188,7 +193,7 @@ def _rate(generator: Any, seconds: float) -> float:
     return number * 100 / (time.perf_counter() - began)
 
 
-def _acknowledged(seconds: float) -> list[Row]:
+def _acknowledged(name: str, program: str, seconds: float) -> list[Row]:
     """SETs that are answered when they are on the disk, in turns."""
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder, "ours")
@@ -198,7 +203,7 @@ def _acknowledged(seconds: float) -> list[Row]:
         bench = 0.0
         with OurServer(data, 1000, "-always", aof="always") as server:
             try:
-                with RedisServer(Path(folder), "--appendonly", "yes", "--appendfsync", "always") as redis:
+                with RedisServer(Path(folder), "--appendonly", "yes", "--appendfsync", "always", name=program) as redis:
                     for _ in range(ROUNDS):
                         mine.append(acked.ours(server.endpoint, CONNECTIONS, seconds))
                         theirs.append(acked.redis(redis.path, CONNECTIONS, seconds))
@@ -206,20 +211,20 @@ def _acknowledged(seconds: float) -> list[Row]:
             except PeerMissing as reason:
                 if not mine:
                     mine.append(acked.ours(server.endpoint, CONNECTIONS, seconds))
-                return [_acked_row(mine, theirs, ""), missing("acknowledged SETs", "Redis", str(reason))]
-    return [_acked_row(mine, theirs, f"redis-benchmark -c {CONNECTIONS}: {bench:,.0f}/s")]
+                return [_acked_row(mine, name, theirs, ""), missing("acknowledged SETs", name, str(reason))]
+    return [_acked_row(mine, name, theirs, f"redis-benchmark -c {CONNECTIONS}: {bench:,.0f}/s")]
 
 
-def _acked_row(mine: list[acked.Acked], theirs: list[acked.Acked], note: str) -> Row:
+def _acked_row(mine: list[acked.Acked], name: str, theirs: list[acked.Acked], note: str) -> Row:
     best = sorted(mine, key=lambda found: found.per_s)[len(mine) // 2]
     peer = median(found.per_s for found in theirs) if theirs else None
     ratio = median(a.per_s / b.per_s for a, b in zip(mine, theirs, strict=True)) if theirs else None
     times = best.times
     if theirs:
-        note += f"; Redis p99 {median(found.times.p99_us for found in theirs):,.0f} us; ratios " + " ".join(
+        note += f"; {name} p99 {median(found.times.p99_us for found in theirs):,.0f} us; ratios " + " ".join(
             f"{a.per_s / b.per_s:.2f}" for a, b in zip(mine, theirs, strict=True)
         )
     return Row(
-        f"SETs with --aof always, {CONNECTIONS} clients", round(best.per_s), "per s", ">= Redis", "Redis", peer, ratio,
+        f"SETs with --aof always, {CONNECTIONS} clients", round(best.per_s), "per s", ">= Redis", name, peer, ratio,
         times.p50_us, times.p99_us, times.p999_us, note,
     )  # fmt: skip
