@@ -15,7 +15,6 @@ from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import running_instance, wait_until
 
-pytestmark = pytest.mark.slow
 MB = 1 << 20
 
 
@@ -23,6 +22,7 @@ def peak_bytes(pid):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) << 10
 
 
+@pytest.mark.slow
 def test_reads_of_gigabytes_are_refused_while_their_reply_is_built():
     options = {"listen": "tcp://127.0.0.1:0", "resp": "127.0.0.1:0", "resp_output": "16MB"}
     with running_instance(workers=2, **options) as instance:
@@ -69,6 +69,7 @@ LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids
 
 
 @pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.slow
 def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_changes_nothing(workers):
     options = {"resp": "127.0.0.1:0", "resp_output": "4MB", "memory": "2GB"}
     with running_instance(workers=workers, **options) as instance:
@@ -153,6 +154,7 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
 @pytest.mark.parametrize(
     "pop", [("LPOP", "queue"), ("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "queue")]
 )
+@pytest.mark.slow
 def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
     with (
         running_instance(workers=2, resp="127.0.0.1:0", resp_output="32MB", memory="1GB") as instance,
@@ -244,6 +246,7 @@ def private_growth(instance):
 
 
 @pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.slow
 def test_a_read_that_kills_its_worker_is_tried_twice_and_others_succeed(is_transaction):
     cap = ["prlimit", f"--data={450 * MB}", "--core=0"]
     with running_instance(workers=1, resp="127.0.0.1:0", prefix=cap) as instance:
