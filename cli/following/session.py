@@ -140,7 +140,8 @@ class Session:
         if keys or self._target.has_libraries():
             what = f"{keys:,} keys" if keys else "function libraries"
             raise ImportFailed(
-                f"the target has {what}, which a copy would delete: empty it (FLUSHALL, FUNCTION FLUSH)"
+                f"the target has {what}, which a copy would delete: empty it (FLUSHALL, FUNCTION FLUSH). "
+                "If it has restarted during a cutover, keep its data, and stop the source to finish"
             )
 
     def _take_over(self, lock: Lock) -> None:
