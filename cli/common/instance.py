@@ -47,7 +47,7 @@ _URL_OPTION: Final = Annotated[
     typer.Option(
         "--url",
         "-u",
-        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT[,HOST:PORT...]. Default: {VARIABLE}, then shm://default, then your auto-started instance.",
+        help=f"URL of the instance: shm://NAME or tcp://HOST:PORT, with commas between a cluster's nodes. Default: {VARIABLE}, then shm://default, then your auto-started instance.",
         show_default=False,
     ),
 ]

@@ -22,8 +22,21 @@ TOPICS: Final = {
 ORDER: Final = " ".join(TOPICS.values()).split()
 
 
+def _wrap_defaults(command: Any) -> None:
+    """Show lists with spaces, because the help cuts off a word that is wider than its column."""
+    for parameter in command.params:
+        if isinstance(parameter.default, str) and "," in parameter.default and parameter.show_default is True:
+            parameter.show_default = parameter.default.replace(",", ", ")
+    for subcommand in getattr(command, "commands", {}).values():
+        _wrap_defaults(subcommand)
+
+
 class ByTopic(TyperGroup):
     """The root command, whose help has a panel for each topic."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        _wrap_defaults(self)
 
     def list_commands(self, ctx: Any) -> list[str]:
         return sorted(self.commands, key=ORDER.index)

@@ -6,7 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from typer.main import get_command
 
+from shmcache.cli.app import build
 from shmcache.cli.doctor import facts
 from shmcache.cli.doctor.checks import Check
 from shmcache.cli.doctor.instance_checks import check_cross_shard
@@ -87,3 +89,18 @@ def test_an_old_limits_names_the_version_that_is_needed(tmp_path: Path) -> None:
     (tmp_path / "limits.py").write_text(f"__version__ = {version!r}")
     error = python(tmp_path, "-c", "import shmcache.ratelimit").stderr.splitlines()[-1]
     assert error.startswith(f"ImportError: shmcache.ratelimit needs limits 5.8 or later, not {version}")
+
+
+@pytest.mark.slow
+def test_no_help_is_cut_off_at_80_columns(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    def paths(command, *words):
+        yield words
+        for name in command.list_commands(None) if hasattr(command, "list_commands") else ():
+            yield from paths(command.get_command(None, name), *words, name)
+
+    monkeypatch.setenv("COLUMNS", "80")
+    screens = {
+        words: in_process(capsys, *words, "--help").stdout.decode() for words in paths(get_command(build()))
+    }
+    assert ("cluster", "status") in screens
+    assert not [(words, line) for words, text in screens.items() for line in text.splitlines() if "…" in line]
