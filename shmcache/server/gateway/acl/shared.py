@@ -73,6 +73,8 @@ def begin(folder: Path, instance: str, acl_file: str, passwords: list[str], log:
         user.log_unsupported(log)
     if DEFAULT not in users:
         users = {DEFAULT: default_user(*passwords)} | users
+    elif log is not None and passwords and set(default_user(*passwords).passwords) != set(users[DEFAULT].passwords):
+        log.warning("resp_password is ignored: the ACL file defines the user default with other passwords", path=acl_file)
     path = users_path(folder, instance)
     try:
         write_users(path, users)
