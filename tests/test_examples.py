@@ -97,13 +97,16 @@ def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request
     program = program.replace('"shm://"', repr(instance.url))
     program = re.sub(r"tcp://[\d.]+:\d+", instance.tcp, program)
     program = program.replace("port=6379", f"port={instance.resp_port}")
-    if '"old-host", 6379' in program:
+    if goes_back := '"old-host", 6379' in program:
         old = request.getfixturevalue("old_redis")
         program = program.replace('"old-host", 6379', f'"127.0.0.1", {old.port}')
         program = program.replace("port=6380", f"port={instance.resp_port}")
     (tmp_path / "example.py").write_text(with_output_checks(program))
     with shmcache.connect(instance.url) as client:
         client.flushall()
+        if goes_back:
+            client.mset({f"key{n}": n for n in range(1000)})
+            client.expire("key7", 3600)
     variables = os.environ | {"SHMCACHE_URL": instance.url, "XDG_CACHE_HOME": str(tmp_path)}
     if page.stem == "views":
         # Unlike a reader's auto-started instance, this one is not private.
@@ -111,6 +114,9 @@ def test_examples_of_a_page_run_as_one_program(page, instance, tmp_path, request
     command = [sys.executable, "-W", "error::UserWarning", "example.py"]
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+    if goes_back:
+        assert (old.client.dbsize(), old.client.get("key7"), old.client.ttl("key8")) == (1000, b"7", -1)
+        assert 0 < old.client.ttl("key7") <= 3600
 
 
 class Host:

@@ -95,7 +95,8 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ),
     (
         "MIGRATE",
-        "It does not block other clients. A key that they change meanwhile is sent again, up to ten times.",
+        "It does not block other clients. A key that they change meanwhile is sent again, up to ten times. "
+        "It sends one key at a time, so pipelines of DUMP and RESTORE are far faster for many keys.",
     ),
     (
         "OBJECT ENCODING",
