@@ -1685,7 +1685,7 @@ def limit_replies(bytes_max: int) -> None:
     """For this process: a reply fails as soon as it exceeds this size. Open channels to workers keep their limit."""
 
 RESP_SOCKET_BYTES_MAX: int
-"""The kernel may take so much of a reply at once, which then does not count towards `--resp-output`."""
+"""The kernel may take so much of a reply at once, so a reply may exceed `--resp-output` by as much."""
 
 LOG_RUNNING_AT: int
 """Where a log's header has the id of the request that its worker is executing."""

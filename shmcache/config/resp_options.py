@@ -51,7 +51,7 @@ class RespConfig(Group):
     resp_output: Size = Field(
         default=1 << 30,
         ge=1 << 20,
-        description="Maximum size of a reply. A client with more unsent replies is closed if it stops reading.",
+        description="Maximum size of a reply. With more unsent replies, a client's commands wait.",
         json_schema_extra={"unit": "bytes"},
     )
 

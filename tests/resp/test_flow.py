@@ -64,12 +64,13 @@ def test_who_asks_without_end_and_never_reads_is_closed():
         wire = Wire(instance.resp_port)
         with redis.Redis(port=instance.resp_port) as client:
             client.set("v", bytes(100_000))
+            client.config_set("client-query-buffer-limit", "80mb")
             with pytest.raises(ConnectionError):
                 while True:
                     wire.send(b"GET v\r\n" * 100_000)
             assert client.ping()
         wire.close()
-        wait_until(lambda: "client closed: it does not read its replies" in instance.log(), 5, "it is logged")
+        wait_until(lambda: "client closed: its query buffer is over the limit" in instance.log(), 5, "it is logged")
 
 
 @pytest.mark.parametrize("first", [b"BLPOP nothing 0", b"MULTI"])

@@ -1,5 +1,6 @@
 """A read cannot build a reply without bound, and a request that kills its worker is not repeated for ever."""
 
+import os
 import re
 import socket
 import threading
@@ -14,6 +15,7 @@ import shmcache.errors
 from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import running_instance, wait_until
+from tests.support.real_redis import real_redis
 
 MB = 1 << 20
 
@@ -66,6 +68,7 @@ LARGE_REPLIES = """LRANGE list 0 -1|SORT list ALPHA|SORT list BY nosort|SORT ids
     |BLMOVE one c LEFT LEFT 1|SPOP member|ZPOPMIN scored|BZPOPMAX none scored 1|HGETDEL field FIELDS 1 f
     |XPENDING named group - + 9999"""
 """Each would return 40 MB or more. A last `*` stands for 2,000 numbers."""
+FILL_SET = "for n = 1, 80000 do redis.call('SADD', KEYS[1], 'member' .. n) end"
 
 
 @pytest.mark.parametrize("workers", [1, 3])
@@ -135,6 +138,11 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             assert client.zscore("stored", b"%040000d" % 2) == 1_200
             assert client.zdiffstore("stored", ["same:0", "a", "b", "same:0"]) == 0
             assert client.zintercard(3_000, ["short:a", "short:b", "short:c"] * 1_000) == 2_000
+            for n in range(24):
+                client.eval(FILL_SET, 1, f"equal:{n}")
+            growth()
+            assert client.sintercard(24, [f"equal:{n}" for n in range(24)]) == 80_000
+            assert len(client.sunion([f"equal:{n}" for n in range(24)])) == 80_000
             # The ids repeat nine weights.
             assert client.sort("ids", 0, 1, by="big:*", alpha=True, desc=True) == [b"2"]
             assert growth() < 2 * 12 * MB + 8 * MB
@@ -190,6 +198,50 @@ def test_pops_whose_replies_would_close_the_connection_lose_no_element(pop):
         assert client.llen("short") == 6_000_000
 
 
+@pytest.mark.slow
+def test_no_pop_is_lost_because_its_client_reads_late():
+    with (
+        running_instance(workers=2, resp="127.0.0.1:0", resp_output="8MB", memory="1GB") as instance,
+        redis.Redis(port=instance.resp_port, retry=None) as client,
+    ):
+        elements = [b"%01000000d" % n for n in range(135)]
+        client.rpush("queue", *elements)
+        late = redis.Connection(port=instance.resp_port)
+        late.send_command("LPOP", "queue", 15)
+        # The client sends more than the gateway leaves unexecuted, and reads nothing meanwhile.
+        for _ in range(120):
+            late.send_packed_command(late.pack_commands([("LPOP", "queue"), ("SET", "other", bytes(MB))]))
+        time.sleep(3.2)
+        assert client.llen("queue") > 100
+        assert late.read_response() == elements[:15]
+        assert [late.read_response() for _ in range(240)][::2] == elements[15:]
+        late.disconnect()
+
+
+@pytest.mark.parametrize("is_redirected", [False, True])
+@pytest.mark.slow
+def test_unread_invalidations_are_bounded(is_redirected):
+    with (
+        running_instance(workers=1, resp="127.0.0.1:0", resp_output="1MB") as instance,
+        redis.Redis(port=instance.resp_port, retry=None) as client,
+    ):
+        client.set("value", bytes(MB))
+        deaf, other = (redis.Connection(port=instance.resp_port, protocol=3) for _ in range(2))
+        deaf.send_command("CLIENT", "ID")
+        number = deaf.read_response()
+        tracker, options = (other, ("REDIRECT", number)) if is_redirected else (deaf, ())
+        tracker.send_command("CLIENT", "TRACKING", "ON", "BCAST", *options)
+        tracker.read_response()
+        deaf.send_packed_command(deaf.pack_commands([("GET", "value")] * 30))
+
+        for n in range(500):
+            client.set(b"%060000d" % (n % 100), 1)
+            client.client_id()
+        wait_until(lambda: "it does not read its messages" in instance.log(), 20, "the client is closed")
+        deaf.disconnect()
+        other.disconnect()
+
+
 def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_replies():
     options = {"resp": "127.0.0.1:0", "resp_output": "4MB"}
     with (
@@ -216,6 +268,20 @@ def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_re
         with pytest.raises(redis.ResponseError, match="the reply is larger than"):
             client.blmpop(1, 1, "queue", direction="LEFT", count=20)
         assert client.rpush("queue", 1) == 21
+        with pytest.raises(redis.ResponseError, match="the reply is larger than"):
+            client.dump("queue")
+
+
+@pytest.mark.slow
+def test_migrate_sends_a_value_that_is_too_large_for_a_reply(redis_server_program):
+    with (
+        running_instance(workers=2, resp="127.0.0.1:0", resp_output="1MB", memory="256MB") as instance,
+        redis.Redis(port=instance.resp_port, retry=None) as client,
+        real_redis(redis_server_program) as target,
+    ):
+        client.set("large", value := os.urandom(20 * MB))
+        assert client.migrate("127.0.0.1", target.port, "large", 0, 30_000)
+        assert target.client.get("large") == value
 
 
 @contextmanager

@@ -310,7 +310,7 @@ class GatewaySettings(Settings):
 
     @property
     def reply_bytes(self) -> int:
-        """The largest reply. `output_bytes` limits only the part that the socket's buffer does not take."""
+        """The largest reply. The part that the socket's buffer takes does not count towards `output_bytes`."""
         return self.output_bytes + RESP_SOCKET_BYTES_MAX
 
     @classmethod

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ..._engine import EngineError, Port, Retired
 from ...client.pubsub.hub import hub_steps
 from ...client.requests.local import read
+from ...client.requests.options import RequestOptions
 from ...client.requests.shards import command_steps
 from ...client.routing.exchange import Patience
 from ...client.routing.hub_route import HubRoute
@@ -166,8 +167,9 @@ class Gateway:
         self.route.look_at_link()
         checks_all |= self.route.refuses_stale
         most = self.settings.output_bytes
-        limits = (self.unsent_limits[kind] for kind in ("normal", "pubsub"))
-        output = [(min(hard or most, most), soft, seconds) for hard, soft, seconds in limits]
+        normal, pubsub = self.unsent_limits["normal"], self.unsent_limits["pubsub"]
+        # Other clients are not closed for `--resp-output`: their commands wait.
+        output = [normal, pubsub._replace(hard_bytes=min(pubsub.hard_bytes or most, most))]
         sizes = self.unread_bytes_max, self.timeout_s, self.slowlog.threshold_us, self.tracked_keys_max
         redirects = self.node.redirector.redirects if self.node and self.node.redirector else None
         tls = self.certificates.context if self.certificates else None
@@ -194,9 +196,9 @@ class Gateway:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def ask(self, *args: Any, attempts: Attempts | None = None) -> Any:
+    async def ask(self, *args: Any, attempts: Attempts | None = None, options: RequestOptions | None = None) -> Any:
         """The result of one command to the shards. It waits for an instance that restarts. Raises ShmcacheError."""
-        return await self.run(command_steps(self.route, args, attempts or Attempts.of(self), self.write_options))
+        return await self.run(command_steps(self.route, args, attempts or Attempts.of(self), options or self.write_options))
 
     async def run_script(self, args: list[Any], attempts: Attempts | None = None) -> Any:
         """The same for a command that may be a script: other clients are told if it takes long."""

@@ -47,7 +47,7 @@ pub trait Encoder: Sink {
 /// The limit of this process's replies, from shared memory and from workers. An application may read as much as it likes.
 pub static REPLY_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-/// The kernel may take so much of a reply at once, which then does not count towards `--resp-output`.
+/// The kernel may take so much of a reply at once, so a reply may exceed `--resp-output` by as much.
 pub const SOCKET_BYTES_MAX: usize = 8 << 20;
 /// What a short string takes in RESP in addition to what it takes in MessagePack.
 pub const RESP_FRAMING_BYTES: usize = 6;

@@ -4,20 +4,20 @@ use super::connection::{Closing, Connection, Verdict, Wait};
 use super::stream::Buffer;
 use super::units::{Kind, Queue};
 use super::{tls, Context, Event};
-use protocol::reply::{ReplyRoom, SOCKET_BYTES_MAX};
+use protocol::reply::ReplyRoom;
 use protocol::sockets;
 use std::time::Duration;
 
 /// With this much unsent output, a client's requests wait...
 const OUTPUT_HIGH_BYTES: usize = 1 << 20;
 /// ...unless it has sent this much more: it may only begin to read when it has sent everything.
+/// Above the reply limit they wait in any case.
 const INPUT_URGENT_BYTES: usize = 64 << 20;
 /// With this much input, reading stops until the commands have caught up. It is below the smallest query buffer limit.
 const INPUT_HIGH_BYTES: usize = 32 << 10;
 /// After a read of this size, the next one waits while a shard has a backlog. The data then crosses the thread within the processor's cache.
 const BULK_BYTES: usize = 8 << 10;
 const INPUT_LOGIN_BYTES_MAX: usize = 1 << 20;
-const READING_PAUSE_MAX: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long frees its buffers.
 const IDLE_TIME: Duration = Duration::from_secs(2);
@@ -96,8 +96,10 @@ impl Connection {
         self.has_ended
     }
 
+    /// Whether its commands wait until it reads. Closing it instead would lose the elements that it has popped.
     pub(super) fn is_stalled(&self) -> bool {
-        self.output.rest().len() > OUTPUT_HIGH_BYTES && self.input.rest().len() < INPUT_URGENT_BYTES
+        let unsent = self.output.rest().len();
+        unsent > OUTPUT_HIGH_BYTES && (self.input.rest().len() < INPUT_URGENT_BYTES || unsent > ReplyRoom::of_process().0)
     }
 
     /// `is_done`: no further command can begin with the input so far.
@@ -140,6 +142,7 @@ impl Connection {
             cx.counts.bytes_out += bytes as u64;
             self.traffic.replies += bytes as u64;
             self.written = cx.now;
+            self.unread_notice_bytes = self.unread_notice_bytes.saturating_sub(bytes);
         }
     }
 
@@ -149,7 +152,7 @@ impl Connection {
             self.is_monitor || self.is_subscribed(),
         );
         let (hard_bytes, soft_bytes, seconds) = cx.options.output[usize::from(listens)];
-        let is_over = hard_bytes > 0 && unsent > hard_bytes && (listens || !self.may_exceed(cx, hard_bytes, unsent));
+        let is_over = hard_bytes > 0 && unsent > hard_bytes;
         let since = &mut self.over_soft_limit_since;
         *since = (soft_bytes > 0 && unsent > soft_bytes).then(|| since.unwrap_or(cx.now));
         if is_over || since.is_some_and(|since| cx.now - since > Duration::from_secs(seconds)) {
@@ -161,14 +164,13 @@ impl Connection {
         }
     }
 
-    /// `--resp-output` does not close a client that is reading, because its replies may have popped elements.
-    /// Its further commands wait meanwhile. A lower `client-output-buffer-limit` applies at once, as in Redis.
-    #[cold]
-    fn may_exceed(&self, cx: &Context, limit: usize, unsent: usize) -> bool {
-        let room = ReplyRoom::of_process().0;
-        let may_grow = !self.is_stalled() || self.tracking.is_some();
-        let is_reading = cx.now.saturating_duration_since(self.written) < READING_PAUSE_MAX;
-        limit + SOCKET_BYTES_MAX >= room && is_reading && !(may_grow && unsent / 2 > room)
+    /// Invalidations are the only output of an ordinary client that does not stop when its commands wait.
+    pub(super) fn count_notice(&mut self, bytes: usize) {
+        let is_behind = self.output.rest().len() > OUTPUT_HIGH_BYTES;
+        self.unread_notice_bytes = if is_behind { self.unread_notice_bytes + bytes } else { 0 };
+        if self.unread_notice_bytes > ReplyRoom::of_process().0 {
+            self.give_up("it does not read its messages");
+        }
     }
 
     /// Once a second: timeouts, and the buffers of an idle connection.

@@ -30,6 +30,20 @@ pub enum Notice {
     Broken,
 }
 
+impl Notice {
+    /// About what it takes in memory or on the wire.
+    fn bytes(&self) -> usize {
+        let of_key = |key: &Vec<u8>| key.len() + size_of::<(Vec<u8>, u64)>();
+        let keys = match self {
+            Notice::Reads(key, _) => of_key(key),
+            Notice::Changed(keys) => keys.iter().flatten().map(|(key, _)| of_key(key)).sum(),
+            Notice::Redirected(_, keys) => keys.iter().flatten().map(of_key).sum(),
+            Notice::Broken => 0,
+        };
+        size_of::<Notice>() + keys
+    }
+}
+
 /// CLIENT TRACKING of one client.
 #[derive(Default)]
 pub struct Tracking {
@@ -336,6 +350,7 @@ impl Connection {
     }
 
     pub(super) fn notify(&mut self, cx: &mut Context, notice: Notice) {
+        self.count_notice(notice.bytes());
         self.late_notices.push(notice);
         if self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec {
             self.release_notices(cx);

@@ -11,7 +11,6 @@ use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
 use crate::scripting::{Entry, Request};
 use protocol::decode::{Batch, Unfit, BRIEF_REPLY_BYTES, FULL_REPLY_BYTES};
-use protocol::lines::header::UNORDERED;
 use protocol::reply::{ReplyRoom, Sink};
 use protocol::results::error_code;
 use protocol::table::Spec;
@@ -371,8 +370,8 @@ impl Owner {
     /// The one place where a command of a batch runs, in a group or not. Similar commands that follow it before `end` may run with it (`runs.rs`).
     #[inline]
     pub(crate) fn run_command(&mut self, job: &mut Job, end: usize, watch: &mut Watch) {
-        let (mut room, mut frame_room) = (job.reply_room().unwrap_or(ReplyRoom(0)), job.caller.reply_room);
-        let Job { batch, flags, request, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
+        let (room, frame_room) = (job.reply_room().unwrap_or(ReplyRoom(0)), job.caller.reply_room);
+        let Job { batch, flags, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
         if end > 1 && number.is_multiple_of(EXPECTED) {
@@ -431,10 +430,6 @@ impl Owner {
             self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
         }
         let later = (number + 1..end).map(|number| batch.args(number));
-        if spec.command == table::Command::Dump && *request & UNORDERED == 0 && !self.in_group() {
-            // No Redis client has sent it, but the gateway, for MIGRATE. That command's own reply is short.
-            (room, frame_room) = Default::default();
-        }
         let count = self.with_reply_room(room, |owner| {
             let merged = if later.len() == 0 { 0 } else { owner.run_merged(spec, &args, later, out) };
             if merged == 0 {

@@ -77,7 +77,7 @@ impl Admitted {
 
     #[inline]
     pub(super) fn room_within(&self, of_line: ReplyRoom) -> ReplyRoom {
-        self.reply_room.map_or(of_line, |room| room.min(of_line))
+        self.reply_room.map_or(of_line, |room| room.min(ReplyRoom::default()))
     }
 
     /// Whether its reply waits if it has written.

@@ -80,7 +80,7 @@ pub struct Rule {
 #[derive(Clone, Copy, Default)]
 pub struct Options {
     pub ack: Ack,
-    /// The limit of a replica's Redis port that has forwarded the batch. Such a batch is also brief.
+    /// Replaces the line's limit, for a batch that a replica has forwarded or for MIGRATE's DUMP. Such a batch is also brief.
     pub reply_room: Option<ReplyRoom>,
 }
 

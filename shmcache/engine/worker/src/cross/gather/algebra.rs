@@ -40,6 +40,7 @@ pub fn sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl Sink) ->
         &kinds[..keys.len()],
         operation,
         limit.unwrap_or(usize::MAX),
+        false,
     )?;
     let mut all = sources.iter().map(|(_, members)| members.iter().map(|(_, name)| &name[..]));
     let members: Vec<&[u8]> = if operation == Operation::Union {
@@ -86,7 +87,7 @@ pub fn sorted_sets(owner: &mut Owner, spec: &Spec, args: &Args, out: &mut impl S
     });
     let kinds: Vec<Kind> = kinds.collect::<Result<_, _>>()?;
     let options = request.options()?;
-    let fetched = fetch(owner, spec, &keys, &kinds, request.operation, options.limit)?;
+    let fetched = fetch(owner, spec, &keys, &kinds, request.operation, options.limit, true)?;
     let sources: Vec<Source> = places
         .into_iter()
         .map(|at| Source::Fetched(fetched[at].0, &fetched[at].1))
@@ -132,6 +133,7 @@ fn distinct<'a>(keys: &Args<'a>, operation: Operation) -> (Vec<&'a [u8]>, Vec<us
 }
 
 /// The size of each source, and those of its members that can affect the result. `limit`: that of a count.
+/// Without `needs_scores`, the only source may be the result itself.
 fn fetch(
     owner: &mut Owner,
     spec: &Spec,
@@ -139,6 +141,7 @@ fn fetch(
     kinds: &[Kind],
     operation: Operation,
     limit: usize,
+    needs_scores: bool,
 ) -> Result<Vec<(usize, Vec<Member>)>, Fail> {
     let counts =
         (keys.iter().zip(kinds)).map(|(&key, &kind)| vec![if kind == Kind::Set { &b"SCARD"[..] } else { b"ZCARD" }, key]);
@@ -168,11 +171,16 @@ fn fetch(
             keys,
             kinds,
             pages: (0..keys.len()).map(page).collect(),
+            needs_scores,
         };
         let members = match operation {
             Operation::Union => paging.unite(owner, room)?,
             _ => paging.filter(owner, base, operation, limit, room)?,
         };
+        if !needs_scores {
+            let result: Vec<Member> = members.into_iter().flatten().collect();
+            return Ok(vec![(result.len(), result)]);
+        }
         return Ok(sizes.iter().copied().zip(members).collect());
     }
     let mut members: Vec<Vec<Member>> = vec![Vec::new(); keys.len()];
@@ -199,6 +207,8 @@ struct Paging<'a> {
     kinds: &'a [Kind],
     /// The members in the largest page of each source.
     pages: Vec<usize>,
+    /// Otherwise a member is kept for only one of its sources.
+    needs_scores: bool,
 }
 
 impl Paging<'_> {
@@ -211,7 +221,7 @@ impl Paging<'_> {
                 (cursor, found) = self.read(owner, at, from, self.pages[at])?;
                 for (score, name) in probe(owner, self.keys[at], self.kinds[at], &strings(&found).collect::<Vec<_>>())? {
                     if let Some(known) = names.get(&name) {
-                        all.push((score, known.clone()));
+                        all.extend(self.needs_scores.then(|| (score, known.clone())));
                     } else {
                         room.take(name.len())?;
                         names.insert(name.clone());
@@ -247,8 +257,12 @@ impl Paging<'_> {
             names.iter().try_for_each(|name| room.take(name.len()))?;
             probed[base] = probe(owner, self.keys[base], self.kinds[base], &names)?;
             let kept: HashSet<Rc<[u8]>> = probed[base].iter().map(|(_, name)| name.clone()).collect();
-            for (all, some) in members.iter_mut().zip(probed) {
-                all.extend(
+            for (at, some) in probed
+                .into_iter()
+                .enumerate()
+                .filter(|&(at, _)| self.needs_scores || at == base)
+            {
+                members[at].extend(
                     some.into_iter()
                         .filter_map(|(score, name)| Some((score, kept.get(&name)?.clone()))),
                 );
