@@ -169,7 +169,7 @@ class Gateway:
         most = self.settings.output_bytes
         normal, pubsub = self.unsent_limits["normal"], self.unsent_limits["pubsub"]
         # Other clients are not closed for `--resp-output`: their commands wait.
-        output = [normal, pubsub._replace(hard_bytes=min(pubsub.hard_bytes or most, most))]
+        output: list[tuple[int, int, int]] = [normal, pubsub._replace(hard_bytes=min(pubsub.hard_bytes or most, most))]
         sizes = self.unread_bytes_max, self.timeout_s, self.slowlog.threshold_us, self.tracked_keys_max
         redirects = self.node.redirector.redirects if self.node and self.node.redirector else None
         tls = self.certificates.context if self.certificates else None
