@@ -5,7 +5,7 @@ import re
 import socket
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,6 +16,7 @@ from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import running_instance, wait_until
 from tests.support.real_redis import real_redis
+from tests.support.stories import Client
 
 MB = 1 << 20
 
@@ -218,28 +219,52 @@ def test_no_pop_is_lost_because_its_client_reads_late():
         late.disconnect()
 
 
-@pytest.mark.parametrize("is_redirected", [False, True])
+@pytest.mark.parametrize("state", ["reads", "pop", "blocked", "redirected", "python"])
 @pytest.mark.slow
-def test_unread_invalidations_are_bounded(is_redirected):
+def test_invalidations_that_a_client_does_not_read_become_one_for_all_keys(state):
     with (
         running_instance(workers=1, resp="127.0.0.1:0", resp_output="1MB") as instance,
         redis.Redis(port=instance.resp_port, retry=None) as client,
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        closing(Client(instance.resp_port)) as late,
+        closing(Client(instance.resp_port)) as other,
     ):
         client.set("value", bytes(MB))
-        deaf, other = (redis.Connection(port=instance.resp_port, protocol=3) for _ in range(2))
-        deaf.send_command("CLIENT", "ID")
-        number = deaf.read_response()
-        tracker, options = (other, ("REDIRECT", number)) if is_redirected else (deaf, ())
-        tracker.send_command("CLIENT", "TRACKING", "ON", "BCAST", *options)
-        tracker.read_response()
-        deaf.send_packed_command(deaf.pack_commands([("GET", "value")] * 30))
+        client.rpush("queue", *[bytes(MB)] * 8)
+        _, number = late.ask(["HELLO", "3"], ["CLIENT", "ID"])
+        tracker, options = (other, ["REDIRECT", str(number)]) if state == "redirected" else (late, [])
+        assert tracker.ask(["CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "0", *options]) == ["+OK"]
+        migrate = f"MIGRATE 127.0.0.1 {silent.getsockname()[1]} value 0 600000"
+        waits = {"pop": ["LPOP queue 8"], "blocked": ["BLPOP empty 0"], "python": [migrate]}
+        lines = waits.get(state, ["GET value"] * 30)
+        late.send([line.split() for line in lines])
+        with private_growth(instance) as growth:
+            for n in range(2_500):
+                client.set(b"%060000d" % (n % 100), 1)
+                client.client_id()
+            assert growth() < 100 * MB
+        silent.close()
+        client.rpush("empty", 1)
+        replies, pushes = [], []
+        while len(replies) < len(lines) or [">", b"invalidate", "_"] not in pushes:
+            found = late.read()
+            (pushes if isinstance(found, list) and found[0] == ">" else replies).append(found)
+        assert state != "pop" or replies == [["*", *[bytes(MB)] * 8]]
 
-        for n in range(500):
-            client.set(b"%060000d" % (n % 100), 1)
-            client.client_id()
-        wait_until(lambda: "it does not read its messages" in instance.log(), 20, "the client is closed")
-        deaf.disconnect()
-        other.disconnect()
+
+@pytest.mark.slow
+def test_a_transaction_of_commands_without_keys_waits_for_its_client_to_read():
+    with (
+        running_instance(workers=1, resp="127.0.0.1:0", resp_output="1MB") as instance,
+        closing(Client(instance.resp_port)) as late,
+    ):
+        late.ask(["CLIENT", "SETNAME", "n" * 100_000], ["MULTI"], *[["CLIENT", "GETNAME"]] * 1_500)
+        with private_growth(instance) as growth:
+            late.send([["EXEC"], ["PING"]])
+            time.sleep(1)
+            assert late.read() == ["*", *[b"n" * 100_000] * 1_500]
+            assert growth() < 50 * MB
+        assert late.read() == "+PONG"
 
 
 def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_replies():

@@ -153,8 +153,7 @@ pub struct Connection {
     /// Messages and invalidations that must not overtake a reply.
     pub(super) late_pushes: Vec<u8>,
     pub(super) late_notices: Vec<Notice>,
-    /// By how much invalidations have outgrown what it has read, since its output began to pile up.
-    pub(super) unread_notice_bytes: usize,
+    pub(super) late_notice_bytes: usize,
 
     pub heard: Instant,
     pub(super) written: Instant,
@@ -232,7 +231,7 @@ impl Connection {
             topics: Default::default(),
             subscribing: Default::default(),
             late_pushes: Vec::new(),
-            unread_notice_bytes: 0,
+            late_notice_bytes: 0,
             late_notices: Vec::new(),
             heard: Instant::now(),
             written: Instant::now(),

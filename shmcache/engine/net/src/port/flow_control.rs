@@ -98,8 +98,12 @@ impl Connection {
 
     /// Whether its commands wait until it reads. Closing it instead would lose the elements that it has popped.
     pub(super) fn is_stalled(&self) -> bool {
-        let unsent = self.output.rest().len();
-        unsent > OUTPUT_HIGH_BYTES && (self.input.rest().len() < INPUT_URGENT_BYTES || unsent > ReplyRoom::of_process().0)
+        self.output.rest().len() > OUTPUT_HIGH_BYTES && (self.input.rest().len() < INPUT_URGENT_BYTES || self.is_output_full())
+    }
+
+    /// Whether its invalidations and the rest of its transaction wait, too.
+    pub(super) fn is_output_full(&self) -> bool {
+        self.output.rest().len() > ReplyRoom::of_process().0
     }
 
     /// `is_done`: no further command can begin with the input so far.
@@ -142,7 +146,6 @@ impl Connection {
             cx.counts.bytes_out += bytes as u64;
             self.traffic.replies += bytes as u64;
             self.written = cx.now;
-            self.unread_notice_bytes = self.unread_notice_bytes.saturating_sub(bytes);
         }
     }
 
@@ -161,15 +164,6 @@ impl Connection {
             } else {
                 "it does not read its replies"
             });
-        }
-    }
-
-    /// Invalidations are the only output of an ordinary client that does not stop when its commands wait.
-    pub(super) fn count_notice(&mut self, bytes: usize) {
-        let is_behind = self.output.rest().len() > OUTPUT_HIGH_BYTES;
-        self.unread_notice_bytes = if is_behind { self.unread_notice_bytes + bytes } else { 0 };
-        if self.unread_notice_bytes > ReplyRoom::of_process().0 {
-            self.give_up("it does not read its messages");
         }
     }
 

@@ -18,6 +18,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 const READ_BYTES: usize = 256 << 10;
+/// More invalidations than this do not wait for a client. It is told to drop all keys instead.
+const LATE_NOTICE_BYTES_MAX: usize = 16 << 20;
 
 pub enum Notice {
     /// A stored key that the client has read, with the stamp of its change.
@@ -31,7 +33,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// About what it takes in memory or on the wire.
+    /// About what it takes in memory.
     fn bytes(&self) -> usize {
         let of_key = |key: &Vec<u8>| key.len() + size_of::<(Vec<u8>, u64)>();
         let keys = match self {
@@ -41,6 +43,14 @@ impl Notice {
             Notice::Broken => 0,
         };
         size_of::<Notice>() + keys
+    }
+
+    fn for_all_keys(self) -> Notice {
+        match self {
+            Notice::Reads(..) | Notice::Changed(_) => Notice::Changed(None),
+            Notice::Redirected(from, _) => Notice::Redirected(from, None),
+            Notice::Broken => Notice::Broken,
+        }
     }
 }
 
@@ -350,17 +360,25 @@ impl Connection {
     }
 
     pub(super) fn notify(&mut self, cx: &mut Context, notice: Notice) {
-        self.count_notice(notice.bytes());
+        self.late_notice_bytes += notice.bytes();
         self.late_notices.push(notice);
         if self.wait == Wait::Nothing && self.queue.units.is_empty() && !self.is_in_exec {
             self.release_notices(cx);
+        }
+        if self.late_notice_bytes > LATE_NOTICE_BYTES_MAX {
+            let mut kinds = HashSet::new();
+            let all = std::mem::take(&mut self.late_notices).into_iter().map(Notice::for_all_keys);
+            self.late_notices
+                .extend(all.filter(|notice| kinds.insert(std::mem::discriminant(notice))));
+            self.late_notice_bytes = 0;
         }
     }
 
     /// A blocked client hears of changes without its reply. Returns whether there were any.
     pub(super) fn tell_blocked(&mut self, cx: &mut Context) -> bool {
-        let is_told =
-            !self.late_notices.is_empty() && (self.is_blocked() || self.wait == Wait::Handed && self.queue.is_blocking());
+        let is_told = !self.late_notices.is_empty()
+            && !self.is_output_full()
+            && (self.is_blocked() || self.wait == Wait::Handed && self.queue.is_blocking());
         if is_told {
             self.release_notices(cx);
         }
@@ -376,12 +394,16 @@ impl Connection {
         let own = cx.changes.notices.extract_if(.., |(id, _)| *id == self.id);
         self.late_notices.extend(own.map(|(_, notice)| notice));
         let follows = |notice: &mut Notice| matches!(notice, Notice::Reads(key, _) if keys.contains(key));
-        let later = self.late_notices.extract_if(.., follows).collect();
+        let later: Vec<Notice> = self.late_notices.extract_if(.., follows).collect();
         self.release_notices(cx);
-        self.late_notices = later;
+        self.late_notices.extend(later);
     }
 
     pub(super) fn release_notices(&mut self, cx: &mut Context) {
+        if self.late_notices.is_empty() || self.is_output_full() {
+            return;
+        }
+        self.late_notice_bytes = 0;
         for notice in std::mem::take(&mut self.late_notices) {
             let mut sink = RespSink::behind(std::mem::take(&mut self.output.data), self.resp3);
             self.write_notice(cx, notice, &mut sink);

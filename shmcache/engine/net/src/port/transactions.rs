@@ -237,6 +237,10 @@ impl Connection {
     pub(super) fn go_on_with_exec(&mut self, cx: &mut Context) -> bool {
         let mut timer = Timer::default();
         while self.wait == Wait::Nothing && self.queue.units.is_empty() {
+            if self.is_output_full() && !self.replay.is_empty() {
+                timer.stop(cx);
+                return false;
+            }
             match self.replay.pop_front() {
                 None => {
                     self.is_in_exec = false;
