@@ -139,6 +139,7 @@ def test_no_process_needs_much_more_memory_than_the_limit_and_a_refused_write_ch
             assert client.zscore("stored", b"%040000d" % 2) == 1_200
             assert client.zdiffstore("stored", ["same:0", "a", "b", "same:0"]) == 0
             assert client.zintercard(3_000, ["short:a", "short:b", "short:c"] * 1_000) == 2_000
+            assert growth() < 2 * 12 * MB + 8 * MB
             for n in range(24):
                 client.eval(FILL_SET, 1, f"equal:{n}")
             growth()
@@ -283,7 +284,7 @@ def test_a_replica_forwards_no_further_commands_until_the_client_has_read_its_re
             commands.getex("value", ex=99).incr("count")
         with private_growth(two) as growth:
             results = commands.execute()
-            assert growth() < 150 * MB
+            assert growth() < 75 * MB
         assert [*map(len, results[::2])] == [MB] * 600
         assert results[1::2] == [*range(1, 601)]
         client.rpush("queue", *[bytes(MB)] * 20)
