@@ -1,4 +1,5 @@
-"""The promise of outages: no hit returns a value that a local client has tried to replace or delete.
+"""The promise of outages: no hit returns a value that a local client has tried to replace or delete, and
+all other values stay (`bystanders.py`).
 
 Each key has a source, which a writer raises before it tells the cache. Once that call has ended, however
 it has, the new number is the key's floor. A reader takes the floor, and then must not get less.
@@ -21,6 +22,7 @@ import time
 
 import shmcache
 from shmcache.errors import ShmcacheError
+from tests.outages.bystanders import Bystanders
 from tests.support.instance import running_instance, wait_until
 from tests.support.signals import stopped
 
@@ -82,7 +84,7 @@ def _ways(url):
         ),
         "delete": Way(loaded(cache), lambda key, _: cache.delete(key)),
         "stale": Way(loaded(cache, ttl=0.05, stale=60, background=False), lambda key, _: cache.delete(key)),
-        "pop": Way(loaded(cache), lambda key, _: cache.pop(key)),
+        "touch": Way(loaded(cache), lambda key, _: cache.touch(key, 0)),
         "tag": Way(
             lambda key, load: loaded(cache, tags=[key])(key, load), lambda key, _: cache.delete_tag(key)
         ),
@@ -175,7 +177,7 @@ def _fault(instance, name, chance):
         instance.kill() if name == "kill" else instance.stop()
         yield
         is_changed = name == "change the worker count"
-        instance.start(**{"workers": instance.options["workers"] % 3 + 1} if is_changed else {})
+        instance.start(**{"workers": 7 - instance.options["workers"]} if is_changed else {})
 
 
 def run(faults, seed, calls=150):
@@ -183,7 +185,8 @@ def run(faults, seed, calls=150):
     chance, findings = random.Random(seed), collections.Counter()
     with (
         tempfile.TemporaryDirectory(prefix="shmc-") as folder,
-        running_instance(workers=2, ephemeral=False, worker_timeout=0) as instance,
+        running_instance(workers=4, ephemeral=False, worker_timeout=0) as instance,
+        contextlib.closing(Bystanders(instance, TIMEOUT_S, lambda one: findings.update([one]))) as bystanders,
     ):
         shared, actors = Shared(folder), {}
 
@@ -211,11 +214,14 @@ def run(faults, seed, calls=150):
                 go_on()
                 # Readers have to leave the regions that a change of the worker count replaces.
                 shared.keeps_hits.value = 0 if name == "change the worker count" else number
+                bystanders.store(number)
                 go_on()
                 with _fault(instance, name, chance):
                     shared.is_down.value = 1
+                    bystanders.call(number, floods=number % 3 == 2)
                     go_on()
                     shared.is_down.value = 0
+                bystanders.check(number)
             go_on()
         finally:
             shared.is_over.value = 1
@@ -231,5 +237,5 @@ if __name__ == "__main__":
     parser.add_argument("--seed", type=int, default=0)
     given = parser.parse_args()
     found, counts = run(FAULTS * given.rounds, given.seed)
-    print(counts, *found or ["no findings"], sep="\n")
+    print(counts, *[f"{count} x {text}" for text, count in found.items()] or ["no findings"], sep="\n")
     raise SystemExit(bool(found))
