@@ -57,7 +57,8 @@ class BaseCache:
         * `release`: names the deployed code, for example by its commit id. Memoized results of other
           releases are misses. The default is the variable `SHMCACHE_RELEASE`.
         * `data_dir`, `memory`: the data directory and the memory limit, such as "8GB", of a server that this
-          cache starts. If that server is already running with other values, the cache logs a warning.
+          cache starts. Without an address, caches with different directories get different servers. If a
+          server is already running with other values, the cache logs a warning.
         """
         if unknown := keys.keys() - set(OPTIONS):
             raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")

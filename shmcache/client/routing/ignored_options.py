@@ -17,6 +17,22 @@ _checked: dict[str, int] = {}
 """Instance and arguments -> pid of the supervisor that this process has asked."""
 
 
+def ignored_by(snapshot: DirectorySnapshot, variables: dict[str, str]) -> list[str] | None:
+    """The variables that differ from the server's options. None if the server is gone or stopped."""
+    try:
+        reply = ask_supervisor(
+            socket_folder(snapshot),
+            snapshot.instance,
+            "compare_options",
+            OPTIONS_CHECK_TIMEOUT_S,
+            variables=variables,
+            directory=os.getcwd(),
+        )
+    except (ShmcacheError, OSError):
+        return None
+    return list(reply["ignored"])
+
+
 def warn_of_ignored_options(snapshot: DirectorySnapshot, given: dict[str, str]) -> None:
     """Once per process and server. The server compares, since only it can parse the options.
 
@@ -31,25 +47,11 @@ def warn_of_ignored_options(snapshot: DirectorySnapshot, given: dict[str, str]) 
         for name, value in (os.environ | given).items()
         if name.startswith("SHMCACHE_") and name not in _CLIENT_VARIABLES
     }
-    if not variables:
-        return
-    try:
-        reply = ask_supervisor(
-            socket_folder(snapshot),
-            instance,
-            "compare_options",
-            OPTIONS_CHECK_TIMEOUT_S,
-            variables=variables,
-            directory=os.getcwd(),
-        )
-    except (ShmcacheError, OSError):
-        # The server is gone or stopped.
-        return
-    if reply["ignored"]:
+    if variables and (ignored := ignored_by(snapshot, variables)):
         logging.getLogger("shmcache").warning(
             "shmcache: instance %r is already running, so these variables have no effect: %s. "
             "Run `shmcache stop %s`; the next call then starts a server with them",
             instance,
-            "; ".join(reply["ignored"]),
+            "; ".join(ignored),
             instance,
         )

@@ -44,7 +44,6 @@ from ...protocol.shm.regions import check_owner, owner_of
 from ...protocol.shm.replication import ReplicationRegion, Word
 from ...protocol.shm.search import (
     DEFAULT_INSTANCE,
-    find_or_own,
     find_running,
     is_trusted,
     limits_instance,
@@ -60,6 +59,7 @@ from ...protocol.wire.topology import (
     read_topology,
     read_write_slots,
 )
+from .data_directories import find_for
 from .endpoints import DATA, marked
 from .exchange import POLL_S, Deadline, Probes, Receive, Step, Target, calling, exchange
 from .explanation import explanation
@@ -231,6 +231,8 @@ class LocalRoute:
         snapshot = directory.snapshot()
         if snapshot.state in ("starting", "retired"):
             raise Unavailable(f"instance {instance!r} is {snapshot.state}")
+        if self._start and self._find() != instance:
+            raise Unavailable(f"instance {instance!r} has been started with another data directory")
         check_instance(instance, snapshot.release)
         self._replication = (None, -1)
         # The mark comes first: it is cleared before other regions take these names.
@@ -246,7 +248,7 @@ class LocalRoute:
         """A client of `default` waits for it over a restart, where its data are."""
         if not self._searches or (self.attachment is not None and self._instance == DEFAULT_INSTANCE):
             return self._instance
-        return find_or_own() if self._start else find_running()
+        return find_for(self._variables) if self._start else find_running()
 
     def _may_start(self, instance: str) -> bool:
         return self._start and not (self._searches and instance == DEFAULT_INSTANCE)
