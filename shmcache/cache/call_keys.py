@@ -37,6 +37,7 @@ from .fingerprints.identities import identify
 from .fingerprints.reach import reach_of
 from .fingerprints.sources import file_of, is_application, module_name
 from .fingerprints.stand_ins import StandIn, is_expired, is_sqlalchemy_row, stand_in_for
+from .fingerprints.tensors import is_tensor, tensor_state
 from .fingerprints.watches import on_expiry
 from .loading.lazy_arguments import LazyArguments
 
@@ -82,6 +83,7 @@ class _Class(NamedTuple):
     stand_in: StandIn | None
     is_row: bool
     """Of SQLAlchemy. Reading an attribute may run a query, so only its pickle is used."""
+    is_tensor: bool
 
 
 def _generated_fields(kind: type) -> str:
@@ -114,7 +116,17 @@ def _class(kind: type, package: str) -> _Class:
         code += _generated_fields(kind)
     is_enum, stand_in = issubclass(kind, Enum), stand_in_for(kind, has_only_attributes=has_only_attributes)
     fields = None if (is_row := is_sqlalchemy_row(kind)) else fields
-    return _Class(_module(kind), is_enum, code, fields, has_only_attributes, pickle_omits, stand_in, is_row)
+    return _Class(
+        _module(kind),
+        is_enum,
+        code,
+        fields,
+        has_only_attributes,
+        pickle_omits,
+        stand_in,
+        is_row,
+        is_tensor(kind),
+    )
 
 
 on_expiry(_class.cache_clear)
@@ -126,7 +138,7 @@ class _KeyPickler(pickle.Pickler):
     speller: "Speller"
     details: Details
 
-    def persistent_id(self, value: Any) -> str | None:
+    def persistent_id(self, value: Any) -> object:
         kind: type = type(value)
         if kind is str:
             return repr(value)
@@ -149,7 +161,7 @@ class _KeyPickler(pickle.Pickler):
             self.details.append(digest(str(value)))
         elif kind is object or known.pickle_omits or (callable(value) and hasattr(value, "__wrapped__")):
             self.details.append(speller.described(value))
-        return None
+        return tensor_state(value) if known.is_tensor else None
 
 
 class _FramePickler(_KeyPickler):
@@ -333,7 +345,7 @@ class Speller:
 
     def described(self, value: object) -> str:
         """All of a value. Where only its identity tells an object apart, a name or number stands for that."""
-        describer = Describer(self.package, opens_holders=True)
+        describer = Describer(self.package, opens_holders=True, reads_tensors=True)
         parts = [
             describer.text(value),
             reach_of(describer.definitions, self.package, {}).digest if describer.definitions else "",
@@ -352,7 +364,7 @@ class Speller:
 class _SharedPickler(_FramePickler):
     """Its pickles are never loaded."""
 
-    def persistent_id(self, value: Any) -> str | None:
+    def persistent_id(self, value: Any) -> object:
         stand_in = self.speller.class_of(type(value)).stand_in
         if stand_in is None:
             return super().persistent_id(value)

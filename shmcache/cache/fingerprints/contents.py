@@ -25,6 +25,7 @@ from ...limits import (
 from .bytecode import digest, facts_of
 from .doubles import is_mock
 from .sources import Namespace, is_application, module_name, package_of, source_of
+from .tensors import is_tensor, tensor_state
 
 SCALARS: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, range})
 _DATA_PACKAGES: Final = frozenset({"numpy", "pandas", "pyarrow", "polars", "scipy"})
@@ -125,6 +126,8 @@ class Describer:
     """False: closure variables that their function assigns are left out."""
     opens_holders: bool = False
     """True: an application's object that holds a resource is read. False: it is opaque as a whole."""
+    reads_tensors: bool = False
+    """False: a PyTorch tensor is opaque, so that processes share the results of a large global model."""
     root: object = None
     """A function whose code is left out."""
     root_omits: Collection[str] = ()
@@ -331,6 +334,8 @@ class Describer:
             state = [{name: item for name, item in state[0].items() if name not in omitted}]
         if issubclass(kind, set | frozenset):
             return [*state, frozenset(value)]
+        if self.reads_tensors and is_tensor(kind) and (content := tensor_state(value)):
+            return [*state, content]
         if any(map(is_native, kind.__mro__)):
             if hasattr(kind, "nbytes") and self._bytes + value.nbytes > FINGERPRINT_BYTES_MAX:
                 self.is_oversized = True
