@@ -1295,8 +1295,10 @@ class Reader:
         """Whether a dropped write concerns this version of a value, or one of its tags. None: the version that the key has now."""
     def is_marked(self, key: bytes, stamp: int, /) -> bool:
         """Whether a write of the key was dropped at or after this stamp, and is still marked."""
-    def count(self, key: bytes, counts: Sequence[int], /) -> None:
-        """Add the six numbers of CACHECOUNT."""
+    def count(self, key: bytes, hits: int, misses: int, /) -> None:
+        """Add to the statistics of the key's shard."""
+    def count_function(self, row: bytes, counts: Sequence[int], /) -> None:
+        """Add to a row of the table of functions. The counts are as in `function_rows`."""
     def get(self, key: bytes | str | int, /) -> Any:
         """Value or None. Raises `Busy`, `Retired`, `CommandError` (WRONGTYPE)."""
     def mget(self, keys: Sequence[bytes | str | int], /) -> list[Any]:
@@ -1877,9 +1879,9 @@ class NearTable:
     """The confirmed copies of a near cache, by keys without their prefix. Times are seconds of CLOCK_BOOTTIME."""
 
     def __init__(self, unsure: object) -> None: ...
-    def fetch(self, key: object, /) -> Any:
+    def fetch(self, key: object, _load: object = None, /) -> Any:
         """The value, if neither it nor the table's trust has ended; else `unsure`."""
-    def fetch_matching(self, key: object, fingerprint: bytes, /) -> Any:
+    def fetch_matching(self, key: object, fingerprint: bytes, _load: object = None, /) -> Any:
         """As `fetch`; `unsure` if the value has another fingerprint."""
     def put(self, key: bytes, value: object, is_factory: bool, until: float, fingerprint: bytes | None) -> None:
         """`is_factory`: each hit returns `value()`."""
@@ -1908,11 +1910,8 @@ def mark_keys(fd: int, reader: Reader | None, keys: Sequence[tuple[bytes, bool]]
 
 def mark_pattern(fd: int, reader: Reader | None, pattern: bytes, all: bytes) -> None: ...
 def has_marks(fd: int) -> bool: ...
-def function_rows(fd: int) -> list[tuple[bytes, list[int]]]:
-    """Each used row of the table of functions: its name, and its hits, waits, loads, microseconds of loading and tag."""
-
-def function_of(key: bytes) -> bytes:
-    """The name of a key's row in that table."""
+def function_rows(fd: int) -> list[tuple[bytes, list[int], int]]:
+    """Each used row of the table of functions: its name; its hits, waits, loads, microseconds of loading and tag; its idle milliseconds."""
 
 class Fetcher:
     """Hits of one cache, from shared memory."""
@@ -1920,27 +1919,29 @@ class Fetcher:
     def __init__(self, prefix: bytes, unpack: Callable[[bytes], Any], missing: object, unsure: object, needs_fingerprints: bool = False) -> None:
         """`unpack` makes a value of a msgpack payload. `needs_fingerprints`: a value without one matches no fingerprint."""
     def attached(
-        self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], region_paths: list[tuple[str, str]]
+        self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], row_name: Callable[[Any], bytes], region_paths: list[tuple[str, str]]
     ) -> Fetcher:
         """One that reads there, and shares `hits`. `decode(name, stored, None, pickle_at)` makes arrays, tables and pickles,
         and `decode(name, start, file)` any large value.
 
         For views: `table_in(buffer)` makes a table, and `region_paths` has the data and hints files of each shard.
         """
-    def fetch(self, key: object, /) -> Any:
-        """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`."""
-    def fetch_matching(self, key: object, fingerprint: bytes, /) -> Any:
+    def credit(self, load: object, hits: int, /) -> None:
+        """Count hits for the row `row_name(load)` of the table of functions. At high rates it takes samples."""
+    def fetch(self, key: object, load: object = None, /) -> Any:
+        """The value if it is fresh and its tags stand; `missing` if there is no such key; else `unsure`. A hit is credited to `load`."""
+    def fetch_matching(self, key: object, fingerprint: bytes, load: object = None, /) -> Any:
         """As `fetch`; `unsure` if the value has another fingerprint."""
     def peek(self, key: object, fingerprint: bytes | None, /) -> Any:
         """As `fetch` or `fetch_matching`, but it counts as neither a hit nor a miss."""
-    def receipt(self, key: object, fingerprint: bytes, known: Receipt | None, /) -> Any:
+    def receipt(self, key: object, fingerprint: bytes, known: Receipt | None, load: object = None, /) -> Any:
         """A `Receipt` of the key's present version, or `unsure`.
 
         With the key's `known` receipt: that one, counted as a hit, if it is valid and was made for this fingerprint.
         """
     def view(self, key: object, /) -> Any:
         """As `fetch`: a read-only array, table or memoryview, pinned or copied. A value that is not current is `missing`."""
-    def pin(self, key: object, fingerprint: bytes | None, counts: bool = False, /) -> Any:
+    def pin(self, key: object, fingerprint: bytes | None, counts: bool = False, load: object = None, /) -> Any:
         """`missing`, `unsure`, or: the stored bytes as a memoryview, their stamp, and whether `fetch_matching` would hit.
 
         The memoryview's `obj` is `bytes` for a copy. Otherwise its `map_private(count_max)` returns a copy-on-write

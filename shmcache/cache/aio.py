@@ -75,7 +75,7 @@ class Cache(BaseCache):
         self, key: Key, load: Callable[[], Awaitable[_Value] | _Value], ttl: Ttl | TtlOf[_Value] = DEFAULT, **how: Unpack[LoadOptions]
     ) -> _Value:
         """Return the value, or load it with stampede protection. See `shmcache.Cache.get_or_compute`."""
-        value: _Value = view_store_type(how["view"])(self._loops.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
+        value: _Value = view_store_type(how["view"])(self._loops.driver).fetch_matching(key, None, load) if how and "view" in how and how["view"] else self._state.fetch(key, load)
         if value is MISSING or value is UNSURE:
             value = await compute(store_for(self._loops, how.get("view")), key, value, load, self._state.rules(ttl, how))
         if is_turn_over():

@@ -444,9 +444,9 @@ def memoized(
         if (is_outdated := memo.is_outdated) and is_outdated():
             memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
-        value = memo.source.fetch_matching(key, fingerprint)
+        value = memo.source.fetch_matching(key, fingerprint, function)
         if value is MISSING or (
-            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint)) is UNSURE
+            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint, function)) is UNSURE
         ):
             handover = memo.miss(key, fingerprint, value, args, kwargs)
             if handover.run():
@@ -463,9 +463,9 @@ def memoized(
         if (is_outdated := memo.is_outdated) and is_outdated():
             memo.renew_locator()
         key, fingerprint = memo.locate(*args, **kwargs)
-        value = memo.source.fetch_matching(key, fingerprint)
+        value = memo.source.fetch_matching(key, fingerprint, function)
         if value is MISSING or (
-            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint)) is UNSURE
+            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint, function)) is UNSURE
         ):
             handover = memo.miss(key, fingerprint, value, args, kwargs)
             if await handover.wait():

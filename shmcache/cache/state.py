@@ -26,6 +26,7 @@ from .encoding.values import Codec, Generations
 from .loading.exits import wait_for_refreshes
 from .loading.flights import Flights, Refreshes
 from .loading.reports import Counts, Reports
+from .loading.rows import row_name
 from .near import NearCache, checked_size
 from .outages.dropped import DroppedWrites, dropped_at
 from .outages.outage import Outage, is_outage
@@ -101,19 +102,21 @@ def _missing(*_: Any) -> object:
 class State:
     """It opens nothing by itself. Arguments as `Cache` has them."""
 
-    fetch: Callable[[Any], Any]
-    """A key's fresh value, MISSING or UNSURE."""
-    fetch_matching: Callable[[Any, bytes], Any]
+    fetch: _Read
+    """A key's fresh value, MISSING or UNSURE. See `Fetcher.fetch`."""
+    fetch_matching: _Read
     """As `fetch`; UNSURE if the value has another fingerprint."""
     peek: Callable[[Any, bytes | None], Any]
     """As either of them, but it counts as neither a hit nor a miss."""
     view: Callable[[Any], Any]
     pin: _Read
     """See `Fetcher.pin`."""
-    receipt: Callable[[Any, bytes, Any], Any]
+    receipt: _Read
     """See `Fetcher.receipt`."""
-    report: Callable[[bytes, Counts], object]
-    """Tells the server of a key's counts."""
+    credit: Callable[[Any, int], object]
+    """Counts hits for a loader's row in the table of functions."""
+    _report: Callable[[bytes, int, int], object]
+    _report_function: Callable[[bytes, Counts], object]
     is_disabled: bool
     """Whether reads miss and values are not stored (`switch`)."""
 
@@ -165,7 +168,7 @@ class State:
         address = parse(url) if memory is None else Address(url)
         self.is_local = not address.endpoint
         self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
-        self._reports = None if self.is_local else Reports(self.client, self.outage)
+        self._reports = None if self.is_local else Reports(self.client, self.outage, self.prefix)
         self.closings = 0
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
         self.near: NearCache | None = None
@@ -200,7 +203,8 @@ class State:
 
     def _detach(self) -> None:
         self._reader: Reader | None = None
-        self.report = self._reports.add if self._reports else _missing
+        reports = self._reports
+        self.credit, self._report, self._report_function = (reports.credit, reports.count, reports.count_function) if reports else (_missing,) * 3
         self.codec = self._new_codec(awaits_attachment=self.is_local)
         source = self.near.table if self.near else self._detached
         fetcher = self._detached
@@ -234,12 +238,13 @@ class State:
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
-            fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, list(attachment.region_paths))
+            fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, partial(row_name, self.prefix), list(attachment.region_paths))
             readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.peek, fetcher.view, fetcher.pin, fetcher.receipt
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers
             self._expose_readers()
-            self._reader, self.report = attachment.reader, attachment.reader.count
+            self.credit, self._report, self._report_function = fetcher.credit, attachment.reader.count, attachment.reader.count_function
+            self._reader = attachment.reader
 
     def close(self) -> None:
         wait_for_refreshes(self)
@@ -285,13 +290,15 @@ class State:
                 self._reports.unwanted_until = self.counted_until
         return is_lacking
 
-    def count(self, name: bytes, hits: int = 0, misses: int = 0, waits: int = 0) -> None:
+    def count(self, name: bytes, hits: int = 0, misses: int = 0) -> None:
         """Add what the native readers have not counted, for `stats` and for the server."""
         counts = self.counts
         counts["hits"] += hits
         counts["misses"] += misses
-        counts["waits"] += waits
-        self.report(name, (hits, misses, waits, 0, 0, 0))
+        self._report(name, hits, misses)
+
+    def count_function(self, load: object, counts: Counts) -> None:
+        self._report_function(row_name(self.prefix, load), counts)
 
     def rules(self, ttl: Ttl | TtlOf[Any], options: LoadOptions) -> Rules:
         if callable(ttl):

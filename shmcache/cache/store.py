@@ -41,8 +41,6 @@ _OTHER_FINGERPRINT: Final = (
 Stamped = tuple[bytes, int]
 _LASTING_MS_MIN: Final = FUNCTION_TAG_S * 1000 // 2
 """A function's tag is written again when half of its extension is used up."""
-_COUNTED_TOGETHER: Final = 16
-"""In the table of functions, one key of a batch stands for so many."""
 STORED: Final = "stored"
 DROPPED: Final = "dropped"
 
@@ -208,9 +206,8 @@ class Store:
         ]
         names = [state.name(key) for key, value in zip(keys, fetched, strict=True) if value is UNSURE]
         read = await self.read_or_miss(names) if names else []
-        for at in range(0, len(read), _COUNTED_TOGETHER):
-            hits = sum(map(Entry.is_usable, part := read[at : at + _COUNTED_TOGETHER]))
-            state.count(names[at], hits, len(part) - hits)
+        if read:
+            state.count(names[0], hits := sum(map(Entry.is_usable, read)), len(read) - hits)
         state.counts["misses"] += sum(value is MISSING for value in fetched)
         rest = iter(read)
         return [next(rest) if value is UNSURE else Entry(0, value) for value in fetched]

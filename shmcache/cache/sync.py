@@ -89,7 +89,7 @@ class Cache(BaseCache):
         After twice that time a waiter loads for itself, or gets CacheTimeout if `load_timeout` was given. If the
         load raises, waiters get a LoadFailed that is also an instance of the original class, if that can be rebuilt.
         """
-        value: _Value = view_store_type(how["view"])(self._threads.driver).fetch_matching(key) if how and "view" in how and how["view"] else self._state.fetch(key)
+        value: _Value = view_store_type(how["view"])(self._threads.driver).fetch_matching(key, None, load) if how and "view" in how and how["view"] else self._state.fetch(key, load)
         if value is MISSING or value is UNSURE:
             value = run(compute(store_for(self._threads, how.get("view")), key, value, load, self._state.rules(ttl, how)))
         return value

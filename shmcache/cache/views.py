@@ -32,9 +32,9 @@ class ViewStore(Store):
     large_copies = 0
     """How often a large value in shared memory could not be pinned."""
 
-    def fetch_matching(self, key: Any, fingerprint: bytes | None = None, counts: bool = True) -> Any:
+    def fetch_matching(self, key: Any, fingerprint: bytes | None = None, load: object = None, counts: bool = True) -> Any:
         """As `State.fetch_matching`."""
-        found = self.state.pin(key, fingerprint, counts)
+        found = self.state.pin(key, fingerprint, counts, load)
         if found is MISSING or found is UNSURE:
             return found
         data, stamp, is_hit = found
@@ -44,7 +44,7 @@ class ViewStore(Store):
         return value
 
     def peek(self, key: Any) -> Any:
-        return self.fetch_matching(key, self.fingerprint, False)
+        return self.fetch_matching(key, self.fingerprint, None, False)
 
     def fetcher(self) -> Callable[[Any], Any]:
         return partial(self.fetch_matching, fingerprint=self.fingerprint)

@@ -1,4 +1,4 @@
-"""The table of loads by memoized function or key pattern (engine/shm/src/caches/functions.rs)."""
+"""The table of loads by memoized function or loader (engine/shm/src/caches/functions.rs)."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -22,12 +22,12 @@ def read_functions(instance: str) -> list[Row]:
     except (OSError, ShmcacheError):
         return []
     rows = []
-    for name, (hits, waits, loads, load_us, tag) in found:
+    for name, (hits, waits, loads, load_us, tag), idle_ms in found:
         mean_s = load_us / 1e6 / max(1, loads)
         counts = {"hits": hits, "loads": loads, "waits": waits, "load_s": load_us / 1e6}
         text, times = (
             name.decode("utf-8", "backslashreplace"),
-            {"mean_load_s": mean_s, "saved_s": hits * mean_s},
+            {"mean_load_s": mean_s, "saved_s": hits * mean_s, "idle_s": idle_ms / 1000},
         )
         rows.append({"name": text or "(others)", "tag": f"{tag:012x}" if tag else None} | counts | times)
     return sorted(rows, key=lambda row: -row["saved_s"])

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import shmcache
-from shmcache import _engine
 from shmcache.observation.functions import described_command, described_key, read_functions
 from tests.support.instance import running_instance, wait_until
 
@@ -32,8 +31,9 @@ def counted(client, cache, hits, misses):
     assert [new - old for new, old in zip(totals(), before, strict=True)] == [hits, misses] * 2
 
 
-def row_of(instance, name):
-    return next((row for row in read_functions(instance.name) if row["name"].endswith(name)), None)
+def row_of(instance, prefix, function):
+    name = f"{prefix}{__name__}.{function.__qualname__}(*)"
+    return next((row for row in read_functions(instance.name) if row["name"] == name), {})
 
 
 def test_only_the_applications_reads_count(cache, client):
@@ -66,27 +66,44 @@ def test_the_commands_refuse_bad_arguments(client):
     for hits in (-1, 1 << 62, "many"):
         with pytest.raises(shmcache.errors.CommandFailed, match="a count must be"):
             client.execute_command("CACHECOUNT", "text", hits, 0, 0, 0, 0, 0)
+    with pytest.raises(shmcache.errors.CommandFailed, match="syntax"):
+        client.execute_command("CACHECOUNT", "text", 1, 0, 0, 0, 0, 0, "app.f(*)", "more")
 
 
-def test_memoized_functions_have_rows(make, client, instance, prefix):
+@pytest.mark.parametrize("options", [{}, {"key": "n:{number}"}, {"copy": False}, {"view": True}], ids=str)
+def test_memoized_functions_have_rows(cache, client, instance, prefix, options):
     def function(number):
         time.sleep(0.01)
-        return number
+        return bytes(number)
 
-    cache, function.__qualname__ = make(), f"f{prefix[:-1]}"
-    memoized = cache.memoize(function, ttl=60)
+    memoized = cache.memoize(function, ttl=60, **options)
     with counted(client, cache, 6, 3), cache.lock("l"), cache.semaphore("s", 1):
-        assert [memoized(number % 3) for number in range(9)] == [0, 1, 2] * 3
-    row = row_of(instance, f".{function.__qualname__}(*)")
+        assert [len(memoized(number % 3)) for number in range(9)] == [0, 1, 2] * 3
+    row = row_of(instance, prefix, function)
     assert (row["hits"], row["loads"], row["waits"]) == (6, 3, 0)
     assert row["mean_load_s"] >= 0.01 and row["saved_s"] == 6 * row["mean_load_s"]
     tag = f"{prefix}tag:{row['tag']}".encode()
     assert client.exists(tag) and described_key(tag, [row]) == f"tag of {row['name']}".encode()
 
 
+@pytest.mark.parametrize("make", ["shm", "tcp"], indirect=True)
+def test_loaders_have_the_hits_of_their_own_calls(cache, client, instance, prefix):
+    def load(*keys):
+        return keys[0] if keys else b"1"
+
+    with counted(client, cache, 6, 5):
+        for _ in range(2):
+            cache.get_or_compute("text", load)
+            cache.get_or_compute(("tuple", 1), load)
+            cache.get_or_compute("view", load, view=True)
+            cache.get_or_compute_many([1, 2], load, key="many:{}")
+        assert cache.get("text")
+    row = row_of(instance, prefix, load)
+    assert (row["hits"], row["loads"]) == (5, 5)
+
+
+@pytest.mark.parametrize("make", ["shm", "tcp"], indirect=True)
 def test_waiters_count_once(make, instance, prefix):
-    # A name with digits would count as an id.
-    name = "w" + prefix.translate(str.maketrans("0123456789:", "ghijklmnopq"))
     one, other, loading = make(), make(), threading.Event()
 
     def load():
@@ -94,46 +111,22 @@ def test_waiters_count_once(make, instance, prefix):
         wait_until(lambda: other.stats()["waits"])
 
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(one.get_or_compute, f"{name}:1", load)
-        assert loading.wait(30) and other.get_or_compute(f"{name}:1", pytest.fail) is None
-    wait_until(
-        lambda: (
-            [(row_of(instance, f"{name}:*") or {}).get(field) for field in ("hits", "loads", "waits")]
-            == [0, 1, 1]
-        )
-    )
+        pool.submit(one.get_or_compute, "key", load)
+        assert loading.wait(30) and other.get_or_compute("key", load) is None
+    wait_until(lambda: list(map(row_of(instance, prefix, load).get, ("hits", "loads", "waits"))) == [0, 1, 1])
 
 
-def test_many_hits_are_estimated(local, instance):
-    for name, share in (("often", 3), ("seldom", 1)):
-        local.get_or_compute(f"{name}:1", lambda share=share: share)
+def test_many_hits_are_estimated(local, instance, prefix):
+    def often():
+        return 3
+
+    def seldom():
+        return 1
+
     for number in range(2_000_000):
-        local.get("often:1" if number % 4 else "seldom:1")
-    found = [row_of(instance, f"{name}:*")["hits"] for name in ("often", "seldom")]
+        local.get_or_compute("key", often if number % 4 else seldom)
+    found = [row_of(instance, prefix, load)["hits"] for load in (often, seldom)]
     assert found == pytest.approx([1_500_000, 500_000], rel=0.2)
-
-
-@pytest.mark.parametrize(
-    ("key", "name"),
-    [
-        (b"shop:app.price('a:1', 2)", b"shop:app.price(*)"),
-        (b"app.f2#" + b"a" * 32, b"app.f2(*)"),
-        (b"app.f.<locals>.g.0123456789ab(1)~" + b"a" * 32, b"app.f.<locals>.g(*)"),
-        (b"user:17:cart", b"user:*:cart"),
-        (b"price:abc", b"price:*"),
-    ],
-)
-def test_the_row_of_a_key(key, name):
-    assert _engine.function_of(key) == name
-
-
-def test_keys_of_many_shapes_leave_room_for_functions():
-    with running_instance() as instance, shmcache.Cache(instance.url) as cache:
-        for number in range(1000):
-            cache.get_or_compute(f"{chr(0x4E00 + number)}:1", int)
-        cache.get_or_compute("app.f(1)", int)
-        rows = {row["name"]: row["loads"] for row in read_functions(instance.name)}
-    assert len(rows) <= 66 and sum(rows.values()) == 1001 and rows["app.f(*)"] == 1 and rows["(others)"]
 
 
 def test_a_slow_fill_shows_its_key_alone():

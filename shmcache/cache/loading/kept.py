@@ -44,7 +44,7 @@ class KeptResults:
         _tables.add(weakref.ref(self, _tables.discard))
         follow_cells()
 
-    def fetch_matching(self, key: str, fingerprint: bytes) -> Any:
+    def fetch_matching(self, key: str, fingerprint: bytes, load: object) -> Any:
         """As `State.fetch_matching`."""
         try:
             receipt, value = self.results[key]
@@ -52,21 +52,21 @@ class KeptResults:
         except KeyError:
             pass
         else:
-            if self._state.receipt(key, fingerprint, receipt) is receipt:
+            if self._state.receipt(key, fingerprint, receipt, load) is receipt:
                 return value
             # An old view must release its pin first, or the new one might exceed the limit and be a copy.
             del value
             self.results.pop(key, None)
-        return self._decode(key, fingerprint)
+        return self._decode(key, fingerprint, load)
 
-    def _decode(self, key: str, fingerprint: bytes) -> Any:
+    def _decode(self, key: str, fingerprint: bytes, load: object) -> Any:
         receipt = self._state.receipt(key, fingerprint, None)
         copies = self.views.large_copies if self.views else 0
-        value = self._source.fetch_matching(key, fingerprint)
+        value = self._source.fetch_matching(key, fingerprint, load)
         if type(receipt) is not Receipt or value is MISSING:
             return value
         if value is UNSURE:
-            value = self._accepted.fetch(key, fingerprint)
+            value = self._accepted.fetch(key, fingerprint, load)
         # The key had this version before and after the read, so the value has it too.
         if value is not UNSURE and receipt.is_valid():
             self.results[key] = receipt, value

@@ -111,21 +111,23 @@ async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any],
         entry = await store.look_at(key, store.fetcher()(key))
     elif entry.is_rival:
         store.state.count(name, misses=1)
+    if fetched is not MISSING and entry.is_usable():
+        store.state.credit(load, 1)
     if rules.stale_ms and entry.is_usable(rules.stale_ms):
         if entry.is_usable() or (detached := _for_background(load, rules)) is None:
-            return (await _Call(store, hand_over if hands_over else loader, rules).refreshed({name: entry}))[name]
+            return (await _Call(store, hand_over if hands_over else loader, rules, load).refreshed({name: entry}))[name]
         loader = _loader_of(store, detached)
-    if entry.value is not MISSING and (usable := _Call(store, loader, rules).usable({name: entry})):
+    if entry.value is not MISSING and (usable := _Call(store, loader, rules, load).usable({name: entry})):
         return usable[name]
     if _log.isEnabledFor(logging.DEBUG):
         _log.debug("shmcache: miss of %r: %s", key, "caching is disabled" if store.state.is_disabled else entry.miss_reason)
-    return await _Call(store, hand_over if hands_over else loader, rules).one(name, entry)
+    return await _Call(store, hand_over if hands_over else loader, rules, load).one(name, entry)
 
 
 async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rules) -> Any:
     """Load anew. Others read the old value meanwhile."""
     name = store.state.name(key)
-    call = _Call(store, _loader_of(store, load), rules)
+    call = _Call(store, _loader_of(store, load), rules, load)
     try:
         return await call.anew(name)
     except UNREACHED as error:
@@ -168,22 +170,25 @@ async def compute_many(
     entries = dict(zip(by_name, await store.look(keys, list(map(store.fetcher(), keys))), strict=True))
     if rules.stale_ms and (all(map(Entry.is_usable, entries.values())) or refreshes_inline(rules.background, load_many)):
         rules = replace(rules, background=False)
-        values = await _Call(store, loader, rules).refreshed({name: one for name, one in entries.items() if one.is_usable(rules.stale_ms)})
+        values = await _Call(store, loader, rules, load_many).refreshed({name: one for name, one in entries.items() if one.is_usable(rules.stale_ms)})
     else:
-        values = _Call(store, loader, rules).usable(entries)
+        values = _Call(store, loader, rules, load_many).usable(entries)
+    if hits := sum(map(Entry.is_usable, entries.values())) if rules.stale_ms else len(values):
+        store.state.credit(load_many, hits)
     missing = [(name, entry) for name, entry in entries.items() if name not in values]
     # More leases at once would push each other, and those of other callers, out of the server's table.
     for at in range(0, len(missing), CACHE_BATCH_KEYS):
-        await _Call(store, loader, rules).many(dict(missing[at : at + CACHE_BATCH_KEYS]), values)
+        await _Call(store, loader, rules, load_many).many(dict(missing[at : at + CACHE_BATCH_KEYS]), values)
     return {argument: values[name] for argument, name in name_of.items()}
 
 
 class _Call:
     """One caller's way to its values."""
 
-    def __init__(self, store: Store, loader: Loader, rules: Rules) -> None:
+    def __init__(self, store: Store, loader: Loader, rules: Rules, function: object) -> None:
+        """`function`: the application's callable behind `loader`, for the table of functions."""
         self._store, self._driver, self._state = store, store.driver, store.state
-        self._loader, self._rules = loader, rules
+        self._loader, self._rules, self._function = loader, rules, function
         self._began = self._waits_since = time.monotonic()
         self._failure: Failure | None = None
         """Of its own load."""
@@ -200,7 +205,7 @@ class _Call:
         if self._rules.background is False:
             return values
         if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
-            _Call(self._store, self._loader, self._rules)._refresh(claimed)
+            _Call(self._store, self._loader, self._rules, self._function)._refresh(claimed)
         return values
 
     async def refreshed(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
@@ -293,7 +298,7 @@ class _Call:
                     flight.end(outcome._replace(failure=self._failure) if self._failure else outcome)
             if not (left_ms := self._left_ms(name)):
                 return (await self._load_alone([name]))[name].value
-            self._state.count(name, waits=1)
+            self._count_wait()
             if ended := flight.join():
                 await self._driver.join(ended, min(left_ms, self._rules.load_timeout_ms) / 1000)
             flights.remove(flight_name, flight)
@@ -325,7 +330,8 @@ class _Call:
                 if word == HIT:
                     entry = await self._store.filled(name, *rest)
                 elif word == BUSY and (time.monotonic() - asked_at) * 2000 >= wait_ms:
-                    self._state.count(name, waits=int(not has_waited))
+                    if not has_waited:
+                        self._count_wait()
                     has_waited = True
                 elif word == FAILED and not takes_others:
                     await self._driver.join(Future(), REFRESH_REST_MS / 1000)
@@ -351,6 +357,10 @@ class _Call:
         if replaces and name in self._unstored:
             await self._store.discard(name, None)
         return outcome
+
+    def _count_wait(self) -> None:
+        self._state.counts["waits"] += 1
+        self._state.count_function(self._function, (0, 1, 0, 0, 0))
 
     def _left_ms(self, name: bytes) -> int:
         """How much longer the caller waits. At 0 it loads, but stores nothing: only a lease notices a deletion."""
@@ -385,7 +395,7 @@ class _Call:
             under_way.clear()
             _loading.set(outer)
             load_us, tag = abs(int((time.monotonic() - began) * 1e6)), self._rules.function_tag
-            self._state.report(names[0], (0, 0, 0, len(names), load_us, int(tag[-12:], 16) if tag else 0))
+            self._state.count_function(self._function, (0, 0, len(names), load_us, int(tag[-12:], 16) if tag else 0))
 
     async def _generations(self, name: bytes) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""

@@ -7,55 +7,83 @@ import time
 import weakref
 from collections import defaultdict, deque
 from collections.abc import Iterator
+from typing import TypeVar
 
-from ..._engine import function_of
 from ...client.blocking import Client
-from ...errors import ShmcacheError
-from ...limits import CACHE_REPORT_CALLS_MAX, CACHE_REPORT_ROWS_MAX, CACHE_REPORT_S, CACHE_REPORT_TIMEOUT_S
+from ...errors import ResponseError, ShmcacheError
+from ...limits import (
+    CACHE_RECHECK_S,
+    CACHE_REPORT_CALLS_MAX,
+    CACHE_REPORT_ROWS_MAX,
+    CACHE_REPORT_S,
+    CACHE_REPORT_TIMEOUT_S,
+)
 from ..background import Command, Renewal, Renewals
 from ..outages.outage import Outage
 from ..replica_sets.acks import without_ack
+from .rows import row_name
 
-Counts = tuple[int, int, int, int, int, int]
-"""The numbers of CACHECOUNT. The last is a function's tag."""
+Counts = tuple[int, int, int, int, int]
+"""A function's hits, waits, loads, microseconds of loading and tag."""
+_Item = TypeVar("_Item")
+
+
+def _drained(items: deque[_Item]) -> Iterator[_Item]:
+    """Other threads may add and take items meanwhile."""
+    with contextlib.suppress(IndexError):
+        for _ in range(len(items)):
+            yield items.popleft()
 
 
 class Reports:
     """A thread sends the counts shortly after the first one. Those that cannot be sent are dropped."""
 
-    def __init__(self, client: Client, outage: Outage) -> None:
-        self._client, self._outage = client, outage
+    def __init__(self, client: Client, outage: Outage, prefix: bytes) -> None:
+        self._client, self._outage, self._prefix = client, outage, prefix
+        self._key = prefix
+        """The latest key that was read. It chooses the shard."""
+        self._rows_refused_until = 0.0
+        """A server of 0.3.0 refuses the name of a function."""
         self.unwanted_until = 0.0
         """Until then the server counts the cache's reads by itself."""
         self.begin_process()
         _all_reports.add(weakref.ref(self, _all_reports.discard))
 
     def begin_process(self) -> None:
+        self._reads: deque[tuple[int, int]] = deque(maxlen=CACHE_REPORT_CALLS_MAX)
         self._counts: deque[tuple[bytes, Counts]] = deque(maxlen=CACHE_REPORT_CALLS_MAX)
         self._is_due = False
         self._timer, self._tick = Renewals(self._send), Renewal((), CACHE_REPORT_S, 0)
 
-    def add(self, name: bytes, counts: Counts) -> None:
-        self._counts.append((name, counts))
+    def count(self, name: bytes, hits: int, misses: int) -> None:
+        self._key = name
+        self._reads.append((hits, misses))
         if not self._is_due:
-            self._is_due = True
-            self._timer.add(self._tick)
+            self._schedule()
+
+    def count_function(self, row: bytes, counts: Counts) -> None:
+        self._counts.append((row, counts))
+        if not self._is_due:
+            self._schedule()
+
+    def credit(self, load: object, hits: int) -> None:
+        self.count_function(row_name(self._prefix, load), (hits, 0, 0, 0, 0))
+
+    def _schedule(self) -> None:
+        self._is_due = True
+        self._timer.add(self._tick)
 
     def _take(self) -> Iterator[Command]:
-        """A command for each function. Its latest key chooses the shard."""
-        names: dict[bytes, bytes] = {}
+        """A command for the hits and misses, and one for each function."""
+        if reads := list(_drained(self._reads)):
+            yield "CACHECOUNT", self._key, *map(sum, zip(*reads, strict=True)), 0, 0, 0, 0
         rows: defaultdict[bytes, list[Counts]] = defaultdict(list)
-        with contextlib.suppress(IndexError):
-            for _ in range(len(self._counts)):
-                name, counts = self._counts.popleft()
-                function = function_of(name)
-                if len(rows) >= CACHE_REPORT_ROWS_MAX and function not in rows and not any(counts[2:]):
-                    function = name = b""
-                names[function] = name
-                rows[function].append(counts)
-        for function, row in rows.items():
-            *numbers, tags = zip(*row, strict=True)
-            yield "CACHECOUNT", names[function], *map(sum, numbers), max(tags)
+        for row, counts in _drained(self._counts):
+            rows[row if row in rows or len(rows) < CACHE_REPORT_ROWS_MAX else b""].append(counts)
+        if time.monotonic() >= self._rows_refused_until:
+            for row, calls in rows.items():
+                hits, *numbers, tags = zip(*calls, strict=True)
+                yield "CACHECOUNT", self._key, sum(hits), 0, *map(sum, numbers), max(tags), row
 
     def _send(self, _: object = None) -> tuple[()]:
         self._is_due = False
@@ -65,7 +93,9 @@ class Reports:
                 pipeline = without_ack(self._client).pipeline()
                 for command in commands:
                     pipeline._run(command)
-                pipeline.execute(raise_on_error=False, timeout=CACHE_REPORT_TIMEOUT_S)
+                last = pipeline.execute(raise_on_error=False, timeout=CACHE_REPORT_TIMEOUT_S)[-1]
+                if isinstance(last, ResponseError) and last.code == "ERR":
+                    self._rows_refused_until = time.monotonic() + CACHE_RECHECK_S
         return ()
 
     def flush(self) -> None:

@@ -44,7 +44,7 @@ class Accepted:
             self._results.clear()
         self._results[name, fingerprint] = stored, stamp
 
-    def fetch(self, key: str, fingerprint: bytes) -> Any:
+    def fetch(self, key: str, fingerprint: bytes, load: object) -> Any:
         """The result from shared memory, or UNSURE."""
         state = self._state
         if not self._results or not (found := self._results.get((name := state.name(key), fingerprint))):
@@ -57,6 +57,7 @@ class Accepted:
         if state.local_stamp(name) != stamp:
             return UNSURE
         state.count(name, hits=1)
+        state.credit(load, 1)
         return value
 
 

@@ -79,7 +79,7 @@ FAMILIES: Final = tuple(
         *_of(
             "function",
             "counter",
-            ("function_hits", "hits", "Hits of a memoized function or key pattern since its first load. Above 2,000 hits a second in a process, it is estimated from samples"),
+            ("function_hits", "hits", "Hits of a memoized function or loader. Above 2,000 hits a second in a process, it is estimated from samples"),
             ("function_loads", "loads", "Loads, including those that failed"),
             ("function_waits", "waits", "Callers that waited for another caller's load instead of loading"),
             ("function_load_seconds", "load_s", "Time taken by the loads"),
@@ -344,7 +344,9 @@ def _scopes(figures: Figures) -> Iterator[tuple[str, dict[str, str], dict[str, A
     for number, found in figures.shards.items():
         yield "shard", {"shard": str(number)}, found
     for row in functions_in(figures.shards.values()):
-        yield "function", {"function": row["name"]}, row
+        # During a rolling restart, worker 0 may still run 0.3.0. Its rows lack this field, and may be named after keys.
+        if "idle_s" in row:
+            yield "function", {"function": row["name"]}, row
     if figures.router:
         yield "router", {}, figures.router
     if figures.hub:

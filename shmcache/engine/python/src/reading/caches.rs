@@ -5,7 +5,7 @@ use crate::convert::borrow_fd;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
-use shm::caches::functions::row_name;
+use shm::caches::functions::Counts;
 use shm::caches::invalidations::{present_stamp, Kind};
 use shm::caches::{Caches, BYTES, FIXED_BYTES};
 use shm::layout::header;
@@ -79,17 +79,12 @@ fn has_marks(fd: i32) -> PyResult<bool> {
 }
 
 #[pyfunction]
-fn function_rows(py: Python<'_>, fd: i32) -> PyResult<Vec<(Bound<'_, PyBytes>, [u64; 5])>> {
+fn function_rows(py: Python<'_>, fd: i32) -> PyResult<Vec<(Bound<'_, PyBytes>, Counts, u64)>> {
     let rows = Caches::open(borrow_fd(&fd)?)?.rows();
     Ok(rows
         .into_iter()
-        .map(|(name, counts)| (PyBytes::new(py, &name), counts))
+        .map(|(name, counts, idle_ms)| (PyBytes::new(py, &name), counts, idle_ms))
         .collect())
-}
-
-#[pyfunction]
-fn function_of<'py>(py: Python<'py>, key: &[u8]) -> Bound<'py, PyBytes> {
-    PyBytes::new(py, &row_name(key))
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
@@ -98,6 +93,5 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(mark_keys, module)?)?;
     module.add_function(wrap_pyfunction!(mark_pattern, module)?)?;
     module.add_function(wrap_pyfunction!(has_marks, module)?)?;
-    module.add_function(wrap_pyfunction!(function_rows, module)?)?;
-    module.add_function(wrap_pyfunction!(function_of, module)?)
+    module.add_function(wrap_pyfunction!(function_rows, module)?)
 }

@@ -9,7 +9,6 @@ use crate::values::envelopes::plain_value;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
 use pyo3::IntoPyObjectExt;
-use shm::caches::functions::Counts;
 use shm::clock::monotonic_coarse_us;
 use shm::envelope::{self, Envelope, Fingerprint};
 use shm::layout::Kind;
@@ -24,6 +23,8 @@ use std::sync::Arc;
 
 /// A key behind its cache's prefix.
 type Name = SmallVec<[u8; 128]>;
+/// The memoized function or loader for whose row a hit counts.
+type Loader<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
 /// Values up to this size are copied to the stack first, larger ones into a `bytes` object.
 const SMALL_BYTES: usize = 512;
 /// From this size on, a value is read as a file.
@@ -44,6 +45,7 @@ struct Cache {
 /// Chooses the hits that go into the table of functions: all of them at low rates, and at least one in `WEIGHT_MAX`.
 #[derive(Default)]
 struct Draws {
+    hits: AtomicU64,
     /// The number of the next chosen hit, and for how many hits it stands, as a power of two.
     next: AtomicU64,
     weight_bits: AtomicU64,
@@ -81,6 +83,7 @@ struct Attached {
     /// Decodes large values, and all that is neither bytes, text nor msgpack.
     decode: Py<PyAny>,
     table_in: Py<PyAny>,
+    row_name: Py<PyAny>,
 }
 
 /// The first eight bytes of a value, which may begin inside a word.
@@ -199,7 +202,7 @@ impl PyFetcher {
 
     /// None: it is not a plain hit or miss.
     #[inline(always)]
-    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool) -> PyResult<Option<Bound<'py, PyAny>>> {
+    fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (py, mut name) = (key.py(), Name::new());
         let (Some(Attached { viewers, decode, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
             return Ok(None);
@@ -227,7 +230,7 @@ impl PyFetcher {
             Ok(Some((true, FILE_BYTES.., _))) => {
                 let file = PyValueFile::new(viewers.reader.clone_ref(py), &name, version.expect("the lookup has set it"));
                 let value = decode_file(decode.bind(py), &name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
-                return Ok(value.inspect(|_| self.count_hit(reader, &shard, &name, counts)));
+                return self.count_hit(&shard, counts && value.is_some(), load).map(|()| value);
             }
             Ok(Some((true, length, large))) => (length, large?),
             Ok(None) => {
@@ -252,7 +255,7 @@ impl PyFetcher {
                 }
             },
         };
-        self.count_hit(reader, &shard, &name, counts);
+        self.count_hit(&shard, counts, load)?;
         Ok(Some(value))
     }
 
@@ -287,10 +290,10 @@ impl PyFetcher {
             envelope::ARROW => Some(table_in.bind(py).call1((payload,))?),
             _ => wrap(&payload, &envelope)?,
         };
-        Ok(value.inspect(|_| self.count_hit(reader, &shard, &name, true)))
+        self.count_hit(&shard, value.is_some(), None).map(|()| value)
     }
 
-    fn find_pinned<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool) -> PyResult<Option<Bound<'py, PyAny>>> {
+    fn find_pinned<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (py, mut name) = (key.py(), Name::new());
         let (Some(Attached { viewers, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
             return Ok(None);
@@ -307,38 +310,40 @@ impl PyFetcher {
         };
         let ((envelope, _), stamp) = (Envelope::read(&start[..found.envelope_bytes]).unwrap_or_default(), found.stamp);
         let is_hit = self.accepts(reader, &envelope, expected, has_marks.then_some((&name, stamp)));
-        self.count_hit(reader, &shard, &name, counts && is_hit);
+        self.count_hit(&shard, counts && is_hit, load)?;
         (PyMemoryView::from(&found.buffer(py, 0)?)?, stamp, is_hit).into_bound_py_any(py).map(Some)
     }
 
-    fn find_receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &Fingerprint, known: Option<&Bound<'py, PyReceipt>>) -> Option<PyResult<Bound<'py, PyAny>>> {
+    fn find_receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &Fingerprint, known: Option<&Bound<'py, PyReceipt>>, load: Loader) -> Option<PyResult<Bound<'py, PyAny>>> {
         let (viewers, mut name) = (&self.attached.as_ref()?.viewers, Name::new());
         if let Some(known) = known {
             let (reader, receipt) = (viewers.reader.get(), known.get());
-            self.count_hit(reader, receipt.confirm::<true>(reader, fingerprint)?.shard, &receipt.name, true);
-            return Some(Ok(known.clone().into_any()));
+            let shard = receipt.confirm::<true>(reader, fingerprint)?.shard;
+            return Some(self.count_hit(shard, true, load).map(|()| known.clone().into_any()));
         }
         self.name(key, &mut name)?;
         Some(PyReceipt::of(viewers, &name, *fingerprint)?.into_bound_py_any(key.py()))
     }
 
     #[inline]
-    fn count_hit(&self, reader: &PyReader, shard: &ShardReader, name: &[u8], counts: bool) {
-        if counts {
-            shard.count(true);
-            // The interpreter's lock is held: no atomic addition is needed.
-            let hits = self.cache.hits.load(Relaxed) + 1;
-            self.cache.hits.store(hits, Relaxed);
-            if hits >= self.cache.draws.next.load(Relaxed) {
-                self.draw(reader, shard, name, hits);
-            }
+    fn count_hit(&self, shard: &ShardReader, counts: bool, load: Loader) -> PyResult<()> {
+        if !counts {
+            return Ok(());
         }
+        shard.count(true);
+        // The interpreter's lock is held: no atomic addition is needed.
+        self.cache.hits.store(self.cache.hits.load(Relaxed) + 1, Relaxed);
+        load.map_or(Ok(()), |load| self.credit(load, 1))
     }
 
     #[cold]
-    fn draw(&self, reader: &PyReader, shard: &ShardReader, name: &[u8], hits: u64) {
-        let hits = self.cache.draws.take(hits, shard.random());
-        reader.caches.iter().for_each(|caches| caches.count(name, Counts { hits, ..Counts::default() }));
+    fn draw(&self, load: &Bound<PyAny>, hits: u64, number: u64) -> PyResult<()> {
+        let Some(Attached { viewers, row_name, .. }) = &self.attached else { return Ok(()) };
+        let reader = viewers.reader.get();
+        let weight = self.cache.draws.take(number, reader.shards[0].random());
+        let row = row_name.bind(load.py()).call1((load,))?;
+        reader.count_function(row.extract()?, [hits.saturating_mul(weight), 0, 0, 0, 0]);
+        Ok(())
     }
 
     #[inline]
@@ -372,32 +377,32 @@ impl PyFetcher {
         }
     }
 
-    fn attached(&self, reader: Py<PyReader>, decode: Py<PyAny>, table_in: Py<PyAny>, region_paths: Vec<(PathBuf, PathBuf)>) -> PyFetcher {
+    fn attached(&self, reader: Py<PyReader>, decode: Py<PyAny>, table_in: Py<PyAny>, row_name: Py<PyAny>, region_paths: Vec<(PathBuf, PathBuf)>) -> PyFetcher {
         let viewers = Viewers::new(reader, region_paths);
         PyFetcher {
             cache: self.cache.clone(),
-            attached: Some(Attached { viewers, decode, table_in }),
+            attached: Some(Attached { viewers, decode, table_in, row_name }),
         }
     }
 
-    #[pyo3(signature = (key, /))]
-    fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find(key, None, true))
+    #[pyo3(signature = (key, load = None, /))]
+    fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, load: Loader) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find(key, None, true, load))
     }
 
-    #[pyo3(signature = (key, fingerprint, /))]
-    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8]) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?), true))
+    #[pyo3(signature = (key, fingerprint, load = None, /))]
+    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8], load: Loader) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find(key, Some(fingerprint.try_into()?), true, load))
     }
 
     #[pyo3(signature = (key, fingerprint, /))]
     fn peek<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find(key, fingerprint.map(TryInto::try_into).transpose()?, false))
+        self.or_unsure(py, self.find(key, fingerprint.map(TryInto::try_into).transpose()?, false, None))
     }
 
-    #[pyo3(signature = (key, fingerprint, known, /))]
-    fn receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &[u8], known: Option<&Bound<'py, PyReceipt>>) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(key.py(), self.find_receipt(key, fingerprint.try_into()?, known).transpose())
+    #[pyo3(signature = (key, fingerprint, known, load = None, /))]
+    fn receipt<'py>(&self, key: &Bound<'py, PyAny>, fingerprint: &[u8], known: Option<&Bound<'py, PyReceipt>>, load: Loader) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(key.py(), self.find_receipt(key, fingerprint.try_into()?, known, load).transpose())
     }
 
     #[pyo3(signature = (key, /))]
@@ -405,9 +410,21 @@ impl PyFetcher {
         self.or_unsure(py, self.find_view(key))
     }
 
-    #[pyo3(signature = (key, fingerprint, counts = false, /))]
-    fn pin<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>, counts: bool) -> PyResult<Bound<'py, PyAny>> {
-        self.or_unsure(py, self.find_pinned(key, fingerprint.map(TryInto::try_into).transpose()?, counts))
+    #[pyo3(signature = (key, fingerprint, counts = false, load = None, /))]
+    fn pin<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: Option<&[u8]>, counts: bool, load: Loader) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(py, self.find_pinned(key, fingerprint.map(TryInto::try_into).transpose()?, counts, load))
+    }
+
+    #[inline]
+    #[pyo3(signature = (load, hits, /))]
+    fn credit(&self, load: &Bound<PyAny>, hits: u64) -> PyResult<()> {
+        let draws = &self.cache.draws;
+        let number = draws.hits.load(Relaxed) + 1;
+        draws.hits.store(number, Relaxed);
+        if number < draws.next.load(Relaxed) {
+            return Ok(());
+        }
+        self.draw(load, hits, number)
     }
 
     #[getter]

@@ -86,13 +86,13 @@ impl PyNearTable {
         PyNearTable { table, unsure }
     }
 
-    #[pyo3(signature = (key, /))]
-    fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    #[pyo3(signature = (key, _load = None, /))]
+    fn fetch<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, _load: Option<&Bound<PyAny>>) -> PyResult<Bound<'py, PyAny>> {
         self.value(py, self.find(key, None))
     }
 
-    #[pyo3(signature = (key, fingerprint, /))]
-    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+    #[pyo3(signature = (key, fingerprint, _load = None, /))]
+    fn fetch_matching<'py>(&self, py: Python<'py>, key: &Bound<'py, PyAny>, fingerprint: &[u8], _load: Option<&Bound<PyAny>>) -> PyResult<Bound<'py, PyAny>> {
         self.value(py, self.find(key, Some(fingerprint.try_into()?)))
     }
 

@@ -213,12 +213,16 @@ impl PyReader {
         self.caches.as_ref().is_some_and(|caches| caches.hides(key, stamp, std::iter::empty()))
     }
 
-    #[pyo3(signature = (key, counts, /))]
-    fn count(&self, key: &[u8], counts: [u64; 6]) {
-        let (shard, counts) = (self.shard_of(key), Counts::from(counts));
-        shard.count_many(true, counts.hits);
-        shard.count_many(false, counts.misses);
-        self.caches.iter().for_each(|caches| caches.count(key, counts));
+    #[pyo3(signature = (key, hits, misses, /))]
+    fn count(&self, key: &[u8], hits: u64, misses: u64) {
+        let shard = self.shard_of(key);
+        shard.count_many(true, hits);
+        shard.count_many(false, misses);
+    }
+
+    #[pyo3(signature = (row, counts, /))]
+    pub(super) fn count_function(&self, row: &[u8], counts: Counts) {
+        self.caches.iter().for_each(|caches| caches.count(row, counts));
     }
 
     #[pyo3(signature = (key, /))]

@@ -12,7 +12,6 @@ use protocol::reply::Sink;
 use protocol::table::{Command, Spec};
 use protocol::{Args, Fail, Refused};
 use reads::view::expect_string;
-use shm::caches::functions::Counts;
 use shm::clock::next_stamp;
 use shm::layout::{Kind, MAX_KEY_BYTES};
 use std::ops::RangeInclusive;
@@ -56,7 +55,13 @@ pub fn count(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), 
     for (at, (text, most)) in args[2..].iter().zip([COUNT_MAX, COUNT_MAX, COUNT_MAX, COUNT_MAX, 1 << 48, 1 << 48]).enumerate() {
         numbers[at] = number(text, "a count", 0..=most)?;
     }
-    owner.count_for_cache(args[1], Counts::from(numbers));
+    let [hits, misses, waits, loads, load_us, tag] = numbers;
+    match args[8..] {
+        // Clients of 0.3.0 send their loads in this form too. Only the key could name their row, so they get none.
+        [] => owner.count_for_cache(hits, misses),
+        [function] => owner.count_function(function, [hits, waits, loads, load_us, tag]),
+        _ => return Err(Fail::syntax()),
+    }
     out.ok();
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! A part of a large collection counts where the walk meets it, so a sample need not contain the collection's root.
 //! Parts carry only an id; the owner tells the key.
 
-pub(crate) mod shapes;
+mod shapes;
 
 use super::walk::{KeyBuffer, Sight, Visitor};
 use super::{ShardReader, Unread};

@@ -26,7 +26,7 @@ fn pieces(name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 /// Where `module.function` begins and ends in a key of `Cache.memoize`.
-pub fn function_in(name: &[u8]) -> Option<(usize, usize)> {
+fn function_in(name: &[u8]) -> Option<(usize, usize)> {
     let end = if name.ends_with(b")") {
         name.iter().position(|&byte| byte == b'(')?
     } else {
@@ -54,7 +54,7 @@ fn before_id(piece: &[u8]) -> Option<&[u8]> {
     Some(&piece[..end])
 }
 
-pub fn write_shape(name: &[u8], out: &mut Vec<u8>) {
+fn write_shape(name: &[u8], out: &mut Vec<u8>) {
     let (start, end) = function_in(name).unwrap_or((name.len(), name.len()));
     let mut at = 0;
     for (number, (piece, separator)) in pieces(&name[..end]).enumerate() {

@@ -45,10 +45,13 @@ impl Owner {
     }
 
     /// A router has made these reads in shared memory, so they count as local ones.
-    pub(crate) fn count_for_cache(&self, key: &[u8], counts: Counts) {
-        self.hints.count(hints::COMMON_PLACE, hints::CLIENT_HITS, counts.hits);
-        self.hints.count(hints::COMMON_PLACE, hints::CLIENT_MISSES, counts.misses);
-        self.caches().inspect(|caches| caches.count(key, counts));
+    pub(crate) fn count_for_cache(&self, hits: u64, misses: u64) {
+        self.hints.count(hints::COMMON_PLACE, hints::CLIENT_HITS, hits);
+        self.hints.count(hints::COMMON_PLACE, hints::CLIENT_MISSES, misses);
+    }
+
+    pub(crate) fn count_function(&self, row: &[u8], counts: Counts) {
+        self.caches().inspect(|caches| caches.count(row, counts));
     }
 
     /// Before a key's version with this stamp is logged. `value` is None if only the TTL changes.
