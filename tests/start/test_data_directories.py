@@ -139,3 +139,15 @@ os.environ["SHMCACHE_DATA_DIR"] = "a"
 serve()
 assert instance(shmcache.Cache()) == "default"
 """)
+
+
+def test_no_outdated_hit_after_a_restart_without_the_directory(projects):
+    projects("""
+a = shmcache.Cache(data_dir="a")
+a.set("k", "old")
+assert a.get("k") == "old"
+kill(a)
+run("Cache().set('other', 1)")
+run("Cache(data_dir='a').set('k', 'new')")
+assert a.get("k") == "new"
+""")
