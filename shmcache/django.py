@@ -136,11 +136,14 @@ class Cache(RedisExtras):
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         """Return the value or store `default`. If many callers miss at once, only one calls `default`."""
-        if not callable(default) or (ttl := self.get_backend_timeout(timeout)) == 0:
+        if not callable(default):
             return super().get_or_set(key, default, timeout, version)
         # Tracers wrap `get`.
         if (value := self.get(key, self._missing_key, version=version)) is not self._missing_key:
+            self._cache._state.credit(default, 1)
             return value
+        if (ttl := self.get_backend_timeout(timeout)) == 0:
+            return super().get_or_set(key, default, timeout, version)
         return self._load(key, default, timeout, version, ttl)
 
     def _load(self, key: Any, default: Any, timeout: Any, version: int | None, ttl: float | None) -> Any:
@@ -151,6 +154,8 @@ class Cache(RedisExtras):
             has_loaded = True
             return default()
 
+        # The table of functions names its row after `default`.
+        load.__wrapped__ = default  # type: ignore[attr-defined]
         try:
             value = self._cache.load_missing(name, load, ttl)
         except (LoadFailed, CacheTimeout):

@@ -1213,7 +1213,7 @@ CACHE_REPORT_TIMEOUT_S: Final = 1.0
 CACHE_REPORT_CALLS_MAX: Final = 100_000
 """Calls whose counts wait to be sent. Beyond them the oldest are dropped."""
 CACHE_REPORT_ROWS_MAX: Final = 256
-"""Key patterns in one report. The hits and misses of further ones count only in the totals."""
+"""Functions in one report. Further ones count in the row of all others."""
 OUTAGE_PROBE_S: Final = 0.05
 OUTAGE_PROBE_TIMEOUT_S: Final = 1.0
 """After a call has timed out, the other shards count as down unless they answer within this time."""

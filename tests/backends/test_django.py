@@ -18,7 +18,8 @@ from django.views.decorators.cache import cache_page
 
 from shmcache.django import Cache, _shared
 from shmcache.errors import InstanceNotFound
-from tests.support.instance import wait_until
+from tests.metrics.test_labels import USER, functions, profile
+from tests.support.instance import running_instance, wait_until
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -54,6 +55,14 @@ def test_a_site_keeps_sessions_and_pages(url):
         assert [browser.get("/page").content for browser in (one, other)] == [b"1", b"1"]
         caches["default"].clear()
         assert one.get("/page").content == b"2"
+
+
+def test_metrics_name_the_loader_of_get_or_set():
+    with running_instance(metrics="127.0.0.1:0") as instance:
+        cache = Cache(instance.url, {"KEY_PREFIX": "shop", "KEY_FUNCTION": lambda key, prefix, version: f"{version}.{key}(1)"})
+        assert [cache.get_or_set(USER, profile, version=USER) for _ in range(3)] == [USER] * 3
+        _shared.popitem()[1].close()
+        assert [functions(instance, metric) for metric in ("loads", "hits")] == [{"django:shop:profile(*)": count} for count in (1, 2)]
 
 
 @pytest.mark.parametrize("fails", [False, True])
