@@ -3,7 +3,7 @@
 import os
 import sys
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any, NoReturn
 
 from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH
@@ -18,14 +18,12 @@ from .cache.state import MISSING, UNSURE
 from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
 from .client.transport.turns import end_turn, is_turn_over
-from .django_extras import RedisExtras, tolerant
+from .django_extras import RedisExtras, cache_arguments, tolerant
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 
 __all__ = ["Cache"]
 
-_OWN_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY", "IGNORE_EXCEPTIONS")
-"""No arguments of `Cache`. Every backend accepts the first two, which have no effect here: the server evicts."""
 _shared: dict[str, BackendCache] = {}
 """By settings. Django makes a backend for each thread, and under ASGI for each request."""
 
@@ -77,7 +75,7 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
         arguments: dict[str, Any] = {
             "prefix": namespace("django", key_prefix, location, _home()),
             "pickle": seal_keys(secrets),
-            **{name.lower(): value for name, value in options.items() if name not in _OWN_OPTIONS},
+            **cache_arguments(options),
         }
         try:
             url = location or None
@@ -86,7 +84,8 @@ def _cache_of(location: Any, key_prefix: str, options: Mapping[str, Any], is_in_
                 url, arguments["ack"] = in_memory(address_of(url)), None
             _shared.setdefault(identity, BackendCache(url, **arguments))
         except (ConfigError, TypeError) as error:
-            raise ImproperlyConfigured(f"shmcache: {error}") from error
+            remedy = ". Remove or correct them in OPTIONS" if isinstance(error, TypeError) else ""
+            raise ImproperlyConfigured(f"shmcache: {error}{remedy}") from error
     return _shared[identity]
 
 
@@ -167,11 +166,15 @@ class Cache(RedisExtras):
         # Another caller's load has failed. Views expect the exception of their own function, such as Http404.
         return super().get_or_set(key, default, timeout, version)
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False) -> bool:
-        """As in django-redis, return whether the value was stored. With `nx`, it replaces no value."""
-        if nx:
-            return self.add(key, value, timeout, version)
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False, xx: bool = False) -> bool:
+        """As in django-redis, return whether the value was stored. With `nx` the key must be missing, and with `xx` present."""
+        if nx or xx:
+            return self.add(key, value, timeout, version) if nx else self._replace(key, value, timeout, version)
         return self._cache.store_one(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
+
+    @tolerant
+    def _replace(self, key: Any, value: Any, timeout: Any, version: int | None) -> bool:
+        return self._cache.replace(self.make_and_validate_key(key, version), value, self.get_backend_timeout(timeout))
 
     def set_many(self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
         """Store the values and return the keys that were not stored."""
@@ -197,11 +200,23 @@ class Cache(RedisExtras):
             return cache.incr(name, delta, ttl=None)
         # Reads miss while caching is disabled, but counters go on.
         if cache.reread(name, MISSING) is MISSING and not (cache._state.is_disabled and cache.ttl(name) is not None):
-            if self._ignores_exceptions:
-                cache._state.outage.check(cache._state.name(name))
-            raise ValueError(f"Key '{key}' not found")
+            self._raise_missing(key, name)
         # If the counter ends just now, ttl=0 keeps it from coming back without a timeout.
         return cache.incr(name, delta, ttl=0)
+
+    @tolerant
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """As in django-redis, the value keeps its TTL."""
+        version = self.version if version is None else version
+        name = self.make_and_validate_key(key, version)
+        if not self._cache.rename(name, self.make_and_validate_key(key, version + delta)):
+            self._raise_missing(key, name)
+        return version + delta
+
+    def _raise_missing(self, key: Any, name: str) -> NoReturn:
+        if self._ignores_exceptions:
+            self._cache._state.outage.check(self._cache._state.name(name))
+        raise ValueError(f"Key '{key}' not found")
 
     @tolerant
     def delete(self, key: Any, version: int | None = None) -> bool:
@@ -253,6 +268,9 @@ class Cache(RedisExtras):
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        return await sync_to_async(self.incr_version)(key, delta, version)
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         await sync_to_async(self.delete_many)(keys, version)

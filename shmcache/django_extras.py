@@ -5,20 +5,92 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, cast
 
 from django.conf import settings
-from django.core.cache.backends.base import BaseCache
+from django.core.cache.backends.base import BaseCache, get_key_func
+from django.core.exceptions import ImproperlyConfigured
 
 from .cache.backend import BackendCache
+from .cache.outages.guarded import GuardedClient
 from .cache.outages.marks import escaped
 from .cache.outages.outage import UNREACHED, is_outage
+from .client.blocking import Client, Pipeline
 from .client.lock import Lock
-from .errors import OutcomeUnknown
+from .client.unsupported import _Missing
+from .errors import OutcomeUnknown, ShmcacheError, join_redis_py
+from .protocol.commands import REDIS_VERSION
 
 _Backend = TypeVar("_Backend", bound="RedisExtras")
 _Arguments = ParamSpec("_Arguments")
 _Result = TypeVar("_Result")
+
+_CLASS_OPTIONS: Final = "CLIENT_CLASS CONNECTION_FACTORY REDIS_CLIENT_CLASS SERIALIZER COMPRESSOR".split()
+"""The stock classes choose only a transport or an encoding. A project's own class may do anything."""
+_OTHER_OPTIONS: Final = """
+    MAX_ENTRIES CULL_FREQUENCY IGNORE_EXCEPTIONS PICKLE_VERSION COMPRESS_MIN_LEN DB USERNAME PASSWORD
+    SOCKET_TIMEOUT SOCKET_CONNECT_TIMEOUT CLOSE_CONNECTION PARSER_CLASS REDIS_CLIENT_KWARGS MAX_CONNECTIONS
+    CONNECTION_POOL_CLASS CONNECTION_POOL_KWARGS CONNECTION_POOL_CLASS_KWARGS SENTINELS SENTINEL_KWARGS
+    REPLICA_READ_ONLY
+""".split()
+"""Options of Django and of django-redis, also obsolete ones, that are not arguments of `Cache`."""
+_RAW_METHODS: Final = """
+    sadd scard sdiff sdiffstore sinter sinterstore sismember smembers smismember smove spop srandmember srem
+    sscan sscan_iter sunion sunionstore hdel hexists hkeys hlen hset zadd zcard zcount zincrby zpopmax zpopmin
+    zrange zrangebyscore zrank zrem zremrangebyscore zrevrange zrevrangebyscore zscore
+""".split()
+_KEEP: Final = (
+    'keep the BACKEND "django_redis.cache.RedisCache" for this alias, with the Redis port (serve --resp) as '
+    'its LOCATION and "REDIS_CLIENT_CLASS": "shmcache.redis.Redis" in its OPTIONS'
+)
+
+
+def _check_class(option: str, path: str) -> None:
+    is_herd = path.endswith(".HerdClient")
+    if is_herd or not path.startswith(("django_redis.", "redis.", "shmcache.redis.")):
+        instead = " and call get_or_set, which has stampede protection" if is_herd else ""
+        raise ImproperlyConfigured(f"shmcache cannot use {path}: remove {option}{instead}, or {_KEEP}")
+
+
+def cache_arguments(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments of `shmcache.Cache` in OPTIONS. Raises ImproperlyConfigured."""
+    for name in _CLASS_OPTIONS:
+        if options.get(name):
+            _check_class(name, str(options[name]))
+    return {name.lower(): options[name] for name in options if name not in _CLASS_OPTIONS + _OTHER_OPTIONS}
+
+
+def _with_redis_errors(method: Callable[..., Any]) -> Any:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return method(*args, **kwargs)
+        except ShmcacheError as error:
+            join_redis_py(error)
+            raise
+
+    return call
+
+
+class _RawPipeline(Pipeline):
+    execute = _with_redis_errors(Pipeline.execute)
+
+
+class _RawClient(GuardedClient):
+    """For code that was written for redis-py: it has that client's exceptions and atomic pipelines."""
+
+    _run = _with_redis_errors(GuardedClient._run)
+    _drive = _with_redis_errors(GuardedClient._drive)
+
+    def pipeline(self, transaction: bool = True, shard_hint: None = None) -> Pipeline:
+        return _RawPipeline(self, transaction)
+
+    def info(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        return {"redis_version": REDIS_VERSION, **super().info(*args, **kwargs)}
+
+
+@functools.cache
+def _raw_client(cache: BackendCache, **options: Any) -> _RawClient:
+    return _RawClient(cache._state.outage, url=cache._state.url, **cache._state.client_options, **options)
 
 
 def tolerant(
@@ -53,11 +125,28 @@ class RedisExtras(BaseCache):  # type: ignore[misc]
     def __init__(self, params: Mapping[str, Any]) -> None:
         super().__init__(params)
         default = settings.configured and getattr(settings, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)
+        self._params = params
         self._ignores_exceptions = params.get("OPTIONS", {}).get("IGNORE_EXCEPTIONS", default)
 
     @property
     def _cache(self) -> BackendCache:
         raise NotImplementedError
+
+    @functools.cached_property
+    def client(self) -> Self:
+        """The backend itself, which has the methods of django-redis' client."""
+        return self
+
+    def get_client(self, write: bool = True, tried: object = None) -> Client[Any]:
+        """Return a client with redis-py's methods. Its keys and values are not prefixed or encoded."""
+        options = self._params.get("OPTIONS", {})
+        factory = getattr(settings, "DJANGO_REDIS_CONNECTION_FACTORY", None)
+        if factory and not options.get("CONNECTION_FACTORY"):
+            _check_class("DJANGO_REDIS_CONNECTION_FACTORY", factory)
+        pool = options.get("CONNECTION_POOL_KWARGS", {})
+        return _raw_client(
+            self._cache, db=int(pool.get("db", 0)), decode_responses=bool(pool.get("decode_responses"))
+        )
 
     def _pattern(self, pattern: str, version: int | None, prefix: str | None = None) -> str:
         parts = self.key_prefix if prefix is None else prefix, self.version if version is None else version
@@ -75,8 +164,9 @@ class RedisExtras(BaseCache):  # type: ignore[misc]
     ) -> Iterator[str]:
         """Iterate over the keys that match a Redis glob pattern."""
         before, _, after = self.make_key("\0", version).partition("\0")
+        reverse = self._params.get("REVERSE_KEY_FUNCTION")
         for name in self._cache.keys(self._pattern(search, version)):
-            yield name.removeprefix(before).removesuffix(after)
+            yield get_key_func(reverse)(name) if reverse else name.removeprefix(before).removesuffix(after)
 
     @tolerant
     def keys(self, search: str, version: int | None = None) -> list[str]:
@@ -127,3 +217,13 @@ class RedisExtras(BaseCache):  # type: ignore[misc]
         cache = self._cache
         name = cache._state.name(self.make_and_validate_key(key, version))
         return Lock(cache.lock_client, name, timeout, sleep, blocking, blocking_timeout, thread_local)
+
+
+def _refuse(kind: type, names: list[str], remedy: str) -> None:
+    for name in names:
+        setattr(kind, name, _Missing(kind, name, f"shmcache's Django backend has no {name}: {remedy}"))
+
+
+_refuse(RedisExtras, _RAW_METHODS, f"call it on get_redis_connection(), which does not pickle, or {_KEEP}")
+_refuse(RedisExtras, "encode decode make_pattern connect disconnect get_client_with_index".split(), _KEEP)
+_refuse(_RawClient, ["connection_pool", "get_connection_kwargs", "get_encoder"], _KEEP)

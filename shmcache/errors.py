@@ -49,6 +49,8 @@ ShmcacheError
     └── OverLimit (also LimitExceeded)
 """
 
+import functools
+import sys
 from typing import Any, Final
 
 # Values of an error's field `reason`, for codes that have several meanings (docs/internals/protocol.md).
@@ -60,6 +62,22 @@ REPLICA: Final = "replica"
 
 class ShmcacheError(Exception):
     """The base class of all shmcache errors."""
+
+
+def join_redis_py(error: ShmcacheError) -> None:
+    """If the program has imported redis-py, make the error also an instance of the matching class there."""
+    if (base := getattr(module := sys.modules.get("redis.exceptions"), "RedisError", None)) and not isinstance(error, base):
+        ours: type = type(error)
+        kinds = (Unavailable if isinstance(error, InstanceNotFound) else ours).__mro__
+        namesakes = (getattr(module, kind.__name__, None) for kind in kinds)
+        error.__class__ = _joined(ours, next(filter(None, namesakes), base))
+
+
+@functools.cache
+def _joined(ours: Any, theirs: Any) -> Any:
+    """Its instances are pickled as `ours`, which every process can import."""
+    members = {"__module__": ours.__module__, "__repr__": ours.__repr__, "__reduce__": lambda error: (ours, *ours.__reduce__(error)[1:])}
+    return type(ours.__name__, (ours, theirs), members)
 
 
 class ConfigError(ShmcacheError):
@@ -144,11 +162,15 @@ class WatchError(ShmcacheError):
 
 
 class LockError(ShmcacheError, ValueError):
-    """A lock is not held or could not be acquired. `lock_name` is its key."""
+    """A lock is not held or could not be acquired. `lock_name` is its key.
+
+    If the program has imported redis-py, its `LockError` catches this one too.
+    """
 
     def __init__(self, message: str = "", lock_name: Any = None) -> None:
         super().__init__(message)
         self.message, self.lock_name = message, lock_name
+        join_redis_py(self)
 
 
 class LockNotOwnedError(LockError):

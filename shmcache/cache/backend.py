@@ -4,6 +4,7 @@ import hashlib
 import hmac
 import os
 import sys
+import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from typing import Any, Final, cast
@@ -19,7 +20,7 @@ from ..errors import (
     ReadOnly,
     ShmcacheError,
 )
-from .arguments import DEFAULT, Key, Tags, Ttl
+from .arguments import DEFAULT, Key, Tags, Ttl, expiry, ttl_ms
 from .drivers import run
 from .fingerprints.functions import calling_project, fingerprint_of
 from .fingerprints.sources import file_of
@@ -88,6 +89,36 @@ class BackendCache(Cache):
             return run(self._threads.add(key, value, ttl, (), retries))
         except DataError as error:
             raise _pickle_error(error) from None
+
+    def replace(self, key: Key, value: Any, ttl: Ttl) -> bool:
+        """`set`, if the key has a value. A failure invalidates that value, as one of `set` does."""
+        state, store, began = self._state, self._threads, time.monotonic()
+        name, life_ms = state.name(key), ttl_ms(ttl, state.ttl_ms)
+        try:
+            if life_ms == 0 or state.is_disabled:
+                return bool(run(store.driver.call("DEL", name)))
+            data = run(store.encode(name, value))
+            # The server may still have a value whose deletion was dropped.
+            is_hidden = state.hides(name) and not run(store.read([name]))[0].is_usable()
+            return not is_hidden and bool(run(store.driver.call("SET", name, data, "XX", *expiry(life_ms))))
+        except DataError as error:
+            raise _pickle_error(error) from None
+        except UNREACHED as error:
+            store._drop([name], error)
+            return False
+        except BaseException as error:
+            store.note_failure([name], error, began)
+            raise
+
+    def rename(self, key: Key, new_key: Key) -> bool:
+        """Move a value with its TTL; False if it is missing. A failure invalidates neither key."""
+        if (value := self.reread(key, MISSING)) is MISSING or not (left_s := self.ttl(key)):
+            return False
+        store, name = self._threads, self._state.name(new_key)
+        # RENAME would not do: a pickle's signature covers its key.
+        run(store.driver.call("SET", name, run(store.encode(name, value)), *expiry(ttl_ms(left_s, None))))
+        run(store.driver.call("DEL", self._state.name(key)))
+        return True
 
     def load_missing(self, key: Key, load: Callable[[], Any], ttl: Ttl) -> Any:
         """`get_or_compute` after `get` has missed, and has counted that."""

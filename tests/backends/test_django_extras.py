@@ -1,15 +1,24 @@
 """A project that comes from django-redis changes only its settings."""
 
+import asyncio
+import pickle
+import subprocess
+import sys
 import time
 from datetime import UTC, datetime, timedelta
+from fractions import Fraction
 
 import django
 import pytest
+import redis
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
+from django_redis import get_redis_connection
 from django_redis.cache import RedisCache
 
 from shmcache.django import Cache, _shared
-from shmcache.errors import ShmcacheError
+from shmcache.errors import LockNotOwnedError, ShmcacheError, Unsupported
 from tests.support.instance import running_instance
 
 
@@ -41,6 +50,11 @@ def results_of(cache):
     ):
         yield change("user:1", argument), change("missing", argument), hundreds("user:1")
     yield cache.set("new", 1, nx=True), cache.set("new", 2, nx=True), cache.get("new")
+    yield cache.set("new", 3, 500, xx=True), cache.set("no", 3, xx=True), cache.get_many(["new", "no"])
+    yield hundreds("new"), cache.client.set("brief", 1), cache.set("brief", 2, 0, xx=True), cache.get("brief")
+    yield cache.incr_version("new", 2), cache.get("new"), cache.decr_version("new", 2, 3), hundreds("new")
+    yield cache.incr_version("user:3", version=2), cache.decr_version("user:3", version=3)
+    yield cache.ttl("user:3", version=2), cache.client.get("user:3", version=2)
     yield cache.incr("counter", 2, ignore_key_check=True), cache.ttl("counter")
     yield cache.set("gone", 1), cache.delete_many(["gone", "missing"])
     yield cache.expire("new", 0), cache.get("new")
@@ -59,6 +73,89 @@ def test_the_extras_give_the_results_of_django_redis(url):
         peer.client.get_client().connection_pool.disconnect()
 
 
+def test_every_method_of_django_redis_works_or_names_a_remedy():
+    cache = Cache("memory://", {})
+    for name in dir(RedisCache):
+        if not name.startswith("_") and not hasattr(cache, name):
+            with pytest.raises(Unsupported, match="get_redis_connection"):
+                getattr(cache.client, name)
+            assert hasattr(cache.get_client(), name)
+    with pytest.raises(Unsupported, match="REDIS_CLIENT_CLASS"):
+        _ = cache.get_client().connection_pool
+
+
+def test_options_of_transport_and_encoding_are_ignored():
+    options = {
+        "CLIENT_CLASS": "django_redis.client.DefaultClient",
+        "SERIALIZER": "django_redis.serializers.json.JSONSerializer",
+        "CONNECTION_POOL_KWARGS": {"max_connections": 5},
+        "PASSWORD": "secret",
+    }
+    cache = Cache("memory://", {"OPTIONS": options, "REVERSE_KEY_FUNCTION": str.upper})
+    assert cache.set("key", 1) and cache.keys("*") == [":1:KEY"]
+
+
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ({"CLIENT_CLASS": "django_redis.client.HerdClient"}, "get_or_set"),
+        ({"SERIALIZER": "shop.Encrypting"}, "remove SERIALIZER, or keep"),
+        ({"MIN_IDLE": 1}, "min_idle. Remove"),
+        ({}, "remove DJANGO_REDIS_CONNECTION_FACTORY"),
+    ],
+)
+def test_an_option_whose_meaning_would_be_lost_is_refused(options, remedy):
+    with override_settings(DJANGO_REDIS_CONNECTION_FACTORY="shop.Factory"):
+        with pytest.raises(ImproperlyConfigured, match=remedy):
+            Cache("memory://", {"OPTIONS": options}).get_client()
+
+
+def test_a_raw_connection_behaves_like_redis_py(url, client):
+    backend = {"BACKEND": "shmcache.django.Cache", "LOCATION": url}
+    options = {"CONNECTION_POOL_KWARGS": {"decode_responses": True, "db": 2}}
+    with override_settings(CACHES={"default": backend, "text": backend | {"OPTIONS": options}}):
+        raw, text = get_redis_connection(), get_redis_connection("text", write=False)
+    assert raw is Cache(url, {}).client.get_client() and raw.info("server")["redis_version"]
+    assert raw.set("key", "one") and text.set("key", "two")
+    assert (client.get("key"), raw.get("key"), text.get("key")) == (b"one", b"one", "two")
+    with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+        raw.lpush("key", 1)
+    with pytest.raises(redis.DataError, match="transaction"):
+        raw.pipeline().set("key", 1).publish("news", 1).execute()
+    with raw.pipeline() as pipeline, pytest.raises(redis.WatchError):
+        pipeline.watch("key")
+        client.set("key", "changed")
+        pipeline.multi()
+        pipeline.set("key", "lost").execute()
+
+
+def test_redis_py_catches_the_errors_of_a_lock():
+    cache = Cache("memory://", {})
+    with pytest.raises(redis.exceptions.LockNotOwnedError) as raised, cache.lock("job"):
+        with pytest.raises(redis.exceptions.LockError), cache.lock("job", blocking=False):
+            pass
+        cache.clear()
+    copy = pickle.loads(pickle.dumps(raised.value))
+    assert isinstance(copy, LockNotOwnedError) and (repr(copy), vars(copy)) == (
+        repr(raised.value),
+        vars(raised.value),
+    )
+    program = "import sys, shmcache.errors as e; e.LockError(); sys.exit('redis' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_signed_value_changes_its_version_with_its_ttl(url):
+    cache = Cache(url, {"KEY_PREFIX": "versions"})
+    cache.set("key", Fraction(1, 2), 9000)
+    assert (
+        asyncio.run(cache.aincr_version("key", 2)),
+        asyncio.run(cache.adecr_version("key", version=3)),
+    ) == (3, 2)
+    assert cache.get("key", version=2) == Fraction(1, 2) and cache.ttl("key", version=2) > 8000
+    with pytest.raises(ValueError, match="not found"):
+        cache.incr_version("key")
+
+
 def test_get_or_set_keeps_the_whole_timeout(url):
     cache = Cache(url, {})
     for key in map(str, range(10)):
@@ -74,6 +171,22 @@ def test_a_lock_is_neither_a_hit_nor_a_miss(url, client):
     with Cache(url, {}).lock("job", timeout=100) as lock:
         assert lock.owned() and lock.extend(1)
     assert not lock.locked() and lookups() == before
+
+
+def test_a_failed_call_invalidates_only_what_it_made_outdated():
+    with running_instance(ephemeral=False) as instance:
+        cache = Cache(instance.url, {"OPTIONS": {"timeout": 0.3}})
+        cache.set_many({"kept": 1, "replaced": 1})
+        cache.set("kept", 2, version=2)
+        instance.kill()
+        assert not cache.set("replaced", 2, xx=True) and not cache.set("kept", 3, nx=True)
+        with pytest.raises(ShmcacheError):
+            cache.incr_version("kept")
+        for url in (instance.url, f"{instance.url}-gone"):
+            with pytest.raises(redis.ConnectionError):
+                Cache(url, {"OPTIONS": {"timeout": 0.3}}).get_client().set("raw", 1)
+        other = Cache(instance.url, {})
+        assert (other.get("replaced"), other.get("kept"), other.get("kept", version=2)) == (None, 1, 2)
 
 
 def test_ignore_exceptions():
