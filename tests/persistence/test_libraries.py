@@ -22,6 +22,8 @@ from tests.support.tiers import scaled
 
 OLD = Path(__file__).parents[1] / "fixtures/persistence/libraries-1"
 """Written by e86580b9: `one` is in the snapshot, and `two` and `three` follow."""
+LOGGED = OLD.with_name("libraries-logged-1")
+"""Written by c855080c: `one` and `gone` are in the snapshot. The AOF adds `two`, and deletes `gone`."""
 
 
 def text(name, number):
@@ -173,6 +175,15 @@ def test_files_of_earlier_releases_are_read_until_a_snapshot_replaces_them(tmp_p
         assert not (tmp_path / "data" / NAME).exists()
         begin_cold(instance, until="1798919787.281")
         assert names(instance) == ["one", "two"]
+
+
+def test_recorded_library_records_and_exports_are_read(tmp_path):
+    with kept(shutil.copytree(LOGGED / "data", tmp_path / "data"), aof="always") as instance:
+        assert names(instance) == ["one", "two"]
+        with shmcache.connect(instance.url) as cache:
+            cache.function_flush()
+            snapshot_command("import", LOGGED / "export.jsonl", instance.name)
+            assert (cache.fcall("one", 0), cache.fcall("two", 0)) == (1, 1)
 
 
 def test_every_damage_of_an_old_file_is_seen():
