@@ -41,8 +41,6 @@ class Follower:
     """See `Hello.host`."""
     is_recalled: bool = False
     """It counts, although this relay has not had its handshake."""
-    libraries: str | None = None
-    """The digest with which it last asked for the function libraries (`previous.lacks_libraries`)."""
     backlog_ends: dict[int, int] | None = field(default_factory=dict)
     """It is back from a planned restart once it has the logs up to there. None while it is absent."""
 
@@ -104,7 +102,7 @@ class Acknowledgements:
             follower = self.followers[replica_id] = Follower(free, replica_id, name, router, route)
         # What it acknowledged before it went away is still true only if it says so again.
         self._region.clear_row(follower.row)
-        follower.positions, follower.syncing, follower.libraries = {}, set(), None
+        follower.positions, follower.syncing = {}, set()
         follower.name, follower.router, follower.route = name, router, route
         follower.heard_at, follower.host, follower.is_recalled = now, host, False
         follower.log, follower.is_read_replica = log, is_read_replica

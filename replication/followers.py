@@ -4,7 +4,6 @@ from collections import Counter
 from typing import Any
 
 from shmcache._engine import RECORDS_VERSION, unpack_acks
-from shmcache.compat import previous
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.replication import Word
 from shmcache.protocol.shm.slots import slot_ranges
@@ -37,8 +36,7 @@ class Followers:
     def welcome(self, route: list[bytes], hello: Hello) -> Welcome:
         """Raises ResponseError, ReleaseMismatch."""
         node, own, now = self._node, self._node.state.identity(), self._context.now
-        release = hello.release or previous.release_if(hello.host is not None)
-        node.conflicts.check_release(hello.router or hello.name, release, f"the replica {hello.name!r}")
+        node.conflicts.check_release(hello.router or hello.name, hello.release, f"the replica {hello.name!r}")
         if not hello.merge:
             self._guard(hello)
         names = hello.replica, hello.name, hello.router
@@ -100,11 +98,7 @@ class Followers:
         raise ResponseError("FENCED", text)
 
     def has_everything(self, follower: Follower) -> bool:
-        return self.has(follower, self._node.heads())
-
-    def has(self, follower: Follower, ends: dict[int, int]) -> bool:
-        digest = self._node.libraries.digest()
-        return follower.has(ends) and not previous.lacks_libraries(follower.libraries, digest)
+        return follower.has(self._node.heads())
 
     def acknowledged(self, route: list[bytes], data: bytes, now: float) -> None:
         if (acks := unpack_acks(data)) is None:

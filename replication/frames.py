@@ -13,7 +13,7 @@ from shmcache.errors import ProtocolError
 RECORD_BYTES_MAX: Final = 1 << 30
 """A decompressed frame is refused above this."""
 FSYNCED: Final = 1 << 15
-"""In an acknowledgement, this plus a shard comes with 1 + the position that is on disk, or 0 for none. Earlier releases ignore it."""
+"""In an acknowledgement, this plus a shard comes with 1 + the position that is on disk, or 0 for none."""
 
 
 class Frame(NamedTuple):

@@ -11,6 +11,7 @@ from pydantic import ConfigDict, Field, InstanceOf, StrictBytes, ValidationError
 
 from shmcache.errors import ProtocolError
 from shmcache.limits import RELAY_TEXT_CHARS_MAX, SLICE_BYTES
+from shmcache.protocol.releases import OLDER
 from shmcache.protocol.shm.directory import SHARDS_MAX, SLOTS
 from shmcache.protocol.shm.replication import Followed, Fork
 from shmcache.protocol.wire.moves import MoveReport
@@ -93,7 +94,7 @@ class Hello(Message, call="hello"):
     followed: Followed | None = None
     data: Copy | None = None
     """If both sides have an ancestry, it decides instead of `epoch`."""
-    release: U32 = 0
+    release: U32 = OLDER
     """Of the sender's oldest process."""
     libraries: Text | None = None
     """The digest of a replica's function libraries."""
@@ -118,13 +119,13 @@ class Welcome(Message):
     backlog: bool = False
     """It answers `GetBacklog`, and syncs single slots (siblings.py)."""
     coordinates: bool = False
-    """See `Word.UPSTREAM_COORDINATES`."""
+    """Always sent as true, because a replica of 0.3 stores it in `Word.UPSTREAM_COORDINATES`."""
     entries: tuple[U64, ...] = ()
     terms: Terms | None = None
     members: Members = ()
     current_ms: U64 | None = None
     """See `Word.CURRENT_AS_OF_MS`."""
-    release: U32 = 0
+    release: U32 = OLDER
     """Of the sender's oldest process."""
     seen: Seen | None = None
     """Of an active-active peer, for another one."""
@@ -232,16 +233,6 @@ class SyncSlice(Slice):
 
 
 # --- beside the log ---------------------------------------------------------------------------------
-class GetLibraries(Message, call="libraries"):
-    known: Text
-    replica: Text = ""
-
-
-class LibraryData(Message):
-    digest: Text
-    data: StrictBytes | None
-
-
 class GetArrivals(Message, call="arrivals"): ...
 
 
@@ -253,6 +244,7 @@ class Arrived(Message):
     current_as_of_ms: U64
     ends: dict[Shard, U64]
     coordinates: bool = False
+    """As in `Welcome`."""
     is_spread: bool = False
     followed: Followed | None = None
     """Its positions in the primary's logs, if it follows the primary directly."""
@@ -286,11 +278,10 @@ class Replicate(Message, call="replicate"):
 
 
 class Promote(Message, call="promote"):
-    """From an operator, or from the primary in a switchover: then with the digest of its `libraries`."""
+    """From an operator, or from the primary in a switchover."""
 
     needs_complete: bool | None = None
     epoch: U32 = 0
-    libraries: Text | None = None
     detaches: bool | None = None
     """REPLICAOF NO ONE: an upstream that answers keeps its role."""
 
@@ -367,9 +358,6 @@ class GetReport(Message, call="cluster"):
     wants_stamp: bool
 
 
-class LibrariesChanged(Message, call="libraries_changed"): ...
-
-
 class Absence(Message, call="absence"):
     """To an upstream, around a planned restart. The first is answered when no write awaits the sender."""
 
@@ -391,8 +379,7 @@ class Served(Message):
 
 class BeginMove(Message, call="move_begin"):
     attempt: Text
-    log: U32 = 0
-    release: U32 = 0
+    release: U32 = OLDER
 
 
 class MoveBegun(Message):

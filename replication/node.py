@@ -40,7 +40,7 @@ class Node:
         self.acks = Acknowledgements(
             region, logs.shards, settings.replicas, settings.lag_bytes_max, recalls=recalls
         )
-        self.libraries = Libraries(store, self.state.replica_id, self.applier, context.log)
+        self.libraries = Libraries(store, self.applier)
         self.arrivals = Arrivals(region, context)
         self.splits, self.conflicts = Splits(context, self.state), Conflicts(context)
         at_start = unpack(Stored, settings.ancestry.encode())

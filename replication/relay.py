@@ -156,7 +156,6 @@ class Relay:
         node, stream = self.node, self.roles.stream
         self._stream = stream
         node.pool.advance(self._state.history)
-        node.libraries.tick(stream, now)
         self._report_readiness(now)
         self.roles.tick(now)
         node.peers.tick(now)
@@ -244,8 +243,6 @@ class Relay:
     def _on_notice(self, link: Link, call: messages.Message) -> None:
         if isinstance(call, messages.Goodbye) and self.steering:
             link.fail(f"the relay of {link.remote.address} is stopping")
-        elif isinstance(call, messages.LibrariesChanged) and (poller := self.node.libraries.poller):
-            poller.ask()
         elif isinstance(call, messages.Promote) and not self.steering:
             self.roles.on_handover(call)
 
@@ -281,10 +278,6 @@ class Relay:
                 node.acks.forget(replica)
                 node.splits.add(instance, "replica")
                 return {}
-            case messages.GetLibraries(known, replica):
-                if follower := node.acks.followers.get(replica):
-                    follower.libraries = known
-                return node.libraries.answer(known)
             case messages.Absence():
                 return self.restarts.on_absence(caller, call)
             case _ if self.steering is not None:

@@ -115,6 +115,6 @@ class Restarts:
         return Notice(self._is_absent, now, stream.remote.request(call, object))
 
     def _is_awaited(self, stream: Stream, now: float) -> bool:
-        """Any answer ends the wait, also the refusal of a release that does not know the call."""
+        """Any answer ends the wait, also an error."""
         is_late = now > min(self._changed_at + LEAVING_S_MAX, stream.heard_at + LEAVING_SILENCE_S_MAX)
         return not (self._is_absent and (is_late or self._notices[stream].answer.is_done))

@@ -353,14 +353,10 @@ class Roles:
     def on_handover(self, call: Promote) -> None:
         """The primary's request in a switchover, which it repeats."""
         if (stream := self.stream) is not None:
-            if poller := self._node.libraries.poller:
-                poller.ask()
             confirm = Confirm(self._state.replica_id, call.epoch, stream.positions.followed())
             self._handover = call.epoch, stream.remote.request(confirm, Confirmed)
 
     def _continue_handover(self, epoch: int, reply: Future[Confirmed]) -> None:
-        if (poller := self._node.libraries.poller) and poller.is_asking:
-            return
         if isinstance(result := reply.result, Confirmed) and result.is_valid:
             self.promote(self._state.upstream, Promote(epoch=epoch), result.term)
             name = self._state.terms[-1].name

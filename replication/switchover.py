@@ -87,7 +87,7 @@ class Switchovers:
                 switchover.stored_by = now + ROLE_CHANGE_WAIT_S
             # From here on, a reboot makes this instance a replica of the target.
             if node.role_file.is_settled or now >= switchover.stored_by:
-                call = Promote(epoch=self._state.epoch + 1, libraries=node.libraries.digest())
+                call = Promote(epoch=self._state.epoch + 1)
                 self._context.emit(Notify(target.route, call))
                 switchover.asked_at = now
         if now > switchover.until and self._state.ancestry.grant is None:

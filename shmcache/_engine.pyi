@@ -215,9 +215,6 @@ def state_libraries(owner: Owner) -> None:
 def libraries_stated_after(data: bytes, time_ms: int) -> bool:
     """Whether these log records state the function libraries of a later time. Such a record has an old stamp."""
 
-def libraries_record(packed: bytes) -> bytes:
-    """The log record that gives a replica these function libraries."""
-
 def libraries_in(data: bytes) -> bytes | None:
     """The last function libraries in these log records."""
 
@@ -767,7 +764,6 @@ class Dispatcher:
         decode: bool,
         in_loop: bool,
         bundles: bool = False,
-        router_defers: bool = False,
     ) -> None:
         """Describe an instance.
 
@@ -779,8 +775,7 @@ class Dispatcher:
         * `ahead_us`: by how much the server's clock is ahead of this host's, at least. For shared memory only: see `Line.set_session`.
         * `frame_bytes`, `frame_commands`: the limits of a frame.
         * `in_loop`: it never sleeps, and lines stay in their pools after a `Detour`.
-        * `bundles`: the router takes all frames of a wave as one message.
-        * `router_defers`: it can execute a wave's reads after the other frames.
+        * `bundles`: the router takes all frames of a wave as one message, and can execute its reads after the other frames.
         """
 
     @property

@@ -908,7 +908,7 @@ RESP_QUERY_LIMIT_BYTES_MIN: Final = 1024 * 1024
 RESP_DEATHS_MAX: Final = 2
 """A request is refused once workers have died in it so often."""
 RESP_LOSSES_MAX: Final = 8
-"""The same, for each shard, if they have died while it waited, or are of the previous release."""
+"""The same, for each shard, if they have died while it waited."""
 RESP_HANDED_RESULT_BYTES: Final = 1 << 20
 """With so many bytes of results, Python returns the rest of a pipeline to the port."""
 RESP_TIMEOUT_S: Final = 5.0
@@ -955,8 +955,6 @@ MIGRATE_TRIES_MAX: Final = 10
 # --- scripts ----------------------------------------------------------------------------------------
 SCRIPT_HUB_START_S: Final = 1.0
 """How long a script's PUBLISH waits for the supervisor to start the hub."""
-LIBRARIES_ASK_MS: Final = 1_000
-"""How often a replica asks a primary of the previous release for its function libraries."""
 
 # --- moving data in and out -------------------------------------------------------------------------
 MOVED_RECORD_BYTES_MAX: Final = 1 << 30

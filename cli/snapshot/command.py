@@ -71,7 +71,6 @@ def save(
                 if not making or making["number"] != number:
                     return status
                 now, done, permille = time.monotonic(), making["bytes"], making.get("permille")
-                # A keeper of an earlier release reports no permille.
                 update(done, done * 1000 / permille if permille else max(done, making["expected_bytes"]))
                 if seen != (done, permille):
                     seen, advanced_at = (done, permille), now

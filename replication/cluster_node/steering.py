@@ -163,4 +163,4 @@ class Steering:
 
     def _has(self, node_id: str, ends: dict[int, int]) -> bool:
         follower = self._node.acks.followers.get(replica_id_of(node_id))
-        return follower is not None and self._followers.has(follower, ends)
+        return follower is not None and follower.has(ends)

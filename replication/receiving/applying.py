@@ -397,7 +397,7 @@ class Applier:
         for shard, lane in enumerate(self._lanes):
             lane.waiting.popleft()
             if not is_applied and shard in parts:
-                # It is too large for one transaction, or a worker is of the previous release.
+                # It is too large for one transaction.
                 lane.waiting.appendleft(_Part(next(self._numbers), len(parts[shard]), batch, [parts[shard]]))
                 batch.parts_left += 1
         self.bytes_in_flight -= barrier.size * is_applied

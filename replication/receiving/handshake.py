@@ -1,7 +1,6 @@
 """The calls that a link makes before it follows, and the choice between resuming and a sync."""
 
 from shmcache._engine import RECORDS_VERSION, EngineError, needs_of
-from shmcache.compat import previous
 from shmcache.errors import ReleaseMismatch
 from shmcache.limits import BACKLOG_ATTEMPTS_MAX, FETCH_RETRY_MS, LINK_SILENCE_MS_MAX
 from shmcache.protocol.shm.replication import INDIRECT, Identity
@@ -159,12 +158,9 @@ class Handshake:
             # Its epoch may be older because it has just begun to follow this instance.
             self._ask(Refusal(str(welcome)), lineage.question(own.replica_id))
             return None
-        release = welcome.release or previous.release_if(
-            welcome.coordinates and welcome.current_ms is not None
-        )
         try:
             node.conflicts.check_release(
-                self._remote.address, release, f"the upstream {self._remote.address}"
+                self._remote.address, welcome.release, f"the upstream {self._remote.address}"
             )
         except ReleaseMismatch as error:
             raise TooOld(str(error)) from None

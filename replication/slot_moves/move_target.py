@@ -8,7 +8,6 @@ from collections import deque
 from dataclasses import dataclass, field, replace
 from math import inf
 
-from shmcache._engine import RECORDS_VERSION
 from shmcache.limits import (
     COPIES_MAX,
     COPY_SILENCE_MS_MAX,
@@ -132,7 +131,7 @@ class Import(Job):
     def _repeat_call(self, now: float) -> None:
         self._call_at = now + MOVE_REPORT_MS / 1000
         self._told = self.report.phase, self.report.target_state
-        begin = BeginMove(self.orders.attempt, RECORDS_VERSION, self._node.logs.snapshot.release)
+        begin = BeginMove(self.orders.attempt, self._node.logs.snapshot.release)
         call: Message = Locate() if self._call is Locate else begin
         if self._call is ReportMove:
             call = ReportMove(self.orders.attempt, self.report, self._node.libraries.digest())

@@ -2,8 +2,6 @@
 
 from dataclasses import replace
 
-from shmcache._engine import RECORDS_VERSION
-from shmcache.compat import previous
 from shmcache.errors import ResponseError
 from shmcache.limits import MOVE_REPORT_MS
 from shmcache.protocol.releases import check_release
@@ -119,9 +117,7 @@ class Mover:
                 raise ResponseError("DONE", "the slots have moved")
             raise ResponseError("GONE", "the source has ended this attempt")
         if isinstance(call, BeginMove):
-            check_release(
-                call.release or previous.release_if(call.log >= RECORDS_VERSION), "the move's target"
-            )
+            check_release(call.release, "the move's target")
             return job.begin()
         if isinstance(call, GetMoveSlice):
             job.slice(call, caller)

@@ -71,20 +71,19 @@ class Comparison:
 
 
 def compare(here: Side, there: Side, most: int, clients: tuple[contents.Execute, contents.Execute] | None = None) -> Comparison:
-    """Names at most `most` keys. Only `there` may run an earlier release. Raises ShmcacheError, EngineError.
+    """Names at most `most` keys. Raises ShmcacheError, EngineError.
 
     `clients` run commands here and there. Without them, the stored subkeys of large collections are compared instead.
     """
     differing: set[int] = set(range(SLOTS))
+    # Subkeys that wait to be freed are no difference.
+    keys_only = clients is not None
     for round_ in range(_ROUNDS):
         if round_:
             time.sleep(_PAUSE_S)
         now_ms = time.time_ns() // 1_000_000
-        # Subkeys that wait to be freed are no difference. An earlier release ignores `keys_only` and counts them.
-        arguments = {"now_ms": now_ms, "keys_only": clients is not None}
-        answers = there.ask_shards("digests", arguments)
-        keys_only = all(answer.get("keys_only") for answer in answers)
-        own = here.ask_shards("digests", arguments | {"keys_only": keys_only})
+        arguments = {"now_ms": now_ms, "keys_only": keys_only}
+        answers, own = there.ask_shards("digests", arguments), here.ask_shards("digests", arguments)
         ours = _total(answer["digests"] for answer in own)
         theirs = _total(answer["digests"] for answer in answers)
         differing &= {int(slot) for slot in np.flatnonzero(ours != theirs)}
@@ -94,7 +93,7 @@ def compare(here: Side, there: Side, most: int, clients: tuple[contents.Execute,
     named: dict[bytes, Difference] = {}
     entries: list[Difference] = []
     # Without `keys_only` the number of entries in a slot is unknown.
-    most_keys = max(1, keys, sum(answer.get("keys", 0) for answer in answers))
+    most_keys = max(1, keys, sum(answer["keys"] for answer in answers))
     slots, step = sorted(differing), max(1, most, keys_only * SLOTS * _BATCH_ENTRIES // most_keys)
     while slots and len(entries) < max(1, most):
         entries += _differing_keys(here, there, slots[:step], keys_only)

@@ -80,7 +80,7 @@ def _new_reader(snapshot: DirectorySnapshot, decode: bool, *, as_client: bool) -
         cluster = held.enter_context(opened(cluster_name(snapshot.instance))) if is_node else None
         shards = held.enter_context(contextlib.closing(_descriptors(snapshot, as_client)))
         caches = None
-        # The previous release has no such region.
+        # The workers may have failed to create this region.
         with contextlib.suppress(FileNotFoundError):
             caches = held.enter_context(opened(caches_name(snapshot.instance), writable=True)) if as_client else None
         return Reader(shards, snapshot.slots, decode, cluster, caches)

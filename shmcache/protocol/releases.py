@@ -8,15 +8,12 @@ from typing import Final
 
 from ..errors import ReleaseMismatch
 
-RELEASE: Final = 3
-"""This release's number, which servers send to their peers: 3 for 0.3.x."""
-OLDEST_PEER: Final = 2
+RELEASE: Final = 4
+"""This release's number, which servers send to their peers: 4 for 0.4.x."""
+OLDEST_PEER: Final = 3
 OLDER: Final = 1
-"""Stands for all releases before `OLDEST_PEER`."""
-TOO_OLD: Final = (
-    "runs a release that is too old for shmcache 0.3, which needs servers of 0.3 or of the last 0.2.0 "
-    "(commit e86580b9)"
-)
+"""Stands for the releases before 0.3, which send no number."""
+TOO_OLD: Final = "runs a release that is too old for shmcache 0.4, which needs servers of 0.4 or 0.3"
 
 
 def full_restart(instance: str = "NAME") -> str:

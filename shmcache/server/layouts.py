@@ -13,9 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from .. import _engine
-from ..compat import previous
 from ..errors import ConfigError, ShmcacheError
-from ..protocol.releases import OLDEST_PEER, RELEASE
+from ..protocol.releases import OLDER, OLDEST_PEER, RELEASE
 from ..protocol.shm.directory import DIRECTORY_LAYOUT_VERSION, Directory
 from ..protocol.shm.persistence import PERSISTENCE_LAYOUT_VERSION
 from ..protocol.shm.replication import REPLICATION_LAYOUT_VERSION
@@ -41,20 +40,16 @@ def layouts() -> dict[str, int]:
     }
 
 
-def _ask_installed(*words: str) -> bytes:
-    command = [sys.executable, "-P", *words]
-    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_ASK_S_MAX, check=True).stdout
-
-
 def check_installed() -> None:
     """That a process which is started now can be one of this instance. Raises ConfigError."""
+    command = [sys.executable, "-P", "-m", "shmcache.server.layouts"]
     try:
-        installed = dict(json.loads(_ask_installed("-m", "shmcache.server.layouts")))
-        release = installed.get("release") or previous.release_if(_ask_installed("-c", previous.PACKAGE_PROBE))
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_ASK_S_MAX, check=True)
+        installed = dict(json.loads(done.stdout))
     except (OSError, subprocess.SubprocessError, ValueError) as error:
         raise ConfigError(f"the currently installed package does not start: {error}") from None
     own = layouts()
-    if release >= OLDEST_PEER:
+    if installed.get("release", OLDER) >= OLDEST_PEER:
         del own["release"]
     changed = [f"{name} {own[name]} -> {installed.get(name, 'older')}" for name in own if installed.get(name) != own[name]]
     if changed:

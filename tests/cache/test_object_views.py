@@ -297,7 +297,7 @@ def test_earlier_releases_miss_views_and_read_plain_values(signed, instance, pre
 
 @pytest.mark.timeout(1200)
 @pytest.mark.needs_server
-@pytest.mark.parametrize("release", cases("6a60c3d3", LATEST))
+@pytest.mark.parametrize("release", cases("6a60c3d3", "e86580b9", LATEST))
 def test_later_releases_read_views(signed, instance, prefix, release):
     signed.set("view", columns(), view=True)
     program = EARLIER + 'print(cache.view("view")["n"].sum())'

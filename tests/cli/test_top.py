@@ -10,15 +10,13 @@ import sys
 import termios
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 import pyte
 import pytest
 
 from shmcache.cli import status
-from shmcache.cli.common.connection import ControlChannel, parse_target
-from shmcache.cli.top.remote import RemoteSource
 from tests.support import preloaded
 from tests.support.instance import RunningInstance, running_instance, wait_until
 from tests.support.signals import suspend
@@ -148,13 +146,6 @@ def test_once_by_tcp_has_no_hot_keys_and_starts_nothing(instance: RunningInstanc
     assert (done.returncode, done.stderr) == (0, "")
     assert all(text in done.stdout for text in ("keys 501", "1 local, ", " tcp, 0 RESP", "(not available)", r"SET \x1b[2J"))
     assert instance.child_pids() == children
-
-
-def test_a_router_without_the_overview_still_gives_the_shards(instance: RunningInstance, monkeypatch: pytest.MonkeyPatch):
-    call = ControlChannel.call
-    monkeypatch.setattr(ControlChannel, "call", lambda self, to, name, **more: call(self, to, name.replace("overview", "unknown"), **more))
-    with closing(RemoteSource(parse_target(instance.tcp), 60)) as source:
-        assert source.read().figures.up == {("worker", "0"): True, ("worker", "1"): True}
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ import pytest
 from shmcache.client.transport.connection import Connection
 from shmcache.errors import NotAuthorized, ResponseError
 from shmcache.protocol.connections.handshake import Aborts
+from shmcache.protocol.releases import RELEASE
 from shmcache.protocol.wire import codec, control, frames
 
 A, B, C, D = range(1 << 40, (1 << 40) + 4)
@@ -89,7 +90,8 @@ class World:
         return arguments
 
     def greet(self, ahead_s=0, router=b"one", link=-1):
-        self.answer("clock", {"us": int((self.now + ahead_s) * 1e6), "router": router}, link)
+        reply = {"us": int((self.now + ahead_s) * 1e6), "router": router, "release": RELEASE}
+        self.answer("clock", reply, link)
 
     def reset(self):
         self.links[-1].has_ended = True

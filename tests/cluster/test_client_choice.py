@@ -14,6 +14,7 @@ from shmcache.client.routing.exchange import Deadline, Reply, Send, refusal_of
 from shmcache.client.routing.nodes import Nodes
 from shmcache.client.routing.routes import RouterRoute
 from shmcache.errors import Loading, OutcomeUnknown, ReadOnly, ResponseError
+from shmcache.protocol.releases import RELEASE
 from shmcache.protocol.wire import control, frames
 from shmcache.protocol.wire.codec import encode_error, encode_results
 
@@ -32,7 +33,8 @@ def topology(role, epoch=1, *, shards=1, cluster="one", members=ADDRESSES):
         "nodes": {one: {"set": "s0", "router": one, "key": ""} for one in members},
     }
     forwarded = {"write_slots": ranges} if role in ("standby", "replica") else {}
-    return forwarded | {"cluster": found, "slots": ranges, "shards": ranges, "epoch": 1, "clock_us": 1}
+    instance = {"slots": ranges, "shards": ranges, "epoch": 1, "clock_us": 1, "release": RELEASE}
+    return forwarded | instance | {"cluster": found}
 
 
 class Chooser:
@@ -196,7 +198,7 @@ def test_readonly_is_retried_only_if_a_replica_said_it():
 def test_a_read_that_a_sync_refuses_goes_to_another_node():
     loading = [msgpack.unpackb(encode_error("LOADING", "in a sync", {"reason": "replica"}))]
     network = Network(lambda address, _: loading if address == A else [7])
-    replica = topology("replica") | {"write_coordinates": True}
+    replica = topology("replica")
     network.topologies = {A: replica}
     with pytest.raises(Loading):
         network.command("SCARD", "a", timeout=0.6)

@@ -13,6 +13,7 @@ from shmcache._engine import SESSION_PREFIX
 from shmcache.errors import OutcomeUnknown, ReleaseMismatch, ResponseError, StalePlan, Unavailable
 from shmcache.limits import FORWARD_DOUBT_S_MAX, FORWARD_DRAIN_MS_MAX
 from shmcache.protocol.connections.security import Security
+from shmcache.protocol.releases import RELEASE
 from shmcache.protocol.shm.cluster import Memory
 from shmcache.protocol.shm.slot_table import SlotTable
 from shmcache.protocol.wire import codec, control, envelopes, frames
@@ -82,7 +83,7 @@ class Replica:
     is_replica, primary_table = True, SlotTable(2)
 
     def __init__(self, primary=A, *, has_sessions=True):
-        self.hello = {"router": b"first"} if has_sessions else {}
+        self.hello = {"router": b"first", "release": RELEASE} if has_sessions else {}
         self.outcome, self.is_cut_off = "pending", False
         self.now_us, self.applied, self.wires, self.replies = 1000 * MS, [0, 0], [], []
         self.outstanding, cluster = 0, CLUSTER if primary.term else None

@@ -93,7 +93,7 @@ def test_a_program_prints_what_it_printed_with_each_release():
         assert [output(sys.executable, PROGRAM, url) for url in (instance.url, instance.tcp)] == [PRINTED] * 2
 
 
-@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", "e86580b9", LATEST))
 def test_a_redis_client_with_library_reader_1_reads_shared_memory(release: str):
     program = """
 import sys, shmcache.redis

@@ -86,7 +86,7 @@ def test_an_upgrade_does_not_date_libraries_back(tmp_path):
         time.sleep(0.002)
         moment = time.time()
         time.sleep(0.002)
-        # The previous release changes only this file. The next worker logs what it finds there.
+        # 0.2.0 changed only this file. The next worker logs what it finds there.
         file = instance.folder / f"{instance.name}.functions"
         file.write_bytes(msgpack.packb([text("late", 1).encode()]))
         instance.stop()

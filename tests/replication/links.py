@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from unittest import mock
 
+from shmcache.protocol.releases import RELEASE
 from shmcache.protocol.shm.replication import Completeness, Followed, Identity
 from shmcache.replication.context import Context
 from shmcache.replication.effects import Answer, Run, Send
@@ -96,7 +97,7 @@ class Following:
         heads, oldest = dict.fromkeys(range(shards), 640), dict.fromkeys(range(shards), 0) | {0: 320}
         welcome = {"instance": "up", "replica_id": "u", "history": HISTORY, "epoch": EPOCH, "role": role}
         welcome |= {"shards": shards, "slots": slots, "heads": heads, "oldest": oldest, "entries": entries}
-        welcome |= {"syncing": False, "fork": None, "router": UPSTREAM, "node": 0}
+        welcome |= {"syncing": False, "fork": None, "router": UPSTREAM, "node": 0, "release": RELEASE}
         self.link.on_event(Replied(self.link.remote.peer, self.asked("hello")[-1][0], welcome))
         if role == "replica":
             self.answer("lineage", {"ids": ["u"]})

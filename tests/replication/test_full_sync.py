@@ -118,7 +118,6 @@ def test_marks_of_a_sync_that_a_promotion_interrupted_do_no_harm_later():
     ("entries", "expected"), [((30, 0, 90), {0: 30, 2: 90}), ((100, 200), {0: 100, 1: 100, 2: 100})]
 )
 def test_indexes_are_sized_before_the_copy_also_if_a_worker_refuses(entries, expected):
-    """Worker 2 is of an earlier release."""
     calls = []
 
     class Sizing(Workers):

@@ -65,7 +65,7 @@ def test_an_acknowledged_change_is_at_the_replica():
         for number in range(5):
             cache.with_options(ack=1, ack_timeout=30).function_load(text("f", number), replace=True)
             assert copy.fcall_ro("f", 0) == number
-        # A worker of the previous release changes only the file. Its successor logs that.
+        # A worker of 0.2.0 changed only the file. Its successor logs that.
         (one.folder / f"{one.name}.functions").write_bytes(b"\x90")
         one.wait_healed(0, one.kill_worker(0), 60)
         wait_names(two)
@@ -73,7 +73,7 @@ def test_an_acknowledged_change_is_at_the_replica():
 
 @pytest.mark.slow
 def test_a_handshake_repairs_libraries_that_the_log_has_not_brought():
-    """Under the previous release, a failover or upgrade between two polls leaves a replica with others."""
+    """A replica of 0.2.0 polled for them, so it could have others at its upgrade."""
     with pair({"workers": 2}) as (one, two), shmcache.connect(one.url, ack=1, ack_timeout=30) as cache:
         for wanted in [], [b"right"]:
             cache.set("key", 1)

@@ -54,7 +54,7 @@ def test_an_instance_gets_an_aof_and_then_a_peer(tmp_path):
             assert contents(client) == (FIELDS, MEMBERS | {b"new"}, RANKED)
 
 
-@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", LATEST))
+@pytest.mark.parametrize("release", cases("265e0536", "6a60c3d3", "e86580b9", LATEST))
 def test_earlier_releases_read_them_without_the_worker(release):
     python = release_python(release)
     program = """import shmcache, sys

@@ -42,7 +42,7 @@ def test_processes_of_another_kind_are_refused(tmp_path: Path, monkeypatch: pyte
 
 def test_not_back_to_a_release_before_the_previous_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     install({name: version for name, version in layouts().items() if name != "release"}, tmp_path, monkeypatch)
-    with pytest.raises(ConfigError, match=r"release 3 -> older\)"):
+    with pytest.raises(ConfigError, match=r"release 4 -> older\)"):
         check_installed()
 
 

@@ -21,7 +21,7 @@ from shmcache.server.common import role
 from shmcache.server.worker import process
 
 def report(settings, **fields):
-    role.report(settings, **{name: fields[name] for name in fields.keys() - {"release", "joins"}})
+    role.report(settings, **{name: fields[name] for name in fields.keys() - {"release"}})
 
 process.report, role.check_instance = report, lambda *_: None
 """
@@ -49,6 +49,11 @@ def test_clients_refuse_it(older, way):
         pytest.raises(LayoutMismatch, match=REMEDY),
     ):
         cache.get("key")
+
+
+def test_top_refuses_it_over_tcp(older):
+    done = words.shmcache("top", older.tcp, "--once")
+    assert done.returncode and b"too old" in done.stderr
 
 
 def test_a_rolling_restart_replaces_no_process_and_status_names_the_remedy(older):

@@ -30,7 +30,7 @@ from tests.simulation.network import STEP, Connection, Violation
 UNIX_MS = 1_600_000_000_000
 LOG_BYTES = 64 << 10
 IDLE_TICK_MS = 100
-NO_LIBRARIES = SimpleNamespace(data=b"", digest="0", look=bool, paths=None)
+NO_LIBRARIES = SimpleNamespace(digest="0", look=bool, paths=None)
 NO_DOORS = SimpleNamespace(lines=SimpleNamespace(set_acks=lambda *_: None, wake_tailers=id))
 IS_VERBOSE = "HISTORY_LOG" in os.environ
 
@@ -59,7 +59,7 @@ class Instance:
         self.options = RelayOptions(
             **{"replica_of": replica_of, "announce": self.address, "in_cluster": self.cluster is not None},
             **{"peers": (), "node": 0, "forward_writes": False, "compress": world.random.random() < 0.2},
-            **{"replicas": 0, "lag_bytes_max": 1 << 20, "lost_writes_folder": "", "slot_ranges": ()},
+            **{"replicas": 0, "lag_bytes_max": 1 << 20, "lost_writes_folder": ""},
         )
         shards = world.random.choice((1, 2, 2, 3))
         self.snapshot = new_snapshot(f"{self.name}{self.life}", shards, 1)

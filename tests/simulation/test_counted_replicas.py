@@ -2,7 +2,6 @@
 
 from shmcache.limits import LINK_SILENCE_MS_MAX
 from shmcache.protocol.shm.replication import Word
-from tests.simulation.instance import NO_LIBRARIES
 from tests.simulation.test_role_changes import world as world
 
 
@@ -24,11 +23,3 @@ def test_a_promoted_instance_does_not_count_the_replicas_of_its_earlier_term(wor
     world.pause(b, 60_000)
     world.call(a, "promote")
     assert b.replica_id not in a.relay.node.acks.followers
-
-
-def test_a_replica_of_the_previous_release_is_behind_until_it_asks_with_the_current_libraries(world):
-    a, b, _ = world.nodes.values()
-    follower = a.relay.node.acks.followers[b.replica_id]
-    for known, has_everything in (None, True), ("other", False), (NO_LIBRARIES.digest, True):
-        follower.libraries = known
-        assert a.relay.followers.has_everything(follower) == has_everything

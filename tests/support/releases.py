@@ -16,10 +16,11 @@ from tests.support.wheels import UNOPTIMISED, run
 
 EARLY_RELEASES = ("fa4f0f5", "2663ed6")
 """They have region layout 1, and no clusters."""
-TOO_OLD = (*EARLY_RELEASES, "d4b18a8b", "265e0536", "6a60c3d3")
+TOO_OLD = (*EARLY_RELEASES, "d4b18a8b", "265e0536", "6a60c3d3", "e86580b9")
 """Their clients and data work with this release. Their servers are refused."""
-LATEST = "e86580b9"
+LATEST = "c855080c"
 RELEASES = (*TOO_OLD, LATEST)
+_VERSIONS = dict.fromkeys(TOO_OLD, "0.2.0") | dict.fromkeys(EARLY_RELEASES, "0.1.0") | {LATEST: "0.3.0"}
 
 _BUILDS = ROOT / "target" / "releases" / sys.implementation.cache_tag
 
@@ -45,7 +46,7 @@ def release_python(commit: str) -> str:
             (packages,) = (folder / "env").glob("lib/python*/site-packages")
             paths = [str(folder / "source"), *(path for path in sys.path if path.endswith("site-packages"))]
             (packages / "release.pth").write_text("\n".join(paths))
-            _declare_version(packages, "0.1.0" if commit in EARLY_RELEASES else "0.2.0")
+            _declare_version(packages, _VERSIONS[commit])
             (folder / "done").touch()
     return str(folder / "env/bin/python")
 

@@ -108,7 +108,6 @@ def _of_router(route: RouterRoute, pools: Pools) -> tuple[bytes, dict[str, Any]]
         "plan": slots.tag if target.epoch is None else with_epoch(slots.tag, target.epoch),
         "ahead_us": 0,
         "bundles": True,
-        "router_defers": route.defers_reads,
     }
 
 

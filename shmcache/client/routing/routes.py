@@ -14,7 +14,6 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from ..._engine import Embedded, Pages, Reader
-from ...compat import previous
 from ...errors import (
     InstanceNotFound,
     LayoutMismatch,
@@ -194,11 +193,8 @@ class LocalRoute:
             return self.slots
         table = region.upstream_table()
         slots = self._forward_slots
-        if table.shards:
-            if self._as_client:
-                previous.check_primary(attachment.snapshot.release, region.word(Word.UPSTREAM_COORDINATES))
-            if slots is None or slots.table != table:
-                slots = self._forward_slots = forwarded_slots(table)
+        if table.shards and (slots is None or slots.table != table):
+            slots = self._forward_slots = forwarded_slots(table)
         return slots if table.shards and slots is not None else self.slots
 
     def detach(self) -> None:
@@ -454,7 +450,6 @@ class RouterRoute:
 
     sees_workers = has_own_clock = False
     memory = None
-    defers_reads = False
     message_bytes = MESSAGE_BYTES_MAX
 
     def __init__(
@@ -537,7 +532,6 @@ class RouterRoute:
         known, self.epoch, _ = read_topology(answer)
         self._write_slots = read_write_slots(answer)
         self.is_replicated = self.forwards or answer.get("is_replicated") is True
-        self.defers_reads = previous.defers_reads(answer)
         self.message_bytes = most_of(answer.get("message_bytes", 0))
         self.known = known
 

@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from ..._engine import SESSION_PREFIX, is_interrupt
-from ...compat import previous
 from ...errors import NotAuthorized, ShmcacheError
 from ...limits import CLIENT_DIAL_AGAIN_S, HANDSHAKE_MS_MAX
-from ...protocol.releases import RELEASE
+from ...protocol.releases import OLDER, RELEASE
 from ...protocol.wire import control
 from ..routing.policy import retry_delay, tries_again
 from .remote_clock import ServerClock
@@ -145,7 +144,7 @@ class Dialer(Generic[L]):
             peer.node, peer.epoch = result.get("node", ""), result.get("epoch", 0)
             peer.epoch_at = self._clock() - (theirs_us - result.get("epoch_us", 0)) / 1e6
         if isinstance(result, dict):
-            peer.release = result.get("release") or previous.release_if("router" in result)
+            peer.release = result.get("release", OLDER)
         return True
 
     def _fail(self, error: OSError, now: float) -> None:

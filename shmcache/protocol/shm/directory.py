@@ -75,10 +75,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, Self, get_args
 
 from ..._engine import Pages
-from ...compat import previous
 from ...errors import InstanceExists, InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
 from ...limits import PREDECESSOR_WAIT_S
-from ..releases import RELEASE
+from ..releases import OLDER, RELEASE
 from ..wire.clocks import Offsets, own_offsets
 from .names import directory_name, instance_of, region_name
 from .regions import (
@@ -308,7 +307,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
     hub_at = _BODY.size + shards * _SHARD.size
     hub_pid, hub_count, hub_generation, hub_endpoints = _HUB.unpack_from(data, hub_at)
     for at in range(_BODY.size, hub_at, _SHARD.size):
-        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, _, _, joins, release = _SHARD.unpack_from(
+        shard, owner, generation, shard_state, count, message_bytes, data_name, hints, log, listens, _, _, _, release = _SHARD.unpack_from(
             data, at
         )
         records.append(
@@ -322,7 +321,7 @@ def unpack_body(data: bytes) -> DirectorySnapshot | None:
                 endpoints=_unpack_endpoints(listens, count),
                 state=_SHARD_STATES[shard_state],
                 message_bytes=message_bytes,
-                release=release or previous.release_of_shard(joins, generation),
+                release=release or OLDER,
             )
         )
     return DirectorySnapshot(

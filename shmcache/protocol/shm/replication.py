@@ -88,8 +88,8 @@ class Word(IntEnum):
     STANDBY_ROWS = ACKS_LAYOUT["STANDBY_ROWS"]
     """Of a cluster node: a bit for each row of acks that must have a write, and the bits below. 0 outside of a cluster."""
     UPSTREAM_COORDINATES = 12
-    """1 if the primary executes forwarded cross-shard commands and sweeps atomically. Stored before UPSTREAM_SHARDS."""
-    # The previous release uses word 13.
+    """1, which tells earlier clients that the primary coordinates forwarded cross-shard commands. Stored before UPSTREAM_SHARDS."""
+    # Earlier releases may have left a value in word 13.
     UPSTREAM_IS_SPREAD = 20
     """1 if the primary's slot table is spread. Stored before UPSTREAM_SHARDS."""
     FULL_SYNCS = ACKS_LAYOUT["FULL_SYNCS"]

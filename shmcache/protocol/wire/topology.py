@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from ...compat import previous
 from ...errors import ProtocolError, Unavailable
 from ..commands import SlotMap
-from ..releases import OLDEST_PEER, check_release
+from ..releases import OLDER, check_release
 from ..shm.directory import SHARDS_MAX, DirectorySnapshot
 from ..shm.replication import ReplicationRegion
 from ..shm.slot_table import SlotTable
@@ -21,15 +20,13 @@ QUESTION: Final = {"compact": True}
 """The call's arguments: this client reads a spread table from its number of shards, instead of 16,384 ranges."""
 
 
-def topology(
-    snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, coordinates: bool = False, is_compact: bool = False
-) -> dict[str, Any]:
+def topology(snapshot: DirectorySnapshot, primary: SlotTable | None = None, *, is_compact: bool = False) -> dict[str, Any]:
     """What the call `topology` returns (docs/internals/protocol.md). `primary`: the table of the instance that writes are forwarded to."""
 
     def written(table: SlotTable) -> Ranges | int:
         return table.shards if is_compact and table.is_spread else slot_ranges(table.packed)
 
-    forwarded = {"write_slots": written(primary), "write_coordinates": coordinates} if primary and primary.shards else {}
+    forwarded = {"write_slots": written(primary), "write_coordinates": True} if primary and primary.shards else {}
     return forwarded | {
         "instance": snapshot.instance,
         "epoch": snapshot.epoch,
@@ -40,7 +37,7 @@ def topology(
         "clock_us": now_us(),
         "message_bytes": snapshot.shards[0].message_bytes,
         "release": snapshot.release,
-        # Earlier clients coordinate the shards themselves unless these are true.
+        # Earlier clients coordinate the shards themselves unless these and `write_coordinates` are true.
         **dict.fromkeys(("reaches", "sweeps", "joins"), True),
     }
 
@@ -48,8 +45,8 @@ def topology(
 def check_topology(answer: Any, where: str) -> None:
     """Raises ReleaseMismatch if a `topology` reply is from too old a server."""
     # `read_topology` reports a malformed reply.
-    with contextlib.suppress(AttributeError, KeyError, TypeError):
-        check_release(answer.get("release") or previous.release_of_topology(answer), f"the server at {where}")
+    if isinstance(answer, dict) and "shards" in answer and isinstance(release := answer.get("release", OLDER), int):
+        check_release(release, f"the server at {where}")
 
 
 def read_topology(answer: Any) -> tuple[SlotMap, int, int]:
@@ -91,7 +88,6 @@ def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
     """The same from a `topology` reply; None if no writes are forwarded. Raises `ProtocolError`."""
     if "write_slots" not in answer:
         return None
-    previous.check_primary(answer.get("release", OLDEST_PEER), answer.get("write_coordinates"))
     return replace(read_slots(answer["write_slots"]), forwarded=True)
 
 

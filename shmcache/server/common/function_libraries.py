@@ -62,20 +62,12 @@ class Watched:
     def __init__(self, file: LibrariesFile) -> None:
         self.file, self.paths = file, file.paths
         self._seen: Version | None = ()
-        self.data = NONE
         self.digest = ""
 
-    def look(self) -> bool:
-        """Whether it is another one than at the last look. Raises OSError."""
-        version = self.file.version()
-        if version == self._seen:
-            return False
-        data = self.file.read()
-        self._seen = version
-        if data == self.data and self.digest:
-            return False
-        self.data, self.digest = data, digest_of(data)
-        return True
+    def look(self) -> None:
+        """Bring `digest` up to date. Raises OSError."""
+        if (version := self.file.version()) != self._seen:
+            self.digest, self._seen = digest_of(self.file.read()), version
 
 
 def digest_of(data: bytes) -> str:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from ..._engine import HubCore
-from ...compat import previous
 from ...errors import BadChannel, ConfigError, LimitExceeded, ProtocolError, ReleaseMismatch, ResponseError
 from ...limits import (
     CHANNEL_MESSAGE_BYTES_MAX,
@@ -20,7 +19,7 @@ from ...limits import (
     CLIENT_BATCH_COMMANDS_MAX,
 )
 from ...option_values import NOTIFY_LETTERS
-from ...protocol.releases import RELEASE, check_release
+from ...protocol.releases import OLDER, RELEASE, check_release
 from ...protocol.wire import codec, control, frames
 from ...protocol.wire.channels import (
     CHANNEL,
@@ -48,14 +47,14 @@ _ROUTE_BYTES_MAX: Final = 1024
 """The frames that are kept for the reply to a waiting call."""
 Forwarded = tuple[bytes, bytes, bytes, int, int, int, int]
 """Kind, channel, payload, origin, number, hops, unix ms."""
-PING: Final = {"release": RELEASE, **previous.PING}
+PING: Final = {"release": RELEASE}
 """What hubs tell each other in `ping`, and in its reply."""
 
 
 def check_ping(fields: dict[str, Any], hub: str) -> None:
     """Raises ReleaseMismatch."""
     release = fields.get("release")
-    check_release(release if isinstance(release, int) else previous.release_if(fields.get("any_size")), hub)
+    check_release(release if isinstance(release, int) else OLDER, hub)
 
 
 class Requests:

@@ -16,7 +16,6 @@ from typing import Any
 import zmq
 
 from ..._engine import HubCore
-from ...compat import previous
 from ...errors import ProtocolError
 from ...limits import (
     CHANNEL_BROADCAST_BYTES_MAX,
@@ -200,8 +199,6 @@ class UpstreamLink(HubConnection):
 
     def _opened(self, messages: str) -> None:
         self._messages = self._open(messages, self._take, zmq.SUB)
-        assert self._sub is not None
-        self._sub.subscribe(previous.ANY_SIZE)
         for topic in self._core.topics():
             self.subscribe(topic)
 

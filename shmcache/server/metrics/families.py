@@ -429,8 +429,7 @@ def _add_shard(shard: str, found: dict[str, Any], add: Add) -> None:
         for quantile, name in _QUANTILES:
             add("command_duration_seconds", numbers[name] * _NS, shard=shard, family=family, quantile=quantile)
         add("command_duration_seconds", numbers["count"], "_count", shard=shard, family=family)
-    # A worker of an earlier release has none.
-    for family, histogram in found.get("latency_histograms", {}).items():
+    for family, histogram in found["latency_histograms"].items():
         for bound_ns, count in histogram["buckets"]:
             add("command_latency_seconds", count, "_bucket", shard=shard, family=family, le=str(bound_ns / 1e9))
         add("command_latency_seconds", histogram["count"], "_bucket", shard=shard, family=family, le="+Inf")

@@ -17,7 +17,6 @@ from typing import Any, Final, assert_never
 import zmq
 
 from ... import _engine
-from ...compat import previous
 from ...errors import (
     LimitExceeded,
     ProtocolError,
@@ -341,7 +340,7 @@ class RelayProcess:
             case effects.SaveLost():
                 self._calls.save_lost(effect)
             case effects.Ready(lacks_data, ""):
-                report(self._settings, ready=True, endpoints=list(self.relay.node.state.endpoints), lacks_data=lacks_data, **previous.RELAY_REPORT)
+                report(self._settings, ready=True, endpoints=list(self.relay.node.state.endpoints), lacks_data=lacks_data)
             case effects.Ready():
                 report(self._settings, error=effect.error)
                 self._stop.set = True

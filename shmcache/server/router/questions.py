@@ -106,8 +106,7 @@ class Questions:
     def _topology(self, *, is_compact: bool) -> dict[str, Any]:
         view, replication = self.view, self.view.replication
         primary = replication.primary_table if view.upstream.forwards else None
-        coordinates = replication.primary_coordinates
-        result = topology(view.snapshot, primary, coordinates=coordinates, is_compact=is_compact)
+        result = topology(view.snapshot, primary, is_compact=is_compact)
         result["bundles"] = True
         if replication.is_replicated:
             result["is_replicated"] = True

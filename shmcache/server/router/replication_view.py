@@ -80,10 +80,6 @@ class ReplicationView:
         """Without shards until the relay's handshake."""
         return SlotTable(0) if self._region is None else self._region.upstream_table()
 
-    @property
-    def primary_coordinates(self) -> bool:
-        return self._word(Word.UPSTREAM_COORDINATES) != 0
-
     def _word(self, word: Word) -> int:
         return 0 if self._region is None else self._region.word(word)
 

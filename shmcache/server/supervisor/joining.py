@@ -12,7 +12,6 @@ from typing import Any
 from ... import _engine
 from ...cluster.copies import resume
 from ...cluster.settings import EtcdSettings
-from ...compat import previous
 from ...config import Config
 from ...config.cluster_options import ClusterConfig
 from ...errors import CacheTimeout, ConfigError, InstanceNotFound, LayoutMismatch, Unavailable
@@ -24,7 +23,7 @@ from ...persistence.snapshots import snapshot_numbers
 from ...protocol.connections import curve
 from ...protocol.connections.host_addresses import host_and_port
 from ...protocol.connections.security import Security, security_settings
-from ...protocol.releases import check_release
+from ...protocol.releases import OLDER, check_release
 from ...protocol.shm.cluster import ClusterRegion, Memory, Word, boot_us, read_memory
 from ...protocol.shm.names import cluster_name
 from ...protocol.shm.regions import unlink_region
@@ -311,9 +310,7 @@ def _check_releases(settings: AgentSettings, nodes: list[NodeRecord]) -> None:
     remedy = "Stop all nodes of the cluster, upgrade them and start them again, which keeps their data"
     for name, state in sorted(states.items()):
         if isinstance(state, dict):
-            check_release(
-                state.get("release") or previous.release_of_agent(state), f"cluster: node {name}", remedy
-            )
+            check_release(state.get("release", OLDER), f"cluster: node {name}", remedy)
 
 
 def lead_after_restore(config: Config, settings: AgentSettings, rewound_ms: int, log: Any) -> None:

@@ -15,9 +15,7 @@ from ...limits import LINK_SILENCE_MS_MAX, ROUTER_THREADS_MAX
 from ...persistence.credentials import check_credentials
 from ...protocol.connections.curve import is_loopback
 from ...protocol.connections.security import Security, security_settings
-from ...protocol.shm.directory import even_slots
 from ...protocol.shm.slot_table import SlotTable
-from ...protocol.shm.slots import slot_ranges
 from ..common.ack_waiters import port_threads
 from ..common.paths import ipc_endpoint, state_dir
 from ..common.settings import (
@@ -253,7 +251,6 @@ def relay_settings(config: Config, plan: Plan) -> RelaySettings:
         lost_writes_folder=options.lost_writes_folder or (str(state_dir(plan.instance) / "lost-writes") if config.cluster.cluster else ""),
         security=security_settings(config),
         operator_keys=config.security.operator_keys and os.path.abspath(config.security.operator_keys),
-        slot_ranges=tuple(slot_ranges(even_slots(plan.workers))),
     )
 
 

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from ...compat import previous
 from ...config import Config
 from ...errors import ConfigError, ShmcacheError
 from ...limits import (
@@ -21,7 +20,7 @@ from ...limits import (
     WORKERS_HEAD_START_S,
 )
 from ...protocol.attach import has_served_slots
-from ...protocol.releases import RELEASE
+from ...protocol.releases import OLDER, RELEASE
 from ...protocol.shm.directory import DirectoryWriter, Trait, traits_of
 from ...protocol.shm.held import HELD, NAMES_REMOVED
 from ...protocol.shm.progress import read_progress
@@ -447,7 +446,7 @@ class Supervisor:
                 shard,
                 generation=report["generation"],
                 state="serving",
-                release=min(RELEASE, report.get("release") or previous.release_if(report.get("joins"))),
+                release=min(RELEASE, report.get("release", OLDER)),
                 endpoints=(endpoint, line_endpoint(endpoint)),
             )
             if all(worker.ready for worker in self._workers):

@@ -4,7 +4,6 @@ import os
 from typing import Any
 
 from ... import _engine
-from ...compat import previous
 from ...errors import ShmcacheError
 from ...limits import MESSAGE_BYTES_MAX
 from ...protocol.releases import RELEASE
@@ -80,7 +79,7 @@ def main(settings: WorkerSettings, stop: StopFlag, log: Any) -> int:
         if bell is not None:
             service.hear_claims(bell)
         memory = {"moves_memory": settings.moves_memory, "pools_memory": settings.pools_memory}
-        report(settings, ready=True, generation=owner.generation, recovery=recovery, release=RELEASE, **previous.WORKER_REPORT, **memory)
+        report(settings, ready=True, generation=owner.generation, recovery=recovery, release=RELEASE, **memory)
         log.debug("worker ready", **recovery)
         if not settings.create:
             owner.await_permit_holders()

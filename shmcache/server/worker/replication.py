@@ -184,7 +184,7 @@ class Replicating:
                 try:
                     is_applied = self._owner.apply_together([*map(tuple, arguments["parts"])], arguments["stamp"])
                 except (_engine.NoRoom, _engine.NoSpace) as error:
-                    # An error reply would look like that of the previous release, which lacks this call.
+                    # After an error reply, the relay would apply the parts separately.
                     return {"done": False, "no_room": str(error)}
                 self.ring_tailers()
                 return {"effective": 0} if is_applied else {"done": False, "is_busy": is_applied is None}
@@ -233,8 +233,6 @@ class Replicating:
                     self.import_lock.release()
                 self._owner.raise_stamp(int(arguments.get("stamp", 0)))
                 self._owner.set_primary(str(arguments["primary"]))
-                # This relay may have replaced one of the previous release, which wrote the file itself.
-                log_libraries(self._owner, self._log)
                 self._log.info("role", **arguments)
                 return {"position": self._owner.log_position}
         # "nothing" and "barrier": how far its log is; between two batches, so that all with such a stamp is in it.

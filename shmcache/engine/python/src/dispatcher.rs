@@ -57,11 +57,9 @@ struct Instance {
     epoch: u32,
     plan: u32,
     ahead_us: i64,
-    /// The frames go to a router, which takes bundles.
+    /// The frames go to a router, which takes bundles, and can execute a wave's reads after its other frames.
     #[pyo3(default)]
     bundles: bool,
-    #[pyo3(default)]
-    router_defers: bool,
     frame_bytes: usize,
     frame_commands: usize,
     decode: bool,
@@ -549,7 +547,7 @@ impl PyDispatcher {
             return detour();
         }
         let (mut data, mut units) = (Vec::new(), Vec::with_capacity(commands.len()));
-        let reads_locally = (instance.reader.is_some() || instance.router_defers) && self.for_reads.is_empty() && !is_transaction;
+        let reads_locally = (instance.reader.is_some() || instance.bundles) && self.for_reads.is_empty() && !is_transaction;
         let is_local = |kind: Kind| reads_locally && kind.has_one_key() && kind.spec().is_some_and(|spec| spec.flags & table::LOCAL != 0);
         for args in commands {
             let args = args.cast_exact::<PyTuple>().or_else(|_| detour())?;
@@ -568,7 +566,7 @@ impl PyDispatcher {
             return self.run_embedded(engine.bind(py), frame, until_us, &data);
         }
         // A router answers a frame of only reads by itself, and defers reads only within one bundle.
-        if instance.router_defers && (data.len() > instance.frame_bytes / 2 || units.iter().all(|unit| unit.effect.is_read())) {
+        if instance.bundles && (data.len() > instance.frame_bytes / 2 || units.iter().all(|unit| unit.effect.is_read())) {
             units.iter_mut().filter(|unit| unit.effect.is_local()).for_each(|unit| unit.effect = Effect::Read);
         }
         let mut results = vec![py.None().into_bound(py); units.len()];
@@ -589,7 +587,7 @@ impl PyDispatcher {
             } else {
                 next_wave(&units, &data, done..units.len().min(done + instance.frame_commands), self.slots.shards())
             };
-            let sends_reads = instance.router_defers && !deferred.is_empty();
+            let sends_reads = instance.bundles && !deferred.is_empty();
             if sends_reads {
                 let shard = deferred.iter().fold(Reach::Any, |reach, &at| reach.and(units[at].reach)).shard();
                 frames.push(Frame { shard, flags: READ_ONLY, places: deferred[..].into() });

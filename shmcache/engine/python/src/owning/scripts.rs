@@ -106,11 +106,6 @@ fn state_libraries(owner: &mut PyOwner) -> PyResult<()> {
 }
 
 #[pyfunction]
-fn libraries_record<'py>(py: Python<'py>, packed: &[u8]) -> Bound<'py, PyBytes> {
-    PyBytes::new(py, &libraries::statement(packed))
-}
-
-#[pyfunction]
 fn libraries_in<'py>(py: Python<'py>, data: &[u8]) -> Option<Bound<'py, PyBytes>> {
     let found = records(data).map_while(Result::ok).filter_map(|(record, _)| record.libraries());
     found.last().map(|packed| PyBytes::new(py, packed))
@@ -129,7 +124,6 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(set_library_files, module)?)?;
     module.add_function(wrap_pyfunction!(settle_libraries, module)?)?;
     module.add_function(wrap_pyfunction!(state_libraries, module)?)?;
-    module.add_function(wrap_pyfunction!(libraries_record, module)?)?;
     module.add_function(wrap_pyfunction!(libraries_in, module)?)?;
     module.add_function(wrap_pyfunction!(libraries_stated_after, module)?)?;
     module.add_class::<PyScripts>()

@@ -210,7 +210,7 @@ impl LogWriter {
         // The relay reads for its replicas, and not at all while it has none.
         let (relays, others): (Vec<_>, Vec<_>) = all.iter().partition(|tailer| tailer.0 == "relay");
         let read = others.iter().map(|tailer| tailer.2).min().unwrap_or(u64::MAX);
-        // A relay of the previous release does not say what its replicas need.
+        // A relay that has just started has not said yet what its replicas need.
         let fetched = replicas_from.unwrap_or(if relays.is_empty() { u64::MAX } else { 0 });
         self.annex.idle_end(read.min(fetched), age_ms).max(self.annex.idle_end(read, KEPT_MS))
     }

@@ -1,13 +1,12 @@
 //! The other side of `peers`: a worker that is held by another one's transaction.
 
-use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, CLOSE, COMMIT, DONE, DROP, PREPARE, RECORDS, RUN, SWEEP, SWEEP_PART};
+use super::message::{Message, ASK, ASK_AND_PREPARE, BUSY, COMMIT, DONE, DROP, PREPARE, RECORDS, RUN, SWEEP_PART};
 use crate::commands::batch::has_write;
 use crate::owner::Owner;
 use protocol::lines::{Gone, Header, Line};
 use protocol::reply::ReplyRoom;
 use protocol::Refused;
 use shm::failpoint::{pass, FailPoint};
-use shm::intents::Intents;
 
 const LOOK_MS: i32 = 100;
 
@@ -85,16 +84,6 @@ fn serve_held(line: &mut Line, owner: &mut Owner, first: Message, payload: Vec<u
                 let done = owner.add_part(message.kind, &payload).map_or_else(|refused| refused.number() + 1, |()| DONE);
                 reply(line, owner, &message, done, &[])?;
             }
-            CLOSE if owner.is_replica() => reply(line, owner, &message, Refused::Unavailable.number() + 1, &[])?,
-            CLOSE => {
-                owner.abandon_group();
-                owner.set_intents(Intents::ALL);
-                reply(line, owner, &message, DONE, &[])?;
-            }
-            SWEEP => {
-                let results = owner.sweep_asked(&payload);
-                return reply(line, owner, &message, DONE, &results);
-            }
             COMMIT => {
                 owner.commit_prepared(&[]);
                 pass(FailPoint::CommittedForAnother);
@@ -150,9 +139,6 @@ fn give_up(owner: &mut Owner) {
         owner.abandon_prepared();
     } else if owner.in_group() {
         owner.abandon_group();
-    } else {
-        // The shard was closed for a sweep.
-        owner.set_intents(Intents::default());
     }
 }
 

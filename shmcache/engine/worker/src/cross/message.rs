@@ -13,9 +13,6 @@ pub const COMMIT: u8 = 3;
 pub const DROP: u8 = 4;
 /// Both at once: the last request before the decision.
 pub const ASK_AND_PREPARE: u8 = 5;
-/// The two steps of the previous release's sweep (`previous.rs`).
-pub const CLOSE: u8 = 6;
-pub const SWEEP: u8 = 7;
 /// What a locked shard adds to its group (`parted.rs`).
 pub const RECORDS: u8 = 8;
 pub const SWEEP_PART: u8 = 9;
@@ -35,7 +32,7 @@ const MAY_WAIT: u8 = 0x40;
 /// Fields of a frame between workers.
 pub struct Message {
     pub kind: u8,
-    /// Of an ASK: what its changes are called, 0 if their own commands say it. Of an answer: 0 if its worker is of the previous release.
+    /// Of an ASK: what its changes are called, 0 if their own commands say it. Of an answer: 1, or a worker of 0.3 takes the sender for an older one.
     pub event: u8,
     /// Of an ASK: how far its commands may exceed the memory limit.
     pub reserve: Reserve,

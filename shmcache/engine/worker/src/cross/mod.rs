@@ -18,7 +18,6 @@ mod outbox;
 mod parted;
 mod parts;
 pub mod peers;
-mod previous;
 pub(crate) mod round;
 mod split;
 mod unlocked;

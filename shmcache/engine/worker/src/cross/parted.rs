@@ -16,11 +16,6 @@ use shm::log::sweep::{Action, Sweep};
 /// A part goes to its worker in messages of this size.
 const PIECE_BYTES: usize = 16 << 20;
 
-/// The payload of SWEEP_PART, which `add_part` decodes.
-pub(super) fn sweep_part(stamp: u64, action: Action) -> Vec<u8> {
-    [&stamp.to_le_bytes()[..], &action.encode()].concat()
-}
-
 impl Owner {
     /// Execute FLUSHALL, FLUSHDB or SWAPDB in all shards.
     pub fn sweep(&mut self, action: Action) -> Result<(), Fail> {
@@ -31,15 +26,12 @@ impl Owner {
         let (mut shards, mut before) = (vec![0], self.last_stamp());
         if self.has_peers() {
             shards = (0..self.peers().shards()).collect();
-            let held = self.lock_parts(&shards).and_then(|()| self.check_common_view());
+            let held = self.hold(shards.iter().copied()).and_then(|()| self.check_common_view());
             held.inspect_err(|_| self.drop_others())?;
-            if self.peers().has_previous {
-                return self.sweep_with_previous(action);
-            }
             before = before.max(self.peers().last_stamp);
         }
         let stamp = next_stamp(before, self.now_us) + STAMPS_BEFORE;
-        let part = sweep_part(stamp, action);
+        let part = [&stamp.to_le_bytes()[..], &action.encode()].concat();
         let parts: Vec<_> = shards.iter().map(|&shard| (shard, &part[..])).collect();
         // Also with one shard, because the mark makes a replica apply the sweep to all of its shards at once.
         self.commit_parts(SWEEP_PART, &parts, Some(Mark::new(stamp, self.node(), &shards)))?;
@@ -80,11 +72,7 @@ impl Owner {
     }
 
     fn apply_claimed(&mut self, parts: &[(u16, &[u8])], shards: &[u16], stamp: u64) -> Result<(), Refused> {
-        self.lock_parts(shards).inspect_err(|_| self.drop_others())?;
-        if self.peers().has_previous {
-            self.drop_others();
-            return Err(Refused::Wider);
-        }
+        self.hold(shards.iter().copied()).inspect_err(|_| self.drop_others())?;
         // The mark has the upstream's stamp if it can, so that this replica's data do not look newer than they are.
         let stamp = stamp.max(self.last_stamp().max(self.peers().last_stamp) + 1);
         self.commit_parts(
@@ -92,11 +80,6 @@ impl Owner {
             parts,
             (shards.len() > 1).then(|| Mark::new(stamp, self.node(), shards)),
         )
-    }
-
-    fn lock_parts(&mut self, shards: &[u16]) -> Result<(), Refused> {
-        self.peers().has_previous = false;
-        self.hold(shards.iter().copied())
     }
 
     /// The other shards among `parts` are locked.

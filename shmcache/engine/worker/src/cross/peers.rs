@@ -105,8 +105,6 @@ pub struct Peers {
     held: Vec<Held>,
     /// The same once it is decided.
     told: Vec<Held>,
-    /// A worker of the previous release has answered.
-    pub(super) has_previous: bool,
     /// The place of `apply_together` among the coordinators that wait for a claim.
     pub(super) applies_since: u64,
     /// Of the transaction under way, or the last one.
@@ -153,7 +151,6 @@ impl Peers {
             may_wait: false,
             held: Vec::new(),
             told: Vec::new(),
-            has_previous: false,
             applies_since: 0,
             token: own as u64,
             is_announced: false,
@@ -473,7 +470,6 @@ impl Peers {
             // Others belong to what was given up.
             if message.token == self.token {
                 self.last_stamp = self.last_stamp.max(message.moment);
-                self.has_previous |= message.event == 0;
                 let payload = payload.to_vec();
                 line.release_frames();
                 return Ok(Some((message.kind, message.moment, payload)));

@@ -104,44 +104,6 @@ impl Peers {
         (last, failure)
     }
 
-    /// Have each held shard take a step.
-    pub fn ask_all(&mut self, kind: u8) -> Result<(), Refused> {
-        let shards: Vec<u16> = self.held.iter().map(|held| held.shard).collect();
-        shards.iter().for_each(|&shard| self.send(shard, kind, &[]));
-        self.confirm_all(&shards)
-    }
-
-    /// Send all held shards their last request, and return them for `last_answers`. Groups that are committed in between do not concern them.
-    pub fn tell_all(&mut self, kind: u8, payload: &[u8]) -> Vec<u16> {
-        let told: Vec<u16> = self.held.drain(..).map(|held| held.shard).collect();
-        told.iter().for_each(|&shard| self.send(shard, kind, payload));
-        told
-    }
-
-    /// The answers to `tell_all`, None for a worker that is gone or late. The reply rests on the logs of the others.
-    pub fn last_answers(&mut self, told: Vec<u16>) -> Vec<Option<Vec<u8>>> {
-        let mut answers = Vec::new();
-        for shard in told {
-            // A sweep cannot be aborted, so a stopped worker gets the full time, too.
-            let until = Instant::now() + ANSWER_TIME;
-            let answer = loop {
-                match self.answer(shard, until.saturating_duration_since(Instant::now())) {
-                    Ok(None) if Instant::now() < until => {}
-                    answer => break answer.ok().flatten(),
-                }
-            };
-            if answer.is_none() {
-                self.mark_unresponsive(shard);
-            } else if !self.rests.contains(&shard) {
-                self.rests.push(shard);
-            }
-            answers.push(answer.map(|(_, _, results)| results));
-        }
-        self.counts.round_trips += 1;
-        self.release_unless_scoped();
-        answers
-    }
-
     /// A worker is gone that had its part prepared. Its successor serves nobody before it has done what was decided.
     fn wait_for_successor(&mut self, shard: u16) {
         self.lines[shard as usize] = None;

@@ -46,7 +46,7 @@ impl Owner {
         self.libraries.files.as_ref()
     }
 
-    /// Complete a killed owner's change, and log libraries that a process of the previous release has put into the file.
+    /// Complete a killed owner's change, and log libraries that an earlier release has left in the file.
     ///
     /// `is_new`: the shard was just created, so the disk has what the file has, and replicas take a full sync.
     pub fn settle_libraries(&mut self, is_new: bool) -> io::Result<()> {
