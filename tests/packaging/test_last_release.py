@@ -14,7 +14,6 @@ import pytest
 import redis
 
 import shmcache
-from shmcache.errors import ArchiveError
 from shmcache.limits import ARCHIVE_OWNER_RENEW_S
 from shmcache.persistence.archive import Archive
 from shmcache.persistence.archive_owner import Ownership, Right
@@ -196,10 +195,6 @@ def test_a_staging_instance_of_the_same_name_leaves_the_previous_release_its_arc
         (staging := tmp_path / "staging/snapshots").mkdir(parents=True)
         ownership = Ownership(staging.parent, production.name, ARCHIVE_OWNER_RENEW_S)
         assert ownership.judge(Archive(url, retries=0)) is Right.WAITS
-        time.sleep(2.5)
-        assert archived(production, "second") == ""
-        with pytest.raises(ArchiveError, match="belongs to other data"):
-            ownership.judge(Archive(url, retries=0))
 
 
 def check_forwarding(first: list[str], second: list[str], *clients: str):

@@ -65,10 +65,10 @@ def test_its_supervisor_replaces_no_process_and_starts_none_of_ours(old, tmp_pat
         output(old, PROGRAM, node.start().url)
         before = output(old, CONTENTS, node.url)
         if has_newer_children:
-            installation.install(previous := release_python(LATEST))
-            subprocess.run(
-                [previous, "-P", "-m", "shmcache.cli", "restart", "--rolling", node.name], check=True
-            )
+            # The newest release whose processes this supervisor starts.
+            newer = release_python(LATEST if TOO_OLD[-1] in old else TOO_OLD[-1])
+            installation.install(newer)
+            subprocess.run([newer, "-P", "-m", "shmcache.cli", "restart", "--rolling", node.name], check=True)
         installation.install(sys.executable)
         children = node.child_pids()
         with within_2_s():
