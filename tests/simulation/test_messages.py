@@ -17,7 +17,7 @@ from tests.support.seeds import run_seed
 
 ODD = (None, -1, 3, 8, 2**64 - 1, 0.5, float("inf"), "text", "x" * 5_000, b"\xff", [], [[]], {}, {"0": -1})
 PLAUSIBLE = {
-    **dict.fromkeys(("name", "instance", "replica", "known", "to", "libraries", "attempt"), "x"),
+    **dict.fromkeys(("name", "instance", "replica", "to", "libraries", "attempt"), "x"),
     **dict.fromkeys(("host", "router", "primary", "address"), "tcp://c:1"),
     **{"terms": [{"id": 1, "kind": "start", "epoch": 1}], "data": None},
     **{"slots": bytes(2048), "path": [], "report": {}, "followed": {"history": 1, "positions": {}}},
