@@ -97,12 +97,12 @@ assert instance(shmcache.Cache(data_dir="a")) == "u0"
 """)
 
 
-def test_the_variable_and_the_backends_beside_an_instance_without_a_directory(projects):
+def test_the_variable_and_the_backends(projects):
     projects("""
 from shmcache.cachelib import ShmCache
 from django.conf import settings
 
-shmcache.Cache().set("k", "shared")
+shmcache.Cache(data_dir="b").set("k", "shared")
 program = "Cache().set('k', 1); print(connect().get('k'), connect(start=True).get('k'))"
 assert run(program, SHMCACHE_DATA_DIR="a") == "b'1' b'1'"
 backend = {"BACKEND": "shmcache.django.Cache", "OPTIONS": {"DATA_DIR": "a"}}
@@ -131,23 +131,14 @@ assert run("print(Cache(data_dir='b').get('k'))") == "b"
 """)
 
 
-def test_default_serves_the_directory_that_it_has(projects):
-    projects("""
-shared = shmcache.Cache()
-shared.set("k", 1)
-os.environ["SHMCACHE_DATA_DIR"] = "a"
-serve()
-assert instance(shmcache.Cache()) == "default"
+def test_a_program_that_names_its_directory_in_only_some_processes_has_one_instance(projects):
+    log = projects("""
+plain, named = shmcache.Cache(), shmcache.Cache(data_dir="a")
+plain.set("k", 1)
+assert named.get("k") == 1
+for restart in ("Cache(data_dir='a')", "Cache()"):
+    kill(plain)
+    run(f"{restart}.incr('k')")
+assert run("print(Cache(data_dir='a').incr('k'))") == "4" and running() == ["u0"]
 """)
-
-
-def test_no_outdated_hit_after_a_restart_without_the_directory(projects):
-    projects("""
-a = shmcache.Cache(data_dir="a")
-a.set("k", "old")
-assert a.get("k") == "old"
-kill(a)
-run("Cache().set('other', 1)")
-run("Cache(data_dir='a').set('k', 'new')")
-assert a.get("k") == "new"
-""")
+    assert "no effect" in log

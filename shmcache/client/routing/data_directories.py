@@ -7,7 +7,7 @@ import os
 
 from ...errors import LayoutMismatch, ShmcacheError
 from ...protocol.shm.directory import Directory
-from ...protocol.shm.names import caches_name, region_name
+from ...protocol.shm.names import caches_name, persistence_name, region_name
 from ...protocol.shm.presence import is_running
 from ...protocol.shm.regions import is_locked, owner_of
 from ...protocol.shm.search import DATA_DIR_VARIABLE, DEFAULT_INSTANCE, find_or_own, instance_for
@@ -15,7 +15,7 @@ from .ignored_options import ignored_by
 
 
 def find_for(variables: dict[str, str]) -> str:
-    """As `find_or_own`, but if the variables name a data directory, no auto-started instance without it."""
+    """As `find_or_own`, but no auto-started instance with another data directory than the variables'."""
     if not (data_dir := variables.get(DATA_DIR_VARIABLE, os.environ.get(DATA_DIR_VARIABLE))):
         return find_or_own()
     named = instance_for(data_dir)
@@ -24,8 +24,6 @@ def find_for(variables: dict[str, str]) -> str:
     usual = find_or_own()
     if usual == DEFAULT_INSTANCE or not _has_data(usual) or _may_belong_to(usual, data_dir):
         return usual
-    if is_running(DEFAULT_INSTANCE) and _may_belong_to(DEFAULT_INSTANCE, data_dir):
-        return DEFAULT_INSTANCE
     _announce(usual, data_dir, named)
     return named
 
@@ -33,7 +31,7 @@ def find_for(variables: dict[str, str]) -> str:
 @functools.cache
 def _announce(usual: str, data_dir: str, named: str) -> None:
     logging.getLogger("shmcache").warning(
-        f"shmcache: instance {usual!r} does not save to {data_dir}, so that directory gets an instance of "
+        f"shmcache: instance {usual!r} has another data directory, so {data_dir} gets an instance of "
         f"its own. Its address is shm://{named}, and `shmcache stop {named}` stops it"
     )
 
@@ -44,7 +42,10 @@ def _has_data(instance: str) -> bool:
 
 
 def _may_belong_to(instance: str, data_dir: str) -> bool:
-    """True also while the instance starts: a client checks again before it attaches."""
+    """Whether the instance has this data directory or none.
+
+    True also while it starts: a client checks again before it attaches.
+    """
     try:
         snapshot = Directory.open(instance).snapshot()
     except LayoutMismatch:
@@ -61,5 +62,7 @@ def _may_belong_to(instance: str, data_dir: str) -> bool:
         # A copy of the directory has the same text, but no lock.
         if file.read().startswith(holder.encode()) and (state != "serving" or is_locked(file.fileno())):
             return True
+    if snapshot is None or state is None:
+        return snapshot is not None and owner_of(persistence_name(instance)) is None
     # A server still saves to a directory that the user has removed.
-    return snapshot is not None and ignored_by(snapshot, {DATA_DIR_VARIABLE: data_dir}) == []
+    return any(ignored_by(snapshot, {DATA_DIR_VARIABLE: given}) == [] for given in (data_dir, ""))

@@ -12,15 +12,12 @@ import setproctitle
 from ....config import Config, format_size, load
 from ....errors import ConfigError, LayoutMismatch, NoSpace, ShmcacheError
 from ....limits import OWN_IDLE_S, OWN_MEMORY_BYTES_MAX, OWN_MEMORY_BYTES_MIN, RATE_LIMITS_MEMORY_BYTES_MAX
-from ....persistence.lifecycle import markers
 from ....protocol.shm.directory import Trait, traits_of
-from ....protocol.shm.persistence import PersistenceRegion
 from ....protocol.shm.regions import check_owner, owner_of
 from ....protocol.shm.search import limits_instance, own_instance
 from ...common import exit_codes
 from ...common.paths import prepare_runtime_dir, runtime_dir
 from ..cgroups import allowance
-from ..plan import data_folder
 from ..regions import SHM, adoptable, leftovers, list_objects
 from ..start import complain, run
 from ..startup_data.privacy import is_marked, lets_others_write
@@ -153,14 +150,6 @@ def _config(instance: str) -> Config:
     return load({"name": instance, "cold": config.instance.cold or _discards_leftovers(config)}, environ=environ)
 
 
-def _has_other_directory(config: Config) -> bool:
-    """Whether the killed server saved to a data directory that this one does not use."""
-    with contextlib.suppress(ShmcacheError, OSError):
-        tokens = markers.tokens_of(PersistenceRegion.open(config.instance.name))
-        return markers.token_of(data_folder(config)) not in filter(None, tokens)
-    return False
-
-
 def _discards_leftovers(config: Config) -> bool:
     """Whether the regions of a killed server are of no use. Raises ConfigError if `serve` has kept them."""
     instance = config.instance.name
@@ -172,9 +161,6 @@ def _discards_leftovers(config: Config) -> bool:
             f"`shmcache serve --name {instance}` serves them, `shmcache stop {instance} --purge` removes "
             "them"
         )
-    if instance == own_instance() and not config.persistence.data_dir and _has_other_directory(config):
-        # That directory's clients move to another instance, so none of them may read on in these regions.
-        return True
     try:
         adoptable(leftovers(instance))
     except (LayoutMismatch, ConfigError):
