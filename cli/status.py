@@ -77,7 +77,7 @@ def describe(name: str, now_s: float) -> dict[str, Any]:
         found["cluster"] = cluster
     if found["state"] == "serving" and (first := found["shards"][0])["owner_alive"] and not first["stalled_s"]:
         found |= _import(first["endpoints"])
-    return found | _disk(name) | (_use(name) if found["running"] else {}) | (_backups(name) if found["state"] == "serving" else {})
+    return found | _disk(name) | _hidden(name) | (_use(name) if found["running"] else {}) | (_backups(name) if found["state"] == "serving" else {})
 
 
 def _stalled_s(region: str, now_s: float) -> int:
@@ -118,6 +118,20 @@ def _use(name: str) -> dict[str, Any]:
         return found | call_supervisor(name, "about", 1.0)
     except ShmcacheError:
         return found
+
+
+def _hidden(name: str) -> dict[str, Any]:
+    """The patterns whose older values `Cache` misses because of an outage; nothing if there are none."""
+    from shmcache import _engine
+    from shmcache.protocol.shm.names import caches_name
+    from shmcache.protocol.shm.regions import opened
+
+    try:
+        with opened(caches_name(name), writable=True) as fd:
+            patterns = _engine.hiding_patterns(fd)
+    except (OSError, ShmcacheError):
+        return {}
+    return {"hidden_patterns": [one.decode("utf-8", "backslashreplace") for one in patterns]} if patterns else {}
 
 
 def _disk(name: str) -> dict[str, Any]:
@@ -244,6 +258,9 @@ def as_text(found: dict[str, Any]) -> str:
     lines.append(f"  clients {found.get('client_processes', 0)} process(es)")
     if idle_s := found.get("idle_timeout_s"):
         lines[-1] += f"; stops {f'{idle_s:g} s' if idle_s % 60 else f'{idle_s / 60:g} min'} after the last one exits"
+    if patterns := found.get("hidden_patterns"):
+        more = f" and {len(patterns) - 1} more pattern(s)" if len(patterns) > 1 else ""
+        lines.append(f"  hidden  since an outage, Cache misses on older values that match {shown(min(patterns, key=len)[:60])}{more}")
     if "import" in found:
         lines.append(f"  import  {import_text(found['import'])}")
     if "cluster" in found:

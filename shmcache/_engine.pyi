@@ -1903,7 +1903,22 @@ CACHES_FIXED_BYTES: int
 def mark_keys(fd: int, reader: Reader | None, keys: Sequence[tuple[bytes, bool]], all: bytes) -> None:
     """Mark keys in the caches region; each with whether it is a tag. `all`: the pattern of all their cache's keys. Raises OSError."""
 
-def mark_pattern(fd: int, reader: Reader | None, pattern: bytes, all: bytes) -> None: ...
+def mark_pattern(fd: int, reader: Reader | None, pattern: bytes, all: bytes, spared: tuple[int, bool] | None) -> None:
+    """Mark a failed `clear`. For `delete_matching`, `spared` has the length of the cache's prefix, and whether it spares packed keys."""
+
+def hiding_patterns(fd: int) -> list[bytes]:
+    """The marked patterns that hide stored values from `Cache`."""
+
+def is_packed_key(key: bytes) -> bool:
+    """Whether a key without its prefix is a tuple or UUID."""
+
+def may_be_reserved(key: bytes, data: bytes) -> bool:
+    """Whether some release may have written this for a tag or lock. `key` has no prefix."""
+
+SPREAD_SLOTS: int
+def shard_of_slot(table: int, slot: int) -> int:
+    """`table` is `SlotTable.code`."""
+
 def has_marks(fd: int) -> bool: ...
 def function_rows(fd: int) -> list[tuple[bytes, list[int], int]]:
     """Each used row of the table of functions: its name; its hits, waits, loads, microseconds of loading and tag; its idle milliseconds."""

@@ -1204,7 +1204,7 @@ PERMIT_TTL_S_MAX: Final = 600
 LOCK_WAIT_MS: Final = 60_000
 """One wait for a lock or permit; a caller that waits longer asks again, and keeps its place."""
 CACHE_RECHECK_S: Final = 60.0
-"""After so long, a cache tries UNCOUNTED again at a server that has refused it."""
+"""After so long, a cache sends the names of its functions again to a server of 0.3.0, which has refused them."""
 CACHE_REPORT_S: Final = 0.25
 """Over TCP, a cache sends its hits, misses and loads this long after the first one that it has not sent."""
 CACHE_REPORT_TIMEOUT_S: Final = 1.0
@@ -1217,6 +1217,10 @@ OUTAGE_PROBE_TIMEOUT_S: Final = 1.0
 """After a call has timed out, the other shards count as down unless they answer within this time."""
 OUTAGE_QUIET_S: Final = 30.0
 """A server that is down is not probed any more when no call has come for so long."""
+OUTAGE_REVISIT_S: Final = 1.0
+"""So often a caller probes a server that is down, and deletes old values, because a thread may get no time."""
+OUTAGE_REVISIT_WAIT_S: Final = 0.1
+"""The time that the caller spends on either."""
 DROPPED_KEYS_MAX: Final = 10_000
 """Keys of dropped writes that a process lists for one server. Further keys go into a Bloom filter."""
 DROPPED_KEY_BYTES_MAX: Final = 1_024

@@ -4,25 +4,47 @@ import atexit
 import contextlib
 import math
 import os
+import sys
 import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice, repeat
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from .._engine import is_interrupt
 from ..errors import ShmcacheError, Unavailable
 from ..limits import RENEWAL_IDLE_S, RENEWAL_RETRY_S
+from ..protocol import forks
 from ..protocol.clock import real_seconds
 from ..protocol.connections.plain_sockets import is_monkey_patched
 
 Command = tuple[Any, ...]
+_Result = TypeVar("_Result")
 _THREAD_END_S: Final = 1.0
 """The longest wait for a thread that was told to end."""
 _WITHDRAWAL_DELAYS_S: Final = (0, 0.1, 1.0)
+
+
+def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+    """The result of a coroutine that never suspends, such as one that uses a `ThreadDriver`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+    except RuntimeError as error:
+        # Python turns a load's StopIteration into this error (PEP 479).
+        if isinstance(error.__cause__, StopIteration) and error.args == ("coroutine raised StopIteration",):
+            raise error.__cause__ from None
+        raise
+    raise AssertionError("a coroutine was suspended without an event loop")
+
+
+def threads_stall() -> bool:
+    """Whether threads run only during requests. That is the default of uWSGI before 2.0.27."""
+    return not getattr(sys.modules.get("uwsgi"), "has_threads", True)
 
 
 def start_thread(work: Callable[[], None], name: str) -> bool:
@@ -213,4 +235,5 @@ def _end_idle_threads() -> None:
 
 
 atexit.register(_end_idle_threads)
-os.register_at_fork(before=_end_idle_threads, after_in_child=_all_renewals.clear)
+os.register_at_fork(before=_end_idle_threads)
+forks.after_fork(_all_renewals.clear)

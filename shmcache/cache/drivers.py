@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import math
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -12,7 +13,7 @@ from functools import cached_property, partial
 from inspect import isawaitable
 from itertools import count
 from types import CoroutineType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .._engine import Reader, is_interrupt
 from ..client import aio
@@ -23,17 +24,17 @@ from ..errors import (
     CacheTimeout,
     DataError,
     OutcomeUnknown,
-    ResponseError,
     ShmcacheError,
     Unavailable,
     WrongSet,
 )
-from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S
+from ..limits import CACHE_BATCH_KEYS, CACHE_POLL_S, DROPPED_REPAIR_S, OUTAGE_REVISIT_S, OUTAGE_REVISIT_WAIT_S
 from ..protocol.commands import SlotMap
 from ..protocol.connections.plain_sockets import is_monkey_patched
 from ..protocol.wire.slot_owners import SlotOwners
 from .arguments import tag_key
 from .background import Command, start_thread
+from .background import run as run
 from .loading import exits
 from .near import note_sent
 from .outages.marks import mark_keys
@@ -48,25 +49,10 @@ from .replica_sets.acks import (
     node_of,
 )
 from .replica_sets.sets import SetClient, key_of, owners_of, set_clients
-from .state import COUNTED, State, pipeline_of, uncounted
+from .state import State, pipeline_of, uncounted
 
-_Result = TypeVar("_Result")
 Job = Callable[[], Coroutine[Any, Any, None]]
 _READS: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL"})
-
-
-def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
-    """The result of a coroutine that uses a `ThreadDriver`."""
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        return end.value  # type: ignore[no-any-return]
-    except RuntimeError as error:
-        # Python turns a load's StopIteration into this error (PEP 479).
-        if isinstance(error.__cause__, StopIteration) and error.args == ("coroutine raised StopIteration",):
-            raise error.__cause__ from None
-        raise
-    raise AssertionError("a coroutine was suspended without an event loop")
 
 
 def plain_result(returned: Any) -> Any:
@@ -191,7 +177,7 @@ class Driver(ABC):
         if not is_replicated(self.client):
             return await self.batch(commands, transaction=transaction), False
         _checked((await self._answered_here(commands)).values())
-        attempts, sent = 0, self.state.uncounted(commands)
+        attempts, sent = 0, list(map(uncounted, commands))
 
         def send(client: ClientCore) -> Any:
             nonlocal attempts
@@ -199,12 +185,7 @@ class Driver(ABC):
             return pipeline_of(client, sent, transaction).execute(timeout=until - time.monotonic())
 
         until = time.monotonic() + self.state.timeout
-        try:
-            return await self._ask(send, commands, repeats_until=until), attempts > 1
-        except ResponseError as error:
-            if sent is commands or not self.state.lacks_uncounted(error):
-                raise
-        return await self.persevere(commands, transaction=transaction)
+        return await self._ask(send, commands, repeats_until=until), attempts > 1
 
     async def give_way(self) -> None:  # noqa: B027
         """After an answer from shared memory, for which the caller may ask again at once."""
@@ -245,11 +226,13 @@ class Driver(ABC):
     async def open(self, key: bytes) -> None:
         """Connect to the key's set."""
         is_sharded = self.owners is not None
+        await self.state.outage.revisit([key], self.client)
         await self._raise_if(self.state.outage.error_for(key if is_sharded else None))
         await self._ask(lambda client: client.open(), [("GET", key)] if is_sharded else ())
 
     async def open_all(self) -> None:
         """Connect to every set."""
+        await self.state.outage.revisit([None], self.client)
         await self._raise_if(self.state.outage.error_for_all())
         await self._ask(lambda client: client.open())
         if self.owners is not None:
@@ -271,20 +254,23 @@ class Driver(ABC):
         the old value of a dropped write. That value is deleted before any other command may meet it.
         """
         outage, dropped, answers = self.state.outage, self.state.dropped, dict[int, Any]()
+        keys = list(map(key_of, commands))
+        await outage.revisit(keys, self.client)
         if dropped.is_pending:
-            self.start_repair()
-        for at, command in enumerate(commands):
-            key = key_of(command)
+            await self._share_repair()
+        for at, (command, key) in enumerate(zip(commands, keys, strict=True)):
             is_hidden = key is not None and dropped.hides(key)
             if error := outage.error_for_all() if key is None else outage.error_for(key):
                 answers[at] = error if is_hidden or command[0] not in _READS else self._read_locally(command, error)
             elif key is None or not is_hidden:
                 continue
-            elif command[0] in _READS and not self.state.raises_when_down:
+            elif command[0] in _READS and not self.state.raises_when_down and key not in dropped.expiries:
                 answers[at] = None
             else:
                 try:
-                    await repair_key(self.send, dropped, key, self.node)
+                    await repair_key(self.send, dropped, key)
+                    if dropped.overflow_has(key):
+                        await repair_overflow(self.send, dropped, self.node)
                 except ShmcacheError as failure:
                     answers[at] = failure
         return answers
@@ -303,20 +289,15 @@ class Driver(ABC):
         if len(commands) > 1:
             return (await self._ask(partial(_execute, commands, True), commands))[-1]
         (command,), state, client, began = commands, self.state, self.client, time.monotonic()
-        sent = uncounted(command) if command[0] in COUNTED and began >= state.counted_until else command
         try:
             sender = client if is_standalone(client) else await self._sender(client, commands)
             timeout = state.timeout + wait_ms / 1000 if wait_ms else state.timeout
-            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._run(sent, timeout)
+            result = sender._run_scan(command, timeout) if command[0] == "SCAN" else sender._run(uncounted(command), timeout)
             if self._suspends:
                 result = await result
         except UNREACHED as error:
             await self.note_unreached(error, began, commands)
             raise
-        except ResponseError as error:
-            if sent is command or not state.lacks_uncounted(error):
-                raise
-            return await self.send(command)
         finally:
             note_sent(commands)
         state.follow(client)
@@ -327,15 +308,11 @@ class Driver(ABC):
         try:
             if len(commands) < 2:
                 return [await self.send(command) for command in commands]
-            sent = self.state.uncounted(commands)
+            sent = list(map(uncounted, commands))
             results: list[Any] = await self._ask(partial(_execute, sent, False), commands)
         except ShmcacheError as error:
             return [error] * len(commands)
-        errors = failed_at(results)
-        # The writes that share a pipeline with reads can be repeated.
-        if any(sent[at] is not commands[at] and self.state.lacks_uncounted(results[at]) for at in errors):
-            return await self._pipeline(commands)
-        if failed := [at for at in errors if isinstance(results[at], UNREACHED)]:
+        if failed := [at for at in failed_at(results) if isinstance(results[at], UNREACHED)]:
             await self.note_unreached(results[failed[0]], began, [commands[at] for at in failed])
         return results
 
@@ -386,12 +363,39 @@ class Driver(ABC):
             state.dropped.add(names, has_tags=not is_marked and any(name.startswith(tag_start) for name in names))
             self.start_repair()
 
+    def drop_ttl(self, name: bytes, life_ms: int) -> None:
+        """A new TTL has not reached the server. The value must not outlive it, and stays if it would not anyway."""
+        state = self.state
+        left_ms = self._read_locally(("PTTL", name), Unavailable("the TTL is not in shared memory"))
+        if life_ms == 0 or left_ms == -1 or (isinstance(left_ms, int) and left_ms > life_ms):
+            self.drop([name])
+        elif not isinstance(left_ms, int) and not state.raises_when_down:
+            state.dropped.add_expiry(name, time.monotonic() + life_ms / 1000)
+            self.start_repair()
+
     def start_repair(self) -> None:
         repairing = self.state.dropped.repairing
         if repairing.acquire(blocking=False):
             work = partial(ThreadDriver(self.state).repair, repairing, self.state.closings)
             if not start_thread(work, "repair"):
                 repairing.release()
+
+    async def _share_repair(self) -> None:
+        """The thread may get no time, so once a second a caller does a short part of its work."""
+        self.start_repair()
+        if (now := time.monotonic()) >= self.state.dropped.shared_at + OUTAGE_REVISIT_S and not self.state.outage.error_for(None):
+            self.state.dropped.shared_at = now
+            await self._repair_reachable(now + OUTAGE_REVISIT_WAIT_S)
+
+    async def _repair_reachable(self, until: float) -> None:
+        outage, dropped = self.state.outage, self.state.dropped
+        with contextlib.suppress(ShmcacheError, OSError):
+            outage.check()
+            for name in dropped.versions.copy():
+                if time.monotonic() < until and outage.error_for(name) is None:
+                    await repair_key(self.send, dropped, name)
+            if dropped.overflow_version and outage.down is None:
+                await repair_overflow(self.send, dropped, self.node, until)
 
 
 class ThreadDriver(Driver):
@@ -438,21 +442,11 @@ class ThreadDriver(Driver):
                 time.sleep(DROPPED_REPAIR_S)
                 if state.closings != closings:
                     return
-                with contextlib.suppress(ShmcacheError, OSError):
-                    run(self._repair_reachable())
+                run(self._repair_reachable(math.inf))
         finally:
             repairing.release()
         if state.dropped.is_pending:
             self.start_repair()
-
-    async def _repair_reachable(self) -> None:
-        outage, dropped = self.state.outage, self.state.dropped
-        outage.check()
-        for name in dropped.versions.copy():
-            if outage.error_for(name) is None:
-                await repair_key(self.send, dropped, name, self.node)
-        if dropped.overflow_version and outage.down is None:
-            await repair_overflow(self.send, dropped, self.node)
 
 
 class LoopDriver(Driver):

@@ -6,7 +6,6 @@ Each replica set has its own thread and hub, and the oldest of their answers cou
 """
 
 import math
-import os
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -33,6 +32,7 @@ from ..limits import (
     NEAR_VALUE_BYTES_MAX,
     NEAR_WAIT_MS_MAX,
 )
+from ..protocol import forks
 from ..protocol.wire.slot_owners import SlotOwners
 from .background import Command, start_thread
 from .encoding import packing
@@ -48,7 +48,7 @@ _UNKNOWN_RELEASE: Final = bytes(16)
 
 _running: set["NearCache"] = set()
 """The near caches of this process that may hold copies. A write by any `Cache` object reaches them all."""
-os.register_at_fork(after_in_child=_running.clear)
+forks.after_fork(_running.clear)
 
 
 def checked_size(given: object) -> int:

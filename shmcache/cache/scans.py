@@ -2,11 +2,12 @@
 
 import re
 
+from .._engine import is_packed_key
 from ..errors import DataError, Unavailable
 from ..limits import CACHE_SCAN_KEYS, CACHE_SCAN_RESTARTS_MAX
 from .arguments import key_bytes
 from .drivers import Driver
-from .encoding.keys import PACKED_START, is_packed
+from .encoding.keys import PACKED_START
 from .encoding.reserved import LENGTHS
 from .outages.marks import escaped
 
@@ -27,6 +28,8 @@ class Scan:
         self.common_start = driver.state.prefix + re.split(rb"[\\*?\[]", self._pattern)[0]
         """All names that match begin with it."""
         self.pattern = escaped(driver.state.prefix) + self._pattern
+        self.spares_packed = self._pattern != b"*"
+        """The bytes of a tuple or UUID would match a pattern by chance."""
         self._options = ("MATCH", self.pattern, "COUNT", CACHE_SCAN_KEYS, *options)
         self._cursor = self._restarts = 0
         self._marks: dict[object, object] = {}
@@ -38,7 +41,7 @@ class Scan:
 
     def exceptions(self) -> list[str | bytes | int]:
         """The options of PEERDEL that spare tags, locks, and the keys that `step` leaves out."""
-        starts = LENGTHS | ({} if self._pattern == b"*" else {PACKED_START: 0})
+        starts = LENGTHS | ({PACKED_START: 0} if self.spares_packed else {})
         prefix = escaped(self._driver.state.prefix)
         return [
             word for start, length in starts.items() for word in ("EXCEPT", prefix + start + b"*", length)
@@ -52,9 +55,8 @@ class Scan:
         cursor, names = await self._driver.call("SCAN", self._cursor, *self._options)
         if all(self._marks.setdefault(name, mark) == mark for name, mark in self._present_marks().items()):
             self._cursor, self.is_done = cursor, not cursor
-            # The bytes of a tuple or UUID would match a pattern by chance.
             at = len(self._driver.state.prefix)
-            return [name for name in names if self._pattern == b"*" or not is_packed(name[at:])]
+            return [name for name in names if not (self.spares_packed and is_packed_key(name[at:]))]
         self._cursor, self._restarts = 0, self._restarts + 1
         if self._restarts > CACHE_SCAN_RESTARTS_MAX:
             raise Unavailable(

@@ -1,7 +1,6 @@
 """What all threads and event loops that use one cache share: settings, counters, the way to shared memory."""
 
 import logging
-import os
 import time
 import weakref
 from collections.abc import Callable, Iterable, Sequence
@@ -13,9 +12,10 @@ from .._engine import EngineError, Fetcher, Reader
 from ..client.blocking import Client
 from ..client.core import ClientCore
 from ..client.routing.url import Address, parse
-from ..errors import ConfigError, DataError, ResponseError, TooStale
-from ..limits import CACHE_RECHECK_S, CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
-from ..protocol.shm.search import own_instance
+from ..errors import ConfigError, DataError, TooStale
+from ..limits import CACHE_WARNING_EVERY_S, REFRESH_THREADS_MAX, RENEWAL_FORWARDED_S_MAX
+from ..protocol import forks
+from ..protocol.shm.search import DATA_DIR_VARIABLE, own_instance
 from ..protocol.wire.needs import Ack
 from . import switch
 from .arguments import LoadOptions, Rules, Seconds, Ttl, TtlOf, key_bytes, milliseconds, ttl_ms
@@ -47,7 +47,7 @@ MISSING: Final[object] = _Marker.MISSING
 UNSURE: Final[object] = _Marker.UNSURE
 """Shared memory alone does not tell: there is none, it is busy, or the value is not a fresh one."""
 
-COUNTED: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL", "KEYSTAMP"})
+_COUNTED: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL", "KEYSTAMP"})
 """The reads that a server would count as hits or misses."""
 
 _Read = Callable[..., Any]
@@ -61,7 +61,8 @@ def system_ms() -> int:
 
 
 def uncounted(command: Command) -> Command:
-    return "UNCOUNTED", command[1], command[0], *command[2:]
+    """The form in which a cache sends a command, since it counts its hits and misses by itself."""
+    return ("UNCOUNTED", command[1], command[0], *command[2:]) if command[0] in _COUNTED else command
 
 
 def pipeline_of(client: Any, commands: Sequence[Command], transaction: bool = False) -> Any:
@@ -155,8 +156,6 @@ class State:
         self.client_options: dict[str, Any] = {"timeout": self.timeout, "options": request_options(ack, max_staleness, self.timeout), **options}
         self.client = Client(url, **self.client_options)
         self.outage = Outage(self.client)
-        self.counted_until = 0.0
-        """Until then the server is taken to lack UNCOUNTED, and so counts this cache's reads by itself."""
         self.raises_when_down = when_down == "raise"
         self._new_codec = partial(Codec, pickle_keys.secret_keys(pickle), checks_pickles=checks_pickles)
         self._detached = Fetcher(self.prefix, packing.unpack, MISSING, UNSURE, bool(self.release))
@@ -167,7 +166,8 @@ class State:
         """The Unix time by which values become stale."""
         address = parse(url) if memory is None else Address(url)
         self.is_local = not address.endpoint
-        self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else "")
+        data_dir = start.get(DATA_DIR_VARIABLE, "") if isinstance(start := options.get("start"), dict) else ""
+        self.dropped = dropped_at(f"{address.instance} {sorted(address.routers)}" if url else data_dir)
         self._reports = None if self.is_local else Reports(self.client, self.outage, self.prefix)
         self.closings = 0
         self.on_detach: set[weakref.WeakMethod[Callable[[], None]]] = set()
@@ -276,20 +276,6 @@ class State:
         """Whether a write of one of these keys was dropped on this host since then, and is not repaired."""
         return (reader := self._reader) is not None and any(reader.is_marked(name, stamp) for name in names)
 
-    def uncounted(self, commands: Sequence[Command]) -> Sequence[Command]:
-        """The commands to send: the same object, unless some are reads that the server must not count."""
-        if time.monotonic() < self.counted_until or COUNTED.isdisjoint(command[0] for command in commands):
-            return commands
-        return [uncounted(command) if command[0] in COUNTED else command for command in commands]
-
-    def lacks_uncounted(self, error: object) -> bool:
-        """Whether UNCOUNTED may be unknown to the server, as to the previous release, or forbidden to this user."""
-        if is_lacking := isinstance(error, ResponseError) and error.code in ("ERR", "NOPERM"):
-            self.counted_until = time.monotonic() + CACHE_RECHECK_S
-            if self._reports:
-                self._reports.unwanted_until = self.counted_until
-        return is_lacking
-
     def count(self, name: bytes, hits: int = 0, misses: int = 0) -> None:
         """Add what the native readers have not counted, for `stats` and for the server."""
         counts = self.counts
@@ -343,4 +329,4 @@ def _after_fork() -> None:
         state.begin_process()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)

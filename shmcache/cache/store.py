@@ -4,18 +4,19 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import compress
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from .._engine import CommandError, EngineError, is_interrupt
+from ..client.core import ClientCore
 from ..errors import (
     CacheTimeout,
     CommandFailed,
     DataError,
     OutcomeUnknown,
     ReadOnly,
-    ResponseError,
     ShmcacheError,
 )
 from ..limits import FUNCTION_TAG_S
@@ -27,7 +28,7 @@ from .encoding.values import Envelope, Generations, envelope_of, has_buffers
 from .fingerprints.isolation import private_twins
 from .loading.reuse import Reuse
 from .near import NearCache, note_sent
-from .outages.marks import escaped, is_unanswered, mark_pattern
+from .outages.marks import is_unanswered, mark_clear, mark_matching
 from .outages.outage import UNREACHED, is_outage
 from .outages.repair import delete_unchanged
 from .replica_sets.sets import tag_names
@@ -498,10 +499,10 @@ class Store:
                 with contextlib.suppress(ReadOnly):
                     await call("PEXPIRE", name, 0)
         except UNREACHED as error:
-            if life_ms is not None:
-                # The value would outlive its new TTL.
-                self._drop([name], error)
+            if life_ms is not None and is_outage(error):
+                self.driver.drop_ttl(name, life_ms)
             self.state.tolerate(error)
+            self.state.counts["dropped"] += life_ms is not None
             if is_writing and isinstance(error, OutcomeUnknown | CacheTimeout):
                 raise OutcomeUnknown(f"touch of {key!r:.80} may have changed the TTL: {error}") from error
         return False
@@ -555,14 +556,11 @@ class Store:
                 self.driver.drop([name])
 
     async def pop(self, key: Key, default: Any) -> Any:
-        name, began = self.state.name(key), time.monotonic()
+        """A failure marks nothing: the value is not outdated, and the caller may ask for it again."""
+        name = self.state.name(key)
         await self._spare_reserved([name])
         stamp = self.state.local_stamp(name) or 1
-        try:
-            data = await self.driver.call("GETDEL", name)
-        except BaseException as error:
-            self.note_failure([name], error, began)
-            raise
+        data = await self.driver.call("GETDEL", name)
         if data is not None and self.state.was_dropped([name, *dict(envelope_of(data)[0].tags)], stamp):
             data = None
         (entry,) = await self._entries([name], [None if data is None else (data, 0)], tolerant=True)
@@ -583,16 +581,11 @@ class Store:
 
     async def _delete_at_peers(self, scan: Scan, *options: str | bytes | int) -> None:
         """SCAN has not found the keys that only other active-active peers have."""
-        try:
-            await self.driver.call("PEERDEL", scan.pattern, *options)
-        except ResponseError as error:
-            # Peers of the previous release evict together, and an ACL may be older than the command.
-            if error.code != "NOPERM" and "unknown command" not in error.message:
-                raise
+        await self.driver.call("PEERDEL", scan.pattern, *options)
 
     async def delete_next(self, scan: Scan) -> int:
         """One step of a scan of strings: delete the values, also stale ones, but no tag or lock."""
-        with self._or_mark(scan.pattern):
+        with self._or_mark(partial(mark_matching, pattern=scan.pattern, spares_packed=scan.spares_packed)):
             if scan.is_at_start:
                 await self._void_loads(scan)
             names = await scan.step()
@@ -603,7 +596,7 @@ class Store:
             return count
 
     async def clear(self) -> None:
-        with self._or_mark(escaped(self.state.prefix) + b"*"):
+        with self._or_mark(mark_clear):
             if not self.state.prefix:
                 await self.driver.call("FLUSHDB")
                 return
@@ -615,12 +608,12 @@ class Store:
             await self._delete_at_peers(scan)
 
     @contextlib.contextmanager
-    def _or_mark(self, pattern: bytes) -> Iterator[None]:
-        """The block deletes the keys that match."""
+    def _or_mark(self, mark: Callable[[ClientCore, bytes], None]) -> Iterator[None]:
+        """If the block meets an outage, its deletion is left to the returning server."""
         began = time.monotonic()
         try:
             yield
         except BaseException as error:
             if is_unanswered(error, began):
-                mark_pattern(self.driver.client, self.state.prefix, pattern)
+                mark(self.driver.client, self.state.prefix)
             raise

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Self
 from .._engine import DEBUG_BUILD, Dispatcher, EngineError, Retired, without_prefixes
 from ..errors import CommandFailed, ConfigError, Unsupported
 from ..limits import CLIENT_TIMEOUT_S
+from ..protocol import forks
 from ..protocol.commands import LOCAL, Args
 from ..protocol.databases import COUNT, OF_ALL_KEYS
 from ..protocol.platforms import check_local_instances
@@ -63,7 +64,7 @@ def _after_fork() -> None:
         client._after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)
 
 
 def _after_move(route: object) -> None:

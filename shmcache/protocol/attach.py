@@ -10,6 +10,7 @@ from typing import Any, Literal
 from .._engine import SERVED_SERIAL_AT, EngineError, LogTailer, Overtaken, Reader, WatchedLog, region_info
 from .._engine import LayoutMismatch as EngineLayoutMismatch
 from ..errors import InstanceNotFound, LayoutMismatch, ShmcacheError, Unavailable
+from . import forks
 from .shm.directory import DirectorySnapshot
 from .shm.names import caches_name, cluster_name
 from .shm.presence import join
@@ -28,7 +29,7 @@ def _after_fork() -> None:
     _shared.clear()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)
 
 
 def open_reader(snapshot: DirectorySnapshot, decode: bool = False, *, as_client: bool = False, replaces: Reader | None = None) -> Reader:

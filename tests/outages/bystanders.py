@@ -33,7 +33,7 @@ class Bystanders:
         self._hasty.close()
 
     def store(self, number):
-        """The patterns of this round match the names of its lock, tag, hash and tuple, but must spare them."""
+        """The round's patterns match the names of its lock, tag, hash and tuple, but must spare them."""
         cache, rights = self._patient, f"rights:{number}"
         values = {f"{name}:{number}": number for name in ("popped", "touched", "added", "counter")}
         values |= {f"session:{number}:{user}": user for user in range(40)} | {(f"{rights}:0:tuple",): 1}

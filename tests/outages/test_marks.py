@@ -4,6 +4,7 @@ import asyncio
 import mmap
 import os
 import time
+from unittest import mock
 
 import limits
 import pytest
@@ -21,6 +22,9 @@ from tests.support.instance import running_instance, wait_until
 from tests.support.seeds import run_seed
 from tests.support.signals import stopped
 
+TOO_LONG = "*" * 600
+"""A mark has no room for this pattern, so it hides all values of the cache, and deletes none."""
+
 
 def fill(url, values):
     with shmcache.connect(url) as client:
@@ -28,7 +32,7 @@ def fill(url, values):
 
 
 @pytest.mark.slow
-def test_no_hit_returns_a_value_that_a_client_has_tried_to_replace():
+def test_an_outage_changes_only_what_it_has_made_outdated():
     findings, counts = oracle.run(oracle.FAULTS, run_seed(), calls=60)
     assert not findings
     assert counts["failed writes"] and counts["hits in outages"]
@@ -100,6 +104,45 @@ def test_a_full_table_costs_only_that_caches_values(instance, make, are_stored):
         1 if are_stored else 6
     )
     assert reader.get_many(keys) == dict.fromkeys(keys[-100:], 3)
+
+
+@pytest.mark.slow
+def test_a_flood_of_new_keys_costs_no_stored_value_in_any_shard(make):
+    with running_instance(workers=4, ephemeral=False, worker_timeout=0) as instance:
+        cache, patient, sessions = make(instance.url), make(instance.url, timeout=30), []
+        for outage in (stopped(instance.worker_pid(1)), stopped(instance.worker_pid(2))):
+            with outage:
+                for part in range(2):
+                    cache.set_many({f"new:{part}:{key}": 1 for key in range(100_000)}, ttl=1)
+                    # The healthy shards store some of these.
+                    cache.set_many(
+                        dict.fromkeys(keys := [f"session:{len(sessions)}:{key}" for key in range(100)], 1)
+                    )
+                    sessions += [key for key in keys if cache.client.exists(key)]
+                    assert sessions and list(cache.get_many(sessions)) == sessions
+            wait_until(lambda: cache._state.outage.down is None)
+            assert list(patient.get_many(sessions)) == sessions
+
+
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_a_call_that_brings_no_news_costs_no_value(instance, make, way):
+    cache, other = make(getattr(instance, way)), make(instance.url, timeout=30)
+    kept = dict.fromkeys(["popped", "counter", "added", "extended", "persisted"], 1)
+    other.set_many(kept | {"shortened": 1, "replaced": 1}, ttl=600)
+    other.set("endless", 1, ttl=None)
+    instance.kill()
+    cache.set("replaced", 2)
+    for call, key in [(cache.pop, "popped"), (cache.incr, "counter")]:
+        with pytest.raises(Unavailable):
+            call(key)
+    ttls = {"extended": 900, "persisted": None, "shortened": 60, "endless": 60, "replaced": 900}
+    assert not any([cache.add("added", 2), *(cache.touch(key, ttl) for key, ttl in ttls.items())])
+    instance.start()
+    wait_until(lambda: cache._state.outage.down is None)
+    assert cache.get_many([*kept, "replaced"]) == kept
+    wait_until(lambda: not cache._state.is_degraded)
+    assert other.get_many([*kept, "replaced"]) == kept and 60 < other.ttl("extended") <= 600
+    assert all((other.ttl(key) or 0) <= 60 for key in ("shortened", "endless"))
 
 
 def test_many_failed_patterns_all_stay_hidden(instance, make):
@@ -183,7 +226,7 @@ def test_a_replica_hides_a_value_until_it_is_replaced(make):
 
 
 @pytest.mark.parametrize("size", [10, 2 << 20])
-def test_a_change_of_the_ttl_does_not_bring_back_a_cleared_value(instance, make, size):
+def test_a_change_of_the_ttl_does_not_bring_back_a_hidden_value(instance, make, size):
     cache, old = make(instance.url, prefix="a:", timeout=30), "o" * size
     impatient = make(instance.url, prefix="a:")
     keys = ["expire", "renew", "persist", "getex", "transaction", "computed", "long" * 200]
@@ -193,7 +236,7 @@ def test_a_change_of_the_ttl_does_not_bring_back_a_cleared_value(instance, make,
     cache.get_or_compute("computed", lambda: old, ttl=600)
     instance.kill()
     with pytest.raises(Unavailable):
-        impatient.clear()
+        impatient.delete_matching(TOO_LONG)
     instance.start()
     cache.set("later", 1, ttl=600, tags=["tag"])
     with shmcache.connect(instance.tcp) as client:
@@ -218,7 +261,7 @@ def test_more_ttl_changes_than_the_table_holds_cost_only_that_caches_values(inst
     fill(instance.url, {"b:0": 1} | {f"a:{key}": 1 for key in keys})
     instance.kill()
     with pytest.raises(Unavailable):
-        cache.clear()
+        cache.delete_matching(TOO_LONG)
     instance.start()
     with shmcache.connect(instance.url, timeout=60) as client, client.pipeline(transaction=False) as pipeline:
         for key in keys:
@@ -253,7 +296,7 @@ def test_no_call_waits_for_a_known_outage(instance, make, way, when_down):
 
 
 def test_a_local_call_notices_the_next_server_at_once(instance, make, monkeypatch):
-    monkeypatch.setattr("shmcache.cache.outages.outage.Outage._poll", lambda *_: None)
+    monkeypatch.setattr("shmcache.cache.outages.outage.Outage._poll", mock.AsyncMock())
     cache = make(instance.url)
     instance.stop()
     cache.set("key", 1)
@@ -261,3 +304,22 @@ def test_a_local_call_notices_the_next_server_at_once(instance, make, monkeypatc
     assert cache._state.outage.down is not None
     cache._state.timeout = 30
     assert cache.incr("key") == 1
+
+
+def test_callers_end_an_outage_without_any_thread(instance, monkeypatch):
+    for module in ("outages.outage", "drivers"):
+        monkeypatch.setattr(f"shmcache.cache.{module}.start_thread", lambda *_: True)
+    monkeypatch.setattr("shmcache.cache.outages.dropped.DROPPED_KEYS_MAX", 5)
+    keys = [f"key:{number}" for number in range(10)]
+
+    async def write_through_an_outage():
+        async with shmcache.aio.Cache(instance.tcp, timeout=0.5) as cache:
+            fill(instance.url, dict.fromkeys([*keys, "untouched"], 1))
+            instance.kill()
+            await cache.set_many(dict.fromkeys(keys, 2))
+            instance.start()
+            with shmcache.connect(instance.url) as client:
+                while not await cache.get("untouched") or client.exists(*keys):
+                    await asyncio.sleep(0.05)
+
+    asyncio.run(asyncio.wait_for(write_through_an_outage(), 20))

@@ -46,10 +46,6 @@ def packed_key(key: tuple[Any, ...] | UUID) -> bytes:
         raise DataError(f"a key cannot contain a {type(error.item).__name__}") from None
 
 
-def is_packed(name: bytes) -> bool:
-    return name.startswith(PACKED_START) and isinstance(key_from(name), tuple | UUID)
-
-
 def key_from(name: bytes) -> Any:
     """A key that leads to this name. An int key comes back as its digits, and UTF-8 bytes as a str."""
     if name.startswith(PACKED_START):

@@ -4,16 +4,16 @@
     tag:NAME   ff and 7 random bytes: never UTF-8   8 random bytes
     lock:NAME  10c4ed and 18 random hex digits      24 random hex digits
 
-A user's value of the same shape gets an envelope. The native reader leaves values of these shapes to Python
-(`may_be_reserved` in `fetcher.rs`). Semaphores are leases, not keys, so they cannot collide.
+A user's value of the same shape gets an envelope. `engine/reads/src/reserved.rs` recognises the shapes.
+Semaphores are leases, not keys, so they cannot collide.
 """
 
 import hashlib
 import os
-import re
 from typing import Final
 
 from ... import _engine
+from ..._engine import may_be_reserved as may_be_reserved
 from ...errors import DataError
 
 TAG: Final = b"tag:"
@@ -25,7 +25,6 @@ _GENERATION_BYTES: Final = 8
 LENGTHS: Final = {TAG: _GENERATION_BYTES, LOCK: 24}
 """Of their values."""
 _HOLDER_START: Final = b"10c4ed"
-_HOLDER: Final = re.compile(b"[0-9a-f]{24}")
 
 
 def new_generation() -> bytes:
@@ -44,14 +43,6 @@ def is_generation(data: bytes) -> bool:
 
 def new_lock_holder() -> bytes:
     return _HOLDER_START + os.urandom(9).hex().encode()
-
-
-def may_be_reserved(key: bytes, data: bytes) -> bool:
-    """Whether some release may have written this for a tag or lock. `key` has no prefix."""
-    if key.startswith(TAG):
-        is_plain = len(data) == _GENERATION_BYTES and _engine.read_envelope(data) is None
-        return is_plain and type(_engine.plain_value(data)) is not int
-    return key.startswith(LOCK) and _HOLDER.fullmatch(data) is not None
 
 
 def refuse_reserved(key: bytes, data: bytes) -> None:

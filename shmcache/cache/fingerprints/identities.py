@@ -15,6 +15,7 @@ from itertools import count
 from typing import Any, Final, Literal
 
 from ...limits import FINGERPRINT_CACHE_ENTRIES, FINGERPRINT_IDENTITIES_MAX
+from ...protocol import forks
 
 Numbering = Literal["ordinal", "reused", "random"]
 """ordinal: 0, 1, 2 ... until an object of the group has been freed, then random. Objects that come and go
@@ -68,7 +69,7 @@ def _after_fork() -> None:
     _lock = threading.RLock()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)
 
 
 def _reference(target: Any) -> Callable[[], object]:

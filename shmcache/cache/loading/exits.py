@@ -4,7 +4,6 @@ import asyncio
 import atexit
 import contextlib
 import functools
-import os
 import threading
 import time
 from collections.abc import Awaitable, Callable
@@ -12,6 +11,7 @@ from concurrent.futures import Future
 from importlib import import_module
 from typing import NamedTuple
 
+from ...protocol import forks
 from ..interrupts import suppress_errors
 
 
@@ -22,7 +22,7 @@ class _Refresh(NamedTuple):
 
 _running: dict[Future[None], _Refresh] = {}
 """The refreshes of threads. REFRESHES_MAX bounds those of each cache."""
-os.register_at_fork(after_in_child=_running.clear)
+forks.after_fork(_running.clear)
 
 
 def track(owner: object, until: float) -> Callable[[], None]:

@@ -12,6 +12,7 @@ from typing import Any
 from ..._engine import Receipt
 from ...errors import DataError
 from ...limits import MEMO_KEPT_RESULTS_MAX, MEMO_KEPT_VIEW_SWEEP_S, MEMO_KEPT_VIEW_SWEEPS_MAX
+from ...protocol import forks
 from ..background import Renewal, Renewals
 from ..fingerprints.watches import follow_cells, on_expiry
 from ..state import MISSING, UNSURE, State
@@ -155,4 +156,5 @@ def _begin_process() -> None:
 
 
 on_expiry(_drop_all)
-os.register_at_fork(before=_drop_views, after_in_child=_begin_process)
+os.register_at_fork(before=_drop_views)
+forks.after_fork(_begin_process)

@@ -1,7 +1,6 @@
 """`get_or_compute` after a miss: one caller loads, the others wait for it, stale values are refreshed behind them."""
 
 import logging
-import os
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -14,9 +13,10 @@ from typing import Any, Final
 from ..._engine import is_interrupt
 from ...errors import CacheTimeout, DataError, LoadFailed, ShmcacheError
 from ...limits import CACHE_BATCH_KEYS, LEASE_RENEW_MS, LOAD_FAILED_REST_MS, REFRESH_REST_MS, TTL_JITTER
+from ...protocol import forks
 from ...protocol.wire.frames import stamp_before
 from ..arguments import Key, Rules, expiry, listed
-from ..background import Command, Renewal
+from ..background import Command, Renewal, threads_stall
 from ..call_keys import is_plain_data
 from ..encoding.pickles import Unreadable
 from ..encoding.values import Generations
@@ -45,11 +45,11 @@ _VOIDED: Final = "its key was written or deleted during the load, or the server 
 _loading: ContextVar[tuple[tuple[str | None, bytes | None, set[bytes]], ...]] = ContextVar("shmcache loading", default=())
 """Address, fingerprint and keys of the loads that the running code is part of."""
 # A pool of processes that a load has started outlives that load.
-os.register_at_fork(after_in_child=lambda: _loading.set(()))
+forks.after_fork(lambda: _loading.set(()))
 _log = logging.getLogger("shmcache")
 _chance = random.Random()
 """Not the module's generator: a program may have seeded that."""
-os.register_at_fork(after_in_child=_chance.seed)
+forks.after_fork(_chance.seed)
 _NO_OUTCOME: Final = Outcome()
 
 
@@ -93,6 +93,8 @@ def _loader_of(store: Store, load: Callable[[], Any]) -> Loader:
 
 
 def _for_background(load: Callable[[], Any], rules: Rules) -> Callable[[], Any] | None:
+    if threads_stall():
+        return None
     if rules.for_background:
         return rules.for_background()
     return None if refreshes_inline(rules.background, load) else load
@@ -168,7 +170,7 @@ async def compute_many(
         return _in_order(await store.driver.result(load_many(missing.copy())), missing, pattern)
 
     entries = dict(zip(by_name, await store.look(keys, list(map(store.fetcher(), keys))), strict=True))
-    if rules.stale_ms and (all(map(Entry.is_usable, entries.values())) or refreshes_inline(rules.background, load_many)):
+    if rules.stale_ms and (all(map(Entry.is_usable, entries.values())) or threads_stall() or refreshes_inline(rules.background, load_many)):
         rules = replace(rules, background=False)
         values = await _Call(store, loader, rules, load_many).refreshed({name: one for name, one in entries.items() if one.is_usable(rules.stale_ms)})
     else:

@@ -44,8 +44,6 @@ class Reports:
         """The latest key that was read. It chooses the shard."""
         self._rows_refused_until = 0.0
         """A server of 0.3.0 refuses the name of a function."""
-        self.unwanted_until = 0.0
-        """Until then the server counts the cache's reads by itself."""
         self.begin_process()
         _all_reports.add(weakref.ref(self, _all_reports.discard))
 
@@ -88,7 +86,7 @@ class Reports:
     def _send(self, _: object = None) -> tuple[()]:
         self._is_due = False
         commands = [one for one in self._take() if self._outage.error_for(one[1]) is None]
-        if commands and time.monotonic() >= self.unwanted_until:
+        if commands:
             with contextlib.suppress(ShmcacheError, OSError):
                 pipeline = without_ack(self._client).pipeline()
                 for command in commands:

@@ -5,7 +5,6 @@ until `repair.py` has deleted them.
 """
 
 import hashlib
-import os
 import threading
 import weakref
 from collections.abc import Callable, Iterable
@@ -13,6 +12,7 @@ from itertools import count
 from typing import Final
 
 from ...limits import DROPPED_FILTER_BYTES, DROPPED_KEY_BYTES_MAX, DROPPED_KEYS_MAX
+from ...protocol import forks
 
 _FILTER_HASHES: Final = 4
 
@@ -32,6 +32,12 @@ class DroppedWrites:
         """Whether a key is that of a tag, which concerns any number of values."""
         self.versions: dict[bytes, int] = {}
         """Each drop has a new version, so a repair forgets only the drops that preceded it."""
+        self.expiries: dict[bytes, float] = {}
+        """The keys among them of which only a new TTL was dropped, with its end (monotonic)."""
+        self.shared_at = 0.0
+        """When a caller last took part in the repair (monotonic)."""
+        self.scan: tuple[object, int] = None, 0
+        """What the scan for the keys in the Bloom filter depends on, and its cursor."""
         self.overflow_version = 0
         """Of the last drop that went into the Bloom filter because `versions` was full; 0 if none did."""
         self._overflow = bytearray()
@@ -55,12 +61,22 @@ class DroppedWrites:
         overflow = self._overflow
         return bool(overflow) and all(overflow[at] & mask for at, mask in _bits(name))
 
+    def _has_room(self, name: bytes) -> bool:
+        return len(self.versions) < DROPPED_KEYS_MAX and len(name) <= DROPPED_KEY_BYTES_MAX
+
+    def add_expiry(self, name: bytes, end: float) -> None:
+        """Most new TTLs are extensions, so one that finds no room is forgotten."""
+        with self._lock:
+            if name in self.expiries or (name not in self.versions and self._has_room(name)):
+                self.expiries[name], self.versions[name] = end, next(self._counter)
+                self._publish()
+
     def add(self, names: Iterable[bytes], *, has_tags: bool = False) -> None:
         with self._lock:
             self.has_tags |= has_tags
             for name in names:
-                has_room = len(self.versions) < DROPPED_KEYS_MAX and len(name) <= DROPPED_KEY_BYTES_MAX
-                if has_room or name in self.versions:
+                self.expiries.pop(name, None)
+                if self._has_room(name) or name in self.versions:
                     self.versions[name] = next(self._counter)
                     continue
                 self._overflow = self._overflow or bytearray(DROPPED_FILTER_BYTES)
@@ -73,6 +89,7 @@ class DroppedWrites:
         with self._lock:
             if self.versions.get(name) == version:
                 del self.versions[name]
+                self.expiries.pop(name, None)
                 self._publish()
 
     def forget_overflow(self, version: int) -> None:
@@ -106,4 +123,4 @@ def _after_fork() -> None:
         dropped.begin_process()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)

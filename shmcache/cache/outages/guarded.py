@@ -1,6 +1,5 @@
 """Clients that do not wait for an outage twice, for rate limits and for the locks of Django's backend."""
 
-import contextlib
 import time
 from collections.abc import Coroutine
 from typing import Any
@@ -9,10 +8,9 @@ from ...client import aio
 from ...client.blocking import Client, Pipeline
 from ...client.requests.arguments import Key
 from ...client.transport.turns import end_turn, is_turn_over
-from ...errors import CommandFailed
 from ...protocol.commands import SINGLE_KEY
 from ..drivers import run
-from ..state import COUNTED, uncounted
+from ..state import uncounted
 from .outage import UNREACHED, Outage
 
 
@@ -26,9 +24,13 @@ class GuardedClient(Client[bytes]):
         super().__init__(**arguments)
         self._outage = outage or Outage(Client(**arguments))
 
+    def _check(self, key: bytes | None = None) -> None:
+        run(self._outage.revisit([key]))
+        self._outage.check(key)
+
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Any:
         if self._outage.down is not None:
-            self._outage.check(_first_key(args))
+            self._check(_first_key(args))
         began = time.monotonic()
         try:
             return super()._run(args, timeout)
@@ -37,12 +39,12 @@ class GuardedClient(Client[bytes]):
             raise
 
     def _open_steps(self, timeout: float | None = None) -> Any:
-        self._outage.check()
+        self._check()
         return super()._open_steps(timeout)
 
     def pipeline(self, transaction: bool = False, shard_hint: None = None) -> Pipeline:
         if transaction:
-            self._outage.check()
+            self._check()
         return super().pipeline(transaction)
 
 
@@ -53,11 +55,7 @@ class LockClient(GuardedClient):
         return self._run(("GET", name), timeout)
 
     def _run(self, args: tuple[Any, ...], timeout: float | None = None) -> Any:
-        if args[0] in COUNTED:
-            # The previous release lacks the command.
-            with contextlib.suppress(CommandFailed):
-                return super()._run(uncounted(args), timeout)
-        return super()._run(args, timeout)
+        return super()._run(uncounted(args), timeout)
 
 
 class AsyncGuardedClient(aio.Client[bytes]):
@@ -72,6 +70,7 @@ class AsyncGuardedClient(aio.Client[bytes]):
         if self._outage.down is not None:
             if is_turn_over():
                 await end_turn()
+            await self._outage.revisit([_first_key(args)], self)
             self._outage.check(_first_key(args))
         began = time.monotonic()
         try:

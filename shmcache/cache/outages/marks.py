@@ -34,8 +34,14 @@ def mark_keys(client: ClientCore, prefix: bytes, names: Iterable[bytes]) -> bool
     return _mark(client, partial(_engine.mark_keys, keys=keys, all=escaped(prefix) + b"*"))
 
 
-def mark_pattern(client: ClientCore, prefix: bytes, pattern: bytes) -> bool:
-    return _mark(client, partial(_engine.mark_pattern, pattern=pattern, all=escaped(prefix) + b"*"))
+def mark_clear(client: ClientCore, prefix: bytes) -> None:
+    every = escaped(prefix) + b"*"
+    _mark(client, partial(_engine.mark_pattern, pattern=every, all=every, spared=None))
+
+
+def mark_matching(client: ClientCore, prefix: bytes, pattern: bytes, *, spares_packed: bool) -> None:
+    spared = len(prefix), spares_packed
+    _mark(client, partial(_engine.mark_pattern, pattern=pattern, all=escaped(prefix) + b"*", spared=spared))
 
 
 def _mark(client: ClientCore, write: Callable[[int, _engine.Reader | None], None]) -> bool:

@@ -1,6 +1,5 @@
 """What a cache does while its server, a replica set or some shards cannot be reached (`when_down`)."""
 
-import os
 import threading
 import time
 import weakref
@@ -9,6 +8,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, Final, NamedTuple
 
+from ..._engine import is_interrupt
 from ...client.blocking import Client
 from ...client.core import ClientCore
 from ...client.routing.routes import LocalRoute
@@ -21,11 +21,18 @@ from ...errors import (
     TooStale,
     Unavailable,
 )
-from ...limits import OUTAGE_PROBE_S, OUTAGE_PROBE_TIMEOUT_S, OUTAGE_QUIET_S
+from ...limits import (
+    OUTAGE_PROBE_S,
+    OUTAGE_PROBE_TIMEOUT_S,
+    OUTAGE_QUIET_S,
+    OUTAGE_REVISIT_S,
+    OUTAGE_REVISIT_WAIT_S,
+)
+from ...protocol import forks
 from ...protocol.commands import SlotMap, slot_of_key
 from ...protocol.shm.presence import is_running
 from ...protocol.wire.slot_owners import SlotOwners
-from ..background import start_thread
+from ..background import run, start_thread
 from ..replica_sets.acks import without_ack
 from ..replica_sets.sets import SetClient, SetName, owners_of, set_of
 
@@ -66,6 +73,10 @@ def probe(target: SetClient, slots: SlotMap, shards: Iterable[int], timeout: flo
     return pipeline.execute(raise_on_error=False, timeout=timeout)
 
 
+async def _result(returned: Any) -> Any:
+    return await returned if isawaitable(returned) else returned
+
+
 def answering(shards: Sequence[int], results: Sequence[object]) -> set[int]:
     """The shards that have answered `probe`. An error reply is an answer."""
     return {shard for shard, result in zip(shards, results, strict=True) if not is_outage(result)}
@@ -98,8 +109,7 @@ async def _find_down(target: SetClient, keys: Sequence[bytes | None], reason: st
     failed = {None if key is None else slots.shard_of[slot_of_key(key)] for key in keys}
     asked = [shard for shard in range(slots.shards) if failed != {shard} or not is_only_set]
     try:
-        results = probe(target, slots, asked, min(target.client.timeout, OUTAGE_PROBE_TIMEOUT_S))
-        results = await results if isawaitable(results) else results
+        results = await _result(probe(target, slots, asked, min(target.client.timeout, OUTAGE_PROBE_TIMEOUT_S)))
     except ShmcacheError:
         return Down(reason)
     silent = set(range(slots.shards)) - answering(asked, results)
@@ -107,7 +117,10 @@ async def _find_down(target: SetClient, keys: Sequence[bytes | None], reason: st
 
 
 class Outage:
-    """After a call has timed out, calls to that shard fail at once. A thread per set polls until it answers."""
+    """After a call has timed out, calls to that shard fail at once, until a probe gets an answer.
+
+    A thread per set probes often. It may get no time, as between the requests of uWSGI, so callers probe too.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -123,6 +136,7 @@ class Outage:
         self._listed: tuple[float, Set[object]] = 0, frozenset()
         self._watched: set[SetName] = set()
         self._asked_at: dict[SetName, float] = {}
+        self._revisit_at: dict[SetName, float] = {}
 
     def _down_at(self, key: bytes | None) -> tuple[SetName, Down | None]:
         downs = self.down or {}
@@ -167,6 +181,19 @@ class Outage:
         if (error := self.error_for(key)) is not None:
             raise error
 
+    async def revisit(self, keys: Sequence[bytes | None], client: ClientCore | None = None) -> None:
+        """Before a call with these keys is refused: once a second, probe with a short timeout.
+
+        An event loop passes its own `client`.
+        """
+        for name, down in (self.down or {}).items():
+            if (now := time.monotonic()) < self._revisit_at.get(name, 0):
+                continue
+            if any(key is None or (self._down_at(key)[0] == name and down.covers(key)) for key in keys):
+                self._revisit_at[name] = now + OUTAGE_REVISIT_S
+                if (route := self._local) is None or route.may_start(route.instance) or is_running(route.instance):
+                    await self._probe(client or self._client, name, down, OUTAGE_REVISIT_WAIT_S)
+
     async def note(self, client: ClientCore, error: Exception, began: float, keys: Iterable[bytes | None]) -> None:
         """A call with these keys has failed. If it has waited long, further calls to the silent shards do not wait."""
         if not is_outage(error) or time.monotonic() - began <= client.timeout / 2:
@@ -190,6 +217,7 @@ class Outage:
             if (known := (self.down or {}).get(name)) is not None and down.slots is not None:
                 down = down._replace(shards=down.shards | known.among(down.slots))
             self.owners, self._asked_at[name] = target.owners or self.owners, time.monotonic()
+            self._revisit_at[name] = time.monotonic() + OUTAGE_REVISIT_S
             self._put(name, down)
             self._start_watch(name)
 
@@ -220,25 +248,31 @@ class Outage:
                         self._put(name, None)
                     self._watched.discard(name)
                     return
-            try:
-                self._poll(name, down, timeout := min(2 * timeout, self._client.timeout))
-            except Exception as error:
-                if not is_outage(error):
-                    # The next call meets this error, too, and raises it.
-                    self._put(name, None)
+            run(self._probe(self._client, name, down, timeout := min(2 * timeout, self._client.timeout)))
             time.sleep(OUTAGE_PROBE_S)
 
-    def _poll(self, name: SetName, down: Down, timeout: float) -> None:
-        if (sets := self._client._sets) is None or sets.layout.is_outdated:
-            self._client.open()
-        target = SetClient.of(self._client, name)
+    async def _probe(self, client: ClientCore, name: SetName, down: Down, timeout: float) -> None:
+        try:
+            await self._poll(client, name, down, timeout)
+        except Exception as error:
+            if is_interrupt(error):
+                raise
+            if not is_outage(error):
+                # The next call meets this error, too, and raises it.
+                self._put(name, None)
+
+    async def _poll(self, client: ClientCore, name: SetName, down: Down, timeout: float) -> None:
+        if (sets := client._sets) is None or sets.layout.is_outdated:
+            await _result(client._drive(client._open_steps(timeout)))
+        target = SetClient.of(client, name)
         if target.name != name or target.client._sets is not None:
             # The address has turned out to have other sets. Later calls find out which of them are down.
             return self._put(name, None)
-        if (slots := slots_of(target.client.open())) is None:  # type: ignore[attr-defined]
+        await _result(target.client._drive(target.client._open_steps(timeout)))
+        if (slots := slots_of(target.client)) is None:
             return
         asked = sorted(down.among(slots))
-        answered = answering(asked, probe(target, slots, asked, timeout))
+        answered = answering(asked, await _result(probe(target, slots, asked, timeout)))
         with self._lock:
             if (known := (self.down or {}).get(name)) is not None:
                 shards = known.among(slots) - answered
@@ -254,4 +288,4 @@ def _after_fork() -> None:
             outage.begin_process()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)

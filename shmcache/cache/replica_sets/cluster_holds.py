@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from ...errors import CacheTimeout, CommandFailed, ShmcacheError
+from ...errors import CacheTimeout, ShmcacheError
 from ...limits import LEASE_REMOTE_MS, LEASE_RENEW_MS, LOCK_CONFIRMATIONS_MAX, LOCK_WAIT_MS, PERMIT_CLUSTER_MS
 from ...protocol.clock import real_seconds
 from ..background import Command, Renewal
@@ -54,14 +54,12 @@ class PermitRenewal(Renewal):
         self._confirmed = token, at
         """The last token, and when the request for it was sent, by `real_seconds`."""
         self._sent_at = at
-        self._detail: Command = ("DETAIL",)
-        """Empty after a server of the previous release has refused it."""
 
     def _reclaim(self, *, is_direct: bool) -> Command:
         """A failover can make this host the primary, whose workers notice the end of this process."""
         remote_ms = PERMIT_CLUSTER_MS if is_replicated(self._state.client) else LEASE_REMOTE_MS
         lease = "LEASE", self._name, self._holder, self._ttl_ms or (LOCK_WAIT_MS if is_direct else remote_ms)
-        return (*lease, "PERMITS", self._most, "RECLAIM", *self._detail)
+        return (*lease, "PERMITS", self._most, "RECLAIM", "DETAIL")
 
     def _confirm(self, reply: Sequence[Any], sent_at: float) -> bool:
         """Whether the holder has a permit now. One with a new token may have been another holder's."""
@@ -78,8 +76,6 @@ class PermitRenewal(Renewal):
         return [self._reclaim(is_direct=writes_by_line(self._state.client, [self._name]))]
 
     def note(self, results: Sequence[Any]) -> bool:
-        if isinstance(results[0], CommandFailed):
-            self._detail = ()
         if isinstance(results[0], ShmcacheError):
             return True
         if not self._is_released and not self._confirm(results[0], self._sent_at):
@@ -91,13 +87,7 @@ class PermitRenewal(Renewal):
 
     async def _check(self, driver: Driver) -> bool:
         command, sent_at = self._reclaim(is_direct=False), real_seconds()
-        try:
-            return self._confirm(await driver.call(*command), sent_at)
-        except CommandFailed:
-            if command[-1] != "DETAIL":
-                raise
-        self._detail = ()
-        return await self._check(driver)
+        return self._confirm(await driver.call(*command), sent_at)
 
     async def release(self, driver: Driver) -> bool:
         """Whether the permit was held until now."""

@@ -20,6 +20,7 @@ from ...limits import (
     MEMORY_URL_MESSAGE_BYTES_MAX,
     SCRIPT_TIME_MS,
 )
+from ...protocol import forks
 from ...protocol.commands import REDIS_VERSION
 from ...protocol.shm.anonymous import anonymous_region
 from ...protocol.shm.directory import SLOTS
@@ -216,4 +217,4 @@ def _after_fork() -> None:
         instance.reset()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)

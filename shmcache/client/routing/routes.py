@@ -246,11 +246,11 @@ class LocalRoute:
             return self._instance
         return find_for(self._variables) if self._start else find_running()
 
-    def _may_start(self, instance: str) -> bool:
+    def may_start(self, instance: str) -> bool:
         return self._start and not (self._searches and instance == DEFAULT_INSTANCE)
 
     def _needs_server(self) -> bool:
-        return self._may_start(self._instance) and not is_running(self._instance)
+        return self.may_start(self._instance) and not is_running(self._instance)
 
     def _is_serving(self) -> bool:
         attachment = self.attachment
@@ -267,7 +267,7 @@ class LocalRoute:
         """
         began, attempt, reason = time.monotonic(), 0, "its server is still starting or stopping"
         with contextlib.closing(Launcher(self._variables)) as launcher:
-            while self._may_start(instance := self._find()):
+            while self.may_start(instance := self._find()):
                 try:
                     if launcher.poll(instance) and self.attach(regions_gone=regions_gone).snapshot.state == "serving":
                         deadline.at += time.monotonic() - began

@@ -2,12 +2,12 @@
 sockets.
 """
 
-import os
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import zmq
 
 from ...limits import CHANNEL_RECEIVE_MESSAGES, CLIENT_OUTSTANDING_MAX, CLIENT_POLL_MS, MESSAGE_BYTES_MAX
+from ...protocol import forks
 from ...protocol.connections.families import FollowingSocket
 from ..routing.endpoints import unmarked
 
@@ -29,7 +29,7 @@ def _after_fork() -> None:
         _context = None
 
 
-os.register_at_fork(after_in_child=_after_fork)
+forks.after_fork(_after_fork)
 
 
 def leave_alone(inherited: Any) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from ..._engine import is_interrupt
+from .. import forks
 
 
 def inode_of(fd: int) -> int:
@@ -46,4 +47,4 @@ def _close_in_child() -> None:
     _PRIVATE.clear()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+forks.after_fork(_close_in_child)

@@ -5,7 +5,6 @@ would call it in the I/O thread that all its sockets share. So connections are m
 fresh answer if DNS is quick, and otherwise the last known one.
 """
 
-import os
 import socket
 import threading
 import time
@@ -15,6 +14,7 @@ from math import inf
 from typing import Final
 
 from ...limits import DNS_LOOKUPS_MAX, DNS_NAMES_MAX, DNS_PREFETCH_S, DNS_QUICK_S, DNS_REPEAT_S
+from .. import forks
 
 Addresses = tuple[str, ...]
 """In the order of `preferred`."""
@@ -107,7 +107,7 @@ class _Cache:
 
 
 _cache: Final = _Cache()
-os.register_at_fork(after_in_child=_cache.after_fork)
+forks.after_fork(_cache.after_fork)
 
 
 def host_of(endpoint: str) -> str:

@@ -1,12 +1,10 @@
 """How an instance divides the hash slots among its shards (docs/internals/cluster.md#slots-and-workers)."""
 
 import struct
-from functools import lru_cache
-from typing import Final, NamedTuple, Self
+from functools import lru_cache, partial
+from typing import NamedTuple, Self
 
-from ..._engine import SLOT_COUNT
-
-_SPREAD: Final = 1 << 15
+from ..._engine import SLOT_COUNT, SPREAD_SLOTS, shard_of_slot
 
 
 class SlotTable(NamedTuple):
@@ -20,8 +18,7 @@ class SlotTable(NamedTuple):
         return cls(shards, packed[2] != 0)
 
     def shard_of(self, slot: int) -> int:
-        # Without the second term, stripes that are 256 slots apart would all start at the same few shards.
-        return (slot + (slot >> 8)) % self.shards if self.is_spread else slot * self.shards // SLOT_COUNT
+        return shard_of_slot(self.code, slot)
 
     @property
     def packed(self) -> bytes:
@@ -31,9 +28,9 @@ class SlotTable(NamedTuple):
     @property
     def code(self) -> int:
         """16 bits that identify the table; 0 without shards."""
-        return self.shards and self.shards | (_SPREAD if self.is_spread else 0)
+        return self.shards and self.shards | (SPREAD_SLOTS if self.is_spread else 0)
 
 
 @lru_cache(maxsize=4)
 def _packed(table: SlotTable) -> bytes:
-    return struct.pack(f"<{SLOT_COUNT}H", *map(table.shard_of, range(SLOT_COUNT)))
+    return struct.pack(f"<{SLOT_COUNT}H", *map(partial(shard_of_slot, table.code), range(SLOT_COUNT)))

@@ -16,6 +16,7 @@ pub mod lcs;
 pub mod lists;
 pub mod local;
 pub mod random;
+pub mod reserved;
 pub mod scan;
 pub mod sets;
 pub mod shards;

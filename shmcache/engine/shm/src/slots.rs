@@ -77,6 +77,16 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hash_tag(crate::databases::bare(key))) % SLOT_COUNT as u16
 }
 
+/// In the code of a slot table, this bit says that neighbouring slots belong to different shards. The others count the shards.
+pub const SPREAD: u16 = 1 << 15;
+
+/// The shard of a slot in the table with this code (`protocol/shm/slot_table.py`).
+pub fn shard_of_slot(table: u16, slot: u16) -> u16 {
+    let (slot, shards) = (slot as usize, (table & !SPREAD).max(1) as usize);
+    // Without the second term, stripes that are 256 slots apart would all start at the same few shards.
+    (if table & SPREAD != 0 { (slot + (slot >> 8)) % shards } else { slot * shards / SLOT_COUNT }) as u16
+}
+
 /// Some slots, as a bitmap: slot s is bit s % 8 of byte s / 8.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet(Box<[u8; SlotSet::BYTES]>);

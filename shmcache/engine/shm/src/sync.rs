@@ -16,6 +16,8 @@ pub trait Word {
     fn swap(&self, value: u64, order: Ordering) -> u64;
     fn fetch_or(&self, bits: u64, order: Ordering) -> u64;
     fn fetch_and(&self, bits: u64, order: Ordering) -> u64;
+    /// Atomically store what `change` makes of the word, with Acquire and Release. False if it returns None.
+    fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> bool;
 }
 
 impl Word for AtomicU64 {
@@ -43,6 +45,10 @@ impl Word for AtomicU64 {
     fn fetch_and(&self, bits: u64, order: Ordering) -> u64 {
         AtomicU64::fetch_and(self, bits, order)
     }
+
+    fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> bool {
+        self.fetch_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
+    }
 }
 
 /// Words of a mapping are never loom's; under `cfg(loom)` the code around the models must still compile.
@@ -66,5 +72,9 @@ impl Word for std::sync::atomic::AtomicU64 {
 
     fn fetch_and(&self, bits: u64, order: Ordering) -> u64 {
         std::sync::atomic::AtomicU64::fetch_and(self, bits, order)
+    }
+
+    fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> bool {
+        self.fetch_update(Ordering::AcqRel, Ordering::Acquire, change).is_ok()
     }
 }

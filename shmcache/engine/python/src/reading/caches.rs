@@ -6,10 +6,12 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use shm::caches::functions::Counts;
-use shm::caches::invalidations::{present_stamp, Kind};
+use shm::caches::invalidations::{present_stamp, Missing};
+use shm::caches::mark::{self, Kind, Scope};
 use shm::caches::{Caches, BYTES, FIXED_BYTES};
 use shm::layout::header;
-use shm::reader::{ShardReader, Unread};
+use shm::reader::Unread;
+use shm::slots::{self, SPREAD};
 
 impl PyReader {
     /// To be asked before a lookup. If it is true, `is_invalid` has to follow.
@@ -34,17 +36,19 @@ impl PyReader {
     }
 }
 
-/// Make a shard, or all, void their load leases. Returns the last stamp that they have given.
+/// Make a shard, or all, void their load leases. Returns the last stamp of each shard.
 ///
 /// After this no earlier load is stored, and all earlier batches have read their clock.
-fn announce(caches: &Caches, reader: Option<&PyReader>, shard: Option<&ShardReader>) -> u64 {
-    caches.announce(shard.map(|shard| shard.header(header::SHARD)));
-    let shards = shard.map_or_else(|| reader.map_or(&[][..], |reader| &reader.shards), std::slice::from_ref);
-    shards
-        .iter()
-        .map(|shard| shard.header_acquire(header::LAST_STAMP))
-        .max()
-        .unwrap_or(0)
+fn announce(caches: &Caches, reader: Option<&PyReader>, shard: Option<u64>) -> Vec<u64> {
+    caches.announce(shard);
+    let shards = reader.map_or(&[][..], |reader| &reader.shards);
+    shards.iter().map(|shard| shard.header_acquire(header::LAST_STAMP)).collect()
+}
+
+/// The present stamp of a shard, or of all.
+fn present(last_stamps: &[u64], shard: Option<u64>) -> u64 {
+    let own = shard.map(|shard| last_stamps[shard as usize]);
+    present_stamp(own.or_else(|| last_stamps.iter().copied().max()).unwrap_or(0))
 }
 
 #[pyfunction]
@@ -53,24 +57,56 @@ fn mark_keys(fd: i32, reader: Option<&PyReader>, keys: Vec<(PyBackedBytes, bool)
     let caches = Caches::open(fd)?;
     for (key, is_tag) in keys {
         // The values of a tag are in any shard.
-        let shard = reader
-            .map(|reader| reader.shard_of(&key).shard)
-            .filter(|shard| !is_tag && !shard.is_retired());
-        let stamp = announce(&caches, reader, shard);
-        let is_missing = shard.and(reader).is_some_and(|reader| reader.stamp_of(&key) == Ok(None));
+        let own = reader.filter(|reader| !is_tag && !reader.shard_of(&key).shard.is_retired());
+        let shard = own.map(|reader| u64::from(reader.slots[slots::slot_of(&key) as usize]));
+        let last_stamps = &announce(&caches, reader, shard);
+        let missing = own
+            .filter(|reader| reader.stamp_of(&key) == Ok(None))
+            .zip(shard)
+            .map(|(reader, shard)| Missing {
+                table: reader.shards.len() as u16 | if reader.slots[1] != 0 { SPREAD } else { 0 },
+                shard: shard as usize,
+                last_stamps,
+            });
         let kind = if is_tag { Kind::Tag } else { Kind::Key };
-        caches.mark_key(fd, kind, &key, present_stamp(stamp), is_missing.then_some(stamp), all);
-        announce(&caches, reader, shard);
+        caches.mark_key(fd, kind, &key, present(last_stamps, shard), missing, all);
+        caches.announce(shard);
     }
     Ok(())
 }
 
 #[pyfunction]
-fn mark_pattern(fd: i32, reader: Option<&PyReader>, pattern: &[u8], all: &[u8]) -> PyResult<()> {
+fn mark_pattern(fd: i32, reader: Option<&PyReader>, pattern: &[u8], all: &[u8], spared: Option<(usize, bool)>) -> PyResult<()> {
     let fd = borrow_fd(&fd)?;
     let caches = Caches::open(fd)?;
-    caches.mark_pattern(fd, pattern, present_stamp(announce(&caches, reader, None)), all);
+    let scope = spared.map_or(Scope::Clear, |(prefix_bytes, spares_packed)| Scope::Values {
+        // A mark has no room for a longer prefix.
+        prefix_bytes: prefix_bytes as u16,
+        spares_packed,
+    });
+    caches.mark_pattern(fd, pattern, present(&announce(&caches, reader, None), None), scope, all);
+    caches.announce(None);
     Ok(())
+}
+
+#[pyfunction]
+fn hiding_patterns(fd: i32) -> PyResult<Vec<Vec<u8>>> {
+    Ok(Caches::open(borrow_fd(&fd)?)?.hiding_patterns())
+}
+
+#[pyfunction]
+fn is_packed_key(key: &[u8]) -> bool {
+    mark::is_packed_key(key)
+}
+
+#[pyfunction]
+fn may_be_reserved(key: &[u8], data: &[u8]) -> bool {
+    reads::reserved::may_be_reserved(key, data)
+}
+
+#[pyfunction]
+fn shard_of_slot(table: u16, slot: u16) -> u16 {
+    slots::shard_of_slot(table, slot)
 }
 
 #[pyfunction]
@@ -92,6 +128,11 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("CACHES_FIXED_BYTES", FIXED_BYTES)?;
     module.add_function(wrap_pyfunction!(mark_keys, module)?)?;
     module.add_function(wrap_pyfunction!(mark_pattern, module)?)?;
+    module.add("SPREAD_SLOTS", SPREAD)?;
+    module.add_function(wrap_pyfunction!(hiding_patterns, module)?)?;
+    module.add_function(wrap_pyfunction!(is_packed_key, module)?)?;
+    module.add_function(wrap_pyfunction!(may_be_reserved, module)?)?;
+    module.add_function(wrap_pyfunction!(shard_of_slot, module)?)?;
     module.add_function(wrap_pyfunction!(has_marks, module)?)?;
     module.add_function(wrap_pyfunction!(function_rows, module)?)
 }

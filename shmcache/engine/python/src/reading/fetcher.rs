@@ -186,12 +186,7 @@ impl PyFetcher {
     /// Whether a value without an envelope may be that of a tag or lock. `cache/encoding/reserved.py` decides.
     #[inline]
     fn may_be_reserved(&self, name: &[u8], value_bytes: usize) -> bool {
-        let key = &name[self.cache.prefix.len()..];
-        match value_bytes {
-            8 => key.starts_with(b"tag:"),
-            24 => key.starts_with(b"lock:"),
-            _ => false,
-        }
+        reads::reserved::has_reserved_shape(&name[self.cache.prefix.len()..], value_bytes)
     }
 
     #[inline(always)]

@@ -1,65 +1,24 @@
 //! Marks for the writes and deletions of `Cache` that have not reached the server (docs/internals/outages.md).
 //!
-//! A mark names a key, a tag or a glob pattern, and a range of stamps. `Cache` readers miss on those versions. The primary deletes a
-//! marked key or tag before its next batch, and frees the mark. A pattern deletes nothing, because it may match other users' keys.
-//!
-//! A mark never changes. Its word is 0 while the place is free, 1 while a client fills it, and then the checksum of
-//! ```text
-//! 0            8             16     18       24
-//! | first stamp | last stamp | kind | length | key or pattern |
-//! ```
+//! `Cache` readers miss on the versions that a mark covers. This file decides which mark a failed call leaves, and which wider
+//! one stands in for it if `table.rs` has no room.
 
-use super::{Caches, FIXED_BYTES};
+use super::mark::{Kind, Mark, Scope, GROUP, TEXT_BYTES_MAX};
+use super::table::{bucket_of, Id, Table, FLOOR, KEY_MARKS, NEWEST, NEWEST_PATTERN, PATTERNS, PLACES, WORDS};
+use super::Caches;
 use crate::clock::{next_stamp, now_us};
 use crate::glob;
-use crate::layout::WORD;
 use crate::memory::commit;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::SeqCst;
-use xxhash_rust::xxh3::xxh3_64;
 
-/// At least the number of marks of keys and tags.
-const KEY_MARKS: u64 = 0;
-/// The last stamp that any pattern, or `FLOOR`, has covered.
-const NEWEST_PATTERN: u64 = 8;
-/// The last stamp that any mark has covered.
-const NEWEST: u64 = 16;
-/// All versions up to this stamp are invalid. It replaces a mark that is corrupt or has no room.
-const FLOOR: u64 = 24;
-/// Grows before a mark is freed in favour of a wider one.
-const REPLACEMENTS: u64 = 64;
-/// A word for each shard, which grows before and after a client marks its keys.
-const CHANGES_AT: u64 = 4096;
-const SHARDS_MAX: u64 = 1024;
-
-const BUCKETS: u64 = 1024;
-const PLACES: u64 = 64;
-const PATTERNS: Range<u64> = BUCKETS * PLACES..(BUCKETS + 1) * PLACES;
-const WORDS_AT: u64 = FIXED_BYTES;
-const MARKS_AT: u64 = (WORDS_AT + PATTERNS.end * WORD).next_multiple_of(4096);
-const MARK_BYTES: u64 = 512;
-const HEAD_BYTES: usize = 24;
-const TEXT_BYTES_MAX: usize = MARK_BYTES as usize - HEAD_BYTES;
-pub(super) const END: u64 = MARKS_AT + PATTERNS.end * MARK_BYTES;
-const CLAIMED: u64 = 1;
-const SEARCHES_MAX: usize = 8;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    Key,
-    /// A tag's stamp changes with its TTL, so a later stamp does not show that it was replaced.
-    Tag,
-    Pattern,
-    /// A hidden value has got a new stamp with its TTL. This mark deletes nothing, as the one before it may be a pattern.
-    Renewed,
-}
-
-pub struct Mark<'a> {
-    pub kind: Kind,
-    pub text: &'a [u8],
-    pub stamps: RangeInclusive<u64>,
+/// Where a key was missing when its write was dropped.
+pub struct Missing<'a> {
+    /// The code of the slot table.
+    pub table: u16,
+    pub shard: usize,
+    /// The last stamp of each shard, from before the key's lookup.
+    pub last_stamps: &'a [u64],
 }
 
 /// The stamp of this moment, for a host whose shards have come as far as `last_stamp`.
@@ -67,79 +26,37 @@ pub fn present_stamp(last_stamp: u64) -> u64 {
     next_stamp(last_stamp, now_us()) - 1
 }
 
-fn bucket_of(key: &[u8]) -> Range<u64> {
-    let first = xxh3_64(key) % BUCKETS * PLACES;
-    first..first + PLACES
-}
-
 fn pattern_of_long(key: &[u8]) -> Vec<u8> {
     let start = key[..TEXT_BYTES_MAX / 2 - 1].iter().flat_map(|&byte| [b'\\', byte]);
     start.chain(*b"*").collect()
 }
 
-fn checksum(bytes: &[u8]) -> u64 {
-    xxh3_64(bytes) | 2
+/// The length of the start that two patterns share, up to a colon that is in no character class.
+fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
+    let same = one
+        .iter()
+        .zip(other)
+        .take_while(|(one, other)| one == other && **one != b'[')
+        .count();
+    one[..same].iter().rposition(|&byte| byte == b':').map_or(0, |at| at + 1)
 }
 
 impl Caches {
-    fn header(&self, field: u64) -> u64 {
-        self.map.word(field).load(SeqCst)
-    }
-
-    fn word(&self, place: u64) -> &AtomicU64 {
-        self.map.word(WORDS_AT + place * WORD)
-    }
-
-    /// Call `visit` with the place, the word and the mark of each used place. A corrupt mark is None.
-    fn each(&self, places: Range<u64>, mut visit: impl FnMut(u64, u64, Option<Mark>)) {
-        for (place, word) in places
-            .map(|place| (place, self.word(place).load(SeqCst)))
-            .filter(|&(_, word)| word > CLAIMED)
-        {
-            let (mut bytes, at) = ([0; MARK_BYTES as usize], MARKS_AT + place * MARK_BYTES);
-            let (first, last, form) = (self.map.load(at), self.map.load(at + 8), self.map.load(at + 16));
-            let bytes = &mut bytes[..HEAD_BYTES + ((form >> 16) as usize).min(TEXT_BYTES_MAX)];
-            self.map.read(at, bytes);
-            let kind = [Kind::Key, Kind::Tag, Kind::Pattern, Kind::Renewed]
-                .get(form as u16 as usize)
-                .filter(|_| checksum(bytes) == word);
-            std::sync::atomic::fence(SeqCst);
-            if self.word(place).load(SeqCst) == word {
-                visit(
-                    place,
-                    word,
-                    kind.map(|&kind| Mark {
-                        kind,
-                        text: &bytes[HEAD_BYTES..],
-                        stamps: first..=last,
-                    }),
-                );
-            }
-        }
-    }
-
-    /// Whether one of these marks is corrupt or `covers` the version.
-    fn any(&self, places: Range<u64>, covers: impl Fn(&Mark) -> bool) -> bool {
-        for _ in 0..SEARCHES_MAX {
-            let (before, mut is_found) = (self.header(REPLACEMENTS), false);
-            self.each(places.clone(), |_, _, mark| is_found |= mark.as_ref().is_none_or(&covers));
-            // A replacement may have moved a mark to a place that the search had passed.
-            if is_found || self.header(REPLACEMENTS) == before {
-                return is_found;
-            }
-        }
-        true
+    #[inline(always)]
+    fn table<'a>(&'a self) -> Table<impl Fn(u64) -> &'a std::sync::atomic::AtomicU64> {
+        Table(|at| self.map.word(at))
     }
 
     /// If this is false before a lookup, what it finds is valid.
     #[inline(always)]
     pub fn has_marks(&self) -> bool {
-        self.header(KEY_MARKS) | self.header(NEWEST_PATTERN) != 0
+        self.table().header(KEY_MARKS) | self.table().header(NEWEST_PATTERN) != 0
     }
 
     /// Whether any mark, also a freed one, may have covered this version.
     pub fn was_ever_marked(&self, stamp: u64) -> bool {
-        stamp <= self.header(NEWEST) && self.header(NEWEST) != 0
+        let newest = self.table().header(NEWEST);
+        newest != 0 && stamp <= newest
     }
 
     /// Whether this version of a key, which has these tags, is hidden.
@@ -150,205 +67,190 @@ impl Caches {
     }
 
     fn marks_key(&self, key: &[u8], stamp: u64, counts: impl Fn(Kind) -> bool) -> bool {
-        let covers = |mark: &Mark| counts(mark.kind) && mark.stamps.contains(&stamp) && mark.text == key;
-        self.header(KEY_MARKS) != 0 && self.any(bucket_of(key), covers)
+        let table = self.table();
+        table.header(KEY_MARKS) != 0 && table.any(bucket_of(key), |mark| counts(mark.kind) && mark.covers(key, stamp))
     }
 
     pub fn marks_pattern(&self, key: &[u8], stamp: u64) -> bool {
-        let (newest, floor) = (self.header(NEWEST_PATTERN), self.header(FLOOR));
-        let covers = |mark: &Mark| mark.stamps.contains(&stamp) && glob::matches(mark.text, key);
-        newest != 0
-            && stamp <= newest
-            && (floor != 0 && stamp <= floor || self.any(PATTERNS, covers) || floor != self.header(FLOOR))
+        let table = self.table();
+        let (newest, floor) = (table.header(NEWEST_PATTERN), table.header(FLOOR));
+        let is_covered = || table.any(PATTERNS, |mark| mark.covers(key, stamp));
+        newest != 0 && stamp <= newest && (floor != 0 && stamp <= floor || is_covered() || floor != table.header(FLOOR))
     }
 
+    /// A shard's counter, which grows before and after a client marks its keys.
     #[inline(always)]
     pub fn changes(&self, shard: u64) -> u64 {
-        self.header(CHANGES_AT + shard % SHARDS_MAX * WORD)
+        self.table().changes(shard)
     }
 
     /// Make a shard, or all shards, void their load leases and look at the marks before the next batch.
     pub fn announce(&self, shard: Option<u64>) {
-        for shard in shard.map_or(0..SHARDS_MAX, |shard| shard..shard + 1) {
-            self.map.word(CHANGES_AT + shard % SHARDS_MAX * WORD).fetch_add(1, SeqCst);
+        self.table().announce(shard);
+    }
+
+    /// The places for patterns, if they have been used. Until then their words may have no memory.
+    fn pattern_places(&self) -> Range<u64> {
+        PATTERNS.start..if self.table().header(NEWEST_PATTERN) == 0 {
+            PATTERNS.start
+        } else {
+            PATTERNS.end
         }
     }
 
-    fn raise(&self, fields: &[u64], stamp: u64) {
-        for &field in fields {
-            self.map.word(field).fetch_max(stamp, SeqCst);
-        }
-    }
-
-    fn raise_floor(&self, stamp: u64) {
-        self.raise(&[NEWEST, NEWEST_PATTERN, FLOOR], stamp);
-    }
-
-    fn free(&self, place: u64, word: u64) {
-        if self.word(place).compare_exchange(word, 0, SeqCst, SeqCst).is_ok() && place < PATTERNS.start {
-            self.map.word(KEY_MARKS).fetch_sub(1, SeqCst);
-        }
-    }
-
-    /// Store a mark in one of the first `usable` places, and free the marks that it includes. False if there is no room.
-    fn insert(&self, fd: BorrowedFd, places: Range<u64>, usable: u64, mark: &Mark) -> bool {
-        if !self.has_words.load(SeqCst) && commit(fd, WORDS_AT, MARKS_AT - WORDS_AT).is_err() {
-            return false;
-        }
-        self.has_words.store(true, SeqCst);
-        let claims = |place: &u64| self.word(*place).compare_exchange(0, CLAIMED, SeqCst, SeqCst).is_ok();
-        let Some(own) = places
-            .clone()
-            .take(usable as usize)
-            .filter(|_| mark.text.len() <= TEXT_BYTES_MAX)
-            .find(claims)
-        else {
-            return false;
-        };
-        let (at, first, last) = (MARKS_AT + own * MARK_BYTES, *mark.stamps.start(), *mark.stamps.end());
-        if commit(fd, at, MARK_BYTES).is_err() {
-            self.word(own).store(0, SeqCst);
-            return false;
-        }
-        let head = [first, last, mark.kind as u64 | (mark.text.len() as u64) << 16].map(u64::to_le_bytes);
-        let bytes = [head.as_flattened(), mark.text].concat();
-        self.map.write(at, &bytes);
-        self.raise(
-            if mark.kind == Kind::Pattern {
-                &[NEWEST, NEWEST_PATTERN]
-            } else {
-                &[NEWEST]
-            },
-            last,
-        );
-        self.map.word(KEY_MARKS).fetch_add(u64::from(own < PATTERNS.start), SeqCst);
-        self.word(own).store(checksum(&bytes), SeqCst);
-        // Of two equal marks, exactly one stays.
-        self.free_replaced(places, |place, other| {
-            other.text == mark.text && first <= *other.stamps.start() && (*other.stamps.end(), place) < (last, own)
+    pub fn patterns(&self) -> Vec<(Id, Mark<'static>)> {
+        let mut found = Vec::new();
+        self.table().each(self.pattern_places(), |id, mark| {
+            found.extend(mark.map(|mark| (id, mark.into_owned())))
         });
-        true
+        found
+    }
+
+    /// For operators: the patterns that hide stored values.
+    pub fn hiding_patterns(&self) -> Vec<Vec<u8>> {
+        let marks = self
+            .patterns()
+            .into_iter()
+            .filter(|(_, mark)| !matches!(mark.scope, Scope::Unseen { .. }));
+        let floor = (self.table().header(FLOOR) != 0).then(|| b"*".to_vec());
+        floor
+            .into_iter()
+            .chain(marks.map(|(_, mark)| mark.text.into_owned()))
+            .collect()
+    }
+
+    fn insert(&self, fd: BorrowedFd, usable: u64, mark: &Mark) -> bool {
+        let commits = |at, bytes| commit(fd, at, bytes).is_ok();
+        if self.has_words.get().is_none() && !commits(WORDS.start, WORDS.end - WORDS.start) {
+            return false;
+        }
+        self.has_words.get_or_init(|| ());
+        let places = if mark.kind == Kind::Pattern {
+            PATTERNS
+        } else {
+            bucket_of(&mark.text)
+        };
+        self.table().insert(places, usable, mark, commits)
     }
 
     /// Mark a key or tag up to the stamp `last`. Without room, mark the pattern `all` of its cache instead.
     ///
-    /// `missing_at`: the shard's stamp, if the key is missing there. After a miss most applications write, so such marks get only half
-    /// of the table. Their pattern covers only the versions that are still to come.
-    pub fn mark_key(&self, fd: BorrowedFd, kind: Kind, key: &[u8], last: u64, missing_at: Option<u64>, all: &[u8]) {
-        if key.len() > TEXT_BYTES_MAX && kind == Kind::Key {
-            return self.mark_pattern(fd, &pattern_of_long(key), last, all);
+    /// After a miss most applications write, so the marks of missing keys get only half of the table.
+    pub fn mark_key(&self, fd: BorrowedFd, kind: Kind, key: &[u8], last: u64, missing: Option<Missing>, all: &[u8]) {
+        let usable = if missing.is_some() { PLACES / 2 } else { PLACES };
+        if self.insert(fd, usable, &Mark::new(kind, key, 0..=last)) {
+            return;
         }
-        let usable = if missing_at.is_some() { PLACES / 2 } else { PLACES };
-        if !self.insert(
-            fd,
-            bucket_of(key),
-            usable,
-            &Mark {
-                kind,
-                text: key,
-                stamps: 0..=last,
-            },
-        ) {
-            self.mark_cache(fd, all, missing_at.map_or(0, |stamp| stamp + 1)..=last);
+        match missing {
+            Some(missing) => self.mark_cache(fd, &self.unseen(all, last, missing)),
+            None if key.len() > TEXT_BYTES_MAX && kind == Kind::Key => {
+                self.mark_pattern(fd, &pattern_of_long(key), last, Scope::Unknown, all);
+            }
+            None => self.mark_cache(fd, &Mark::new(Kind::Pattern, all, 0..=last)),
         }
+    }
+
+    /// The mark for the versions that are still to come in a missing key's shard. It continues the cache's earlier marks for the
+    /// shards that have stored nothing since, so that one mark serves a whole outage.
+    fn unseen<'a>(
+        &self,
+        all: &'a [u8],
+        last: u64,
+        Missing {
+            table,
+            shard,
+            last_stamps,
+        }: Missing,
+    ) -> Mark<'a> {
+        let (group, mut firsts) = ((shard / GROUP) as u16, Box::new([u64::MAX; GROUP]));
+        firsts[shard % GROUP] = last_stamps[shard] + 1;
+        let mut last = last;
+        for (_, mark) in self.patterns().iter().filter(|(_, mark)| mark.text == all) {
+            let Scope::Unseen {
+                table: its_table,
+                group: its_group,
+                firsts: earlier,
+            } = &mark.scope
+            else {
+                continue;
+            };
+            if (*its_table, *its_group) == (table, group) {
+                let shards = firsts
+                    .iter_mut()
+                    .zip(earlier.iter())
+                    .zip(&last_stamps[shard / GROUP * GROUP..]);
+                for ((first, earlier), _) in shards.filter(|&(_, &stamp)| stamp <= mark.last()) {
+                    (*first, last) = (*earlier.min(first), last.max(mark.last()));
+                }
+            }
+        }
+        let first = firsts.iter().fold(u64::MAX, |one, &other| one.min(other));
+        Mark::pattern(all, first..=last, Scope::Unseen { table, group, firsts })
     }
 
     /// For a worker: hide a key up to the stamp `last`. Without room, extend a pattern that matches it.
-    pub fn mark_renewed(&self, fd: BorrowedFd, text: &[u8], last: u64) {
+    pub fn mark_renewed(&self, fd: BorrowedFd, key: &[u8], last: u64) {
         // It begins at 1, so that it does not replace a client's mark.
-        let mark = Mark {
-            kind: Kind::Renewed,
-            text,
-            stamps: 1..=last,
-        };
-        if text.len() > TEXT_BYTES_MAX {
-            self.mark_pattern(fd, &pattern_of_long(text), last, b"*");
-        } else if !self.insert(fd, bucket_of(text), PLACES / 2, &mark) {
-            let mut pattern = b"*".to_vec();
-            self.each(PATTERNS, |_, _, mark| {
-                if let Some(mark) = mark.filter(|mark| mark.text.len() > pattern.len() && glob::matches(mark.text, text)) {
-                    pattern = mark.text.to_vec();
-                }
+        if key.len() > TEXT_BYTES_MAX {
+            self.mark_pattern(fd, &pattern_of_long(key), last, Scope::Unknown, b"*");
+        } else if !self.insert(fd, PLACES / 2, &Mark::new(Kind::Renewed, key, 1..=last)) {
+            let texts = self.patterns().into_iter().map(|(_, mark)| mark.text);
+            let narrowest = texts.filter(|text| glob::matches(text, key)).max_by_key(|text| text.len());
+            self.mark_pattern(fd, narrowest.as_deref().unwrap_or(b"*"), last, Scope::Unknown, b"*");
+        }
+    }
+
+    /// Mark a pattern. Half of the places are kept for the wider patterns that stand in for further ones: first the start that
+    /// it shares with another pattern, such as `rights:*` for `rights:7:*`, and then `all`.
+    pub fn mark_pattern(&self, fd: BorrowedFd, text: &[u8], last: u64, scope: Scope, all: &[u8]) {
+        let mark = Mark::pattern(text, 0..=last, scope);
+        if text == all {
+            return self.mark_cache(fd, &mark);
+        }
+        if self.insert(fd, PLACES / 2, &mark) {
+            return;
+        }
+        let shared = self.patterns().iter().map(|(_, other)| shared_bytes(text, &other.text)).max();
+        let family = [&text[..shared.unwrap_or(0)], b"*"].concat();
+        if family.len() <= all.len() || !self.insert(fd, PLACES * 3 / 4, &Mark::new(Kind::Pattern, &family, 0..=last)) {
+            self.mark_cache(fd, &Mark::new(Kind::Pattern, all, 0..=last));
+        }
+    }
+
+    /// Store the pattern of a whole cache. Without room, the oldest pattern is widened to all keys.
+    fn mark_cache(&self, fd: BorrowedFd, mark: &Mark) {
+        let (table, patterns) = (self.table(), self.patterns());
+        let oldest = patterns.iter().map(|(id, other)| (other.last(), *id)).min();
+        if let Some((stamp, id)) = oldest.filter(|_| patterns.len() as u64 == PLACES) {
+            table.raise_floor(stamp);
+            table.free(id);
+        }
+        if !self.insert(fd, PLACES, mark) {
+            table.raise_floor(mark.last());
+        } else if *mark.stamps.start() == 0 && matches!(mark.scope, Scope::Unknown | Scope::Clear) {
+            let prefix = mark.text.strip_suffix(b"*").unwrap_or(&mark.text);
+            table.free_replaced(PATTERNS, |_, other| {
+                other.text.starts_with(prefix) && other.last() < mark.last() && (mark.scope.deletes() || !other.scope.deletes())
             });
-            self.mark_pattern(fd, &pattern, last, b"*");
         }
-    }
-
-    /// As `mark_key`. Half of the places for patterns are kept for those of whole caches.
-    pub fn mark_pattern(&self, fd: BorrowedFd, text: &[u8], last: u64, all: &[u8]) {
-        if !self.insert(
-            fd,
-            PATTERNS,
-            PLACES / 2,
-            &Mark {
-                kind: Kind::Pattern,
-                text,
-                stamps: 0..=last,
-            },
-        ) {
-            self.mark_cache(fd, all, 0..=last);
-        }
-    }
-
-    /// Without room, the oldest pattern is widened to all keys.
-    fn mark_cache(&self, fd: BorrowedFd, all: &[u8], stamps: RangeInclusive<u64>) {
-        let (mut first, last) = stamps.into_inner();
-        let (mut used, mut oldest) = (0, (u64::MAX, 0, 0));
-        let places = if self.header(NEWEST_PATTERN) == 0 { 0..0 } else { PATTERNS };
-        self.each(places, |place, word, mark| {
-            (used, oldest) = (
-                used + 1,
-                oldest.min((mark.as_ref().map_or(last, |mark| *mark.stamps.end()), place, word)),
-            );
-            if let Some(mark) = mark.filter(|mark| mark.text == all && *mark.stamps.end() >= first) {
-                first = first.min(*mark.stamps.start());
-            }
-        });
-        if let (PLACES, (stamp, place, word)) = (used, oldest) {
-            self.raise_floor(stamp);
-            self.free(place, word);
-        }
-        if !self.insert(
-            fd,
-            PATTERNS,
-            PLACES,
-            &Mark {
-                kind: Kind::Pattern,
-                text: all,
-                stamps: first..=last,
-            },
-        ) {
-            self.raise_floor(last);
-        } else if first == 0 {
-            let prefix = all.strip_suffix(b"*").unwrap_or(all);
-            self.free_replaced(PATTERNS, |_, mark| mark.text.starts_with(prefix) && *mark.stamps.end() < last);
-        }
-    }
-
-    fn free_replaced(&self, places: Range<u64>, is_replaced: impl Fn(u64, &Mark) -> bool) {
-        self.each(places, |place, word, mark| {
-            if mark.is_some_and(|mark| is_replaced(place, &mark)) {
-                self.map.word(REPLACEMENTS).fetch_add(1, SeqCst);
-                self.free(place, word);
-            }
-        });
     }
 
     /// For a worker: free the marks of keys and tags for which `is_done` is true, and replace corrupt marks.
     pub fn settle(&self, last_stamp: u64, mut is_done: impl FnMut(&Mark) -> bool) {
-        let first = if self.header(KEY_MARKS) == 0 { PATTERNS.start } else { 0 };
-        let end = if self.header(NEWEST_PATTERN) == 0 {
-            PATTERNS.start
-        } else {
-            PATTERNS.end
-        };
-        self.each(first..end, |place, word, mark| {
+        let table = self.table();
+        let first = if table.header(KEY_MARKS) == 0 { PATTERNS.start } else { 0 };
+        table.each(first..self.pattern_places().end, |id, mark| {
             if mark.is_none() {
-                self.raise_floor(present_stamp(last_stamp).max(self.header(NEWEST)));
+                table.raise_floor(present_stamp(last_stamp).max(table.header(NEWEST)));
             }
             if mark.is_none_or(|mark| mark.kind != Kind::Pattern && is_done(&mark)) {
-                self.free(place, word);
+                table.free(id);
             }
         });
+    }
+
+    /// For a worker: see `Table::finish`.
+    pub fn finish_pattern(&self, id: Id, (shard, shards): (u64, u64)) -> bool {
+        self.table().finish(id, shard, shards)
     }
 }

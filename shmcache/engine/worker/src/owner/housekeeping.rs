@@ -27,6 +27,7 @@ impl Owner {
         }
         self.lease_epoch();
         self.review_invalidations();
+        more |= allows(Work::Freeing) && self.scan_for_patterns(budget);
         // Each kind of work gets at least one slice.
         let mut repeat = |owner: &mut Owner, work: Work, slice: fn(&mut Owner) -> bool| {
             while allows(work) && slice(owner) {

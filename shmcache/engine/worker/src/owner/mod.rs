@@ -255,7 +255,7 @@ impl Owner {
             }
             return None;
         }
-        Some(entry)
+        (!self.erase_if_outdated(&found)).then_some(entry)
     }
 
     /// Delete a key that has expired before a write replaces it, so that the log records the expiry.

@@ -1,8 +1,9 @@
 //! The owner deletes the keys whose writes were dropped during an outage (`shm/src/caches/invalidations.rs`).
 
+use super::failed_patterns::FailedPatterns;
 use crate::owner::Owner;
 use shm::caches::functions::Counts;
-use shm::caches::invalidations::{Kind, Mark};
+use shm::caches::mark::{Kind, Mark};
 use shm::caches::Caches;
 use shm::envelope::Envelope;
 use shm::events::event;
@@ -18,7 +19,7 @@ const SET: u8 = event("set");
 
 #[derive(Default)]
 pub(in crate::owner) struct Invalidations {
-    region: Option<Arc<Caches>>,
+    pub(super) region: Option<Arc<Caches>>,
     /// A new mark needs it to take memory.
     fd: Option<OwnedFd>,
     /// The shard's counter there.
@@ -26,6 +27,7 @@ pub(in crate::owner) struct Invalidations {
     /// Some marks have not been examined while this shard could write.
     is_due: bool,
     reviewed_ms: u64,
+    pub(super) failed: FailedPatterns,
 }
 
 impl Owner {
@@ -106,26 +108,24 @@ impl Owner {
         }
     }
 
+    pub(super) fn is_mid_transaction(&self) -> bool {
+        self.in_group() || self.prepared() != 0 || self.has_drafts()
+    }
+
     #[cold]
-    fn settle_invalidations(&mut self) {
-        let is_busy = self.in_group() || self.prepared() != 0 || self.has_drafts();
+    pub(super) fn settle_invalidations(&mut self) {
+        let is_busy = self.is_mid_transaction();
         self.invalidations.is_due = is_busy || !self.removes_keys();
         if let Some(region) = self.invalidations.region.clone().filter(|_| !is_busy) {
             region.settle(self.last_stamp, |mark| self.settle_mark(&region, mark));
+            self.load_patterns(&region);
             self.publish_gauges();
         }
     }
 
     /// True if no reader needs the mark any more.
-    fn settle_mark(
-        &mut self,
-        region: &Caches,
-        &Mark {
-            kind,
-            text: key,
-            ref stamps,
-        }: &Mark,
-    ) -> bool {
+    fn settle_mark(&mut self, region: &Caches, mark: &Mark) -> bool {
+        let (kind, key, stamps) = (mark.kind, &*mark.text, &mark.stamps);
         let slot = slot_of(key);
         if !self.owns_slot(slot) {
             return false;

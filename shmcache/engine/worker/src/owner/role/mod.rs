@@ -1,6 +1,7 @@
 //! The shard's role: primary, replica or one of several writers.
 
 mod displacing;
+mod failed_patterns;
 mod fencing;
 mod import_lock;
 mod invalidating;

@@ -134,6 +134,10 @@ impl Owner {
         self.slots.served.is_some()
     }
 
+    pub(in crate::owner) fn serves_all_slots(&self) -> bool {
+        self.slots.served.as_ref().is_none_or(|served| served.bytes().iter().all(|&byte| byte == u8::MAX))
+    }
+
     #[inline]
     pub(crate) fn serves_slot(&self, slot: u16) -> bool {
         self.slots.served.as_ref().is_none_or(|served| served.has(slot))

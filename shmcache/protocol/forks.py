@@ -1,0 +1,41 @@
+"""Handlers for the child of a fork. They also run under uWSGI, which by default forks without Python's."""
+
+import os
+import sys
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+_handlers: list[Callable[[], object]] = []
+_pid = os.getpid()
+"""The process in which the handlers have last run."""
+
+
+def after_fork(handler: Callable[[], object]) -> None:
+    _handlers.append(handler)
+
+
+def _run_handlers() -> None:
+    global _pid
+    if _pid != os.getpid():
+        _pid = os.getpid()
+        for handler in _handlers:
+            handler()
+
+
+def _chain_hook(uwsgi: Any) -> None:
+    theirs = getattr(uwsgi, "post_fork_hook", None)
+
+    def hook() -> None:
+        _run_handlers()
+        if theirs is not None:
+            theirs()
+
+    uwsgi.post_fork_hook = hook
+    # uWSGI has only one hook. An import of uwsgidecorators replaces it, which frees this function.
+    weakref.finalize(hook, _chain_hook, uwsgi).atexit = False
+
+
+os.register_at_fork(after_in_child=_run_handlers)
+if "uwsgi" in sys.modules:
+    _chain_hook(sys.modules["uwsgi"])
