@@ -142,3 +142,25 @@ for restart in ("Cache(data_dir='a')", "Cache()"):
 assert run("print(Cache(data_dir='a').incr('k'))") == "4" and running() == ["u0"]
 """)
     assert "no effect" in log
+
+
+def test_an_instance_without_a_directory_serves_only_one_project(projects):
+    projects("""
+a = shmcache.Cache(data_dir="a")
+a.set("k", "a")
+kill(a)
+run("Cache().set('other', 1)")
+assert run("print(Cache(data_dir='b').get('k'))") == "None" and a.get("k") == "a"
+stop("u0")
+shmcache.Cache().set("k", "plain")
+assert [shmcache.Cache(data_dir=name).get("k") for name in "cd"] == ["plain", None]
+""")
+
+
+def test_default_serves_the_directory_that_it_has(projects):
+    projects("""
+shmcache.Cache(data_dir="b").set("k", 1)
+os.environ["SHMCACHE_DATA_DIR"] = "a"
+serve()
+assert instance(shmcache.Cache()) == "default"
+""")

@@ -73,6 +73,11 @@ def caches_name(instance: str) -> str:
     return f"{NAME_PREFIX}{check_instance_name(instance)}.caches"
 
 
+def project_name(instance: str) -> str:
+    """POSIX name of the object that says which data directory's clients use an auto-started instance."""
+    return f"{NAME_PREFIX}{check_instance_name(instance)}.project"
+
+
 def users_name(instance: str) -> str:
     """POSIX name of the number that changes with the users of the Redis port."""
     return f"{NAME_PREFIX}{check_instance_name(instance)}.users"
@@ -100,7 +105,7 @@ def instance_of(object_name: str) -> str | None:
     parts = object_name.removeprefix("/").split(".")
     if len(parts) < 3 or parts[0] != "shmcache" or not _INSTANCE.fullmatch(parts[1]):
         return None
-    is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"], ["claims"], ["functions"], ["caches"])
+    is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"], ["claims"], ["functions"], ["caches"], ["project"])
     is_region = len(parts) == 4 and parts[2].isdecimal() and parts[3] in REGION_KINDS
     is_of_port = len(parts) == 3 and _OF_PORT.fullmatch(parts[2])
     return parts[1] if is_directory or is_region or is_of_port else None
