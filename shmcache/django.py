@@ -257,6 +257,8 @@ class Cache(RedisExtras):
             return await sync_to_async(self._load)(key, default, timeout, version, ttl)
         if value is MISSING or value is UNSURE:
             return await sync_to_async(self.get_or_set)(key, default, timeout, version)
+        if callable(default):
+            self._cache._state.credit(default, 1)
         if is_turn_over():
             await end_turn()
         return value

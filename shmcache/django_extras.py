@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, cast
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 
 from django.conf import settings
 from django.core.cache.backends.base import BaseCache, get_key_func
@@ -52,6 +52,26 @@ def _check_class(option: str, path: str) -> None:
         raise ImproperlyConfigured(f"shmcache cannot use {path}: remove {option}{instead}, or {_KEEP}")
 
 
+def _check_alias(params: Mapping[str, Any]) -> None:
+    """Aliases of django-redis often differ only in the database number of their LOCATION."""
+    if not settings.configured or params.get("OPTIONS", {}).keys().isdisjoint(("CLIENT_CLASS", "DB")):
+        return
+    places = {
+        name: (one.get("BACKEND"), one.get("LOCATION"), one.get("KEY_PREFIX", ""))
+        for name, one in settings.CACHES.items()
+    }
+    own = [places[name] for name, one in settings.CACHES.items() if one.get("OPTIONS") is params["OPTIONS"]]
+    for place in own:
+        if (
+            len(names := [name for name in places if places[name] == place]) > 1
+            and place[0] == "shmcache.django.Cache"
+        ):
+            raise ImproperlyConfigured(
+                f"shmcache: the caches {names} would share their keys, because LOCATION has no database "
+                "number. Give each its own KEY_PREFIX, or remove CLIENT_CLASS and DB to let them share"
+            )
+
+
 def cache_arguments(options: Mapping[str, Any]) -> dict[str, Any]:
     """The arguments of `shmcache.Cache` in OPTIONS. Raises ImproperlyConfigured."""
     for name in _CLASS_OPTIONS:
@@ -60,7 +80,7 @@ def cache_arguments(options: Mapping[str, Any]) -> dict[str, Any]:
     return {name.lower(): options[name] for name in options if name not in _CLASS_OPTIONS + _OTHER_OPTIONS}
 
 
-def _with_redis_errors(method: Callable[..., Any]) -> Any:
+def _with_redis_errors(method: Callable[..., Any]) -> Callable[..., Any]:
     def call(*args: Any, **kwargs: Any) -> Any:
         try:
             return method(*args, **kwargs)
@@ -72,7 +92,12 @@ def _with_redis_errors(method: Callable[..., Any]) -> Any:
 
 
 class _RawPipeline(Pipeline):
-    execute = _with_redis_errors(Pipeline.execute)
+    @_with_redis_errors
+    def execute(self, *args: Any, **kwargs: Any) -> list[Any]:
+        results = super().execute(*args, **kwargs)
+        for error in (result for result in results if isinstance(result, ShmcacheError)):
+            join_redis_py(error)
+        return results
 
 
 class _RawClient(GuardedClient):
@@ -104,6 +129,7 @@ def tolerant(
             return method(self, *args, **kwargs)
         except (*UNREACHED, OutcomeUnknown) as error:
             if not (self._ignores_exceptions and is_outage(error)):
+                join_redis_py(error)
                 raise
             self._cache._state.warn("the cache cannot be reached, and IGNORE_EXCEPTIONS is set", error)
             return cast(_Result, None)
@@ -121,11 +147,32 @@ def _seconds_until(when: datetime | float, per_second: int = 1) -> float:
     return (when.timestamp() if isinstance(when, datetime) else when / per_second) - time.time()
 
 
+class _MadeKey(str):
+    """As in django-redis, the backend adds no second prefix to it."""
+
+
+class _Client:
+    def __init__(self, backend: "RedisExtras") -> None:
+        self._backend = backend
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._backend, name)
+
+    def make_key(self, key: Any, version: int | None = None, prefix: str | None = None) -> str:
+        backend = self._backend
+        parts = (
+            backend.key_prefix if prefix is None else prefix,
+            backend.version if version is None else version,
+        )
+        return key if type(key) is _MadeKey else _MadeKey(backend.key_func(key, *parts))
+
+
 class RedisExtras(BaseCache):  # type: ignore[misc]
     def __init__(self, params: Mapping[str, Any]) -> None:
         super().__init__(params)
         default = settings.configured and getattr(settings, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)
         self._params = params
+        _check_alias(params)
         self._ignores_exceptions = params.get("OPTIONS", {}).get("IGNORE_EXCEPTIONS", default)
 
     @property
@@ -133,9 +180,14 @@ class RedisExtras(BaseCache):  # type: ignore[misc]
         raise NotImplementedError
 
     @functools.cached_property
-    def client(self) -> Self:
-        """The backend itself, which has the methods of django-redis' client."""
-        return self
+    def client(self) -> "_Client":
+        """The methods of django-redis' client."""
+        return _Client(self)
+
+    def make_key(self, key: Any, version: int | None = None) -> Any:
+        if type(key) is _MadeKey:
+            return str(key)
+        return self.key_func(key, self.key_prefix, self.version if version is None else version)
 
     def get_client(self, write: bool = True, tried: object = None) -> Client[Any]:
         """Return a client with redis-py's methods. Its keys and values are not prefixed or encoded."""
@@ -149,6 +201,8 @@ class RedisExtras(BaseCache):  # type: ignore[misc]
         )
 
     def _pattern(self, pattern: str, version: int | None, prefix: str | None = None) -> str:
+        if type(pattern) is _MadeKey:
+            return pattern
         parts = self.key_prefix if prefix is None else prefix, self.version if version is None else version
         return str(self.key_func(pattern, *(escaped(str(part).encode()).decode() for part in parts)))
 
@@ -225,5 +279,9 @@ def _refuse(kind: type, names: list[str], remedy: str) -> None:
 
 
 _refuse(RedisExtras, _RAW_METHODS, f"call it on get_redis_connection(), which does not pickle, or {_KEEP}")
-_refuse(RedisExtras, "encode decode make_pattern connect disconnect get_client_with_index".split(), _KEEP)
+_refuse(
+    RedisExtras,
+    "encode decode reverse_key make_pattern connect disconnect get_client_with_index".split(),
+    _KEEP,
+)
 _refuse(_RawClient, ["connection_pool", "get_connection_kwargs", "get_encoder"], _KEEP)

@@ -69,7 +69,8 @@ def join_redis_py(error: ShmcacheError) -> None:
     if (base := getattr(module := sys.modules.get("redis.exceptions"), "RedisError", None)) and not isinstance(error, base):
         ours: type = type(error)
         kinds = (Unavailable if isinstance(error, InstanceNotFound) else ours).__mro__
-        namesakes = (getattr(module, kind.__name__, None) for kind in kinds)
+        names = ["NoScriptError"] * (getattr(error, "code", None) == "NOSCRIPT") + [kind.__name__ for kind in kinds]
+        namesakes = (getattr(module, name, None) for name in names)
         error.__class__ = _joined(ours, next(filter(None, namesakes), base))
 
 

@@ -12,6 +12,7 @@ import django
 import pytest
 import redis
 from django.conf import settings
+from django.core.cache import caches
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from django_redis import get_redis_connection
@@ -55,6 +56,9 @@ def results_of(cache):
     yield cache.incr_version("new", 2), cache.get("new"), cache.decr_version("new", 2, 3), hundreds("new")
     yield cache.incr_version("user:3", version=2), cache.decr_version("user:3", version=3)
     yield cache.ttl("user:3", version=2), cache.client.get("user:3", version=2)
+    made = cache.client.make_key
+    yield cache.set(made("made"), 1), cache.get("made"), cache.client.delete(made("made")), cache.get("made")
+    yield cache.set("made", 1), cache.delete_pattern(made("mad*")), made(made("a")), made("a", 2, "p")
     yield cache.incr("counter", 2, ignore_key_check=True), cache.ttl("counter")
     yield cache.set("gone", 1), cache.delete_many(["gone", "missing"])
     yield cache.expire("new", 0), cache.get("new")
@@ -210,3 +214,24 @@ def test_ignore_exceptions():
             with pytest.raises(ShmcacheError):
                 getattr(strict, name)(*arguments)
         assert patient.get("key") is None
+
+
+def test_aliases_that_have_lost_their_database_numbers_are_refused():
+    def alias(**more):
+        options = {"CLIENT_CLASS": "django_redis.client.DefaultClient"}
+        return {"BACKEND": "shmcache.django.Cache", "LOCATION": "memory://", "OPTIONS": options, **more}
+
+    with override_settings(CACHES={"default": alias(), "sessions": alias(), "pages": alias(KEY_PREFIX="p")}):
+        assert caches["pages"].get("key") is None
+        with pytest.raises(ImproperlyConfigured, match="own KEY_PREFIX"):
+            caches["sessions"]
+
+
+def test_redis_py_catches_replies_and_outages(url):
+    raw = Cache(url, {}).get_client()
+    with pytest.raises(redis.exceptions.NoScriptError):
+        raw.evalsha("0" * 40, 0)
+    results = raw.pipeline().set("text", "a").incr("text").execute(raise_on_error=False)
+    assert isinstance(results[1], redis.ResponseError)
+    with pytest.raises(redis.ConnectionError):
+        Cache("shm://never-ran", {}).delete("key")
