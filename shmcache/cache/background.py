@@ -43,12 +43,14 @@ def run(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
 
 
 def threads_stall() -> bool:
-    """Whether threads run only during requests. That is the default of uWSGI before 2.0.27."""
-    return not getattr(sys.modules.get("uwsgi"), "has_threads", True)
+    """Whether no thread runs between requests, which is the default of uWSGI before 2.0.27, or none may start."""
+    return forks.is_before_fork() or not getattr(sys.modules.get("uwsgi"), "has_threads", True)
 
 
 def start_thread(work: Callable[[], None], name: str) -> bool:
-    """False if the process has no more threads, or is ending."""
+    """False if the process has no more threads, is ending, or is to be forked by uWSGI."""
+    if forks.is_before_fork():
+        return False
     try:
         threading.Thread(target=work, name=f"shmcache {name}", daemon=True).start()
     except RuntimeError:
@@ -134,7 +136,7 @@ class Renewals:
         thread: threading.Thread = threading.Thread(target=lambda: self._work(thread), name="shmcache renewals", daemon=True)
         self._thread, self._wakes_at, self._is_sending = thread, 0.0, False
         # A greenlet stops for good with the thread that runs it.
-        self._may_stay = not is_monkey_patched() or threading.get_native_id() == os.getpid()
+        self._may_stay = (not is_monkey_patched() or threading.get_native_id() == os.getpid()) and not forks.is_before_fork()
         try:
             thread.start()
         except BaseException as error:
@@ -145,7 +147,7 @@ class Renewals:
 
     def withdraw(self, commands: Sequence[Command]) -> None:
         """For a caller that was interrupted. They are repeated, since they may overtake the caller's own request."""
-        for delay_s in _WITHDRAWAL_DELAYS_S:
+        for delay_s in () if forks.is_before_fork() else _WITHDRAWAL_DELAYS_S:
             self.add(Renewal(commands, delay_s, 0))
 
     def remove(self, renewal: Renewal) -> None:

@@ -49,7 +49,7 @@ from .replica_sets.acks import (
     node_of,
 )
 from .replica_sets.sets import SetClient, key_of, owners_of, set_clients
-from .state import State, pipeline_of, uncounted
+from .state import State, pipeline_of, system_ms, uncounted
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 _READS: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL"})
@@ -355,7 +355,7 @@ class Driver(ABC):
         """A write of these keys has not reached the server, so their old values must not be read."""
         state, client = self.state, self.client
         is_marked = mark_keys(client, state.prefix, names)
-        if state.raises_when_down or not (error is None or is_outage(error)):
+        if not names or not (error is None or is_outage(error)):
             return
         if not is_marked or is_replicated(client):
             # The worker that has to delete them may be on another host.
@@ -369,8 +369,8 @@ class Driver(ABC):
         left_ms = self._read_locally(("PTTL", name), Unavailable("the TTL is not in shared memory"))
         if life_ms == 0 or left_ms == -1 or (isinstance(left_ms, int) and left_ms > life_ms):
             self.drop([name])
-        elif not isinstance(left_ms, int) and not state.raises_when_down:
-            state.dropped.add_expiry(name, time.monotonic() + life_ms / 1000)
+        elif not isinstance(left_ms, int):
+            state.dropped.add_expiry(name, system_ms(), life_ms)
             self.start_repair()
 
     def start_repair(self) -> None:

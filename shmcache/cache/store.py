@@ -433,6 +433,13 @@ class Store:
             results = await self.driver.each(commands)
         except UNREACHED as error:
             results = [error] * len(named)
+            if state.outage.down is not None and is_outage(error):
+                # Only a tag's shard may be down. The others delete their old values now, and need no marks.
+                deleted = await self.driver.each([("DEL", name) for name, _ in named])
+                self.driver.drop([named[at][0] for at in failed_at(deleted)])
+                state.tolerate(error)
+                state.counts["dropped"] += len(named)
+                return [key for key, _ in pairs]
         except BaseException as error:
             self.note_failure([name for name, _ in named], error, began)
             raise
@@ -539,7 +546,11 @@ class Store:
         """A command for each key: one for all would hold all their shards."""
         names, began = [*names, *private_twins(names)], time.monotonic()
         try:
-            return sum(await self.driver.batch([("DEL", name) for name in names]))
+            results = await self.driver.each([("DEL", name) for name in names])
+            if failed := failed_at(results):
+                names = [names[at] for at in failed]
+                raise results[failed[0]]
+            return sum(results)
         except BaseException as error:
             self.note_failure(names, error, began)
             raise

@@ -15,6 +15,16 @@ def after_fork(handler: Callable[[], object]) -> None:
     _handlers.append(handler)
 
 
+def is_before_fork() -> bool:
+    """Whether uWSGI is going to fork this process. A child hangs if a thread was waiting for the GIL."""
+    uwsgi = sys.modules.get("uwsgi")
+    return hasattr(uwsgi, "worker_id") and _is_master(uwsgi)
+
+
+def _is_master(uwsgi: Any) -> bool:
+    return uwsgi.worker_id() == uwsgi.mule_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+
+
 def _run_handlers() -> None:
     global _pid
     if _pid != os.getpid():

@@ -14,6 +14,7 @@ import shmcache
 import shmcache.ratelimit
 from shmcache import _engine
 from shmcache.errors import Unavailable
+from shmcache.protocol.commands import slot_of_key
 from shmcache.protocol.shm.names import caches_name
 from shmcache.protocol.shm.regions import opened
 from tests.outages import oracle
@@ -323,3 +324,48 @@ def test_callers_end_an_outage_without_any_thread(instance, monkeypatch):
                     await asyncio.sleep(0.05)
 
     asyncio.run(asyncio.wait_for(write_through_an_outage(), 20))
+
+
+@pytest.mark.slow
+def test_writes_to_healthy_shards_do_not_fill_the_table(make):
+    """Their tag, or another key of their batch, is on a shard that is down."""
+    with running_instance(workers=4, ephemeral=False, worker_timeout=0) as instance:
+        cache = make(instance.url)
+        shard_of = cache.client.attachment.slots.shard_of
+        down = next(tag for tag in map(str, range(99)) if shard_of[slot_of_key(f"tag:{tag}")] == 1)
+        stored = [key for key in map(str, range(400)) if shard_of[slot_of_key(key)] != 1]
+        with stopped(instance.worker_pid(1)):
+            cache.set_many({f"new:{key}": 1 for key in range(200_000)}, ttl=1)
+            for key in stored:
+                cache.set(key, 1)
+                cache.set(f"tagged:{key}", 1, tags=[down])
+                with pytest.raises(Unavailable):
+                    cache.delete_many([f"gone:{key}", f"tag:{down}"])
+            assert list(cache.get_many(stored)) == stored
+
+
+def test_a_repeated_pattern_takes_no_further_room(instance, make):
+    cache = make(instance.url)
+    fill(instance.url, {"session": 1, "user_other": 1})
+    instance.kill()
+    for user in [*range(32)] * 3 + [32]:
+        assert cache.get("user_other") == 1
+        with pytest.raises(Unavailable):
+            cache.delete_matching(f"user_{user}_*")
+    assert cache.get_many(["session", "user_other"]) == {"session": 1}
+
+
+def test_a_late_repair_over_tcp_keeps_a_later_ttl_and_also_serves_callers_that_raise(
+    instance, make, monkeypatch
+):
+    monkeypatch.setattr("shmcache.cache.drivers.start_thread", lambda *_: True)
+    cache = make(instance.tcp, when_down="raise")
+    fill(instance.url, {"deleted": 1, "touched": 1})
+    instance.kill()
+    for call in (lambda: cache.delete("deleted"), lambda: cache.touch("touched", 0.001)):
+        with pytest.raises(shmcache.errors.ShmcacheError):
+            call()
+    instance.start()
+    fill(instance.url, {"touched": 2})
+    wait_until(lambda: cache._state.outage.down is None)
+    assert cache.get_many(["deleted", "touched"]) == {"touched": 2}

@@ -36,7 +36,7 @@ def uwsgi(url, timeout_s):
 
     with subprocess.Popen(command, env=os.environ | {"URL": url, "TIMEOUT_S": str(timeout_s)}) as process:
         try:
-            assert wait_until(lambda: request("uwsgi.has_threads, hooked")) == "(0, [])"
+            assert wait_until(lambda: request("uwsgi.has_threads, hooked, threads_at_fork")) == "(0, [], 1)"
             yield request
         finally:
             process.terminate()

@@ -1,6 +1,7 @@
 """The application of `test_uwsgi.py`. It replies with the value of the expression in the path."""
 
 import os
+import threading
 import time
 
 import limits
@@ -16,6 +17,7 @@ limiter, LIMIT = limits.strategies.FixedWindowRateLimiter(storage), limits.parse
 # uWSGI forks after this, and runs none of Python's fork handlers.
 with cache.lock("import"):
     cache.get("import")
+threads_at_fork = threading.active_count()
 # This is what an import of uwsgidecorators does.
 uwsgi.post_fork_hook = (hooked := [1]).clear
 

@@ -18,6 +18,7 @@ from ...limits import (
     CACHE_REPORT_S,
     CACHE_REPORT_TIMEOUT_S,
 )
+from ...protocol import forks
 from ..background import Command, Renewal, Renewals
 from ..outages.outage import Outage
 from ..replica_sets.acks import without_ack
@@ -68,8 +69,9 @@ class Reports:
         self.count_function(row_name(self._prefix, load), (hits, 0, 0, 0, 0))
 
     def _schedule(self) -> None:
-        self._is_due = True
-        self._timer.add(self._tick)
+        if not forks.is_before_fork():
+            self._is_due = True
+            self._timer.add(self._tick)
 
     def _take(self) -> Iterator[Command]:
         """A command for the hits and misses, and one for each function."""

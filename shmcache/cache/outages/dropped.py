@@ -32,8 +32,8 @@ class DroppedWrites:
         """Whether a key is that of a tag, which concerns any number of values."""
         self.versions: dict[bytes, int] = {}
         """Each drop has a new version, so a repair forgets only the drops that preceded it."""
-        self.expiries: dict[bytes, float] = {}
-        """The keys among them of which only a new TTL was dropped, with its end (monotonic)."""
+        self.expiries: dict[bytes, tuple[int, int]] = {}
+        """The keys among them of which only a new TTL was dropped, with the Unix time and the TTL in ms."""
         self.shared_at = 0.0
         """When a caller last took part in the repair (monotonic)."""
         self.scan: tuple[object, int] = None, 0
@@ -64,11 +64,11 @@ class DroppedWrites:
     def _has_room(self, name: bytes) -> bool:
         return len(self.versions) < DROPPED_KEYS_MAX and len(name) <= DROPPED_KEY_BYTES_MAX
 
-    def add_expiry(self, name: bytes, end: float) -> None:
+    def add_expiry(self, name: bytes, at_ms: int, life_ms: int) -> None:
         """Most new TTLs are extensions, so one that finds no room is forgotten."""
         with self._lock:
             if name in self.expiries or (name not in self.versions and self._has_room(name)):
-                self.expiries[name], self.versions[name] = end, next(self._counter)
+                self.expiries[name], self.versions[name] = (at_ms, life_ms), next(self._counter)
                 self._publish()
 
     def add(self, names: Iterable[bytes], *, has_tags: bool = False) -> None:

@@ -225,8 +225,6 @@ class Outage:
         with self._lock:
             if name in self._watched or start_thread(partial(self._watch, name), "outage"):
                 self._watched.add(name)
-            else:
-                self._put(name, None)
 
     def end(self) -> None:
         with self._lock:

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 from ...errors import ResponseError
 from ...limits import CACHE_SCAN_KEYS
+from ...protocol.wire.frames import stamp_before
 from ..background import Command
 from .dropped import DroppedWrites
 
@@ -40,22 +41,27 @@ async def _send_if_unchanged(send: Send, command: Command, stamp: object) -> boo
     return True
 
 
-async def _repair(send: Send, dropped: DroppedWrites, name: bytes, command: Command) -> None:
+async def _delete(send: Send, dropped: DroppedWrites, name: bytes) -> None:
     for _ in range(_CONDITIONAL_TRIES):
         stamp = await send(("KEYSTAMP", name))
-        if not dropped.hides(name) or await _send_if_unchanged(send, command, stamp):
+        if not dropped.hides(name) or await delete_unchanged(send, name, stamp):
             return
     # Other clients keep writing the key, or this replica lags behind its primary.
-    await send(command)
+    await send(("DEL", name))
+
+
+async def _shorten(send: Send, name: bytes, at_ms: int, life_ms: int) -> None:
+    """Apply a dropped TTL, unless it is longer or the key has been written since."""
+    stamp = await send(("KEYSTAMP", name))
+    if isinstance(stamp, int) and 0 < stamp <= stamp_before(at_ms):
+        left_ms = max(0, at_ms + life_ms - int(time.time() * 1000))
+        await _send_if_unchanged(send, ("PEXPIRE", name, left_ms, "LT"), stamp)
 
 
 async def repair_key(send: Send, dropped: DroppedWrites, name: bytes) -> None:
-    """Delete a listed key. If only its new TTL was dropped, apply that, unless it is longer."""
     if (version := dropped.versions.get(name)) is not None:
-        command: Command = ("DEL", name)
-        if (end := dropped.expiries.get(name)) is not None:
-            command = ("PEXPIRE", name, max(0, int((end - time.monotonic()) * 1000)), "LT")
-        await _repair(send, dropped, name, command)
+        expiry = dropped.expiries.get(name)
+        await (_shorten(send, name, *expiry) if expiry else _delete(send, dropped, name))
         dropped.forget(name, version)
 
 
@@ -73,7 +79,7 @@ async def repair_overflow(send: Send, dropped: DroppedWrites, node: Node, until:
         if scanned != (version, node()):
             continue
         for name in filter(dropped.overflow_has, names):
-            await _repair(send, dropped, name, ("DEL", name))
+            await _delete(send, dropped, name)
         dropped.scan = scanned, cursor
         if not cursor:
             dropped.forget_overflow(version)

@@ -12,6 +12,11 @@ use crate::memory::commit;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
+/// The other places for patterns are kept for the wider ones that stand in for further patterns.
+const PATTERNS_MAX: u64 = PLACES / 2;
+/// The other places are kept for the patterns of whole caches.
+const WIDER_PATTERNS_MAX: u64 = PLACES * 3 / 4;
+
 /// Where a key was missing when its write was dropped.
 pub struct Missing<'a> {
     /// The code of the slot table.
@@ -31,14 +36,17 @@ fn pattern_of_long(key: &[u8]) -> Vec<u8> {
     start.chain(*b"*").collect()
 }
 
-/// The length of the start that two patterns share, up to a colon that is in no character class.
+/// The length of the start that two patterns share, up to a separator that is in no character class.
 fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
     let same = one
         .iter()
         .zip(other)
         .take_while(|(one, other)| one == other && **one != b'[')
         .count();
-    one[..same].iter().rposition(|&byte| byte == b':').map_or(0, |at| at + 1)
+    one[..same]
+        .iter()
+        .rposition(|byte| b":._-/|".contains(byte))
+        .map_or(0, |at| at + 1)
 }
 
 impl Caches {
@@ -133,16 +141,34 @@ impl Caches {
         self.table().insert(places, usable, mark, commits)
     }
 
+    /// Store a pattern unless `count_max` others would remain beside it.
+    fn insert_pattern(&self, fd: BorrowedFd, count_max: u64, mark: &Mark) -> bool {
+        let others = self.patterns().iter().filter(|(_, other)| !mark.includes(other)).count();
+        (others as u64) < count_max && self.insert(fd, PLACES, mark)
+    }
+
     /// Mark a key or tag up to the stamp `last`. Without room, mark the pattern `all` of its cache instead.
     ///
-    /// After a miss most applications write, so the marks of missing keys get only half of the table.
+    /// After a miss most applications write, so the marks of missing keys get only a quarter of the table.
     pub fn mark_key(&self, fd: BorrowedFd, kind: Kind, key: &[u8], last: u64, missing: Option<Missing>, all: &[u8]) {
-        let usable = if missing.is_some() { PLACES / 2 } else { PLACES };
+        let usable = if missing.is_some() { PLACES / 4 } else { PLACES };
         if self.insert(fd, usable, &Mark::new(kind, key, 0..=last)) {
             return;
         }
         match missing {
-            Some(missing) => self.mark_cache(fd, &self.unseen(all, last, missing)),
+            Some(missing) => {
+                let unseen = self.unseen(all, last, missing);
+                if !self.insert_pattern(fd, WIDER_PATTERNS_MAX, &unseen) {
+                    // One mark for all shards replaces those that have piled up.
+                    let patterns = self.patterns();
+                    let earlier = patterns
+                        .iter()
+                        .map(|(_, mark)| mark)
+                        .filter(|mark| mark.text == all && !mark.scope.deletes());
+                    let first = earlier.fold(*unseen.stamps.start(), |first, mark| first.min(*mark.stamps.start()));
+                    self.mark_cache(fd, &Mark::new(Kind::Pattern, all, first..=unseen.last()));
+                }
+            }
             None if key.len() > TEXT_BYTES_MAX && kind == Kind::Key => {
                 self.mark_pattern(fd, &pattern_of_long(key), last, Scope::Unknown, all);
             }
@@ -200,19 +226,20 @@ impl Caches {
         }
     }
 
-    /// Mark a pattern. Half of the places are kept for the wider patterns that stand in for further ones: first the start that
-    /// it shares with another pattern, such as `rights:*` for `rights:7:*`, and then `all`.
+    /// Mark a pattern. Without room, mark the start that it shares with another one, such as `rights:*` for `rights:7:*`, or
+    /// else `all`.
     pub fn mark_pattern(&self, fd: BorrowedFd, text: &[u8], last: u64, scope: Scope, all: &[u8]) {
         let mark = Mark::pattern(text, 0..=last, scope);
         if text == all {
             return self.mark_cache(fd, &mark);
         }
-        if self.insert(fd, PLACES / 2, &mark) {
+        if self.insert_pattern(fd, PATTERNS_MAX, &mark) {
             return;
         }
         let shared = self.patterns().iter().map(|(_, other)| shared_bytes(text, &other.text)).max();
         let family = [&text[..shared.unwrap_or(0)], b"*"].concat();
-        if family.len() <= all.len() || !self.insert(fd, PLACES * 3 / 4, &Mark::new(Kind::Pattern, &family, 0..=last)) {
+        if family.len() <= all.len() || !self.insert_pattern(fd, WIDER_PATTERNS_MAX, &Mark::new(Kind::Pattern, &family, 0..=last))
+        {
             self.mark_cache(fd, &Mark::new(Kind::Pattern, all, 0..=last));
         }
     }

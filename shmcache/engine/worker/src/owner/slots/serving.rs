@@ -135,7 +135,10 @@ impl Owner {
     }
 
     pub(in crate::owner) fn serves_all_slots(&self) -> bool {
-        self.slots.served.as_ref().is_none_or(|served| served.bytes().iter().all(|&byte| byte == u8::MAX))
+        self.slots
+            .served
+            .as_ref()
+            .is_none_or(|served| served.bytes().iter().all(|&byte| byte == u8::MAX))
     }
 
     #[inline]
