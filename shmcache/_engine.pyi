@@ -1288,6 +1288,8 @@ class Reader:
         `caches_fd`: the caches region, which a `Fetcher` and the next three methods use."""
     def hides(self, key: bytes, stamp: int | None, tags: Sequence[bytes], /) -> bool:
         """Whether a dropped write concerns this version of a value, or one of its tags. None: the version that the key has now."""
+    def generation(self, tag: bytes, /) -> tuple[bytes | None, int]:
+        """The value of a tag and its PTTL, which count as no read. None and 0 if the worker has to be asked."""
     def is_marked(self, key: bytes, stamp: int, /) -> bool:
         """Whether a write of the key was dropped at or after this stamp, and is still marked."""
     def count(self, key: bytes, hits: int, misses: int, /) -> None:
@@ -1922,6 +1924,32 @@ def shard_of_slot(table: int, slot: int) -> int:
 def has_marks(fd: int) -> bool: ...
 def function_rows(fd: int) -> list[tuple[bytes, list[int], int]]:
     """Each used row of the table of functions: its name; its hits, waits, loads, microseconds of loading and tag; its idle milliseconds."""
+
+class KeyPlan:
+    """A locator: it takes a memoized function's arguments, and returns the key and the fingerprint."""
+
+    def __new__(cls, parameters: dict[str, Any], simple: frozenset[type], spelling: dict[str, Any]) -> KeyPlan: ...
+    def __call__(self, *args: Any, **kwargs: Any) -> tuple[str, bytes]: ...
+
+class Miss:
+    """A memoized call that is no plain hit."""
+
+    @property
+    def found(self) -> tuple[str, bytes, Any] | None:
+        """The key, the fingerprint, and MISSING or UNSURE. None if the site is outdated."""
+
+class CallSite:
+    """A memoized function's locator, with what makes it outdated."""
+
+    def __new__(cls, locate: Callable[..., Any], row: bytes, markers: tuple[object, object], watch: tuple[object, object] | None, probe: Callable[[], bool] | None) -> CallSite: ...
+    @property
+    def locate(self) -> Callable[..., tuple[str, bytes]]: ...
+    def is_outdated(self) -> bool: ...
+    def fetch(self, source: Fetcher | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], is_checked: bool = True, /) -> Any:
+        """The result of a call, or a `Miss`. A `source` that is no fetcher is called like `fetch_matching`."""
+
+def are_bound(bindings: list[Any], absent: object) -> bool:
+    """Whether each variable of a `Watch` still has its object."""
 
 class Fetcher:
     """Hits of one cache, from shared memory."""

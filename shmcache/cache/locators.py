@@ -1,6 +1,6 @@
 """From the arguments of a memoized call to its key and its fingerprint.
 
-This runs in every hit, so the usual cases are compiled into one function with the caller's signature.
+This runs in every hit, so a native `KeyPlan` binds the arguments and spells the simple ones.
 """
 
 import dataclasses
@@ -11,6 +11,7 @@ from enum import Enum
 from functools import lru_cache, partial
 from typing import Any, Final
 
+from .._engine import KeyPlan
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_ARGUMENT_CHARACTERS_MAX
 from .call_keys import SIMPLE, SIMPLE_ZONES, Arguments, Details, Speller, is_plain_data
 from .fingerprints.bytecode import digest
@@ -26,13 +27,19 @@ Warn = Callable[[str, object, float], None]
 """`State.warn`."""
 
 _CONTAINERS: Final = (tuple, list, dict, set, frozenset)
-_NAMES: Final = {"simple": SIMPLE, "type": type, "len": len, "repr": repr}
-"""For compiled code, in which a parameter may hide a built-in name."""
 
 
 def _owner(first: object) -> type:
     """The class of a method's object: two subclasses may each have an object with the same id."""
     return first if isinstance(first, type) else type(first)
+
+
+def _encoded(text: str) -> bytes:
+    return text.encode("utf-8", "surrogatepass")
+
+
+def _is_spelled(value: Any) -> bool:
+    return type(value) is datetime and type(value.tzinfo) in SIMPLE_ZONES
 
 
 @lru_cache(FINGERPRINT_CACHE_ENTRIES)
@@ -155,20 +162,31 @@ class _Builder:
             return _refined(self._fingerprint, self._mask, self._package, _owner(arguments[0]))
         return self._fingerprint
 
+    @property
+    def _has_varargs(self) -> bool:
+        return any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in self._parameters)
+
+    def _plan(self, **spelling: Any) -> Locator:
+        """See `Spelling` in `key_plan.rs`."""
+        given = self._parameters
+        parameters = {
+            "names": None if self._has_varargs else [one.name for one in given],
+            "positional": sum(one.kind < one.VAR_POSITIONAL for one in given),
+            "positional_only": sum(one.kind == one.POSITIONAL_ONLY for one in given),
+            "defaults": {one.name: one.default for one in given if one.default is not one.empty},
+            "bind": self._signature.compiled(),
+        }
+        return KeyPlan(parameters, SIMPLE, spelling)
+
     def by_arguments(self) -> Locator:
-        if any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in self._parameters):
+        if self._has_varargs:
             return self._signature.compiled("$locate($arguments)", locate=self._locate)
-        test = "($type({0}) in $simple or $type({0}) is $datetime and $type({0}.tzinfo) in $zones)"
-        tests = [test.format(one.name) for one in self._parameters]
-        tests.append(f"$len($text := $repr($arguments)) <= {MEMO_ARGUMENT_CHARACTERS_MAX}")
-        return self._signature.compiled(
-            f"($name + $text, $fingerprint) if {' and '.join(tests)} else $locate($arguments)",
-            name=self._name,
+        return self._plan(
+            name=_encoded(self._name),
             fingerprint=self._fingerprint,
+            characters_max=MEMO_ARGUMENT_CHARACTERS_MAX,
+            is_spelled=_is_spelled,
             locate=self._locate,
-            datetime=datetime,
-            zones=SIMPLE_ZONES,
-            **_NAMES,
         )
 
     def without_ignored(self) -> Locator:
@@ -203,20 +221,16 @@ class _Builder:
 
         if pattern.has_nested_fields:
             return self._signature.compiled("$locate($arguments)", locate=locate_nested)
-        names: dict[str, Any] = {"end": pattern.end, "detail": detail, "owner": _owner, "refined": _refined}
-        pieces, details = [], [f"$owner({self._parameters[0].name})"] if self._signature.is_method else []
-        for n, field in enumerate(pattern.fields):
-            names |= {f"before{n}": field.before, f"get{n}": field.getter, f"format{n}": field.formatter}
-            value = f"$get{n}({field.parameter})" if field.getter else field.parameter
-            pieces.append(f"$before{n} + ($text{n} := $format{n}($value{n} := {value}))")
-            details.append(
-                f"$kind if ($kind := $type($value{n})) in $simple else $detail($value{n}, $text{n})"
-            )
-            details += [f"$len($text{n})"] if n else []
-        refined = f"$refined($fingerprint, {self._mask}, $package, {', '.join(details)})"
-        body = f"({' + '.join([*pieces, '$end'])}, {refined})"
-        return self._signature.compiled(
-            body, fingerprint=self._fingerprint, package=self._package, **names, **_NAMES
+        names = [one.name for one in self._parameters]
+        return self._plan(
+            fields=[
+                (_encoded(before), names.index(name), getter, None if formatter is format else formatter)
+                for before, name, getter, formatter in pattern.fields
+            ],
+            end=_encoded(pattern.end),
+            is_method=self._signature.is_method,
+            detail=detail,
+            refined=partial(_refined, self._fingerprint, self._mask, self._package),
         )
 
     def by_function(self, key_of: Callable[..., Any]) -> Locator:

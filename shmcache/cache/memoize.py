@@ -19,6 +19,7 @@ from typing import (
 )
 from weakref import WeakKeyDictionary
 
+from .._engine import CallSite, Miss
 from ..client.transport.turns import end_turn, is_turn_over
 from ..errors import DataError, ShmcacheError
 from ..limits import FINGERPRINT_CACHE_ENTRIES, MEMO_UNPICKLED_CACHES_MAX
@@ -32,11 +33,12 @@ from .fingerprints.isolation import Doubles, private_key, shared_key
 from .fingerprints.tracking import Identity, Locator, Tracker
 from .fingerprints.watches import reloads
 from .loading.background_calls import BackgroundCall
-from .loading.handover import Handover
+from .loading.handover import Handover, hand_over
 from .loading.kept import KeptResults, checked_copy
 from .loading.lazy_arguments import LazyArguments
 from .loading.loads import compute, recompute
 from .loading.reuse import Accepted, Reuse, options_mask
+from .loading.rows import Row, row_name
 from .locators import locator_of
 from .signatures import Ignored, KeyOption, Signature
 from .state import MISSING, UNSURE, State
@@ -53,6 +55,9 @@ _Object = TypeVar("_Object")
 _First = TypeVar("_First", contravariant=True)
 _Value = TypeVar("_Value")
 _Awaited = Coroutine[Any, Any, _Value]
+_MARKERS = MISSING, UNSURE
+_NO_SITE = CallSite(print, b"", _MARKERS, None, lambda: True)
+"""It is always outdated."""
 _RUNNERS = frozenset({"run", "run_until_complete", "run_coroutine_threadsafe", "async_to_sync", "call"})
 
 
@@ -181,7 +186,12 @@ def _isolated_key(state: State, key: str) -> str:
 
 
 class Memo:
-    """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper."""
+    """All that a memoized function's wrapper refers to, so that cloudpickle can copy the wrapper.
+
+    The copied wrappers of earlier releases use `is_outdated`, `locate`, `source`, `accepted` and `miss`.
+    """
+
+    is_outdated = None
 
     def __init__(
         self,
@@ -208,15 +218,16 @@ class Memo:
         self.state = cache._state
         own = tag_key(self._own_tag, self.state.prefix)
         self._usual_rules = replace(plan.rules, tags=(own,), function_tag=own)
+        self._row = Row(row_name(self.state.prefix, function))
+        self._row.tag = int(self._own_tag, 16)
+        self._last_store: tuple[object, Store] | None = None
         self._store_type = view_store_type(plan.rules.view) if plan.rules.is_view else Store
         source = view_store_type(plan.rules.view)(self._driver) if plan.rules.is_view else self.state
         self.accepted = Accepted(self.state)
         self.source = source if plan.copies else KeptResults(self.state, source, self.accepted)
         self.hits = self.misses = 0
-        self.locate: Locator = self._locate_first
-        reloads.listen(self._forget_locator)
-        self.is_outdated: Callable[[], bool] | None = None
-        """If it is set, each call asks it before `locate`. A wrapper around `locate` would be slower."""
+        self.site = _NO_SITE
+        reloads.listen(self._forget_site)
         if self.state.memory is not None:
             self.state.memory.listen(self._reset_counts)
 
@@ -229,15 +240,18 @@ class Memo:
         """The copy gets this fingerprint: its process may lack the source, and has other objects."""
         return _unpickled, (self._cache, self._function, self._plan, self._tracker.fixed())
 
-    def renew_locator(self) -> None:
-        self.locate, self.is_outdated = self._tracker.locator(), self._tracker.probe()
+    def _renewed_site(self) -> CallSite:
+        site = self._tracker.site(self._row, _MARKERS)
+        self._usual_rules = replace(self._usual_rules, may_store=self._tracker.guard((), {}))
+        self.site = site
+        return site
 
-    def _forget_locator(self) -> None:
-        self.locate = self._locate_first
+    def _forget_site(self) -> None:
+        self.site = _NO_SITE
 
-    def _locate_first(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
-        self.renew_locator()
-        return self.locate(*args, **kwargs)
+    def locate(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
+        site = self._renewed_site() if (site := self.site).is_outdated() else site
+        return site.locate(*args, **kwargs)
 
     @cached_property
     def _locate_shared(self) -> Locator:
@@ -277,20 +291,34 @@ class Memo:
         return may_store
 
     def _rules(self, key: str, args: Any, kwargs: Any) -> Rules:
+        lazy, tracker = self._lazy, self._tracker
+        has_other_keys = lazy.has_stand_ins or tracker.name != self._plan.signature.name
+        if not (self._bind or has_other_keys or lazy.has_objects or tracker.has_doubles):
+            return self._usual_rules
         rules = self._usual_rules.copy()
         if self._bind:
             arguments = self._bind(*args, **kwargs)
             rules.tags += tag_keys([tag.format(arguments) for tag in self._tags], self.state.prefix)
-        if self._lazy.has_stand_ins or self._tracker.name != self._plan.signature.name:
+        if has_other_keys:
             plain_keys = self._plain_keys({key}, args, kwargs) - {shared_key(key)}
             rules.tags += tuple(map(self._call_tag, sorted(plain_keys)))
         rules.may_store = self._after_load(key, args, kwargs)
         return rules
 
+    def settle(self, missed: Miss, args: Any, kwargs: Any) -> Any:
+        """The result of a call that was no plain hit, or the `Handover` that gets it."""
+        if (found := missed.found) is None:
+            value = self._renewed_site().fetch(self.source.matcher, args, kwargs, False)
+            return self.settle(value, args, kwargs) if type(value) is Miss else value
+        key, fingerprint, value = found
+        if value is UNSURE and (value := self.accepted.fetch(key, fingerprint, self._row)) is not UNSURE:
+            return value
+        return self.miss(key, fingerprint, value, args, kwargs)
+
     def miss(self, key: str, fingerprint: bytes, fetched: Any, args: Any, kwargs: Any) -> Handover:
         if self._tracker.needs_new_locator():
-            (key, fingerprint), fetched = self._locate_first(*args, **kwargs), UNSURE
-        load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
+            (key, fingerprint), fetched = self._renewed_site().locate(*args, **kwargs), UNSURE
+        rules = self._rules(key, args, kwargs)
         if rules.stale_ms:
             location, signature = (key, fingerprint), self._plan.signature
             call = BackgroundCall(
@@ -298,13 +326,22 @@ class Memo:
             )
             detach = partial(call.detach, rules.background, self._tracker.reaches_thread_local)
             rules = replace(rules, for_background=detach, may_store=partial(call.may_store, rules.may_store))
+        # Most misses of a function can use the same store.
+        settings = rules, fingerprint, self._lazy.has_models
+        if (last := self._last_store) is not None and last[0] == settings:
+            store = last[1]
+        else:
+            store = self._store(key, fingerprint, rules)
+            self._last_store = (settings, store) if rules is self._usual_rules else None
+        return Handover(compute(store, key, fetched, self._row, rules, hand_over))
+
+    def _store(self, key: str, fingerprint: bytes, rules: Rules) -> Store:
         # Other fingerprints are expected if values or models count, and no other function has a default key.
         warns = shared_key(key) == key and (
             self._plan.signature.key is not None or not (self._tracker.has_values or self._lazy.has_models)
         )
         reuse = Reuse(rules, fingerprint, self.accepted)
-        store = self._store_type(self._driver, fingerprint, warns=warns, reuse=reuse)
-        return Handover(compute(store, key, fetched, load, rules, hands_over=True))
+        return self._store_type(self._driver, fingerprint, warns=warns, reuse=reuse)
 
     checked = staticmethod(plain_result)
 
@@ -327,8 +364,6 @@ class Memo:
         return bool(names and await Store(self._driver).delete(names))
 
     def key(self, /, *args: Any, **kwargs: Any) -> str:
-        if self.is_outdated and self.is_outdated():
-            self.renew_locator()
         return self.locate(*args, **kwargs)[0]
 
     def delete(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -337,7 +372,7 @@ class Memo:
         return self._finish(self._delete([self.state.name(key), *others]))
 
     def refresh(self, /, *args: Any, **kwargs: Any) -> Any:
-        key, fingerprint = self._locate_first(*args, **kwargs)
+        key, fingerprint = self._renewed_site().locate(*args, **kwargs)
         load, rules = partial(self._function, *args, **kwargs), self._rules(key, args, kwargs)
         # The tag of equal arguments is also on the present result, which a failed load must leave.
         others = self._other_names(key, args, kwargs, with_equals=False)
@@ -347,7 +382,7 @@ class Memo:
                 await self._delete(others)
             except ShmcacheError as error:
                 self.state.warn("results of other closures of a function were not deleted", error)
-            return await recompute(self._store_type(self._driver, fingerprint), key, load, rules)
+            return await recompute(self._store_type(self._driver, fingerprint), key, load, rules, self._row)
 
         return self._finish(refresh())
 
@@ -441,14 +476,9 @@ def memoized(
 
     # On a miss the wrapper itself calls the function: a level of recursion takes only their two frames.
     def call(*args: Any, **kwargs: Any) -> Any:
-        if (is_outdated := memo.is_outdated) and is_outdated():
-            memo.renew_locator()
-        key, fingerprint = memo.locate(*args, **kwargs)
-        value = memo.source.fetch_matching(key, fingerprint, function)
-        if value is MISSING or (
-            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint, function)) is UNSURE
-        ):
-            handover = memo.miss(key, fingerprint, value, args, kwargs)
+        value = memo.site.fetch(memo.source.matcher, args, kwargs)
+        if type(value) is Miss and type(value := memo.settle(value, args, kwargs)) is Handover:
+            handover = value
             if handover.run():
                 memo.misses += 1
                 with handover:
@@ -460,14 +490,9 @@ def memoized(
         return value
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
-        if (is_outdated := memo.is_outdated) and is_outdated():
-            memo.renew_locator()
-        key, fingerprint = memo.locate(*args, **kwargs)
-        value = memo.source.fetch_matching(key, fingerprint, function)
-        if value is MISSING or (
-            value is UNSURE and (value := memo.accepted.fetch(key, fingerprint, function)) is UNSURE
-        ):
-            handover = memo.miss(key, fingerprint, value, args, kwargs)
+        value = memo.site.fetch(memo.source.matcher, args, kwargs)
+        if type(value) is Miss and type(value := memo.settle(value, args, kwargs)) is Handover:
+            handover = value
             if await handover.wait():
                 memo.misses += 1
                 with handover:

@@ -107,6 +107,8 @@ class State:
     """A key's fresh value, MISSING or UNSURE. See `Fetcher.fetch`."""
     fetch_matching: _Read
     """As `fetch`; UNSURE if the value has another fingerprint."""
+    matcher: Fetcher | _Read
+    """For `CallSite.fetch`: the fetcher of `fetch_matching`, unless that has a guard."""
     peek: Callable[[Any, bytes | None], Any]
     """As either of them, but it counts as neither a hit nor a miss."""
     view: Callable[[Any], Any]
@@ -224,6 +226,8 @@ class State:
                 readers, is_guarded = (_missing,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
             self.fetch, self.fetch_matching, self.peek, self.view, self.pin, self.receipt = guarded if is_guarded else readers
+            owner = getattr(self.fetch_matching, "__self__", None)
+            self.matcher = owner if isinstance(owner, Fetcher) else self.fetch_matching
 
     @property
     def is_degraded(self) -> bool:

@@ -9,7 +9,7 @@ from itertools import compress
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from .._engine import CommandError, EngineError, is_interrupt
+from .._engine import is_interrupt
 from ..client.core import ClientCore
 from ..errors import (
     CacheTimeout,
@@ -262,11 +262,7 @@ class Store:
         found, missing, unsettled = [], [], []
         needed_ms = self._with_margin(life_ms) or math.inf
         for tag in tags:
-            try:
-                # In this order: if the TTL is that of a later generation, the value is invalid anyway.
-                generation, left_ms = reader.command("UNCOUNTED", tag, "GET"), reader.command("UNCOUNTED", tag, "PTTL")
-            except (EngineError, CommandError):
-                generation, left_ms = None, 0
+            generation, left_ms = reader.generation(tag)
             outlasts = left_ms == -1 or left_ms >= (needed_ms + _LASTING_MS_MIN if tag == lasting else needed_ms)
             if outlasts and generation and reserved.is_generation(generation):
                 found.append((tag, generation))

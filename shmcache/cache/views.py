@@ -43,6 +43,10 @@ class ViewStore(Store):
             self.state.counts["hits"] -= 1
         return value
 
+    @property
+    def matcher(self) -> Callable[..., Any]:
+        return self.fetch_matching
+
     def peek(self, key: Any) -> Any:
         return self.fetch_matching(key, self.fingerprint, None, False)
 

@@ -3,11 +3,12 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from ..._engine import CallSite
 from .doubles import has_mock_library, may_have_doubles
 from .functions import fingerprint_of
 from .isolation import Doubles
 from .reach import Reach
-from .watches import Watch, reloads
+from .watches import ABSENT, Watch, reloads
 
 Locator = Callable[..., tuple[str, bytes]]
 """Takes the function's arguments, and returns the key and the fingerprint of the call."""
@@ -48,22 +49,27 @@ class Tracker:
         """None until the process runs tests or uses mocks."""
 
     def needs_new_locator(self) -> bool:
-        """Whether the process has begun to use mocks since the last `locator`."""
+        """Whether the process has begun to use mocks since the last `site`."""
         return self._doubles is None and self._find_doubles is not None and may_have_doubles(may_search=True)
 
-    def locator(self) -> Locator:
+    def site(self, row: bytes, markers: tuple[object, object]) -> CallSite:
         """The quickest one that notices all changes that count."""
-        if self._find_doubles and self.needs_new_locator():
-            self._doubles, self._prepared = self._find_doubles(), None
+        self._notice_doubles()
         prepared = self._current()
         if self._doubles:
-            return self._locate_tested
-        return self._locate_watched if prepared.watch.bindings else prepared.locate
-
-    def probe(self) -> Callable[[], bool] | None:
-        """A quicker `needs_new_locator` for hits. None if they need not ask."""
+            return CallSite(self._locate_tested, row, markers, None, None)
         is_waiting = self._doubles is None and self._find_doubles is not None
-        return may_have_doubles if is_waiting and has_mock_library() else None
+        probe = may_have_doubles if is_waiting and has_mock_library() else None
+        watch = (prepared.watch, ABSENT) if prepared.watch.bindings else None
+        return CallSite(prepared.locate, row, markers, watch, probe)
+
+    def _notice_doubles(self) -> None:
+        if self._find_doubles and self.needs_new_locator():
+            self._doubles, self._prepared = self._find_doubles(), None
+
+    @property
+    def has_doubles(self) -> bool:
+        return bool(self._doubles)
 
     @property
     def name(self) -> str:
@@ -82,7 +88,7 @@ class Tracker:
 
     def fixed(self) -> tuple[Any, ...]:
         """The fields of the `Identity` for a copy of the function."""
-        self.locator()
+        self._notice_doubles()
         salt = self._salt((), {})
         name, fingerprint, _, is_local = self._current().identity
         if salt:
@@ -120,9 +126,6 @@ class Tracker:
         if self._doubles is None or (reach := self._current().identity.reach) is None:
             return ""
         return self._doubles.salt(reach, (*args, *kwargs.values()))
-
-    def _locate_watched(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
-        return self._current().locate(*args, **kwargs)
 
     def _locate_tested(self, /, *args: Any, **kwargs: Any) -> tuple[str, bytes]:
         salt = self._salt(args, kwargs)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, TypeVar
 
+from ..._engine import are_bound
 from ...limits import FINGERPRINT_CACHE_ENTRIES
 from .bytecode import Path
 
@@ -33,10 +34,7 @@ class Watch:
         self.bindings.append((variables, name, variables.get(name, ABSENT)))
 
     def is_current(self) -> bool:
-        for variables, name, old in self.bindings:  # noqa: SIM110 - a generator takes three times as long
-            if variables.get(name, ABSENT) is not old:
-                return False
-        return True
+        return are_bound(self.bindings, ABSENT)
 
     def expire(self) -> None:
         self.bindings = [_EXPIRED]

@@ -45,7 +45,7 @@ class KeptResults:
         _tables.add(weakref.ref(self, _tables.discard))
         follow_cells()
 
-    def fetch_matching(self, key: str, fingerprint: bytes, load: object) -> Any:
+    def fetch_matching(self, key: str, fingerprint: bytes, load: object = None) -> Any:
         """As `State.fetch_matching`."""
         try:
             receipt, value = self.results[key]
@@ -59,6 +59,8 @@ class KeptResults:
             del value
             self.results.pop(key, None)
         return self._decode(key, fingerprint, load)
+
+    matcher = fetch_matching
 
     def _decode(self, key: str, fingerprint: bytes, load: object) -> Any:
         receipt = self._state.receipt(key, fingerprint, None)

@@ -3,7 +3,7 @@
 import logging
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import replace
@@ -25,11 +25,11 @@ from ..fingerprints.functions import loader_fingerprint, with_release
 from ..key_patterns import has_mask, hides_value, refuse_address
 from ..outages.outage import UNREACHED
 from ..replica_sets.sets import tag_beside
-from ..state import MISSING, system_ms
+from ..state import MISSING, UNSURE, system_ms
 from ..store import NO_ENTRY, Entry, Store
 from .flights import Outcome
-from .handover import hand_over
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, Leases
+from .rows import Row
 from .scopes import own_scope, refreshes_inline
 from .spellings import spelled, values_in
 from .variants import variant_key, variant_rules
@@ -100,36 +100,44 @@ def _for_background(load: Callable[[], Any], rules: Rules) -> Callable[[], Any] 
     return None if refreshes_inline(rules.background, load) else load
 
 
-async def compute(store: Store, key: Key, fetched: Any, load: Callable[[], Any], rules: Rules, hands_over: bool = False) -> Any:
-    """`fetched`: MISSING or UNSURE. `hands_over`: a `Handover` runs this coroutine, and calls `load` for it."""
-    loader, name = _loader_of(store, load), store.state.name(key)
-    if fetched is MISSING:
-        store.state.counts["misses"] += 1
-        entry = NO_ENTRY
-    else:
-        entry = await store.look_at(key, fetched, counts_rival=False)
+def _log_miss(store: Store, key: Key, entry: Entry) -> None:
+    _log.debug("shmcache: miss of %r: %s", key, "caching is disabled" if store.state.is_disabled else entry.miss_reason)
+
+
+def compute(store: Store, key: Key, fetched: Any, load: Any, rules: Rules, loader: Loader | None = None) -> Coroutine[Any, Any, Any]:
+    """`fetched`: MISSING or UNSURE. A memoized function passes its `Row` as `load`, and `hand_over` as `loader`."""
+    call = _Call(store, loader or _loader_of(store, load), rules, load)
+    if fetched is not MISSING:
+        return _compute_unsure(store, key, call, load, rules)
+    store.state.counts["misses"] += 1
+    if _log.isEnabledFor(logging.DEBUG):
+        _log_miss(store, key, NO_ENTRY)
+    return call.one(store.state.name(key), NO_ENTRY)
+
+
+async def _compute_unsure(store: Store, key: Key, call: "_Call", load: Any, rules: Rules) -> Any:
+    name, entry = store.state.name(key), await store.look_at(key, UNSURE, counts_rival=False)
     if entry.is_rival and (variant := await variant_key(store, str(key), entry.stamp)):
         key, name, rules = variant, store.state.name(variant), variant_rules(rules)
-        entry = await store.look_at(key, store.fetcher()(key))
+        entry, call = await store.look_at(variant, store.fetcher()(variant)), _Call(store, call.loader, rules, load)
     elif entry.is_rival:
         store.state.count(name, misses=1)
-    if fetched is not MISSING and entry.is_usable():
+    if entry.is_usable():
         store.state.credit(load, 1)
+        return entry.value
     if rules.stale_ms and entry.is_usable(rules.stale_ms):
-        if entry.is_usable() or (detached := _for_background(load, rules)) is None:
-            return (await _Call(store, hand_over if hands_over else loader, rules, load).refreshed({name: entry}))[name]
-        loader = _loader_of(store, detached)
-    if entry.value is not MISSING and (usable := _Call(store, loader, rules, load).usable({name: entry})):
-        return usable[name]
-    if _log.isEnabledFor(logging.DEBUG):
-        _log.debug("shmcache: miss of %r: %s", key, "caching is disabled" if store.state.is_disabled else entry.miss_reason)
-    return await _Call(store, hand_over if hands_over else loader, rules, load).one(name, entry)
+        if (detached := _for_background(load, rules)) is None:
+            return (await call.refreshed({name: entry}))[name]
+        if usable := _Call(store, _loader_of(store, detached), rules, load).usable({name: entry}):
+            return usable[name]
+    _log_miss(store, key, entry)
+    return await call.one(name, entry)
 
 
-async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rules) -> Any:
+async def recompute(store: Store, key: Key, load: Callable[[], Any], rules: Rules, row: Row) -> Any:
     """Load anew. Others read the old value meanwhile."""
     name = store.state.name(key)
-    call = _Call(store, _loader_of(store, load), rules, load)
+    call = _Call(store, _loader_of(store, load), rules, row)
     try:
         return await call.anew(name)
     except UNREACHED as error:
@@ -190,7 +198,7 @@ class _Call:
     def __init__(self, store: Store, loader: Loader, rules: Rules, function: object) -> None:
         """`function`: the application's callable behind `loader`, for the table of functions."""
         self._store, self._driver, self._state = store, store.driver, store.state
-        self._loader, self._rules, self._function = loader, rules, function
+        self.loader, self._rules, self._function = loader, rules, function
         self._began = self._waits_since = time.monotonic()
         self._failure: Failure | None = None
         """Of its own load."""
@@ -207,7 +215,7 @@ class _Call:
         if self._rules.background is False:
             return values
         if claimed := {name: entries[name] for name in stale if self._state.refreshes.claim(name)}:
-            _Call(self._store, self._loader, self._rules, self._function)._refresh(claimed)
+            _Call(self._store, self.loader, self._rules, self._function)._refresh(claimed)
         return values
 
     async def refreshed(self, entries: Mapping[bytes, Entry]) -> dict[bytes, Any]:
@@ -388,7 +396,7 @@ class _Call:
         under_way, outer, began = set(names), _loading.get(), time.monotonic()
         _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
         try:
-            return await self._loader(names)
+            return await self.loader(names)
         except Exception as error:
             self._failure = Failure.of(error)
             raise
@@ -396,8 +404,8 @@ class _Call:
             # Tasks that the load has started have a copy of the context.
             under_way.clear()
             _loading.set(outer)
-            load_us, tag = abs(int((time.monotonic() - began) * 1e6)), self._rules.function_tag
-            self._state.count_function(self._function, (0, 0, len(names), load_us, int(tag[-12:], 16) if tag else 0))
+            load_us, tag = abs(int((time.monotonic() - began) * 1e6)), self._function.tag if type(self._function) is Row else 0
+            self._state.count_function(self._function, (0, 0, len(names), load_us, tag))
 
     async def _generations(self, name: bytes) -> Generations | None:
         """Read before the load: a tag that is deleted during it makes the value invalid from the start."""

@@ -44,7 +44,7 @@ class Accepted:
             self._results.clear()
         self._results[name, fingerprint] = stored, stamp
 
-    def fetch(self, key: str, fingerprint: bytes, load: object) -> Any:
+    def fetch(self, key: str, fingerprint: bytes, load: object = None) -> Any:
         """The result from shared memory, or UNSURE."""
         state = self._state
         if not self._results or not (found := self._results.get((name := state.name(key), fingerprint))):
@@ -57,7 +57,8 @@ class Accepted:
         if state.local_stamp(name) != stamp:
             return UNSURE
         state.count(name, hits=1)
-        state.credit(load, 1)
+        if load is not None:
+            state.credit(load, 1)
         return value
 
 

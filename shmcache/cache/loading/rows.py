@@ -7,6 +7,13 @@ from typing import Any
 from ...limits import FINGERPRINT_DEPTH_MAX
 
 
+class Row(bytes):
+    """The name of a memoized function's row. It stands in for the function, so that no call derives it again."""
+
+    tag = 0
+    """The hex digits of the function's own tag, as a number."""
+
+
 def _inner(load: Any) -> Any:
     """What a method, a partial or a decorator calls, or None. It runs no `__getattr__` of a lazy object."""
     if type(load) is MethodType:
@@ -24,6 +31,8 @@ def row_name(prefix: bytes, load: Any) -> bytes:
 
     A repr may contain some, and so may a function's `__name__` and `__qualname__`, which programs assign.
     """
+    if type(load) is Row:
+        return load
     depth = 0
     while depth < FINGERPRINT_DEPTH_MAX:
         inner = getattr(load, "__wrapped__", None) if type(load) is FunctionType else _inner(load)

@@ -161,6 +161,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     reading::stream::register(module)?;
     reading::survey::register(module)?;
     reading::caches::register(module)?;
+    reading::call_site::register(module)?;
     reading::fetcher::register(module)?;
     interrupts::register(module)?;
     owning::decisions::register(module)?;

@@ -1,5 +1,6 @@
 //! `Fetcher`: a hit of `shmcache.Cache` in one call. It finds the key, checks freshness and tags, and makes the value.
 
+use super::key_plan::Name;
 use super::reader::PyReader;
 use super::receipts::PyReceipt;
 use super::value_file::{PyValueFile, Version};
@@ -15,14 +16,11 @@ use shm::layout::Kind;
 use shm::memory::ReaderMap;
 use shm::reader::route::Route;
 use shm::reader::{Glimpse, ShardReader, Unread};
-use smallvec::SmallVec;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
-/// A key behind its cache's prefix.
-type Name = SmallVec<[u8; 128]>;
 /// The memoized function or loader for whose row a hit counts.
 type Loader<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
 /// Values up to this size are copied to the stack first, larger ones into a `bytes` object.
@@ -198,14 +196,29 @@ impl PyFetcher {
     /// None: it is not a plain hit or miss.
     #[inline(always)]
     fn find<'py>(&self, key: &Bound<'py, PyAny>, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let (py, mut name) = (key.py(), Name::new());
-        let (Some(Attached { viewers, decode, .. }), Some(())) = (&self.attached, self.name(key, &mut name)) else {
+        let mut name = Name::new();
+        self.name(key, &mut name).map_or(Ok(None), |()| self.find_named(key.py(), &name, expected, counts, load))
+    }
+
+    pub(super) fn prefix(&self) -> &[u8] {
+        &self.cache.prefix
+    }
+
+    /// `fetch_matching` for a key that has its prefix.
+    #[inline(always)]
+    pub(super) fn fetch_named<'py>(&self, name: &Name, fingerprint: &[u8], row: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.or_unsure(row.py(), self.find_named(row.py(), name, Some(fingerprint.try_into()?), true, Some(row)))
+    }
+
+    #[inline(always)]
+    fn find_named<'py>(&self, py: Python<'py>, name: &Name, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let (Some(Attached { viewers, decode, .. }), name) = (&self.attached, &name[..]) else {
             return Ok(None);
         };
         let (reader, mut small, mut version) = (viewers.reader.get(), [0; SMALL_BYTES], None);
-        let (shard, has_marks, mut suspect) = (reader.shard_of(&name), reader.has_marks(), None);
-        let found = shard.read(&name, |map, glimpse| {
-            suspect = has_marks.then(|| (&name[..], map.stamp(glimpse.offset)));
+        let (shard, has_marks, mut suspect) = (reader.shard_of(name), reader.has_marks(), None);
+        let found = shard.read(name, |map, glimpse| {
+            suspect = has_marks.then(|| (name, map.stamp(glimpse.offset)));
             let (at, length) = (glimpse.offset.at() + glimpse.meta.value_at(), glimpse.meta.value_bytes() as usize);
             let copy = |buffer: &mut [u8]| {
                 map.read(at, buffer);
@@ -223,8 +236,8 @@ impl PyFetcher {
         });
         let (length, large) = match found {
             Ok(Some((true, FILE_BYTES.., _))) => {
-                let file = PyValueFile::new(viewers.reader.clone_ref(py), &name, version.expect("the lookup has set it"));
-                let value = decode_file(decode.bind(py), &name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
+                let file = PyValueFile::new(viewers.reader.clone_ref(py), name, version.expect("the lookup has set it"));
+                let value = decode_file(decode.bind(py), name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
                 return self.count_hit(&shard, counts && value.is_some(), load).map(|()| value);
             }
             Ok(Some((true, length, large))) => (length, large?),
@@ -236,7 +249,7 @@ impl PyFetcher {
         };
         let data = large.as_ref().map_or_else(|| &small[..length], |large| large.as_bytes());
         let value = match Envelope::read(data) {
-            None if self.may_be_reserved(&name, length) => return Ok(None),
+            None if self.may_be_reserved(name, length) => return Ok(None),
             None if (has_marks || expected.is_some()) && !self.accepts(reader, &Envelope::default(), expected, suspect) => return Ok(None),
             None => plain_value(py, data),
             Some((envelope, _)) if !self.accepts(reader, &envelope, expected, suspect) => return Ok(None),
@@ -246,7 +259,7 @@ impl PyFetcher {
                 (envelope::MSGPACK, _) => self.cache.unpack.bind(py).call1((&data[at..],))?,
                 (kind, large) => {
                     let stored = large.clone().unwrap_or_else(|| PyBytes::new(py, data));
-                    decode.bind(py).call1((&name[..], stored, py.None(), if kind == envelope::PICKLE { at } else { 0 }))?
+                    decode.bind(py).call1((name, stored, py.None(), if kind == envelope::PICKLE { at } else { 0 }))?
                 }
             },
         };
@@ -336,7 +349,9 @@ impl PyFetcher {
         let Some(Attached { viewers, row_name, .. }) = &self.attached else { return Ok(()) };
         let reader = viewers.reader.get();
         let weight = self.cache.draws.take(number, reader.shards[0].random());
-        let row = row_name.bind(load.py()).call1((load,))?;
+        // A memoized function passes its `Row`, which is a subclass of bytes.
+        let is_row = load.is_instance_of::<PyBytes>() && !load.is_exact_instance_of::<PyBytes>();
+        let row = if is_row { load.clone() } else { row_name.bind(load.py()).call1((load,))? };
         reader.count_function(row.extract()?, [hits.saturating_mul(weight), 0, 0, 0, 0]);
         Ok(())
     }

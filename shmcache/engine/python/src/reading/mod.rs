@@ -1,10 +1,12 @@
 //! Classes that read shared memory without a lock.
 
 pub mod caches;
+pub mod call_site;
 pub mod changes;
 pub mod collections;
 pub mod curve;
 pub mod fetcher;
+pub mod key_plan;
 pub mod near;
 pub mod private_views;
 pub mod reader;

@@ -213,6 +213,24 @@ impl PyReader {
         self.caches.as_ref().is_some_and(|caches| caches.hides(key, stamp, std::iter::empty()))
     }
 
+    /// The value of a tag and its PTTL, which count as no read. None and 0 if the worker has to be asked.
+    #[pyo3(signature = (tag, /))]
+    fn generation<'py>(&self, py: Python<'py>, tag: &[u8]) -> (Option<Bound<'py, PyBytes>>, i64) {
+        let (shard, mut value) = (self.shard_of(tag), [0; 8]);
+        let deadline = shard.read(tag, |map, Glimpse { offset, meta }| {
+            (meta.kind_code() == Kind::String as u8 && meta.value_bytes() == 8).then(|| {
+                map.read(offset.at() + meta.value_at(), &mut value);
+                map.deadline(offset, meta)
+            })
+        });
+        match deadline {
+            Ok(Some(Some(0))) => (Some(PyBytes::new(py, &value)), -1),
+            Ok(Some(Some(deadline))) => (Some(PyBytes::new(py, &value)), deadline.saturating_sub(shard.time_ms()) as i64),
+            Ok(None) => (None, -2),
+            _ => (None, 0),
+        }
+    }
+
     #[pyo3(signature = (key, hits, misses, /))]
     fn count(&self, key: &[u8], hits: u64, misses: u64) {
         let shard = self.shard_of(key);
