@@ -785,10 +785,11 @@ class Dispatcher:
     def with_options(self, for_reads: bytes, for_writes: bytes) -> Dispatcher:
         """One that puts these packed request options in front of its frames."""
 
-    def call(self, args: tuple[Any, ...], timeout: float, is_raw: bool = False, /) -> Any:
+    def call(self, args: tuple[Any, ...], timeout: float, is_raw: bool = False, is_brief: bool = False, /) -> Any:
         """A command's result as the client's method returns it, from shared memory or a worker.
 
         `is_raw`: the worker's result as it is; a script may end with its database's map.
+        `is_brief`: it waits 1 ms instead of 50 for a worker on this host.
         """
 
     def run(self, commands: list[tuple[Any, ...]], timeout: float, is_transaction: bool, /) -> list[Any]:

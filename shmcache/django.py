@@ -1,9 +1,12 @@
 """A cache backend for Django: `"BACKEND": "shmcache.django.Cache"` (docs/guides/backends.md)."""
 
+import functools
 import os
 import sys
-from collections.abc import Iterable, Mapping
-from typing import Any, NoReturn
+import time
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from types import MethodType
+from typing import Any, Final, NoReturn
 
 from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH
@@ -15,10 +18,12 @@ from asgiref.sync import sync_to_async
 
 from .cache.backend import BackendCache, namespace, seal_keys
 from .cache.state import MISSING, UNSURE
+from .cache.store import Store
 from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
 from .client.transport.turns import end_turn, is_turn_over
 from .django_extras import RedisExtras, cache_arguments, tolerant
+from .django_writes import LoopWriter, is_small_data
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 
@@ -26,6 +31,7 @@ __all__ = ["Cache"]
 
 _shared: dict[str, BackendCache] = {}
 """By settings. Django makes a backend for each thread, and under ASGI for each request."""
+_writer_of: Final = functools.cache(LoopWriter)
 
 
 def _secrets() -> list[object]:
@@ -102,6 +108,8 @@ class Cache(RedisExtras):
         self._settings = (location, str(self.key_prefix), params.get("OPTIONS", {}))
         self._usual = _cache_of(*self._settings, _is_test_command() or _is_in_tests())
         self._of_tests: BackendCache | None = None
+        self._in_thread: dict[str, object] = {}
+        """By key: the latest asynchronous write that awaits a thread. Later writes of the key queue after it."""
 
     @property
     def _cache(self) -> BackendCache:
@@ -230,8 +238,8 @@ class Cache(RedisExtras):
     def clear(self) -> None:
         self._cache.clear()
 
-    # Reads of shared memory stay in the event loop. Calls that may wait go to a thread, as in the base class: under
-    # WSGI each async view has a new loop, so an asyncio client would connect for each request.
+    # Reads of shared memory and quick writes stay in the event loop. Calls that may wait go to a thread, as in the base
+    # class: under WSGI each async view has a new loop, so an asyncio client would connect for each request.
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         value = self._cache.peek(self.make_and_validate_key(key, version))
@@ -268,11 +276,68 @@ class Cache(RedisExtras):
     ) -> list[Any]:
         return await sync_to_async(self.set_many)(data, timeout, version)
 
-    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        return await sync_to_async(self.incr)(key, delta, version)
+    async def _write(
+        self, method: Callable[..., Any], arguments: tuple[Any, ...], write: Callable[[Store, str], Coroutine[Any, Any, Any]],
+        is_quick: Callable[[str], bool] | None = None,
+    ) -> Any:
+        """Do what `method(key, ..., version)` does: by `write`, which begins in the event loop, or else by that call in a thread."""
+        # A tracer's proxy may have the `__func__` of the method that it wraps.
+        if type(method) is not MethodType or (function := method.__func__) not in _OWN_WRITES:
+            return await sync_to_async(method)(*arguments)
+        cache, name, began = self._cache, self.make_and_validate_key(arguments[0], arguments[-1]), time.monotonic()
+
+        async def in_thread(call: Callable[[], Any], is_whole: bool = False) -> Any:
+            def rest(_: Cache) -> Any:
+                return call()
+
+            self._in_thread[name] = call
+            try:
+                return await sync_to_async(rest if is_whole or function is _SET else tolerant(rest))(self)
+            except BaseException as error:
+                if function in (_SET, _DELETE) and not isinstance(error, Exception):
+                    cache._threads.note_failure([cache._state.name(name)], error, began)
+                raise
+            finally:
+                if self._in_thread.get(name) is call:
+                    self._in_thread.pop(name, None)
+
+        writer = _writer_of(cache._state)
+        if name in self._in_thread or (native := writer.dispatcher()) is None or (is_quick and not is_quick(name)):
+            return await in_thread(functools.partial(method, *arguments), is_whole=True)
+        return await writer.write(native, lambda store: write(store, name), in_thread)
+
+    async def aset(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        async def write(store: Store, name: str) -> bool:
+            return not await store.set([(name, value)], self.get_backend_timeout(timeout), ())
+
+        return await self._write(self.set, (key, value, timeout, version), write, lambda _: is_small_data(value))
+
+    async def aadd(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        async def write(store: Store, name: str) -> bool:
+            return await store.add(name, value, self.get_backend_timeout(timeout), (), lambda: _is_session(key))
+
+        return await self._write(self.add, (key, value, timeout, version), write, lambda _: is_small_data(value))
+
+    async def atouch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        return await self._write(self.touch, (key, timeout, version), lambda store, name: store.touch(name, self.get_backend_timeout(timeout)))
+
+    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        def is_counter(name: str) -> bool:
+            return type(self._cache._state.peek(name, None)) is int
+
+        return await self._write(self.incr, (key, delta, version), lambda store, name: store.incr(name, delta, 0), is_counter)
+
+    async def adelete(self, key: Any, version: int | None = None) -> Any:
+        return await self._write(self.delete, (key, version), Store.delete_one)
 
     async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         return await sync_to_async(self.incr_version)(key, delta, version)
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         await sync_to_async(self.delete_many)(keys, version)
+
+
+_SET: Final = Cache.set
+_DELETE: Final = Cache.delete
+_OWN_WRITES: Final = (_SET, _DELETE, Cache.add, Cache.touch, Cache.incr)
+"""As they are before a tracer replaces them."""

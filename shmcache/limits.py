@@ -1212,6 +1212,13 @@ CACHE_REPORT_CALLS_MAX: Final = 100_000
 """Calls whose counts wait to be sent. Beyond them the oldest are dropped."""
 CACHE_REPORT_ROWS_MAX: Final = 256
 """Functions in one report. Further ones count in the row of all others."""
+LOOP_WRITE_ITEMS_MAX: Final = 400
+LOOP_WRITE_BYTES_MAX: Final = 64 << 10
+"""Django's asynchronous writes encode and decode a value with more items or bytes in a thread."""
+LOOP_WRITE_PAUSE_S: Final = 0.1
+"""While a reply is overdue, further such writes start in a thread for at most this time."""
+LOOP_WRITE_TURN_S: Final = 0.000_5
+"""Such writes yield to the event loop when they have taken this time together."""
 OUTAGE_PROBE_S: Final = 0.05
 OUTAGE_PROBE_TIMEOUT_S: Final = 1.0
 """After a call has timed out, the other shards count as down unless they answer within this time."""

@@ -33,6 +33,9 @@ use std::time::{Duration, Instant};
 /// How long a call waits before its caller checks whether the worker is still there.
 const WAIT: Duration = Duration::from_millis(50);
 
+/// A brief call sleeps for 1 ms, the shortest sleep of a line. It sleeps again only if something else woke it within this time.
+const BRIEF: Duration = Duration::from_micros(100);
+
 /// An event loop does not spin for the results of more commands than this.
 const LINGER_COMMANDS_MAX: usize = 64;
 
@@ -281,8 +284,8 @@ impl PyDispatcher {
         }
     }
 
-    /// Waits until all flights have their replies, one line has ended, or `WAIT` is over. A flight that is parked at its worker
-    /// `sleeps` that long instead. An event loop only spins. Raises what a signal handler raises.
+    /// Waits until all flights have their replies, one line has ended, or `WAIT` is over. A flight that is parked at its worker,
+    /// or brief, `sleeps` that long instead. An event loop only spins. Raises what a signal handler raises.
     #[inline(always)]
     fn wait(&self, py: Python, flights: &mut [Flight], sleeps: Option<Duration>) -> PyResult<()> {
         let mut began = None;
@@ -299,7 +302,7 @@ impl PyDispatcher {
                 && !self.instance.in_loop
                 && began.get_or_insert_with(Instant::now).elapsed() < sleeps.unwrap_or(WAIT)
             {
-                found = py.detach(|| if sleeps.is_some() { asked.sleep(line) } else { asked.wait(line) });
+                found = py.detach(|| if let Some(most) = sleeps { asked.sleep(line, most) } else { asked.wait(line) });
                 // With a reply, the interpreter runs pending signal handlers when this call returns.
                 if found == Ok(None) {
                     py.check_signals()?;
@@ -490,8 +493,8 @@ impl PyDispatcher {
         (self.instance.guards.iter()).all(|(pages, at, value)| pages.get().0.word(*at) == *value)
     }
 
-    #[pyo3(signature = (args, timeout, is_raw = false, /))]
-    fn call<'py>(&self, py: Python<'py>, args: &Bound<'py, PyTuple>, timeout: f64, is_raw: bool) -> PyResult<Bound<'py, PyAny>> {
+    #[pyo3(signature = (args, timeout, is_raw = false, is_brief = false, /))]
+    fn call<'py>(&self, py: Python<'py>, args: &Bound<'py, PyTuple>, timeout: f64, is_raw: bool, is_brief: bool) -> PyResult<Bound<'py, PyAny>> {
         let (instance, kind) = (&*self.instance, kind_of(args)?);
         if !self.is_current() {
             return detour();
@@ -529,7 +532,7 @@ impl PyDispatcher {
         keep_scratch(payload);
         // Thousands of processes may wait for one load.
         let is_parked = instance.reader.is_some() && kind.spec().is_some_and(|spec| spec.command == Command::Lease);
-        let result = match self.wait(py, flights, is_parked.then_some(timeout)) {
+        let result = match self.wait(py, flights, if is_brief { Some(BRIEF) } else { is_parked.then_some(timeout) }) {
             Err(interrupt) => Some(Err(interrupt)),
             Ok(()) => flights[0].with_results(py, |payload| self.finished(kind, args, is_raw, payload)),
         };

@@ -120,10 +120,11 @@ impl Asked {
     }
 
     /// The same for an answer that may take long: the end of a line tells that its worker is gone, so nobody has to look.
-    pub fn sleep(&mut self, line: &mut Link) -> Result<Option<Range<usize>>, Gone> {
+    /// It sleeps for `most`, in whole milliseconds and at least one.
+    pub fn sleep(&mut self, line: &mut Link, most: std::time::Duration) -> Result<Option<Range<usize>>, Gone> {
         let Link::Line(own) = line else { return self.wait(line) };
         let left_ms = self.until_us.saturating_sub(monotonic_coarse_us()) / 1000;
-        let place = own.listen_for(left_ms.clamp(1, SLEEP_MS) as i32)?;
+        let place = own.listen_for(left_ms.min(most.as_millis() as u64).clamp(1, SLEEP_MS) as i32)?;
         Ok(place.filter(|place| self.is_answer(line, place)))
     }
 
