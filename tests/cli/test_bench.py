@@ -65,5 +65,15 @@ def test_the_cache_object_is_compared_with_its_peers(redis_server_program: str):
     assert {row["value"] for row in rows if row["unit"] in ("loads", "instances")} == {1}
     assert [row["peer"] for row in rows if "Pydantic" in row["work"]] == ["diskcache", "warp_cache", "Redis, pickle"] * 3
     assert [row["peer"] for row in rows if row["work"] == "Django, whole request"] == ["django-redis", "diskcache", "LocMemCache"]
+    targets = {(row["work"], row["peer"]): row["target"] for row in rows}
+    for work, peer, target in [
+        ("memoize, hit with one int", "warp_cache", ">= 0.27x warp_cache"),
+        ("memoize, miss", "Redis, pickle", ">= 2x Redis"),
+        ("memoize, hit of a dataclass", "warp_cache", ">= 0.65x warp_cache"),
+        ("memoize, hit of a Pydantic model", "warp_cache", ">= 0.85x warp_cache"),
+        ("Django, aset", "django-redis", ">= 5x django-redis"),
+        ("Django, whole request", "LocMemCache", ">= 0.87x LocMemCache"),
+    ]:
+        assert targets[work, peer] == target != targets[f"{work}, after 1 ms idle", peer]
     assert sum(row["work"].startswith("rate limit") and row["peer"] == "Redis" for row in rows) == 6
     assert sum(row["peer"] == "Redis, pickle" for row in rows) == 27 and sum(row["unit"] == "copies" for row in rows) == 3

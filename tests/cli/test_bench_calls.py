@@ -1,11 +1,13 @@
 """`shmcache bench slowest` and `shmcache bench against`."""
 
+import asyncio
 import json
 import sys
 
 import pytest
 
 from shmcache.cli.bench.calls.against import interval, verdict
+from shmcache.cli.bench.common.samples import samples_ns
 from tests.cli.test_bench_eviction import bench as bench_in_process
 from tests.support import preloaded
 from tests.support.tiers import scaled
@@ -37,7 +39,11 @@ def test_a_release_is_compared_with_another():
         "memoize hit",
         "memoize miss",
     ]
-    assert found["rows"][-1]["work"] == "ZADD and ZREM"
+    works = {row["work"] for row in found["rows"]}
+    assert {"ZADD and ZREM", "import and first hit, CPU time of a new process"} <= works
+    hits = [f"memoize hit, {what}" for what in ("one int", "signed dataclass", "signed Pydantic model")]
+    for work in *hits, "memoize miss", "Django, aset", "Django, whole request":
+        assert {work, f"{work}, after 1 ms idle"} <= works
     assert all(row["ratio"] > 0 and "interval" in row["note"] for row in found["rows"])
     if scaled(False, True):
         for words in ["--roles"], ["--tcp", "plain"], ["--tcp", "curve"]:
@@ -54,6 +60,21 @@ def test_pipelines_are_compared_with_another_release(durability, monkeypatch):
     rows = json.loads(bench_in_process("against", sys.executable, *options).stdout)["rows"]
     expected = {"SET (port)"} if durability == "full" else {"SET (port)", "HSET and LPUSH (shm)"}
     assert expected <= {row["work"] for row in rows if row["ratio"] > 0}
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_sample_has_the_whole_call_and_not_the_pause(is_async, monkeypatch):
+    spent_ns = []
+    monkeypatch.setattr("time.sleep", lambda seconds: spent_ns.append(round(seconds * 1e9)))
+
+    def call():
+        spent_ns.append(7)
+
+    async def awaited():
+        await asyncio.sleep(0)
+        call()
+
+    assert samples_ns(awaited if is_async else call, 0.003, 0.001, lambda: sum(spent_ns)) == [7, 7, 7]
 
 
 def test_the_interval_narrows_with_more_pairs():

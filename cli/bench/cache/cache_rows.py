@@ -20,7 +20,8 @@ from ..common import temporary
 from ..common.launcher import PeerMissing, free_port
 from ..common.peers import redis_server
 from ..common.results import Row, missing
-from ..common.turns import Call, Calls, busy_and_idle, in_turns
+from ..common.samples import Call
+from ..common.turns import Calls, busy_and_idle, in_turns
 from . import in_process, large_values, memoized, near
 from .crowds import GetOrCompute, at_once, stampede, succession
 from .models import TEXT
@@ -112,9 +113,9 @@ def run(chosen: list[str], seconds: float, processes: int, megabytes: float = 10
         if "django" in chosen:
             # It comes last, because `memoize` adds a configured Django's state to its keys.
             with peers.optional("Django"):
-                from . import django_site
+                from . import django_rows
 
-                rows += django_site.run(f"shm://{name}", peers.redis_url, peers.folder, seconds)
+                rows += django_rows.run(f"shm://{name}", peers.redis_url, peers.folder, seconds)
         return rows + peers.absent
 
 

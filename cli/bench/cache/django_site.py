@@ -1,10 +1,8 @@
-"""The rows `django`: a whole request, and single calls, with each cache backend. This is the URLconf too."""
+"""A small Django site and its URLconf. `bench against` loads it under other releases too."""
 
 import io
 import secrets
-from collections.abc import Callable
 from functools import partial
-from importlib.util import find_spec
 from typing import Any, Final
 
 import django
@@ -17,8 +15,7 @@ from django.shortcuts import render
 from django.urls import path
 from django.utils.module_loading import import_string
 
-from ..common.results import Row, missing
-from ..common.turns import Call, Calls, busy_and_idle
+from ..common.samples import Call
 from .models import TEXT, order
 
 _MIDDLEWARE: Final = [
@@ -32,23 +29,12 @@ _PAGE: Final = """{% load cache %}<h1>{{ product.0 }}</h1>
 <p>{{ profile.name }}: {{ order.items|length }} items</p>
 {% cache 600 menu %}{% for entry in menu %}<a href="/{{ entry }}">{{ entry }}</a>{% endfor %}{% endcache %}
 {% if flags.prices %}<p>{{ prices|length }} offers</p>{% endif %}"""
-_VCACHE: Final = {
-    "KEY_PREFIX": "v",
-    "OPTIONS": {"CLIENT_SIDE_CACHE": {"ENABLED": True}, "SERIALIZER": "pickle"},
-}
-"""django-vcache needs Python 3.12. It shares django-redis' server, and only pickle can store the order."""
-_PRICES: Final = {f"price:{number}": number * 1.5 for number in range(5)}
+PRICES: Final = {f"price:{number}": number * 1.5 for number in range(5)}
 _VALUES: Final = {
     "flags": {"prices": True, "beta": False},
     "profile:7": {"name": "Ann", "language": "en", "groups": [1, 4]},
     "order:7": order(7),
-    **_PRICES,
-}
-_CALLS: Final[dict[str, Callable[[Any], object]]] = {
-    "set": lambda backend: backend.set("text", TEXT),
-    "incr": lambda backend: backend.incr("views:7"),
-    "refused add": lambda backend: backend.add("views:7", 0),
-    "get_many of 5": lambda backend: backend.get_many(_PRICES),
+    **PRICES,
 }
 
 
@@ -65,16 +51,20 @@ def _product(request: Any) -> HttpResponse:
         "profile": cache.get(f"profile:{user}"),
         "order": cache.get(f"order:{user}"),
         "menu": cache.get_or_set("menu", lambda: [f"section-{number}" for number in range(10)]),
-        "prices": cache.get_many(_PRICES),
+        "prices": cache.get_many(PRICES),
     }
     cache.set(f"seen:{user}", {"path": request.path, "product": 1})
     return render(request, "page", context)
 
 
+async def aset(backend: Any) -> None:
+    await backend.aset("text", TEXT)
+
+
 urlpatterns = [path("product/", _product)]
 
 
-class _Site:
+class Site:
     def __init__(self, directory: str) -> None:
         loaders = [("django.template.loaders.locmem.Loader", {"page": _PAGE})]
         options = {"loaders": [("django.template.loaders.cached.Loader", loaders)]}
@@ -114,30 +104,3 @@ class _Site:
         response.close()
         assert response.status_code == 200
         return bytes(response.content)
-
-
-def run(url: str, redis_url: str, directory: str, seconds: float) -> list[Row]:
-    """`redis_url` is empty if there is no Redis."""
-    site, backends, rows = _Site(directory), {}, []
-    for name, backend, location in (
-        ("shmcache", "shmcache.django.Cache", url),
-        ("django-redis", "django_redis.cache.RedisCache", redis_url),
-        ("django-vcache", "django_vcache.backend.ValkeyCache", redis_url),
-        ("diskcache", "diskcache.DjangoCache", f"{directory}/django"),
-        ("LocMemCache", "django.core.cache.backends.locmem.LocMemCache", "bench"),
-    ):
-        if location and find_spec(backend.partition(".")[0]):
-            own = _VCACHE if name == "django-vcache" else {}
-            backends[name] = import_string(backend)(location, {"TIMEOUT": 86_400, **own})
-        else:
-            rows.append(missing("Django", name, "it is not installed"))
-    if "diskcache" in backends:
-        # Its best case: reopening its databases would take far longer than the rest of the request.
-        backends["diskcache"].close = lambda: None
-    requests = {name: site.request_with(backend) for name, backend in backends.items()}
-    rows += busy_and_idle("Django, whole request", ">= 1.7x django-redis", requests, 3 * seconds)
-    del backends["LocMemCache"]
-    for work, call in _CALLS.items():
-        calls: Calls = {name: partial(call, backend) for name, backend in backends.items()}
-        rows += busy_and_idle(f"Django, {work}", ">= 1x django-redis", calls, seconds)
-    return rows

@@ -1,6 +1,7 @@
 """The results that the benchmark's functions return."""
 
 import datetime
+from dataclasses import dataclass
 from decimal import Decimal
 from typing import Final
 
@@ -20,6 +21,22 @@ class Order(BaseModel):
     customer: str
     placed: datetime.datetime
     items: list[Item]
+
+
+@dataclass
+class User:
+    id: int
+    name: str
+    email: str
+    is_active: bool
+
+
+def square(number: int) -> int:
+    return number * number
+
+
+def user(id: int) -> User:
+    return User(id, "Ann", "ann@example.com", True)
 
 
 def text(sku: str, amount: int) -> str:

@@ -33,10 +33,13 @@ from ..common.cores import on_cores
 from ..common.launcher import free_port
 from ..common.plot import Plot
 from ..common.results import Row, emit
+from .against_probe import FIRST_HIT
 from .against_roles import role_times
 
 TOLERANCE: Final = 1.03
 _TURN_S: Final = 0.01
+_FIRST_HIT_TURNS_MAX: Final = 2
+"""Each of these turns starts a process."""
 _CORES: Final = 2
 _STUDENT_T: Final = {1: 12.71, 2: 4.30, 3: 3.18, 4: 2.78, 5: 2.57, 7: 2.36, 10: 2.23, 15: 2.13, 30: 2.04}
 """The 97.5 % quantile by degrees of freedom. Between two entries the wider one is used."""
@@ -67,7 +70,7 @@ def against(
     ] = 16,
     seconds: Annotated[
         float, typer.Option("--seconds", help="Seconds per call, release and pair.", min=0.001, max=60)
-    ] = 0.25,
+    ] = 0.15,
     pipelines: Annotated[
         Durability | None,
         typer.Option(
@@ -86,7 +89,7 @@ def against(
     as_json: Json = False,
     plot: Plot = None,
 ) -> None:
-    """Compare local calls on strings, collections and `Cache` with another shmcache release."""
+    """Compare local calls on strings, collections, `Cache` and Django with another shmcache release."""
     if sum(map(bool, (roles, pipelines, tcp))) > 1:
         raise ConfigError("use only one of --roles, --pipelines and --tcp")
     # Not resolved: a virtual environment's Python is a symbolic link.
@@ -240,7 +243,8 @@ def _run_roles(other: str, pairs: int) -> tuple[list[Row], list[dict[str, Any]]]
 def _in_turns(call: str, ours: _Probe, theirs: _Probe, seconds: float) -> tuple[float, float, float]:
     """Medians over the turns: our nanoseconds, theirs, and the ratio within a turn."""
     own, other = list[float](), list[float]()
-    for turn in range(math.ceil(seconds / _TURN_S)):
+    turns = math.ceil(seconds / _TURN_S)
+    for turn in range(min(turns, _FIRST_HIT_TURNS_MAX) if call == FIRST_HIT else turns):
         for probe, found in [(ours, own), (theirs, other)][:: 1 if turn % 2 else -1]:
             found.append(probe.time_ns(call, min(seconds, _TURN_S)))
     ratios = [one / two for one, two in zip(own, other, strict=True)]

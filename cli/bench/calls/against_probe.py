@@ -4,18 +4,28 @@ Its arguments are an instance's URL and, to measure pipelines, the Unix socket o
 to fill the cache first, or its TCP URL. If the first URL is a TCP one, the router's pid follows.
 It prints a line of JSON that describes it, then answers each input line
 "CALL SECONDS" with the median nanoseconds of one such call.
+The workloads that it shares with `bench cache` come from this directory tree, so both releases run the same.
 """
 
 import asyncio
+import functools
 import json
+import os
+import resource
 import socket
 import statistics
+import subprocess
 import sys
+import tempfile
 import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import count, repeat
+from importlib import import_module
+from importlib.util import find_spec
+from itertools import chain, count, repeat
+from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import shmcache
@@ -24,6 +34,26 @@ KEYS = [f"key:{number:012}" for number in range(500)]
 VALUE = bytes(64)
 ROUTER_CPU = ", router's CPU time"
 ORDERS = [{"item": key, "count": 2} for key in KEYS]
+SIGNED = "memoize hit, signed dataclass", "memoize hit, signed Pydantic model"
+FIRST_HIT = "import and first hit, CPU time of a new process"
+FIRST_HIT_PROGRAM = """
+import sys
+from shmcache import Cache
+
+@Cache(sys.argv[1], when_down="raise").memoize(3600)
+def square(number):
+    return number * number
+
+square(7)
+sys.exit(square.cache_info().misses)
+"""
+
+
+@functools.cache
+def shared(module: str) -> Any:
+    """A module of these benchmarks. `shmcache.cli.bench` would have that of the measured release."""
+    sys.modules.setdefault("bench", ModuleType("bench")).__path__ = [str(Path(__file__).parents[1])]
+    return import_module(f"bench.{module}")
 
 
 def price(key: str) -> float:
@@ -88,7 +118,43 @@ def batches(url: str) -> dict[str, Callable[[], Any]]:
         found |= cache_reads(url)
         found["memoize hit, dict"] = lambda: map(of_dict, ORDERS)
         found["memoize hit, closure"] = lambda: map(closure, KEYS)
+        models, signed = shared("cache.models"), shmcache.Cache(url, when_down="raise", pickle=[VALUE])
+        found["memoize hit, one int"] = partial(map, cache.memoize(3600)(models.square), range(len(KEYS)))
+        for name, function in zip(SIGNED, (models.user, models.order), strict=True):
+            found[name] = partial(map, signed.memoize(3600)(function), range(len(KEYS)))
     return found | member_batches(client)
+
+
+def single_calls(
+    url: str, found: dict[str, Callable[[], Any]], directory: str
+) -> dict[str, Callable[[], Any]]:
+    """Slow or paused calls, which are timed one by one. Each entry prepares its call and returns it."""
+    idle = shared("common.samples").AFTER_IDLE
+
+    def one_of(batch: Callable[[], Any]) -> Callable[[], Any]:
+        return chain.from_iterable(iter(batch, None)).__next__
+
+    def first_hit() -> Callable[[], Any]:
+        command = [sys.executable, "-c", FIRST_HIT_PROGRAM, url]
+        # An installation without cached bytecode would take over twice as long.
+        variables = os.environ | {"PYTHONPYCACHEPREFIX": directory, "PYTHONDONTWRITEBYTECODE": ""}
+        # This process stores the bytecode and the result. The others fail if they miss.
+        subprocess.call(command, env=variables)
+        return partial(subprocess.check_call, command, env=variables)
+
+    @functools.cache
+    def django() -> dict[str, Callable[[], Any]]:
+        module = shared("cache.django_site")
+        site, backend = module.Site(directory), import_module("shmcache.django").Cache(url, {"TIMEOUT": 3600})
+        return {"whole request": site.request_with(backend), "aset": partial(module.aset, backend)}
+
+    paused = "Cache.get", "memoize hit", "memoize miss", "memoize hit, one int", *SIGNED
+    calls: dict[str, Callable[[], Any]] = {name + idle: partial(one_of, found[name]) for name in paused}
+    calls[FIRST_HIT] = first_hit
+    # Django is set up last, because `memoize` adds a configured Django's state to its keys.
+    for work in ("whole request", "aset") if find_spec("django") and find_spec("shmcache.django") else ():
+        calls[f"Django, {work}"] = calls[f"Django, {work}{idle}"] = partial(lambda one: django()[one], work)
+    return {name: functools.cache(prepare) for name, prepare in calls.items()}
 
 
 def pipeline_batches(url: str, path: str, full_or_tcp: str = "") -> dict[str, Callable[[], Any]]:
@@ -207,20 +273,37 @@ def median_ns(batch: Callable[[], Any], seconds: float, clock: Callable[[], int]
     return statistics.median(times) / len(KEYS)
 
 
-def main() -> None:
+def children_cpu_ns() -> int:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return round((usage.ru_utime + usage.ru_stime) * 1e9)
+
+
+def single_median_ns(name: str, call: Callable[[], Any], seconds: float) -> float:
+    samples = shared("common.samples")
+    idle_s = samples.IDLE_S if name.endswith(samples.AFTER_IDLE) else 0
+    clock = children_cpu_ns if name == FIRST_HIT else time.perf_counter_ns
+    return float(statistics.median(samples.samples_ns(call, seconds, idle_s, clock)))
+
+
+def main(directory: str) -> None:
     if sys.argv[1].startswith("tcp:"):
         found = tcp_batches(sys.argv[1])
     else:
         found = pipeline_batches(*sys.argv[1:]) if sys.argv[2:] else batches(sys.argv[1])
     for batch in [*found.values()] * 3:
         deque(batch(), 0)
-    about = {"calls": list(found), "package": shmcache.__path__[0], "python": sys.version.split()[0]}
+    singles = single_calls(sys.argv[1], found, directory) if SIGNED[0] in found else {}
+    about = {"calls": [*found, *singles], "package": shmcache.__path__[0], "python": sys.version.split()[0]}
     print(json.dumps(about), flush=True)
     for line in sys.stdin:
         call, _, seconds = line.rpartition(" ")
+        if call in singles:
+            print(single_median_ns(call, singles[call](), float(seconds)), flush=True)
+            continue
         clock = router_cpu_ns if call.endswith(ROUTER_CPU) else time.perf_counter_ns
         print(median_ns(found[call], float(seconds), clock), flush=True)
 
 
 if __name__ == "__main__":
-    main()
+    with tempfile.TemporaryDirectory() as temporary:
+        main(temporary)

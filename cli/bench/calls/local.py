@@ -11,8 +11,9 @@ from ..common.launcher import PeerMissing
 from ..common.peers import lmdb_store, redis_server
 from ..common.region import VALUE, engine, fill, key_of, memory_for
 from ..common.results import Row, missing
+from ..common.samples import IDLE_S
 from ..common.timing import clock_overhead_ns, per_call_us, percentiles, single_calls
-from ..common.turns import IDLE_S, Calls, in_turns
+from ..common.turns import Calls, in_turns
 
 SMALL = 1000
 CALLS = 100_000

@@ -20,7 +20,8 @@ from ..common.peers import lmdb_store, redis_server
 from ..common.plot import Plot
 from ..common.region import VALUE
 from ..common.results import Libraries, Row, chosen_rows, emit, missing
-from ..common.turns import IDLE_S, ROUNDS, Call, Calls, in_turns
+from ..common.samples import IDLE_S, Call
+from ..common.turns import ROUNDS, Calls, in_turns
 from . import groups
 
 CORES = 2

@@ -1,20 +1,17 @@
 """Calls that are timed in turns with those of peers."""
 
 import statistics
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from .results import Row
+from .samples import AFTER_IDLE, IDLE_S, Call, samples_ns
 from .timing import clock_overhead_ns, percentiles
 
 ROUNDS = 5
-IDLE_S = 0.001
-"""A pause before each call, as between the requests of an application: the server falls asleep in it."""
 STEADY = 1.2
 """A peer's slowest round may take so many times what its quickest one does."""
 
-Call = Callable[[], Any]
 Calls = dict[str, Call]
 """By who answers; ours first."""
 
@@ -26,7 +23,7 @@ def in_turns(work: str, target: str, calls: Calls, seconds: float, idle_s: float
     samples: dict[str, list[Any]] = {name: [] for name in calls}
     for turn in range(ROUNDS):
         for name in list(calls)[:: 1 if turn % 2 else -1]:
-            samples[name].append(_timed(calls[name], seconds, idle_s))
+            samples[name].append(np.asarray(samples_ns(calls[name], seconds, idle_s), np.int64))
     overhead = clock_overhead_ns()
     medians = {name: [float(np.median(block)) - overhead for block in blocks] for name, blocks in samples.items()}
     ours, *peers = calls
@@ -39,26 +36,10 @@ def in_turns(work: str, target: str, calls: Calls, seconds: float, idle_s: float
     ] or [Row(work, own.p50_us, "us", target, **times)]  # fmt: skip
 
 
-def busy_and_idle(work: str, target: str, calls: Calls, seconds: float) -> list[Row]:
-    busy = in_turns(work, target, calls, seconds)
-    return busy + in_turns(f"{work}, after 1 ms idle", target, calls, seconds, IDLE_S)
-
-
-def _timed(call: Call, seconds: float, idle_s: float) -> Any:
-    """Nanoseconds of each call, for so long."""
-    import numpy as np
-
-    clock, samples = time.perf_counter_ns, []
-    until = clock() + seconds * 1e9
-    while True:
-        if idle_s:
-            time.sleep(idle_s)
-        begun = clock()
-        call()
-        ended = clock()
-        samples.append(ended - begun)
-        if ended >= until:
-            return np.asarray(samples, np.int64)
+def busy_and_idle(work: str, target: str, calls: Calls, seconds: float, busy_target: str = "") -> list[Row]:
+    """`busy_target` replaces `target` for the calls in a loop."""
+    busy = in_turns(work, busy_target or target, calls, seconds)
+    return busy + in_turns(work + AFTER_IDLE, target, calls, seconds, IDLE_S)
 
 
 def ratio(better: list[float], worse: list[float]) -> float:
