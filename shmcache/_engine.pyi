@@ -1743,12 +1743,26 @@ def join_buffers(parts: Sequence[Any]) -> bytes:
 def checksum_buffers(parts: Sequence[Any]) -> int:
     """The CRC-32C of such parts. It releases the GIL only if all are read-only."""
 
-def unpack_value(makers: dict[int, Callable[..., Any]], other: Callable[[bytes], Any], data: bytes) -> Any:
-    """The reverse of `pack_value`. Raises ValueError, or what a callback raises.
+@final
+class ValueUnpacker:
+    """The reverse of `pack_value`."""
 
-    `makers` take the fields of each code; those of times and datetimes take the arguments of their pickles.
-    `other` takes the msgpack of an extension or of text that is no UTF-8, or all data if they start with 0xc1.
-    """
+    def __init__(self, makers: dict[int, Callable[..., Any]], other: Callable[[bytes], Any]) -> None:
+        """`makers` take the fields of each code; those of times and datetimes take the arguments of their pickles.
+        `other` takes the msgpack of an extension or of text that is no UTF-8, or all data if they start with 0xc1.
+        """
+    def __call__(self, data: bytes, at: int = 0, /) -> Any:
+        """The value in `data[at:]`. Raises ValueError, or what a callback raises."""
+
+@final
+class Signer:
+    """Signs pickles with the first secret, and accepts all of them. `head` is an envelope that ends with a seal."""
+
+    def __init__(self, secrets: Sequence[bytes], long_hmac: Callable[[bytes, bytes, Any, int], bytes]) -> None:
+        """`long_hmac(secret, start, payload, len(head))` hashes each payload that is not a short buffer."""
+    def seal(self, name: bytes, head: bytes, payload: bytes | list[Any]) -> bytes: ...
+    def is_sealed(self, name: bytes, head: bytes, payload: memoryview | ValueFile) -> bool:
+        """Compares in constant time. A file has the whole value."""
 
 @final
 class Receipt:
@@ -1772,13 +1786,29 @@ class ValueFile:
 
 def pack_value(
     value: object, fields: Callable[[Any], bytes | memoryview | tuple[int, tuple[Any, ...]]], array_type: type | None, expands: bool
-) -> list[Any] | None:
-    """The value as msgpack, in parts. For a type that it does not know, `fields` returns msgpack, binary data that
-    become a part of their own, or a code and the fields.
+) -> bytes | None:
+    """The value as msgpack. For a type that it does not know, `fields` returns msgpack, a view of binary data, or a
+    code and the fields.
 
     None if the value is nested too deeply. Unless it `expands`, also if a list, dict, set, bytearray or `array_type`
     occurs twice, or if repeated strings and tuples make up most of a large value.
     """
+
+def encode_value(
+    value: object,
+    fields: Callable[[Any], bytes | memoryview | tuple[int, tuple[Any, ...]]],
+    array_type: type | None,
+    fresh_until_ms: int,
+    tags: Sequence[tuple[bytes, bytes]],
+    fingerprint: bytes | None,
+) -> bytes | None:
+    """The stored bytes: plain text or digits, or an envelope before text, bytes or msgpack.
+
+    None as for a `pack_value` that does not expand. Raises as `write_envelope`.
+    """
+
+def matches_fingerprint(stored: bytes | None, expected: bytes | None, needs_fingerprints: bool) -> bool:
+    """Whether a reader may use a value. `needs_fingerprints`: a value without one matches no fingerprint."""
 
 def plain_value(data: bytes) -> int | str | bytes:
     """A value without an envelope: an int if INCR takes it for one, else a str if it is UTF-8."""
@@ -1794,7 +1824,7 @@ def write_envelope(
     seal: bytes | None,
     fingerprint: bytes | None,
 ) -> bytes:
-    """Raises ValueError if it is too long."""
+    """Raises DataError if it is too long."""
 
 @final
 class HubCore:
@@ -1876,7 +1906,7 @@ class HubCore:
 class NearTable:
     """The confirmed copies of a near cache, by keys without their prefix. Times are seconds of CLOCK_BOOTTIME."""
 
-    def __init__(self, unsure: object) -> None: ...
+    def __init__(self, unsure: object, needs_fingerprints: bool) -> None: ...
     def fetch(self, key: object, _load: object = None, /) -> Any:
         """The value, if neither it nor the table's trust has ended; else `unsure`."""
     def fetch_matching(self, key: object, fingerprint: bytes, _load: object = None, /) -> Any:
@@ -1955,13 +1985,13 @@ def are_bound(bindings: list[Any], absent: object) -> bool:
 class Fetcher:
     """Hits of one cache, from shared memory."""
 
-    def __init__(self, prefix: bytes, unpack: Callable[[bytes], Any], missing: object, unsure: object, needs_fingerprints: bool = False) -> None:
+    def __init__(self, prefix: bytes, unpack: ValueUnpacker, missing: object, unsure: object, needs_fingerprints: bool = False) -> None:
         """`unpack` makes a value of a msgpack payload. `needs_fingerprints`: a value without one matches no fingerprint."""
     def attached(
-        self, reader: Reader, decode: Callable[..., Any], table_in: Callable[[Any], Any], row_name: Callable[[Any], bytes], region_paths: list[tuple[str, str]]
+        self, reader: Reader, codec: object, table_in: Callable[[Any], Any], row_name: Callable[[Any], bytes], region_paths: list[tuple[str, str]]
     ) -> Fetcher:
-        """One that reads there, and shares `hits`. `decode(name, stored, None, pickle_at)` makes arrays, tables and pickles,
-        and `decode(name, start, file)` any large value.
+        """One that reads there, and shares `hits`. It loads a pickle if `codec.signer` accepts it or, without secrets, if
+        `codec.is_private()`. `codec.decode` makes arrays, tables, objects with views and any large value.
 
         For views: `table_in(buffer)` makes a table, and `region_paths` has the data and hints files of each shard.
         """

@@ -43,8 +43,6 @@ from .replica_sets.sets import SetClient, SetName, set_of
 _IMMUTABLE: Final = frozenset({str, bytes, int, float, complex, bool, type(None), Decimal, UUID, date, timedelta})
 _KEEP_VALUES: Final = frozenset({"GET", "GETSTAMP", "SCAN", "LEASE", "LEAVE", "PERSIST", "GETRANGE", "PTTL", "KEYSTAMP", "CHECKSTAMP"})
 _WAIT_MS_MIN: Final = 10
-_UNKNOWN_RELEASE: Final = bytes(16)
-"""A fingerprint that no memoized function has. `get` still reads such a copy."""
 
 _running: set["NearCache"] = set()
 """The near caches of this process that may hold copies. A write by any `Cache` object reaches them all."""
@@ -85,8 +83,7 @@ class NearCache:
         *,
         has_release: bool,
     ) -> None:
-        self._no_fingerprint = _UNKNOWN_RELEASE if has_release else None
-        self.table = NearTable(unsure)
+        self.table = NearTable(unsure, has_release)
         self._new_copies = partial(Copies, self.table, prefix, entries_max)
         self._connect, self._warn = connect, warn
         self._distrusted_at = 0.0
@@ -135,10 +132,10 @@ class NearCache:
                 _running.add(self)
             if is_factory := type(value) not in _IMMUTABLE:
                 is_packed = envelope.kind == VALUE_MSGPACK
-                value = partial(packing.unpack, data[at:]) if is_packed else partial(codec.decode, name, data)
+                value = partial(packing.unpack, data, at) if is_packed else partial(codec.decode, name, data)
             fresh_s = envelope.fresh_until_ms / 1000 - time.time() if envelope.fresh_until_ms else math.inf
-            size, fingerprint = len(name) + len(data), envelope.fingerprint or self._no_fingerprint
-            copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, fingerprint, set_name))
+            size = len(name) + len(data)
+            copies.add(Copy(name, stamp, value, is_factory, tags, size, moment + fresh_s, envelope.fingerprint, set_name))
 
     def note_writes(self, commands: Sequence[Command]) -> None:
         """An older value that is noted after this does no harm: the hub refuses its stamp."""

@@ -242,7 +242,7 @@ class State:
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)
-            fetcher = self._detached.attached(attachment.reader, codec.decode, table_in, partial(row_name, self.prefix), list(attachment.region_paths))
+            fetcher = self._detached.attached(attachment.reader, codec, table_in, partial(row_name, self.prefix), list(attachment.region_paths))
             readers: tuple[_Read, ...] = fetcher.fetch, fetcher.fetch_matching, fetcher.peek, fetcher.view, fetcher.pin, fetcher.receipt
             is_checked = self._checks_age or self.client._route.has_own_clock
             self._readers = tuple(partial(_if_fresh, client, read) for read in readers) if is_checked else readers

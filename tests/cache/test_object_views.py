@@ -23,7 +23,7 @@ from hypothesis.extra import pandas as frames
 from polars.testing import parametric
 
 import shmcache
-from shmcache.cache.encoding import objects, pickles
+from shmcache.cache.encoding import objects
 from shmcache.cache.encoding.values import Codec, envelope_of
 from shmcache.errors import DataError
 from tests.cache.test_views import block, churn, figures, holds, is_shared
@@ -175,8 +175,10 @@ def test_without_pickle_only_arrays_have_views():
 
 
 def test_the_signature_is_verified_once_for_each_version(signed, monkeypatch):
-    checks, is_sealed = [], pickles.is_sealed
-    monkeypatch.setattr(pickles, "is_sealed", lambda *arguments: checks.append(1) or is_sealed(*arguments))
+    checks, authenticate = [], Codec._authenticate
+    monkeypatch.setattr(
+        Codec, "_authenticate", lambda *arguments: checks.append(1) or authenticate(*arguments)
+    )
     for number in 1, 2:
         signed.set("k", columns(number), view=True)
         assert all(holds(signed.view("k")["n"], number) for _ in range(3)) and len(checks) == number

@@ -20,7 +20,7 @@ import pytest
 
 import shmcache
 from shmcache.cache import views
-from shmcache.cache.encoding import pickles
+from shmcache.cache.encoding.values import Codec
 from shmcache.errors import DataError
 from tests.cache.test_views import block, churn, figures, holds, is_shared
 from tests.support.instance import running_instance, wait_until
@@ -150,8 +150,10 @@ def test_a_result_without_a_pickle_is_copied_or_refused(signed):
 
 
 def test_only_shared_memory_is_verified_once(make, request, monkeypatch):
-    cache, checks, is_sealed = make(pickle=KEYS), [], pickles.is_sealed
-    monkeypatch.setattr(pickles, "is_sealed", lambda *arguments: checks.append(1) or is_sealed(*arguments))
+    cache, checks, authenticate = make(pickle=KEYS), [], Codec._authenticate
+    monkeypatch.setattr(
+        Codec, "_authenticate", lambda *arguments: checks.append(1) or authenticate(*arguments)
+    )
     cache.set("k", [block(0)], view=True)
     assert_independent(cache.view("k", private=True)[0] for _ in range(3))
     assert len(checks) == (3 if "tcp" in request.node.name else 1)

@@ -3,6 +3,8 @@
 import pytest
 
 from shmcache import _engine
+from shmcache.cache.encoding import packing
+from shmcache.cache.encoding.values import Codec
 from tests.engine.regions import ErrorReply, execute
 from tests.engine.releasing import MIB, releasing_shard
 from tests.support.tiers import scaled
@@ -55,8 +57,8 @@ def test_transactions_on_a_full_dev_shm_commit_or_are_refused(policy):
 def test_large_values_on_a_full_dev_shm_with_holes_evict_little():
     """Holes look like the cheapest pages for a value, but the system cannot fill them."""
     with releasing_shard() as shard:
-        owner, fetcher = shard.owner, _engine.Fetcher(b"", bytes, None, None)
-        fetcher = fetcher.attached(shard.regions.reader(), bytes, bytes, bytes, [tuple(shard.paths[:2])])
+        owner, fetcher = shard.owner, _engine.Fetcher(b"", packing.unpack, None, None)
+        fetcher = fetcher.attached(shard.regions.reader(), Codec(()), bytes, bytes, [tuple(shard.paths[:2])])
         owner.command("FLUSHALL")
         shard.write({b"%d" % key: bytes(1_000 if key % 100 else VALUE_BYTES) for key in range(15_000)})
         views = [fetcher.view(str(key)) for key in range(0, 15_000, 500)]

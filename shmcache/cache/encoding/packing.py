@@ -5,10 +5,9 @@ items are the value's fields. Nothing is packed inside of an extension, so depth
 """
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from functools import partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 from uuid import UUID, SafeUUID
@@ -21,9 +20,10 @@ from ..._engine import (
     DATETIME_CODE,
     TIME_CODE,
     TUPLE_CODE,
+    ValueUnpacker,
+    encode_value,
     is_interrupt,
     pack_value,
-    unpack_value,
 )
 from . import graphs
 
@@ -43,11 +43,11 @@ class _Type(NamedTuple):
     code: int
     fields: Callable[[Any], Iterable[Any]]
     make: Callable[..., Any]
-    """Takes the fields. `unpack_value` itself converts those of tuples, times and datetimes."""
+    """Takes the fields. `unpack` itself converts those of tuples, times and datetimes."""
 
 
 class _Lent(NamedTuple):
-    """The bytes of a large array, which `pack_parts` does not copy."""
+    """The bytes of a large array, which are copied only into the finished value."""
 
     buffer: memoryview
 
@@ -178,21 +178,25 @@ def _fields(item: object) -> bytes | memoryview | tuple[int, tuple[Any, ...]]:
 
 
 def _unpack_other(item: bytes) -> Any:
-    """What `unpack_value` leaves to Python."""
+    """What `unpack` leaves to Python."""
     if item[:1] == _GRAPH_START and item[1:2] != _GRAPH_START:
-        return graphs.rebuild(unpack(item[1:]))
+        return graphs.rebuild(unpack(item, 1))
     return msgpack.unpackb(item, unicode_errors="surrogatepass")
 
 
 def pack(value: object, *, expands: bool = True) -> bytes:
-    return b"".join(pack_parts(value, expands=expands))
-
-
-def pack_parts(value: object, *, expands: bool) -> list[Any]:
     """Raises Unpackable. `expands`: a shared part is packed each time it occurs, instead of raising NotATree."""
     if (packed := pack_value(value, _fields, getattr(sys.modules.get("numpy"), "ndarray", None), expands)) is None:
         raise NotATree(value)
     return packed
+
+
+def stored(value: object, fresh_until_ms: int, tags: Sequence[tuple[bytes, bytes]], fingerprint: bytes | None) -> bytes:
+    """The bytes that a cache stores for text, bytes or a value that `pack` takes. Raises Unpackable or DataError."""
+    array_type = getattr(sys.modules.get("numpy"), "ndarray", None)
+    if (data := encode_value(value, _fields, array_type, fresh_until_ms, tags, fingerprint)) is None:
+        raise NotATree(value)
+    return data
 
 
 def pack_graph(value: object) -> bytes:
@@ -203,7 +207,7 @@ def pack_graph(value: object) -> bytes:
         raise Unpackable(value) from None
 
 
-unpack: Final[Callable[[bytes], Any]] = partial(unpack_value, _MAKERS, _unpack_other)
+unpack: Final = ValueUnpacker(_MAKERS, _unpack_other)
 """Bytes that `pack` did not make may raise any Exception, but run no code."""
 
 

@@ -1,8 +1,8 @@
-"""Seals of pickled values. To load a pickle is to run code, so its writer has to be known."""
+"""Pickled values. The engine signs and verifies them (`values/seals.rs`)."""
 
 import hmac
 import pickle
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -50,25 +50,16 @@ def _keyed(secret: bytes) -> hmac.HMAC:
     return hmac.new(secret, digestmod="sha256")
 
 
-def seal(secret: bytes, name: bytes, envelope: bytes, payload: Iterable[Any]) -> bytes:
-    """It covers the key's name, so that nobody can move a value; the envelope's check and seal count as zeros."""
-    blank = envelope[:6] + b"\0\0" + envelope[8 : -len(BLANK_SEAL)] + BLANK_SEAL
+def long_hmac(secret: bytes, start: bytes, payload: bytes | memoryview | list[Any] | ValueFile, at: int) -> bytes:
+    """OpenSSL's HMAC of `start` and a long payload, for `Signer`. In a file, the payload begins `at`."""
+    parts: Iterable[Any]
+    if isinstance(payload, ValueFile):
+        payload.seek(at)
+        parts = iter(partial(payload.read, _PIECE_BYTES), b"")
+    else:
+        parts = payload if isinstance(payload, list) else (payload,)
     digest = _keyed(secret).copy()
-    digest.update(len(name).to_bytes(8, "little") + name + blank)
-    for part in payload:
+    digest.update(start)
+    for part in parts:
         digest.update(part)
     return digest.digest()
-
-
-def _pieces(file: ValueFile, at: int) -> Iterable[bytes]:
-    file.seek(at)
-    return iter(partial(file.read, _PIECE_BYTES), b"")
-
-
-def is_sealed(secrets: Sequence[bytes], name: bytes, envelope: bytes, payload: memoryview | ValueFile) -> bool:
-    """A file has the whole value."""
-    for secret in secrets:
-        parts = (payload,) if isinstance(payload, memoryview) else _pieces(payload, len(envelope))
-        if hmac.compare_digest(envelope[-len(BLANK_SEAL) :], seal(secret, name, envelope, parts)):
-            return True
-    return False

@@ -21,9 +21,8 @@ Generations = Sequence[tuple[bytes, bytes]]
 Shape = tuple[str, bool, Sequence[int]]
 """Of an array: its dtype, whether it is in Fortran order, its dimensions."""
 
-_INT64: Final = range(-(1 << 63), 1 << 63)
+_EVERYDAY: Final = frozenset({str, bytes, int, float, bool, type(None), dict, list, tuple})
 _PACKED_NONE: Final = b"\xc0"
-_INT64_CHARACTERS: Final = 20
 
 
 class Envelope(NamedTuple):
@@ -62,21 +61,8 @@ def array_in(payload: Any, shape: Shape) -> Any:
     return packing.flat_array(payload, dtype).reshape(dimensions, order="F" if is_fortran else "C")
 
 
-def _plain(value: object) -> bytes | None:
-    if type(value) is int and value in _INT64:
-        return b"%d" % value
-    if type(value) is str:
-        try:
-            data = value.encode()
-        except UnicodeEncodeError:
-            return None
-        if len(data) > _INT64_CHARACTERS or type(_engine.plain_value(data)) is str:
-            return data
-    return None
-
-
-def _payload(value: Any, is_view: bool) -> tuple[int, list[Any], Shape | None]:
-    """Its type in the envelope, its buffers, and its shape. Raises Unpackable."""
+def _buffers(value: Any, is_view: bool) -> tuple[int, list[Any], Shape | None] | None:
+    """Its type in the envelope, its buffers, and its shape. None for a value that is packed. Raises Unpackable."""
     kind = type(value)
     if kind in (bytes, bytearray, memoryview):
         return _engine.VALUE_BYTES, [bytes(value)], None
@@ -95,7 +81,7 @@ def _payload(value: Any, is_view: bool) -> tuple[int, list[Any], Shape | None]:
         return _engine.VALUE_ARROW, [table_bytes(value)], None
     if is_view and value is not None:
         raise packing.Unpackable(value)
-    return _engine.VALUE_MSGPACK, packing.pack_parts(value, expands=False), None
+    return None
 
 
 def _read_array(file: _engine.ValueFile, size: int, shape: Shape) -> Any:
@@ -118,7 +104,7 @@ def _decoded(kind: int, data: bytes, at: int) -> Any:
         case _engine.VALUE_TEXT:
             return str(memoryview(data)[at:], "utf-8")
         case _engine.VALUE_MSGPACK:
-            return packing.unpack(data[at:])
+            return packing.unpack(data, at)
         case _engine.VALUE_ARROW if data.startswith(records.MAGIC, at):
             return records.records_in(memoryview(data)[at:]).copy("K")
         case _engine.VALUE_ARROW:
@@ -148,30 +134,31 @@ class Codec:
     checks_pickles: bool = True
     _verified: dict[bytes, tuple[int, int, bytes]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """By key: the version in shared memory whose signature or checksum was right."""
+    signer: _engine.Signer = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "signer", _engine.Signer(self.secrets, pickles.long_hmac))
 
     def encode(
         self, name: bytes, value: object, fresh_until_ms: int = 0, tags: Generations = (), fingerprint: bytes | None = None,
         is_view: bool = False,
     ) -> bytes:
         """Raises DataError."""
-        if not fresh_until_ms and not tags and not fingerprint and (data := _plain(value)) is not None and not is_view:
-            return data
         try:
             if not self.checks_pickles and type(value) is bytearray and (self.secrets or self.is_private()):
                 # The frameworks' own backends pickle every value.
                 raise packing.Unpackable(value)
-            kind, payload, shape = _payload(value, is_view)
+            if (not is_view and type(value) in _EVERYDAY) or (buffers := _buffers(value, is_view)) is None:
+                return packing.stored(value, fresh_until_ms, tags, fingerprint)
+            kind, payload, shape = buffers
         except packing.NotATree:
             (kind, payload), shape = self._graph(value), None
         except packing.Unpackable as error:
             kind, payload, shape = _engine.VALUE_PICKLE, self._pickled(value, error.item, is_view), None
         seal = pickles.BLANK_SEAL if kind == _engine.VALUE_PICKLE and self.secrets else None
-        try:
-            head = _engine.write_envelope(kind, fresh_until_ms, tags, shape, seal, fingerprint)
-        except ValueError:
-            raise DataError("the tags are too long with the cache's prefix: use fewer or shorter ones") from None
+        head = _engine.write_envelope(kind, fresh_until_ms, tags, shape, seal, fingerprint)
         if seal:
-            seal = pickles.seal(self.secrets[0], name, head, payload)
+            seal = self.signer.seal(name, head, payload[0] if len(payload) == 1 else payload)
             head = _engine.write_envelope(kind, fresh_until_ms, tags, shape, seal, fingerprint)
         if len(payload) == 1 and len(payload[0]) < _engine.HUGE_BUFFER_BYTES:
             return b"".join((head, payload[0]))
@@ -205,21 +192,18 @@ class Codec:
             pickles.check_readable(payload, type(value), type(item))
         return payload
 
-    def decode(self, name: bytes, data: bytes, file: _engine.ValueFile | None = None, pickle_at: int = 0) -> Any:
+    def decode(self, name: bytes, data: bytes, file: _engine.ValueFile | None = None) -> Any:
         """Raises Refused, or any Exception for a payload that is corrupt or whose class is gone.
 
-        With the `file` of a large value, `data` is only its start. `pickle_at`: the caller has parsed
-        the envelope, and a pickle starts there.
+        With the `file` of a large value, `data` is only its start.
         """
-        if pickle_at:
-            payload = memoryview(data)[pickle_at:]
-            self._authenticate(name, data[:pickle_at], payload)
-            return self._copied_object(payload) if payload[0] == objects.MAGIC[0] else pickle.loads(payload)
         envelope, at = envelope_of(data)
         if file is not None:
             return self._decode_file(name, data[:at], envelope, file)
         if envelope.kind == _engine.VALUE_PICKLE:
-            return self.decode(name, data, None, at)
+            payload = memoryview(data)[at:]
+            self._authenticate(name, data[:at], payload)
+            return self._copied_object(payload) if payload[0] == objects.MAGIC[0] else pickle.loads(payload)
         if envelope.kind == _engine.VALUE_ARRAY and envelope.shape:
             return array_in(memoryview(data)[at:], envelope.shape).copy("K")
         return _decoded(envelope.kind, data, at)
@@ -237,7 +221,7 @@ class Codec:
         return _decoded(envelope.kind, file.read(), 0)
 
     def _authenticate(self, name: bytes, head: bytes, payload: memoryview | _engine.ValueFile) -> None:
-        if self.secrets and not pickles.is_sealed(self.secrets, name, head, payload):
+        if self.secrets and not self.signer.is_sealed(name, head, payload):
             raise Refused("the pickle is not signed with any of this cache's keys")
         if not self.secrets and not self.is_private():
             raise Refused(f"the value is a pickle, and other users can write to this instance: {REMEDY}")

@@ -197,6 +197,7 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     values::value_packer::register(module)?;
     values::value_unpacker::register(module)?;
     values::buffers::register(module)?;
+    values::seals::register(module)?;
     log::register(module)?;
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! FRESH  until when the value is fresh, unix ms (8)
 //! TAGS   their number (1); for each the length of its key (1), the key, its generation (8); zeros up to 8
 //! SHAPE  length (1) and text of the dtype, order C or F (1), number of dimensions (1), zeros up to 8; each dimension (8)
-//! SEAL   HMAC-SHA-256 (32): shmcache/cache/encoding/pickles.py
+//! SEAL   HMAC-SHA-256 (32): python/src/values/seals.rs
 //! ```
 //! `parts` has a bit for each of the four. `check` is the CRC-32C of the envelope with `check` zero, its halves XORed.
 //!
@@ -119,10 +119,11 @@ fn check(envelope: &[u8]) -> [u8; 2] {
     ((sum >> 16) as u16 ^ sum as u16).to_le_bytes()
 }
 
-/// Whether a reader may use a value. A reader or a value without a fingerprint matches all.
+/// Whether a reader may use a value. A reader without a fingerprint matches all values. A value without one matches all
+/// readers, except in a cache that `needs_fingerprints`: its `release=` refuses a value whose release is unknown.
 #[inline]
-pub fn matches(stored: Option<&Fingerprint>, expected: Option<&Fingerprint>) -> bool {
-    stored.zip(expected).is_none_or(|(stored, expected)| stored == expected)
+pub fn matches(stored: Option<&Fingerprint>, expected: Option<&Fingerprint>, needs_fingerprints: bool) -> bool {
+    expected.is_none_or(|expected| stored.map_or(!needs_fingerprints, |stored| stored == expected))
 }
 
 impl<'a> Envelope<'a> {

@@ -7,6 +7,8 @@ use super::value_file::{PyValueFile, Version};
 use super::views::{wrap, PyView, Viewers};
 use crate::interrupts::keep_interrupt;
 use crate::values::envelopes::plain_value;
+use crate::values::seals::Codec;
+use crate::values::value_unpacker::PyValueUnpacker;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyMemoryView, PySlice, PyString};
 use pyo3::IntoPyObjectExt;
@@ -31,7 +33,7 @@ const FILE_BYTES: usize = 64 << 10;
 /// What stays when a cache attaches anew.
 struct Cache {
     prefix: Vec<u8>,
-    unpack: Py<PyAny>,
+    unpack: Py<PyValueUnpacker>,
     missing: Py<PyAny>,
     unsure: Py<PyAny>,
     /// A value without a fingerprint matches no reader that has one.
@@ -78,8 +80,7 @@ pub struct PyFetcher {
 
 struct Attached {
     viewers: Arc<Viewers>,
-    /// Decodes large values, and all that is neither bytes, text nor msgpack.
-    decode: Py<PyAny>,
+    codec: Codec,
     table_in: Py<PyAny>,
     row_name: Py<PyAny>,
 }
@@ -189,8 +190,7 @@ impl PyFetcher {
 
     #[inline(always)]
     fn accepts(&self, reader: &PyReader, envelope: &Envelope, expected: Option<&Fingerprint>, suspect: Suspect) -> bool {
-        let lacks_fingerprint = expected.is_some() && envelope.fingerprint.is_none() && self.cache.needs_fingerprints;
-        envelope::matches(envelope.fingerprint, expected) && !lacks_fingerprint && is_current(reader, envelope, suspect) == Ok(true)
+        envelope::matches(envelope.fingerprint, expected, self.cache.needs_fingerprints) && is_current(reader, envelope, suspect) == Ok(true)
     }
 
     /// None: it is not a plain hit or miss.
@@ -212,7 +212,7 @@ impl PyFetcher {
 
     #[inline(always)]
     fn find_named<'py>(&self, py: Python<'py>, name: &Name, expected: Option<&Fingerprint>, counts: bool, load: Loader) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let (Some(Attached { viewers, decode, .. }), name) = (&self.attached, &name[..]) else {
+        let (Some(Attached { viewers, codec, .. }), name) = (&self.attached, &name[..]) else {
             return Ok(None);
         };
         let (reader, mut small, mut version) = (viewers.reader.get(), [0; SMALL_BYTES], None);
@@ -237,7 +237,7 @@ impl PyFetcher {
         let (length, large) = match found {
             Ok(Some((true, FILE_BYTES.., _))) => {
                 let file = PyValueFile::new(viewers.reader.clone_ref(py), name, version.expect("the lookup has set it"));
-                let value = decode_file(decode.bind(py), name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
+                let value = decode_file(codec.decode.bind(py), name, file, |envelope| self.accepts(reader, envelope, expected, suspect))?;
                 return self.count_hit(&shard, counts && value.is_some(), load).map(|()| value);
             }
             Ok(Some((true, length, large))) => (length, large?),
@@ -253,14 +253,14 @@ impl PyFetcher {
             None if (has_marks || expected.is_some()) && !self.accepts(reader, &Envelope::default(), expected, suspect) => return Ok(None),
             None => plain_value(py, data),
             Some((envelope, _)) if !self.accepts(reader, &envelope, expected, suspect) => return Ok(None),
-            Some((envelope, at)) => match (envelope.kind, &large) {
-                (envelope::BYTES, _) => PyBytes::new(py, &data[at..]).into_any(),
-                (envelope::TEXT, _) => PyString::from_bytes(py, &data[at..])?.into_any(),
-                (envelope::MSGPACK, _) => self.cache.unpack.bind(py).call1((&data[at..],))?,
-                (kind, large) => {
-                    let stored = large.clone().unwrap_or_else(|| PyBytes::new(py, data));
-                    decode.bind(py).call1((name, stored, py.None(), if kind == envelope::PICKLE { at } else { 0 }))?
-                }
+            Some((envelope, at)) => match envelope.kind {
+                envelope::BYTES => PyBytes::new(py, &data[at..]).into_any(),
+                envelope::TEXT => PyString::from_bytes(py, &data[at..])?.into_any(),
+                envelope::MSGPACK => self.cache.unpack.get().unpack(py, &data[at..], None)?,
+                kind => match codec.load(py, name, kind, data, at, large.as_ref())? {
+                    Some(value) => value,
+                    None => return Ok(None),
+                },
             },
         };
         self.count_hit(&shard, counts, load)?;
@@ -371,7 +371,7 @@ impl PyFetcher {
 impl PyFetcher {
     #[new]
     #[pyo3(signature = (prefix, unpack, missing, unsure, needs_fingerprints = false))]
-    fn new(prefix: Vec<u8>, unpack: Py<PyAny>, missing: Py<PyAny>, unsure: Py<PyAny>, needs_fingerprints: bool) -> PyFetcher {
+    fn new(prefix: Vec<u8>, unpack: Py<PyValueUnpacker>, missing: Py<PyAny>, unsure: Py<PyAny>, needs_fingerprints: bool) -> PyFetcher {
         let cache = Cache {
             prefix,
             unpack,
@@ -387,11 +387,11 @@ impl PyFetcher {
         }
     }
 
-    fn attached(&self, reader: Py<PyReader>, decode: Py<PyAny>, table_in: Py<PyAny>, row_name: Py<PyAny>, region_paths: Vec<(PathBuf, PathBuf)>) -> PyFetcher {
+    fn attached(&self, reader: Py<PyReader>, codec: Codec, table_in: Py<PyAny>, row_name: Py<PyAny>, region_paths: Vec<(PathBuf, PathBuf)>) -> PyFetcher {
         let viewers = Viewers::new(reader, region_paths);
         PyFetcher {
             cache: self.cache.clone(),
-            attached: Some(Attached { viewers, decode, table_in, row_name }),
+            attached: Some(Attached { viewers, codec, table_in, row_name }),
         }
     }
 

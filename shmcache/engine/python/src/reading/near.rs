@@ -29,6 +29,7 @@ pub struct PyNearTable {
     /// No Python code runs while it is locked, so a fork never finds it locked.
     table: Mutex<Table>,
     unsure: Py<PyAny>,
+    needs_fingerprints: bool,
 }
 
 fn micros(seconds: f64) -> u64 {
@@ -52,7 +53,8 @@ impl PyNearTable {
         };
         let table = &mut *self.table();
         let entry = table.entries.get_mut(name)?;
-        if boot_us() >= entry.until_us.min(table.trusted_until_us) || !envelope::matches(entry.fingerprint.as_ref(), expected) {
+        let matches = envelope::matches(entry.fingerprint.as_ref(), expected, self.needs_fingerprints);
+        if boot_us() >= entry.until_us.min(table.trusted_until_us) || !matches {
             return None;
         }
         entry.is_used = true;
@@ -81,9 +83,9 @@ impl PyNearTable {
 #[pymethods]
 impl PyNearTable {
     #[new]
-    fn new(unsure: Py<PyAny>) -> PyNearTable {
+    fn new(unsure: Py<PyAny>, needs_fingerprints: bool) -> PyNearTable {
         let table = Mutex::default();
-        PyNearTable { table, unsure }
+        PyNearTable { table, unsure, needs_fingerprints }
     }
 
     #[pyo3(signature = (key, _load = None, /))]

@@ -65,7 +65,7 @@ pub fn joined<'py>(py: Python<'py>, parts: &[&[u8]]) -> PyResult<Bound<'py, PyBy
 }
 
 #[pyfunction]
-fn join_buffers(py: Python<'_>, parts: Vec<PyBuffer<u8>>) -> PyResult<Bound<'_, PyBytes>> {
+pub fn join_buffers(py: Python<'_>, parts: Vec<PyBuffer<u8>>) -> PyResult<Bound<'_, PyBytes>> {
     // SAFETY: the GIL is held and no Python code runs. `_engine.pyi` forbids writes by native threads.
     let parts = parts.iter().map(|part| unsafe { buffer_bytes(part) });
     joined(py, &parts.collect::<PyResult<Vec<_>>>()?)

@@ -1,11 +1,15 @@
 //! Envelopes of cached values (`envelope.rs`), and values without one.
 
 use protocol::number::parse_int;
-use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyInt, PyString, PyTuple};
 use shm::envelope::{self, Envelope, Fingerprint, Shape, SEAL_BYTES};
+
+pyo3::import_exception!(shmcache.errors, DataError);
+
+/// Keys of tags, each with its generation.
+pub type Generations = Vec<(PyBackedBytes, PyBackedBytes)>;
 
 /// An int, else a str, else bytes.
 #[pyfunction]
@@ -27,18 +31,20 @@ fn read_envelope<'py>(py: Python<'py>, data: &[u8]) -> PyResult<Option<Bound<'py
 }
 
 #[pyfunction]
-fn write_envelope(
+pub fn write_envelope(
     kind: u8,
     fresh_until_ms: u64,
-    tags: Vec<(PyBackedBytes, [u8; 8])>,
+    tags: Generations,
     shape: Option<(String, bool, Vec<u64>)>,
     seal: Option<[u8; SEAL_BYTES]>,
     fingerprint: Option<Fingerprint>,
 ) -> PyResult<Vec<u8>> {
+    let too_long = || DataError::new_err("the tags are too long with the cache's prefix: use fewer or shorter ones");
+    let tags = tags.iter().map(|(key, generation)| Some((&key[..], generation[..].try_into().ok()?)));
     let envelope = Envelope {
         kind,
         fresh_until_ms,
-        tags: tags.iter().map(|(key, generation)| (&key[..], generation)).collect(),
+        tags: tags.collect::<Option<_>>().ok_or_else(too_long)?,
         shape: shape.as_ref().map(|(dtype, is_fortran, dimensions)| Shape {
             dtype,
             is_fortran: *is_fortran,
@@ -47,7 +53,12 @@ fn write_envelope(
         seal: seal.as_ref(),
         fingerprint: fingerprint.as_ref(),
     };
-    envelope.write().ok_or_else(|| PyValueError::new_err("the envelope is too long"))
+    envelope.write().ok_or_else(too_long)
+}
+
+#[pyfunction]
+fn matches_fingerprint(stored: Option<Fingerprint>, expected: Option<Fingerprint>, needs_fingerprints: bool) -> bool {
+    envelope::matches(stored.as_ref(), expected.as_ref(), needs_fingerprints)
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
@@ -59,6 +70,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("VALUE_PICKLE", envelope::PICKLE)?;
     module.add("MAX_ENVELOPE_BYTES", envelope::BYTES_MAX)?;
     module.add("MAX_DIMENSIONS", envelope::DIMENSIONS_MAX)?;
+    module.add_function(wrap_pyfunction!(matches_fingerprint, module)?)?;
     module.add_function(wrap_pyfunction!(plain_value, module)?)?;
     module.add_function(wrap_pyfunction!(read_envelope, module)?)?;
     module.add_function(wrap_pyfunction!(write_envelope, module)?)

@@ -1,13 +1,17 @@
-//! `pack_value`: a value of `shmcache.Cache` as msgpack (`cache/encoding/packing.py`).
+//! `pack_value`: a value of `shmcache.Cache` as msgpack (`cache/encoding/packing.py`). `encode_value`: as it is stored.
 //!
 //! The msgpack package writes the same bytes, but cannot tell that it meets an object for the second time.
 
+use super::buffers::{join_buffers, joined};
+use super::envelopes::{write_envelope, Generations};
+use protocol::number::parse_int;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyFrozenSet, PyInt, PyList, PyMemoryView, PySet, PyString, PyTuple,
 };
 use rmp::encode::{self as mp, ByteBuf};
+use shm::envelope::{self, Fingerprint};
 use std::collections::HashSet;
 
 /// Below the nesting limit of every supported msgpack version.
@@ -65,17 +69,42 @@ fn changed() -> Stop {
 }
 
 // Writes to a `ByteBuf` cannot fail, so their results are dropped.
-impl<'py> Packer<'_, 'py> {
-    fn into_parts(self) -> PyResult<Bound<'py, PyList>> {
+impl<'a, 'py> Packer<'a, 'py> {
+    /// None: the value is not a tree.
+    fn of(
+        value: &Bound<'py, PyAny>,
+        fields: &'a Bound<'py, PyAny>,
+        array_type: &'a Bound<'py, PyAny>,
+        path: Path,
+    ) -> PyResult<Option<Self>> {
+        let mut packer = Packer {
+            out: ByteBuf::with_capacity(256),
+            fields,
+            array_type,
+            root: value.as_ptr() as usize,
+            seen: HashSet::new(),
+            repeated_bytes: 0,
+            lent: Vec::new(),
+        };
+        match packer.pack(value, 0, path) {
+            Ok(()) => Ok(Some(packer)),
+            Err(Stop::NotATree) => Ok(None),
+            Err(Stop::Error(error)) => Err(error),
+        }
+    }
+
+    fn into_bytes_after(self, head: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
         let (py, out, mut start) = (self.fields.py(), self.out.as_slice(), 0);
-        let parts = PyList::empty(py);
+        if self.lent.is_empty() {
+            return joined(py, &[head, out]);
+        }
+        let parts = PyList::new(py, [head])?;
         for (end, buffer) in self.lent {
             parts.append(&out[std::mem::replace(&mut start, end)..end])?;
             parts.append(buffer)?;
         }
-        parts
-            .append(crate::values::buffers::joined(py, &[&out[start..]])?)
-            .map(|()| parts)
+        parts.append(joined(py, &[&out[start..]])?)?;
+        join_buffers(py, parts.extract()?)
     }
 
     fn is_repeat(&mut self, item: &Bound<'py, PyAny>, depth: usize, path: Path) -> bool {
@@ -229,24 +258,42 @@ fn pack_value<'py>(
     fields: &Bound<'py, PyAny>,
     array_type: &Bound<'py, PyAny>,
     expands: bool,
-) -> PyResult<Option<Bound<'py, PyList>>> {
-    let mut packer = Packer {
-        out: ByteBuf::with_capacity(256),
-        fields,
-        array_type,
-        root: value.as_ptr() as usize,
-        seen: HashSet::new(),
-        repeated_bytes: 0,
-        lent: Vec::new(),
+) -> PyResult<Option<Bound<'py, PyBytes>>> {
+    let packer = Packer::of(value, fields, array_type, if expands { Path::Untracked } else { Path::First })?;
+    packer.map(|packer| packer.into_bytes_after(&[])).transpose()
+}
+
+#[pyfunction]
+fn encode_value<'py>(
+    value: &Bound<'py, PyAny>,
+    fields: &Bound<'py, PyAny>,
+    array_type: &Bound<'py, PyAny>,
+    fresh_until_ms: u64,
+    tags: Generations,
+    fingerprint: Option<Fingerprint>,
+) -> PyResult<Option<Bound<'py, PyBytes>>> {
+    let (py, may_be_plain) = (value.py(), fresh_until_ms == 0 && tags.is_empty() && fingerprint.is_none());
+    let head = |kind| write_envelope(kind, fresh_until_ms, tags, None, None, fingerprint);
+    // `to_str` would leave a UTF-8 copy in the caller's string.
+    let stored = if let Some(text) = value.cast_exact::<PyString>().ok().and_then(|text| text.encode_utf8().ok()) {
+        match may_be_plain && parse_int(text.as_bytes()).is_none() {
+            true => text,
+            false => joined(py, &[&head(envelope::TEXT)?, text.as_bytes()])?,
+        }
+    } else if let Ok(bytes) = value.cast_exact::<PyBytes>() {
+        joined(py, &[&head(envelope::BYTES)?, bytes.as_bytes()])?
+    } else if let Some(Ok(number)) = (may_be_plain && value.is_exact_instance_of::<PyInt>()).then(|| value.extract::<i64>()) {
+        PyBytes::new(py, itoa::Buffer::new().format(number).as_bytes())
+    } else if let Some(packer) = Packer::of(value, fields, array_type, Path::First)? {
+        packer.into_bytes_after(&head(envelope::MSGPACK)?)?
+    } else {
+        return Ok(None);
     };
-    match packer.pack(value, 0, if expands { Path::Untracked } else { Path::First }) {
-        Ok(()) => packer.into_parts().map(Some),
-        Err(Stop::NotATree) => Ok(None),
-        Err(Stop::Error(error)) => Err(error),
-    }
+    Ok(Some(stored))
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("TUPLE_CODE", TUPLE_CODE)?;
+    module.add_function(wrap_pyfunction!(encode_value, module)?)?;
     module.add_function(wrap_pyfunction!(pack_value, module)?)
 }

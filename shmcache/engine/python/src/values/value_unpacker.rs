@@ -1,5 +1,5 @@
-//! `unpack_value`: the reverse of `pack_value`. Unlike the msgpack package it makes the repeated keys of rows once, and
-//! does not copy an array's bytes before numpy does.
+//! `ValueUnpacker`: the reverse of `pack_value`. Unlike the msgpack package it reuses recent dict keys, and does not copy
+//! an array's bytes before numpy does.
 
 use crate::values::buffers::joined;
 use crate::values::value_packer::TUPLE_CODE;
@@ -8,25 +8,37 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PySlice, PyString, PyTuple};
 use rmp::Marker;
 use smallvec::SmallVec;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// As in the msgpack package, which earlier releases used.
 const DEPTH_MAX: usize = 1024;
-const KEYS: usize = 64;
-const KEYS_FROM_BYTES: usize = 256;
+const KEYS: usize = 1024;
 const ZONES_MAX: usize = 16;
 const TIME_CODE: u8 = 108;
 const DATETIME_CODE: u8 = 109;
 const ARRAY_CODE: u8 = 113;
 
 type Found<'py> = PyResult<Bound<'py, PyAny>>;
+/// Recent short keys of dicts, direct-mapped. A known key needs no allocation, and Python does not hash it again.
+type Keys = Vec<Option<Py<PyString>>>;
+
+#[pyclass(name = "ValueUnpacker", module = "shmcache._engine", frozen)]
+pub struct PyValueUnpacker {
+    makers: Py<PyDict>,
+    other: Py<PyAny>,
+    /// A call takes the table out, so no Python code runs while this is locked, and a fork never finds it locked.
+    /// A concurrent call starts a new table.
+    keys: Mutex<Keys>,
+}
 
 struct Unpacker<'a, 'py> {
-    data: &'a Bound<'py, PyBytes>,
+    py: Python<'py>,
+    shared: &'a PyValueUnpacker,
+    /// The object that ends with `rest`, if there is one.
+    data: Option<&'a Bound<'py, PyBytes>>,
     rest: &'a [u8],
-    makers: &'a Bound<'py, PyDict>,
-    other: &'a Bound<'py, PyAny>,
-    /// Recent keys with their msgpack, direct-mapped. Empty for a short value.
-    keys: Vec<Option<(&'a [u8], Bound<'py, PyAny>)>>,
+    /// Empty until the first dict.
+    keys: Keys,
     /// The value's first time zones, with their msgpack.
     zones: Vec<(&'a [u8], Bound<'py, PyAny>)>,
 }
@@ -52,29 +64,31 @@ impl<'a, 'py> Unpacker<'a, 'py> {
 
     #[inline(always)]
     fn key(&mut self, depth: usize) -> Found<'py> {
-        let packed = match self.rest {
-            [marker @ 0xa1..=0xbf, ..] if !self.keys.is_empty() => self.rest.get(..=usize::from(marker & 31)),
+        let text = match self.rest {
+            [marker @ 0xa1..=0xbf, after @ ..] => after.get(..usize::from(marker & 31)),
             _ => None,
         };
-        let Some(packed) = packed else { return self.value(depth) };
-        let place = packed
+        let Some(text) = text else { return self.value(depth) };
+        let place = text
             .iter()
-            .fold(0, |hash: u8, &byte| hash.wrapping_mul(31).wrapping_add(byte)) as usize
+            .fold(0, |hash: usize, &byte| hash.wrapping_mul(31).wrapping_add(byte.into()))
             % KEYS;
-        if let Some((_, key)) = self.keys[place].as_ref().filter(|(known, _)| *known == packed) {
-            self.rest = &self.rest[packed.len()..];
-            return Ok(key.clone());
+        let known = self.keys[place].as_ref().map(|key| key.bind(self.py));
+        if let Some(key) = known.filter(|key| key.to_str().is_ok_and(|known| known.as_bytes() == text)) {
+            self.rest = &self.rest[1 + text.len()..];
+            return Ok(key.clone().into_any());
         }
         let key = self.value(depth)?;
-        self.keys[place] = Some((packed, key.clone()));
+        self.keys[place] = key.cast_exact::<PyString>().ok().map(|key| key.clone().unbind());
         Ok(key)
     }
 
     #[inline(never)]
     fn dict(&mut self, length: usize, depth: usize) -> Found<'py> {
-        let dict = PyDict::new(self.data.py());
-        if self.keys.is_empty() && self.rest.len() >= KEYS_FROM_BYTES {
-            self.keys.resize(KEYS, None);
+        let dict = PyDict::new(self.py);
+        if self.keys.is_empty() {
+            self.keys = std::mem::take(&mut self.shared.keys());
+            self.keys.resize_with(KEYS, || None);
         }
         for _ in 0..length {
             dict.set_item(self.key(depth + 1)?, self.value(depth + 1)?)?;
@@ -85,9 +99,9 @@ impl<'a, 'py> Unpacker<'a, 'py> {
     /// A list, or a type that is marked by an empty extension.
     #[inline(never)]
     fn list(&mut self, length: usize, depth: usize) -> Found<'py> {
-        let (py, mut items) = (self.data.py(), SmallVec::<[_; 8]>::with_capacity(length.min(1024)));
+        let (py, mut items) = (self.py, SmallVec::<[_; 8]>::with_capacity(length.min(1024)));
         let (code, make) = match *self.rest {
-            [0xc7, 0, code, ..] if length > 0 => (code, self.makers.get_item(code)?),
+            [0xc7, 0, code, ..] if length > 0 => (code, self.shared.makers.bind(py).get_item(code)?),
             _ => (0, None),
         };
         self.take(if make.is_some() { 3 } else { 0 })?;
@@ -100,10 +114,9 @@ impl<'a, 'py> Unpacker<'a, 'py> {
         }
         for _ in usize::from(make.is_some())..length {
             let is_array_data = code == ARRAY_CODE && self.rest.first() == Some(&Marker::Bin32.to_u8());
-            items.push(if is_array_data {
-                self.memoryview()
-            } else {
-                self.value(depth + 1)
+            items.push(match self.data {
+                Some(data) if is_array_data => self.memoryview(data),
+                _ => self.value(depth + 1),
             }?);
         }
         match make {
@@ -159,24 +172,27 @@ impl<'a, 'py> Unpacker<'a, 'py> {
     }
 
     #[inline(never)]
-    fn memoryview(&mut self) -> Found<'py> {
+    fn memoryview(&mut self, data: &Bound<'py, PyBytes>) -> Found<'py> {
         let length = self.take(1).and_then(|_| self.number::<4>())?;
-        let start = (self.data.as_bytes().len() - self.rest.len()) as isize;
+        let start = (data.as_bytes().len() - self.rest.len()) as isize;
         self.take(length)?;
-        PyMemoryView::from(self.data)?.get_item(PySlice::new(self.data.py(), start, start + length as isize, 1))
+        PyMemoryView::from(data)?.get_item(PySlice::new(self.py, start, start + length as isize, 1))
     }
 
     /// Leaves the item that began at `start` to Python.
     #[cold]
     #[inline(never)]
     fn other(&self, start: &[u8]) -> Found<'py> {
-        self.other.call1((&start[..start.len() - self.rest.len()],))
+        self.shared
+            .other
+            .bind(self.py)
+            .call1((&start[..start.len() - self.rest.len()],))
     }
 
     #[inline(always)]
     fn value(&mut self, depth: usize) -> Found<'py> {
         use Marker::*;
-        let (py, start) = (self.data.py(), self.rest);
+        let (py, start) = (self.py, self.rest);
         let marker = Marker::from_u8(self.take(1)?[0]);
         let number = match marker {
             FixPos(number) | FixStr(number) | FixArray(number) | FixMap(number) => number.into(),
@@ -215,30 +231,55 @@ impl<'a, 'py> Unpacker<'a, 'py> {
     }
 }
 
-#[pyfunction]
-fn unpack_value<'py>(makers: &Bound<'py, PyDict>, other: &Bound<'py, PyAny>, data: &Bound<'py, PyBytes>) -> Found<'py> {
-    if data.as_bytes().first() == Some(&Marker::Reserved.to_u8()) {
-        return other.call1((data,));
+impl PyValueUnpacker {
+    fn keys(&self) -> MutexGuard<'_, Keys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    let mut unpacker = Unpacker {
-        data,
-        rest: data.as_bytes(),
-        makers,
-        other,
-        keys: Vec::new(),
-        zones: Vec::new(),
-    };
-    let value = unpacker.value(0)?;
-    unpacker
-        .rest
-        .is_empty()
-        .then_some(value)
-        .ok_or_else(|| malformed("bytes follow the value"))
+
+    /// `data`, if it is given, ends with `rest`.
+    pub fn unpack<'py>(&self, py: Python<'py>, rest: &[u8], data: Option<&Bound<'py, PyBytes>>) -> Found<'py> {
+        if rest.first() == Some(&Marker::Reserved.to_u8()) {
+            return self.other.bind(py).call1((rest,));
+        }
+        let mut unpacker = Unpacker {
+            py,
+            shared: self,
+            data,
+            rest,
+            keys: Vec::new(),
+            zones: Vec::new(),
+        };
+        let value = unpacker.value(0);
+        if !unpacker.keys.is_empty() {
+            std::mem::swap(&mut *self.keys(), &mut unpacker.keys);
+        }
+        value.and_then(|value| {
+            unpacker
+                .rest
+                .is_empty()
+                .then_some(value)
+                .ok_or_else(|| malformed("bytes follow the value"))
+        })
+    }
+}
+
+#[pymethods]
+impl PyValueUnpacker {
+    #[new]
+    fn new(makers: Py<PyDict>, other: Py<PyAny>) -> PyValueUnpacker {
+        let keys = Mutex::default();
+        PyValueUnpacker { makers, other, keys }
+    }
+
+    #[pyo3(signature = (data, at = 0, /))]
+    fn __call__<'py>(&self, data: &Bound<'py, PyBytes>, at: usize) -> Found<'py> {
+        self.unpack(data.py(), data.as_bytes().get(at..).unwrap_or_default(), Some(data))
+    }
 }
 
 pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("TIME_CODE", TIME_CODE)?;
     module.add("DATETIME_CODE", DATETIME_CODE)?;
     module.add("ARRAY_CODE", ARRAY_CODE)?;
-    module.add_function(wrap_pyfunction!(unpack_value, module)?)
+    module.add_class::<PyValueUnpacker>()
 }
