@@ -102,7 +102,7 @@ def test_finalizers_and_signal_handlers_may_call_the_client(instance: RunningIns
         def __del__(self) -> None:
             found.append(client.get("missing"))
 
-    open_reader = shmcache.client.routing.routes.open_reader
+    open_reader = shmcache.client.routing.local_route.open_reader
 
     def interrupted(*words: object, **options: object) -> object:
         if not has_begun:
@@ -112,7 +112,7 @@ def test_finalizers_and_signal_handlers_may_call_the_client(instance: RunningIns
             signal.raise_signal(signal.SIGUSR1)
         return open_reader(*words, **options)
 
-    monkeypatch.setattr("shmcache.client.routing.routes.open_reader", interrupted)
+    monkeypatch.setattr("shmcache.client.routing.local_route.open_reader", interrupted)
     former = signal.signal(signal.SIGUSR1, lambda *_: found.append(client.set("from", "a handler")))
     try:
         assert client.set("k", "v")

@@ -11,7 +11,7 @@ import pytest
 
 import shmcache
 from shmcache._engine import open_lines
-from shmcache.client.routing import exchange, routes
+from shmcache.client.routing import exchange, router_route
 from shmcache.client.transport import liveness
 from tests.security.conftest import router_figures
 from tests.support.instance import running_instance, wait_until
@@ -137,8 +137,10 @@ def test_a_call_in_flight_gets_its_reply_after_aclose(site, address):
 
 @pytest.mark.slow_after_first
 def test_a_burst_of_first_calls_shares_the_topology_and_waits_at_the_routers_limit(site, monkeypatch):
-    asked, calling = [], routes.calling
-    monkeypatch.setattr(routes, "calling", lambda *call, **more: asked.append(call) or calling(*call, **more))
+    asked, calling = [], router_route.calling
+    monkeypatch.setattr(
+        router_route, "calling", lambda *call, **more: asked.append(call) or calling(*call, **more)
+    )
     site.local.delete("")
 
     async def run():

@@ -19,8 +19,8 @@ from ...protocol.commands import (
 )
 from ...protocol.numbers import integer
 from ...protocol.shm.replication import Word
-from ..routing.exchange import Deadline, Receive, Step
-from ..routing.routes import Attachment, LocalRoute, pause
+from ..routing.exchange import Deadline, Receive, Step, pause
+from ..routing.routes import Attachment, LocalRoute
 from .options import NO_OPTIONS, RequestOptions
 from .retry import in_place
 from .shards import command_steps

@@ -9,7 +9,7 @@ from ...limits import CLIENT_REPLICA_REST_S, CLIENT_REPLICA_WAIT_S
 from ...protocol.commands import READ_ONLY, Args
 from ...protocol.scripts import RUN_SCRIPTS
 from ..routing.exchange import Deadline, Steps
-from ..routing.routes import Replicas, RouterRoute
+from ..routing.router_route import Replicas, RouterRoute
 from .calls import Call
 from .cursors import CURSOR_AT
 from .options import RequestOptions

@@ -25,8 +25,8 @@ from ...limits import CLIENT_POLL_MS, FSYNC_POLL_MS, REPLICAS_MAX, WAIT_MARGIN_M
 from ...protocol.commands import READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
 from ...protocol.wire import frames
 from ...protocol.wire.codec import encode_commands, encode_control, encode_options
-from ..routing.exchange import Deadline, Receive, Request, Step, Steps, batch_bytes, exchange, sole
-from ..routing.routes import AnyRoute, pause
+from ..routing.exchange import Deadline, Receive, Request, Step, Steps, batch_bytes, exchange, pause, sole
+from ..routing.routes import AnyRoute
 from ..transport.lines import Rest
 from . import administration
 from .batches import Batch, Results, batch_request, batch_results, group, split

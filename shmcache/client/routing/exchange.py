@@ -34,6 +34,7 @@ from ...limits import (
     CLIENT_PARKED_POLL_MS,
     CLIENT_POLL_MS,
     CLIENT_RESEND_MS,
+    MESSAGE_BYTES_MAX,
     OPTIONS_BYTES_MAX,
     REQUEST_BYTES_SOFT_MAX,
 )
@@ -56,6 +57,7 @@ from .policy import refusal_error, retry_delay, silence_error, tries_again
 if TYPE_CHECKING:
     from .nodes import Node
 
+CLOSED = "the client was closed during the call"
 POLL_S = CLIENT_POLL_MS / 1000
 _CLOCK_SKEW_S_MIN = 0.1
 """A local server that refuses a request so long before its deadline has another clock."""
@@ -583,3 +585,18 @@ def _is_left_behind(route: Route, search: Probes, request: Request, now: float) 
         # The former primary may still reply, but it can no longer execute the request.
         return request.repeatable or search.has_lost(former.node)
     return not request.may_write and request.repeatable and route.target(request.slot, request.flags) not in (None, former)
+
+
+def pause(
+    attempt: int, deadline: Deadline, error: ShmcacheError, *, now_or_never: bool = False
+) -> Generator[Step, Any, None]:
+    """Wait before the next attempt; raises `error` when there is no time for one."""
+    until = time.monotonic() + retry_delay(attempt)
+    if now_or_never or until >= deadline.at:
+        raise refusal_error(error, may_have_happened=deadline.has_doubt)
+    yield Receive(until)
+
+
+def most_of(message_bytes: int) -> int:
+    """The largest request that a server takes which says this; 0: it has not said."""
+    return min(message_bytes or MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX)
