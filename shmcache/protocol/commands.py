@@ -8,7 +8,7 @@ table.
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from .. import _engine
 from .._engine import CommandSpec, key_positions, key_slot, key_slots, merge_info
@@ -45,8 +45,7 @@ REDIS_VERSION: Final = "7.4.0"
 this what they may send, redis-py for one whether it caches."""
 
 
-@dataclass(frozen=True, slots=True)
-class Part:
+class Part(NamedTuple):
     """What one shard is asked; `slot` is any slot of that shard."""
 
     shard: int
@@ -54,8 +53,7 @@ class Part:
     args: Args
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+class Plan(NamedTuple):
     parts: tuple[Part, ...]
     merge: Callable[[list[Any]], Any]
     is_across: bool = False
@@ -89,9 +87,7 @@ class SlotMap:
     @staticmethod
     def of(shard_of: Sequence[int], shards: int) -> "SlotMap":
         """A shard without slots is addressed by slot 0: no key leads there."""
-        first: dict[int, int] = {}
-        for slot, shard in enumerate(shard_of):
-            first.setdefault(shard, slot)
+        first = dict(zip(reversed(shard_of), reversed(range(len(shard_of))), strict=True))
         return SlotMap(shard_of, tuple(first.get(shard, 0) for shard in range(shards)))
 
 

@@ -1,9 +1,8 @@
 """The commands for scripts, which a worker carries out itself. No I/O."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from types import NoneType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from .._engine import OTHERS
 from ..errors import CommandFailed, ResponseError
@@ -19,8 +18,7 @@ _DATABASE: Final = "db"
 _TELL: Final = "tell"
 
 
-@dataclass(frozen=True, slots=True)
-class Requester:
+class Requester(NamedTuple):
     """Who has a script run."""
 
     rights: bytes | None = None

@@ -1,8 +1,7 @@
 """XREAD and XREADGROUP as they look to whoever waits for their entries: how long, for which keys, behind which ids. No I/O."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from .._engine import key_positions, option_position
 from .commands import TABLE
@@ -13,8 +12,7 @@ _NEWEST: Final = (b"$", "$")
 _FIRST: Final = b"0-0"
 
 
-@dataclass(frozen=True, slots=True)
-class StreamRead:
+class StreamRead(NamedTuple):
     """One command; `options` is what stands before the keys, the word STREAMS included."""
 
     options: tuple[Any, ...]
