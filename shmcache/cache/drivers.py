@@ -1,22 +1,22 @@
 """How the cache's coroutines reach the server, call loads and wait: all in which threads and asyncio differ."""
 
-import asyncio
 import contextlib
 import contextvars
 import math
+import sys
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from functools import cached_property, partial
+from importlib import import_module
 from inspect import isawaitable
 from itertools import count
 from types import CoroutineType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from .._engine import Reader, is_interrupt
-from ..client import aio
 from ..client.core import NOT_READ, ClientCore
 from ..client.routing.exchange import Steps
 from ..client.transport.turns import end_turn
@@ -50,6 +50,11 @@ from .replica_sets.acks import (
 )
 from .replica_sets.sets import SetClient, key_of, owners_of, set_clients
 from .state import State, pipeline_of, system_ms, uncounted
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from ..client import aio
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 _READS: Final = frozenset({"GET", "GETSTAMP", "GETRANGE", "EXISTS", "PTTL"})
@@ -450,25 +455,34 @@ class ThreadDriver(Driver):
 
 
 class LoopDriver(Driver):
+    """Every cache has one, so asyncio is imported only in the methods that run in an event loop."""
+
     _suspends = True
 
     def __init__(self, state: State) -> None:
         super().__init__(state)
         self._local = threading.local()
         self._tasks: dict[asyncio.Task[None], float] = {}
+        if "asyncio" in sys.modules:
+            # Now, because the process may be unable to open files at its first call.
+            import_module("...client.aio", __name__)
 
     @property
-    def client(self) -> aio.Client:
+    def client(self) -> "aio.Client":
         """A client belongs to one event loop at a time, so each thread has its own."""
         client: aio.Client | None = getattr(self._local, "client", None)
         if client is None:
-            client = self._local.client = aio.Client(self.state.url, **self.state.client_options)
+            from ..client.aio import Client
+
+            client = self._local.client = Client(self.state.url, **self.state.client_options)
         return client
 
     async def result(self, returned: Any) -> Any:
         return await returned if isawaitable(returned) else returned
 
     async def join(self, flight: Future[None], seconds: float) -> None:
+        import asyncio
+
         done = asyncio.wrap_future(flight)
         try:
             await asyncio.wait([done], timeout=seconds)
@@ -489,6 +503,8 @@ class LoopDriver(Driver):
         await exits.outlast_cancellation(attempt, until)
 
     def spawn(self, job: Job, ended: Callable[[], None], until: float) -> None:
+        import asyncio
+
         task = asyncio.create_task(job(), name="shmcache refresh")
         self._tasks[task] = until
         task.add_done_callback(self._tasks.pop)
@@ -496,6 +512,8 @@ class LoopDriver(Driver):
 
     async def close(self) -> None:
         """Finish this loop's refreshes, and end its connections."""
+        import asyncio
+
         loop, own = asyncio.get_running_loop(), asyncio.current_task()
         tasks = {task: until for task, until in self._tasks.copy().items() if task.get_loop() is loop and task is not own}
         for task, until in tasks.items():

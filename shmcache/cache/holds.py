@@ -1,6 +1,5 @@
 """Locks and semaphores. A lock is a key, so it outlives a worker; a semaphore's permit is a lease."""
 
-import asyncio
 import math
 import os
 import threading
@@ -8,6 +7,7 @@ from abc import ABC, abstractmethod
 from concurrent.futures import Future
 from typing import Final, NamedTuple, Self
 
+from ..client.transport.turns import running_asyncio
 from ..errors import (
     DataError,
     LockError,
@@ -51,7 +51,7 @@ class _Hold(NamedTuple):
 
 def _owner() -> object:
     """The task or thread that runs."""
-    return asyncio.current_task() if asyncio._get_running_loop() else threading.get_ident()
+    return asyncio.current_task() if (asyncio := running_asyncio()) else threading.get_ident()
 
 
 class _Guard(ABC):

@@ -8,6 +8,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 from itertools import count
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Self
@@ -19,6 +20,8 @@ from ..protocol import forks
 from ..protocol.commands import LOCAL, Args
 from ..protocol.databases import COUNT, OF_ALL_KEYS
 from ..protocol.platforms import check_local_instances
+from ..protocol.shm.names import cluster_name
+from ..protocol.shm.regions import owner_of
 from ..protocol.wire.needs import Ack
 from .commands.methods import CommandMethods
 from .commands.server_methods import ServerMethods
@@ -160,6 +163,9 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
                 only_loopback=self._access is None and settings_of(address.options, keys)["curve"] != "off",
                 changed=_after_move,
             )
+        if memory is None and (address.instance is None or owner_of(cluster_name(address.instance)) is not None):
+            # It imports all that needs ZeroMQ. A later call may be in a signal handler, or unable to open files.
+            import_module(".transport.curve_link", __package__)
         self._use_session(Session(route, HubRoute(route), options, db, is_pinned=address.is_direct))
         self._open_channels()
         self._number = next(_numbers)

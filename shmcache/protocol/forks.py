@@ -9,10 +9,17 @@ from typing import Any
 _handlers: list[Callable[[], object]] = []
 _pid = os.getpid()
 """The process in which the handlers have last run."""
+_left_alone: list[Any] = []
+"""What a forked child inherited: collecting it would close the parent's sockets' descriptors."""
 
 
 def after_fork(handler: Callable[[], object]) -> None:
     _handlers.append(handler)
+
+
+def leave_alone(inherited: Any) -> None:
+    """Keep sockets of the parent process from being collected in this one."""
+    _left_alone.append(inherited)
 
 
 def is_before_fork() -> bool:

@@ -1,6 +1,5 @@
 """Background refreshes get time to finish when a cache is closed or the program ends."""
 
-import asyncio
 import atexit
 import contextlib
 import functools
@@ -64,6 +63,8 @@ async def outlast_cancellation(attempt: Callable[[], Awaitable[None]], until: fl
 
     At its end `asyncio.run` cancels all tasks, those inside a load too, and waits for them.
     """
+    import asyncio
+
     try:
         await attempt()
     except asyncio.CancelledError:

@@ -10,9 +10,7 @@ import math
 import time
 from collections import OrderedDict
 from collections.abc import Collection, Generator, Iterable
-from typing import Any, Final, NamedTuple, Protocol, final
-
-import zmq
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, final
 
 from ..._engine import EmbeddedSub
 from ...errors import CacheTimeout, LimitExceeded, NotAuthorized, ShmcacheError, Unavailable
@@ -27,23 +25,27 @@ from ...limits import (
     CHANNEL_UNSUBSCRIBE_S,
 )
 from ...protocol.clock import real_seconds
-from ...protocol.connections.families import FollowingSocket
+from ...protocol.forks import leave_alone
 from ...protocol.wire.channels import FOREIGN, PATTERN, name_of
 from ..requests.session import Session
 from ..routing.endpoints import UNIX, unmarked
 from ..routing.exchange import Deadline, Steps, calling
 from ..routing.hub_route import HubRoute
-from ..transport.sockets import leave_alone, open_sub
 from ..transport.streams import StreamSub
 from .hub import hub_steps
 from .subscriber import Ending, Entry, Subscriber
 from .waiters import Waiters
 
+if TYPE_CHECKING:
+    from ...protocol.connections.families import FollowingSocket
+
 TOPICS_AT_ONCE: Final = 500
 """Subscriptions that change between two pauses, and probes that may be unanswered."""
 _HURRY_S: Final = 0.01
 """Between two looks at a plain socket that is not connected or takes nothing at present."""
-_NOW, _READABLE = int(zmq.NOBLOCK), int(zmq.POLLIN)
+_NOW: Final = 1
+"""`zmq.NOBLOCK`, which the other kinds of socket take too."""
+_LOCAL_SOCKETS: Final = StreamSub, EmbeddedSub
 _DRAIN_FRAMES_MAX: Final = 1_000
 _DRAIN_BYTES_MAX: Final = 256 * 1024
 _REPEAT_S_MAX: Final = 4.0
@@ -66,12 +68,14 @@ class Readable(NamedTuple):
         sockets: dict[int, object] = {}
         seconds = max(0.0, self.until - real_seconds())
         for link in self.links:
-            if isinstance(socket := link.socket, FollowingSocket):
+            if (socket := link.socket) is None:
+                continue
+            if not isinstance(socket, _LOCAL_SOCKETS):
                 # Its descriptor is edge-triggered, so a look comes first.
-                if int(socket.get(zmq.EVENTS)) & _READABLE:
+                if socket.is_readable:
                     seconds = 0
                 sockets[socket.fileno()] = socket
-            elif socket is not None and socket.fd >= 0:
+            elif socket.fd >= 0:
                 sockets[socket.fd] = socket
             if isinstance(socket, StreamSub) and (socket.has_more or socket.hurried):
                 seconds = 0 if socket.has_more else min(seconds, _HURRY_S)
@@ -110,6 +114,8 @@ class HubLink:
     def __init__(self, client: Subscribing, hub: HubRoute, state: Subscriber, waiters: Waiters) -> None:
         self._client, self.hub, self.state, self._waiters = client, hub, state, waiters
         self.socket: FollowingSocket | StreamSub | EmbeddedSub | None = None
+        self._would_block: type[Exception] = BlockingIOError
+        """What the socket raises when it has no frame."""
         self._endpoint = ""
         self._is_closed = False
         self._unsent: OrderedDict[bytes, None] = OrderedDict()
@@ -129,7 +135,7 @@ class HubLink:
         self._check_open()
         endpoint, session = self.hub.messages, self._client._session
         if self.socket is not None and endpoint == self._endpoint:
-            if isinstance(self.socket, FollowingSocket):
+            if not isinstance(self.socket, _LOCAL_SOCKETS):
                 self.socket.follow(0)
             return
         self._disconnect()
@@ -138,6 +144,11 @@ class HubLink:
         elif endpoint.startswith(UNIX):
             self.socket = StreamSub(endpoint, self._waiters.before_close)
         else:
+            from zmq import Again
+
+            from ..transport.sockets import open_sub
+
+            self._would_block = Again
             self.socket = open_sub(endpoint, session.network and session.network.channels.access)
         self.state.connections = 0
         self.state.note_reconnect()
@@ -189,7 +200,7 @@ class HubLink:
                 # Another read of a plain socket would cost the waiting caller a system call.
                 if size >= _DRAIN_BYTES_MAX or (type(socket) is StreamSub and not socket.has_more):
                     break
-        except (zmq.Again, BlockingIOError):
+        except (self._would_block, BlockingIOError):
             pass
         if size:
             self._silent_checks = 0
@@ -385,6 +396,7 @@ class HubLink:
         if network is None or network.channels.access is None or not endpoint.startswith("tcp://"):
             return True
         from ...protocol.connections.handshake import HandshakeWatch
+        from ..transport.sockets import open_sub
 
         socket = open_sub(self._endpoint, network.channels.access, dials=False)
         with socket, contextlib.closing(HandshakeWatch(socket, endpoint, True)) as watch:

@@ -16,13 +16,13 @@ from typing import Any, Generic, Self, cast
 from ...errors import CacheTimeout, ConfigError, LimitExceeded, ShmcacheError, WrongSet
 from ...limits import CHANNEL_CHECK_S, CHANNEL_MOVE_RETRY_S, CHANNEL_REFRESH_S, CHANNEL_SUBSCRIPTIONS_MAX
 from ...protocol.clock import real_seconds
+from ...protocol.forks import leave_alone
 from ...protocol.wire.channels import CHANNEL, FOREIGN, PATTERN, SHARD, is_local, name_of, topic_of
 from ..requests.arguments import Key, Value
 from ..requests.replies import Data
 from ..requests.session import Session
 from ..routing.exchange import Deadline
 from ..routing.hub_route import HubRoute
-from ..transport.sockets import leave_alone
 from .hub import as_bytes, asking, asking_steps, refused_steps
 from .hub_link import PAUSE, TOPICS_AT_ONCE, Call, HubLink, PubSubSteps, Readable, Subscribing
 from .subscriber import Ending, Entry, Events, Handler, Missed, PubSubMessage, Subscriber

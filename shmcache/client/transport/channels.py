@@ -11,11 +11,11 @@ from collections.abc import Generator, Sequence
 from itertools import chain
 from typing import TypeVar, cast
 
-import zmq
-
 from ..._engine import Dispatcher, Line, LinePool
 from ...limits import CLIENT_IDLE_SOCKETS_MAX, CLIENT_POLL_MS
 from ...protocol.connections import libzmq
+from ...protocol.connections.plain_sockets import blocking_poll
+from ...protocol.forks import leave_alone
 from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import same_path
 from ...protocol.wire.zmtp import SCHEMES as ZMTP
@@ -26,12 +26,12 @@ from .budget import BUDGET
 from .lines import LineChannel, Sent, has_lines
 from .links import awaited_by
 from .socket_channel import SocketChannel, await_channels
-from .sockets import leave_alone
 from .streams import StreamChannel
 
 _Result = TypeVar("_Result")
 _POLL_S = CLIENT_POLL_MS / 1000
-_READABLE, _WRITABLE = int(zmq.POLLIN), int(zmq.POLLOUT)
+_NOW = 1
+"""The flag with which `receive` does not wait."""
 
 
 AnyChannel = SocketChannel | StreamChannel | LineChannel
@@ -243,18 +243,19 @@ def _receive_local(owed: list[StreamChannel | LineChannel], sockets: list[Socket
     if len(owed) == 1 and not sockets and 0.9 * _POLL_S < left <= _POLL_S:
         # The usual case: no poller, one system call. It waits as long as the socket's own timeout says.
         return owed[0].receive()
-    poller = zmq.Poller()
+    poller = blocking_poll()
     for channel in owed:
         # A line rings only for those who have looked before.
-        if (reply := channel.receive(zmq.DONTWAIT)) is not None:
+        if (reply := channel.receive(_NOW)) is not None:
             return reply
-        poller.register(channel.socket, _READABLE)
+        if (fd := channel.socket) >= 0:
+            poller.register(fd, select.POLLIN)
     for socket in sockets:
         left = min(left, socket.connection.due_at - time.monotonic())
         for fd, events in awaited_by(socket.connection).items():
-            poller.register(fd, _READABLE | _WRITABLE if events & select.POLLOUT else _READABLE)
+            poller.register(fd, events | select.POLLIN)
     ready = dict(poller.poll(max(0, int(left * 1000) + 1)))
     for channel in owed:
-        if channel.socket in ready and (reply := channel.receive(zmq.DONTWAIT)) is not None:
+        if channel.socket in ready and (reply := channel.receive(_NOW)) is not None:
             return reply
     return next(filter(None, (socket.receive() for socket in sockets)), None)

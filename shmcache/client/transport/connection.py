@@ -21,7 +21,7 @@ from ...limits import (
     OUTCOMES_IDS_MAX,
 )
 from ...protocol.releases import check_release
-from ...protocol.wire import codec, control, frames
+from ...protocol.wire import codec, control_messages, frames
 from ..routing.endpoints import FORGOTTEN, REFUSED
 from ..routing.exchange import refusal_of
 from ..routing.policy import retry_delay, tries_again
@@ -57,7 +57,7 @@ class _Session(NamedTuple):
 def _call(link: Link, name: str, arguments: dict[str, Any]) -> int:
     """Send a control call. Returns its request id, or 0 if it was not sent."""
     number = next_request_id()
-    return number if link.send(control.request(name, arguments, number)) else 0
+    return number if link.send(control_messages.request(name, arguments, number)) else 0
 
 
 class Connection(Generic[L]):
@@ -158,7 +158,7 @@ class Connection(Generic[L]):
             if receiver is not None:
                 receiver.take(reply)
             elif number in (self._ping[0], self._query[0]) and number:
-                self._take_own(number, control.read_reply([*reply]))
+                self._take_own(number, control_messages.read_reply([*reply]))
         self.liveness.restart(self._clock() if waiting or self._ping[0] else math.inf)
 
     def _take_refusal(self, number: int, reply: Message) -> Message:

@@ -10,7 +10,7 @@ from ..._engine import SESSION_PREFIX, is_interrupt
 from ...errors import NotAuthorized, ShmcacheError
 from ...limits import CLIENT_DIAL_AGAIN_S, HANDSHAKE_MS_MAX
 from ...protocol.releases import OLDER, RELEASE
-from ...protocol.wire import control
+from ...protocol.wire import control_messages
 from ..routing.policy import retry_delay, tries_again
 from .remote_clock import ServerClock
 
@@ -130,12 +130,12 @@ class Dialer(Generic[L]):
                 return True
             peer.is_greeted, peer.began_at = True, now
             # With id 0, because the requests that wait for this link have their ids already.
-            peer.link.send(control.request("clock", {"open": True}))
+            peer.link.send(control_messages.request("clock", {"open": True}))
         if not (replies := peer.link.receive()):
             if peer.link.has_ended:
                 raise ConnectionResetError("the server closed the connection")
             return False
-        result = control.read_reply([*replies[0]])
+        result = control_messages.read_reply([*replies[0]])
         if isinstance(result, ShmcacheError) and tries_again(result):
             raise ConnectionAbortedError(str(result))
         if (theirs_us := clock_in(result)) is not None:

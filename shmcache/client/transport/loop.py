@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from ..._engine import Dispatcher, EngineError, Line, LineGone, LinePool, is_interrupt
 from ...limits import CLIENT_CALLS_PER_TURN_MAX
 from ...protocol.connections import libzmq
+from ...protocol.forks import leave_alone
 from ...protocol.wire.frames import CONTROL, READ_ONLY, request_id_of
 from ...protocol.wire.lines import SCHEME as LINE
 from ...protocol.wire.lines import Opening, same_path
@@ -22,7 +23,6 @@ from .lines import Rest, has_lines, refusals
 from .loop_inbox import Inbox, SharedTimer, wait_for_reply
 from .loop_socket import LoopSocket
 from .loop_stream import LoopStream
-from .sockets import leave_alone
 
 _Result = TypeVar("_Result")
 _OPEN_MS = 5

@@ -8,7 +8,8 @@ import time
 from ..._engine import LinePool
 from ..routing.access import Access
 from ..routing.exchange import POLL_S, Send
-from .links import awaited_by, native_line, new_connection
+from .connecting import new_connection
+from .links import awaited_by, native_line
 from .loop_inbox import Inbox, wait_for_reply
 
 

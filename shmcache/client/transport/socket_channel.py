@@ -11,8 +11,9 @@ from ...protocol.connections.plain_sockets import await_any
 from ...protocol.wire.frames import renumbered
 from ..routing.access import Access
 from ..routing.exchange import POLL_S, Reply, Send
+from .connecting import new_connection
 from .dialing import Message
-from .links import awaited_by, native_line, new_connection
+from .links import awaited_by, native_line
 
 
 class _Caller(NamedTuple):

@@ -1,8 +1,8 @@
 """ZeroMQ sockets of this process: one context, made anew in a forked child, which never touches its parent's
-sockets.
+sockets. A local client does not import this module.
 """
 
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import zmq
 
@@ -18,23 +18,16 @@ RECONNECT_NEVER_MS: Final = 1 << 29
 """Six days. libzmq adds as much again at random, in 31 bits."""
 _SOCKETS_MAX = 65535
 _context: "zmq.Context[zmq.Socket[bytes]] | None" = None
-_left_alone: list[Any] = []
-"""What a forked child inherited: collecting it would close the parent's sockets' descriptors."""
 
 
 def _after_fork() -> None:
     global _context
     if _context is not None:
-        _left_alone.append(_context)
+        forks.leave_alone(_context)
         _context = None
 
 
 forks.after_fork(_after_fork)
-
-
-def leave_alone(inherited: Any) -> None:
-    """Keep sockets of the parent process from being collected in this one."""
-    _left_alone.append(inherited)
 
 
 def _own_context() -> "zmq.Context[zmq.Socket[bytes]]":

@@ -6,15 +6,9 @@ import socket as interfaces
 import zmq
 
 from ...limits import DNS_LISTEN_S, DNS_QUICK_S
-from .host_addresses import Unresolved, addresses_of, host_of
+from .host_addresses import Unresolved, host_of, resolved
 
-
-def resolved(endpoint: str, timeout_s: float = DNS_QUICK_S) -> list[str]:
-    """The endpoint with each of its host's addresses, the preferred one first. Raises Unresolved."""
-    if not endpoint.startswith("tcp://"):
-        return [endpoint]
-    port, found = endpoint.rpartition(":")[2], addresses_of(host_of(endpoint), timeout_s)
-    return [f"tcp://[{ip}]:{port}" if ":" in ip else f"tcp://{ip}:{port}" for ip in found]
+_READABLE = int(zmq.POLLIN)
 
 
 def _choose_family(socket: "zmq.Socket[bytes]", endpoint: str) -> None:
@@ -52,6 +46,10 @@ class FollowingSocket(zmq.Socket[bytes]):
     _endpoint = ""
     dialed = ""
     """The endpoint with the address in use; empty while there is none."""
+
+    @property
+    def is_readable(self) -> bool:
+        return bool(int(self.get(zmq.EVENTS)) & _READABLE)
 
     def dial(self, endpoint: str) -> None:
         """Instead of `connect`. Raises zmq.ZMQError."""

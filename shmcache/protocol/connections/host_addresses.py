@@ -164,3 +164,11 @@ def prefetch(hosts: Iterable[str]) -> dict[str, Addresses]:
 def set_fallback(addresses: Callable[[str], Sequence[str]]) -> None:
     """Where to find the addresses of a name that this process has none for."""
     _cache.fallback = addresses
+
+
+def resolved(endpoint: str, timeout_s: float = DNS_QUICK_S) -> list[str]:
+    """The endpoint with each of its host's addresses, the preferred one first. Raises Unresolved."""
+    if not endpoint.startswith("tcp://"):
+        return [endpoint]
+    port, found = endpoint.rpartition(":")[2], addresses_of(host_of(endpoint), timeout_s)
+    return [f"tcp://[{ip}]:{port}" if ":" in ip else f"tcp://{ip}:{port}" for ip in found]

@@ -3,8 +3,6 @@
 import sys
 from functools import cache
 
-import zmq.backend
-
 from ..._engine import load_libzmq
 
 HIDDEN = "this build of pyzmq hides libzmq's functions: install pyzmq's wheel"
@@ -13,5 +11,7 @@ HIDDEN = "this build of pyzmq hides libzmq's functions: install pyzmq's wheel"
 @cache
 def is_native() -> bool:
     """False if pyzmq's extension module hides the functions of libzmq."""
+    import zmq.backend
+
     module = sys.modules[zmq.backend.Socket.__module__]
     return load_libzmq(module.__file__ or "")

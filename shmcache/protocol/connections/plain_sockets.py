@@ -3,6 +3,12 @@
 import _socket
 import select
 import time
+from importlib.util import module_from_spec
+
+assert select.__spec__ is not None and select.__spec__.loader is not None
+_unpatched_select = module_from_spec(select.__spec__)
+"""A second instance of the module: gevent replaces `poll` in the first one, and eventlet removes it."""
+select.__spec__.loader.exec_module(_unpatched_select)
 
 
 class PlainSocket(_socket.socket):
@@ -19,6 +25,12 @@ class PlainSocket(_socket.socket):
 def is_monkey_patched() -> bool:
     """Whether the program runs greenlets of gevent or eventlet."""
     return time.sleep.__module__.startswith(("gevent", "eventlet"))
+
+
+def blocking_poll() -> "select.poll":
+    """A poller that waits in the kernel, as a line does. No other greenlet runs meanwhile."""
+    poller: select.poll = _unpatched_select.poll()
+    return poller
 
 
 def await_events(socket: PlainSocket, events: int, timeout_ms: float) -> bool:

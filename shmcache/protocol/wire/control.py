@@ -1,4 +1,4 @@
-"""Control calls: their messages, the checksum that they carry between hosts, and blocking calls."""
+"""Control calls: the checksum that their messages carry between hosts, and blocking calls."""
 
 import contextlib
 import struct
@@ -10,12 +10,15 @@ from typing import Any, Final, NamedTuple, TypeVar
 import zmq
 
 from ..._engine import crc32c
-from ...errors import CacheTimeout, ProtocolError, ResponseError
+from ...errors import CacheTimeout
 from ...limits import CLIENT_POLL_MS
 from ..connections.families import connect
 from ..connections.handshake import HandshakeWatch
 from ..connections.host_addresses import Unresolved
 from . import codec, frames
+from .control_messages import read_reply as read_reply
+from .control_messages import reply as reply
+from .control_messages import request as request
 
 Prepare = Callable[["zmq.Socket[bytes]", str], object]
 _Key = TypeVar("_Key")
@@ -31,28 +34,6 @@ def unseal(message: list[bytes]) -> list[bytes] | None:
     """The message without its checksum; None if that is wrong."""
     inner = message[:-1]
     return inner if len(inner) >= 2 and seal(inner)[-1] == message[-1] else None
-
-
-def request(name: str, arguments: dict[str, Any], request_id: int = 0) -> list[bytes]:
-    return [frames.pack_header(frames.CONTROL, request_id=request_id), codec.encode_control(name, arguments)]
-
-
-def reply(result: Any, request_id: int) -> list[bytes]:
-    """`result` may be an exception."""
-    if not isinstance(result, Exception):
-        return [frames.pack_header(request_id=request_id), codec.encode_results([result])]
-    code, text = (result.code, result.message) if isinstance(result, ResponseError) else ("ERR", str(result))
-    return [frames.pack_header(frames.ERROR, request_id=request_id), codec.encode_error(code, text)]
-
-
-def read_reply(message: list[bytes]) -> Any:
-    """The result of a control call, or the error that it ended with."""
-    try:
-        if frames.unpack_header(message[-2]).flags & frames.ERROR:
-            return codec.decode_error(message[-1])
-        return codec.decode_results(message[-1])[0]
-    except (ProtocolError, IndexError) as error:
-        return ProtocolError(f"not a reply: {error}")
 
 
 class Call(NamedTuple):

@@ -12,7 +12,8 @@ from zmq.utils.monitor import parse_monitor_message
 from ..._engine import TcpWatch
 from ...client.transport.sockets import RECONNECT_NEVER_MS
 from ...limits import DNS_QUICK_S, HEADER_BYTES
-from ...protocol.connections.families import connect, resolved
+from ...protocol.connections.families import connect
+from ...protocol.connections.host_addresses import resolved
 from ...protocol.wire import frames
 from ..common.network.connection import OPEN_ERRORS, Connection, Network
 from ..common.network.poller import receive
