@@ -1,6 +1,5 @@
 """Where a stale value is refreshed, and how a background refresh is separated from its caller's request."""
 
-import asyncio
 import contextlib
 import contextvars
 import copy
@@ -10,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from types import FunctionType, MethodType
 from typing import Any
 
+from ...client.transport.turns import running_asyncio
 from ...limits import FINGERPRINT_CACHE_ENTRIES
 from ..call_keys import is_plain_data
 from ..drivers import Driver, LoopDriver
@@ -39,7 +39,7 @@ def _flask_globals() -> dict[str, Any] | None:
 def _borrows_thread() -> bool:
     """Whether this task runs under `async_to_sync`, whose thread serves its queries until the call ends."""
     bridge = _imported("asgiref.sync", "AsyncToSync")
-    return bool(bridge and asyncio._get_running_loop() and getattr(bridge.executors, "current", None))
+    return bool(bridge and running_asyncio() and getattr(bridge.executors, "current", None))
 
 
 def _is_django_bound() -> bool:
