@@ -233,5 +233,6 @@ def test_redis_py_catches_replies_and_outages(url):
         raw.evalsha("0" * 40, 0)
     results = raw.pipeline().set("text", "a").incr("text").execute(raise_on_error=False)
     assert isinstance(results[1], redis.ResponseError)
-    with pytest.raises(redis.ConnectionError):
-        Cache("shm://never-ran", {}).delete("key")
+    away = Cache("shm://never-ran", {})
+    with away._cache, pytest.raises(redis.ConnectionError):
+        away.delete("key")

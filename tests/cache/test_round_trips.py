@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import threading
 
 import pytest
 
@@ -15,9 +16,14 @@ from tests.support.instance import wait_until
 
 @pytest.fixture
 def sent(monkeypatch):
-    """The commands of each request."""
+    """The commands of each request. Threads of earlier tests may still try to reach their stopped servers."""
     requests = []
-    monkeypatch.setattr(drivers, "note_sent", lambda commands: requests.append([one[0] for one in commands]))
+
+    def note(commands):
+        if threading.current_thread().name != "shmcache repair":
+            requests.append([one[0] for one in commands])
+
+    monkeypatch.setattr(drivers, "note_sent", note)
     return requests
 
 
