@@ -84,7 +84,7 @@ class Pool:
                 job()
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Renewal:
     """Commands that keep leases or a lock alive."""
 

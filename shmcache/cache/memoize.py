@@ -151,7 +151,7 @@ class Decorator(Protocol):
     def __call__(self, function: Callable[Parameters, Result], /) -> Memoized[Parameters, Result]: ...
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class _FirstClosure:
     """The closure or wrapper of a function that was decorated first. It has the plain keys.
 

@@ -15,7 +15,7 @@ def now() -> float:
     return time.clock_gettime(BOOT_CLOCK)
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Copy:
     name: bytes
     stamp: int

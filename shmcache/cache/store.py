@@ -76,6 +76,10 @@ class Entry(NamedTuple):
 NO_ENTRY: Final = Entry()
 
 
+def _if_outlasting(generation: bytes | None, left_ms: int, needed_ms: float) -> bytes | None:
+    return generation if generation and (left_ms == -1 or left_ms >= needed_ms) and reserved.is_generation(generation) else None
+
+
 class Store:
     writes_views = False
     flight_suffix = b""
@@ -253,6 +257,14 @@ class Store:
     def _with_margin(self, life_ms: int | None) -> int | None:
         return None if life_ms is None else life_ms + int(self.state.timeout * 1000)
 
+    def lasting_generation(self, tag: Any, life_ms: int | None) -> Generations:
+        """That of a function's tag, if shared memory shows that the tag need not be written. Otherwise it is empty."""
+        if (reader := self.driver.primary_reader()) is None or self.driver.client._route.layout is not None:
+            return ()
+        needed_ms = math.inf if life_ms is None else life_ms + self.state.timeout * 1000 + _LASTING_MS_MIN
+        generation = _if_outlasting(*reader.generation(tag), needed_ms)
+        return ((tag, generation),) if generation else ()
+
     async def generations(self, tags: Sequence[bytes], life_ms: int | None, lasting: bytes | None = None) -> Generations:
         """Those that the tags have now; a missing tag gets a new one. The tag `lasting` lives FUNCTION_TAG_S longer."""
         if not tags:
@@ -263,8 +275,7 @@ class Store:
         needed_ms = self._with_margin(life_ms) or math.inf
         for tag in tags:
             generation, left_ms = reader.generation(tag)
-            outlasts = left_ms == -1 or left_ms >= (needed_ms + _LASTING_MS_MIN if tag == lasting else needed_ms)
-            if outlasts and generation and reserved.is_generation(generation):
+            if generation := _if_outlasting(generation, left_ms, needed_ms + _LASTING_MS_MIN if tag == lasting else needed_ms):
                 found.append((tag, generation))
             elif left_ms == -2 and tag != lasting:
                 missing.append((tag, reserved.new_generation()))

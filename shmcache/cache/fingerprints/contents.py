@@ -116,7 +116,7 @@ def reduced_without_cache(value: Any, protocol: int) -> Any:
     return reduced
 
 
-@dataclasses.dataclass(eq=False)
+@dataclasses.dataclass(eq=False, repr=False)
 class Describer:
     package: str
     """The installed package that counts as part of the application."""

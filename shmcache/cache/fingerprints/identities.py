@@ -36,7 +36,7 @@ class _Reference:
         return self.target
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class Identity:
     """Stands for a sequence of objects."""
 

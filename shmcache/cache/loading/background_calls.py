@@ -14,7 +14,7 @@ from ..signatures import Signature
 from .scopes import is_caller_bound, passes_thread_local
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class BackgroundCall:
     function: Callable[..., Any]
     signature: Signature

@@ -1,6 +1,7 @@
 """One caller's load leases: asked for, kept alive, and ended whatever happens (docs/internals/leases.md)."""
 
 import os
+import time
 from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any, Final, Self
@@ -38,50 +39,72 @@ class Leases:
     def __init__(self, driver: Driver, load_timeout_ms: int) -> None:
         self._driver, self._state = driver, driver.state
         self._load_timeout_ms = load_timeout_ms
-        self._pid = os.getpid()
+        self._pid, self.began = os.getpid(), time.monotonic()
         self._holder = b"%x.%x" % (next(_numbers), self._pid)
         self._open: set[bytes] = set()
         """Keys at which the server may know this holder."""
         self.tokens: dict[bytes, int] = {}
         self._renewals: list[Renewal] = []
 
-    async def ask(self, seen: Mapping[bytes, int], wait_ms: int = 0) -> list[list[Any]]:
-        """The answer for each key, of which the caller has seen this stamp. Only one key may be waited for."""
-        # A worker notices the end of a process at its line. All other holders have to renew.
-        is_direct = self.are_direct = writes_by_line(self._driver.client, seen)
-        scale = 1 + len(seen) // _KEYS_PER_RENEWAL
-        hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX if is_direct else scale * LEASE_REMOTE_MS)
-        # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
-        options = ("NOVALUE",) * is_direct + ("KEEP", "DETAIL")
-        commands, outage = [], self._state.outage
-        for name, stamp in seen.items():
-            commands.append(("LEASE", name, self._holder, hold_ms, "SEEN", stamp, *options))
-            if outage.down is None or outage.error_for(name) is None:
-                self._open.add(name)
+    async def ask(self, seen: Mapping[bytes, int]) -> list[list[Any]]:
+        """The answer for each key, of which the caller has seen this stamp."""
+        self.are_direct, scale = writes_by_line(self._driver.client, seen), 1 + len(seen) // _KEYS_PER_RENEWAL
+        self.tokens = {}
+        commands = [self._request(name, stamp, scale) for name, stamp in seen.items()]
+        try:
+            results = await self._driver.each(commands)
+        except ShmcacheError as error:
+            results = [error] * len(seen)
+        answers = list(map(self._note, seen, results))
+        if self.tokens:
+            self._renew(commands[0][3], scale)
+        return answers
+
+    async def ask_one(self, name: bytes, stamp: int, wait_ms: int = 0) -> list[Any]:
+        """As `ask`. The server may wait so long for another caller's load."""
+        driver = self._driver
+        self.are_direct = writes_by_line(driver.client, (name,))
+        command = self._request(name, stamp, 1)
         try:
             if wait_ms:
                 wait_ms = min(wait_ms, LEASE_MS_MAX)
-                results = [await self._driver.call(*commands[0], "WAIT", wait_ms, wait_ms=wait_ms)]
+                result = await driver.call(*command, "WAIT", wait_ms, wait_ms=wait_ms)
             else:
-                results = await self._driver.each(commands)
+                result = await (driver.call(*command) if self._state.is_degraded else driver.send(command))
         except ShmcacheError as error:
-            results = [error] * len(seen)
-        answers, self.tokens = [], {}
-        for at, name in enumerate(seen):
-            if isinstance(answer := results[at], ShmcacheError):
-                answer = [self._refusal(answer)]
-            if answer[0] == LOAD:
-                self.tokens[name] = answer[1]
-            elif answer[0] != DOWN:
-                self._open.discard(name)
-            answers.append(answer)
-        if self.tokens and hold_ms < self._load_timeout_ms:
+            result = error
+        if (answer := self._note(name, result))[0] == LOAD and command[3] < self._load_timeout_ms:
+            self._renew(command[3], 1)
+        return answer
+
+    def _request(self, name: bytes, stamp: int, scale: int) -> Command:
+        if (outage := self._state.outage).down is None or outage.error_for(name) is None:
+            self._open.add(name)
+        # A worker notices the end of a process at its line. All other holders have to renew.
+        # KEEP: the end of the hold lets the next waiter load, but only a write or deletion voids the token.
+        if self.are_direct:
+            hold_ms = min(self._load_timeout_ms, LEASE_MS_MAX)
+            return "LEASE", name, self._holder, hold_ms, "SEEN", stamp, "NOVALUE", "KEEP", "DETAIL"
+        hold_ms = min(self._load_timeout_ms, scale * LEASE_REMOTE_MS)
+        return "LEASE", name, self._holder, hold_ms, "SEEN", stamp, "KEEP", "DETAIL"
+
+    def _note(self, name: bytes, result: Any) -> list[Any]:
+        answer: list[Any] = [self._refusal(result)] if isinstance(result, ShmcacheError) else result
+        if answer[0] == LOAD:
+            self.tokens[name] = answer[1]
+        elif answer[0] != DOWN:
+            self._open.discard(name)
+        return answer
+
+    def _renew(self, hold_ms: int, scale: int) -> None:
+        if hold_ms < self._load_timeout_ms:
             renew = [
                 ("LEASE", name, self._holder, hold_ms, "RENEW", token) for name, token in self.tokens.items()
             ]
             until = real_seconds() + (self._load_timeout_ms - hold_ms) / 1000
-            self.repeat(Renewal(renew, (hold_ms / 4 if is_direct else scale * LEASE_RENEW_MS) / 1000, until))
-        return answers
+            self.repeat(
+                Renewal(renew, (hold_ms / 4 if self.are_direct else scale * LEASE_RENEW_MS) / 1000, until)
+            )
 
     def repeat(self, renewal: Renewal) -> None:
         """Send its commands again and again until this context ends."""
@@ -113,6 +136,16 @@ class Leases:
             if not isinstance(results[at], ShmcacheError):
                 self._open.discard(command[1])
         return results
+
+    async def fill(self, name: bytes, arguments: Command) -> Any:
+        """As `end`, for one FILL."""
+        driver, command = self._driver, ("FILL", name, self.tokens[name], *arguments)
+        try:
+            result = await (driver.call(*command) if self._state.is_degraded else driver.send(command))
+        except ShmcacheError as error:
+            return error
+        self._open.discard(name)
+        return result
 
     def __enter__(self) -> Self:
         return self

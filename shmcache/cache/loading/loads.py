@@ -293,16 +293,20 @@ class _Call:
         return {name: outcome.value for name, outcome in outcomes.items()}
 
     async def one(self, name: bytes, entry: Entry) -> Any:
-        if self._state.is_disabled or (_loading.get() and self._is_nested(name)):
+        """The first caller of this process asks the server, and the others wait for its outcome."""
+        state, store = self._state, self._store
+        if state.is_disabled or (_loading.get() and self._is_nested(name)):
             return (await self._load_alone([name]))[name].value
-        flights, flight_name = self._state.flights, name + (self._store.fingerprint or b"") + self._store.flight_suffix
-        while not entry.is_usable():
+        flights, flight_name = state.flights, name + (store.fingerprint or b"") + store.flight_suffix
+        while entry is NO_ENTRY or not entry.is_usable():
             flight, leads = flights.enter(flight_name)
             if leads:
                 outcome = _NO_OUTCOME
                 try:
-                    outcome = await self._lead(name, entry)
-                    return self._store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
+                    with Leases(self._driver, self._rules.load_timeout_ms) as leases:
+                        answer = await leases.ask_one(name, entry.stamp)
+                        outcome = await (self._load_one(leases, name) if answer[0] == LOAD else self._wait(leases, name, entry, answer))
+                    return store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
                 finally:
                     flights.remove(flight_name, flight)
                     flight.end(outcome._replace(failure=self._failure) if self._failure else outcome)
@@ -316,51 +320,51 @@ class _Call:
             if outcome.failure:
                 raise outcome.failure.exception()
             if self._began <= outcome.valid_at:
-                return self._store.take(outcome.value)
-            (entry,) = await self._store.read_or_miss([name])
+                return store.take(outcome.value)
+            (entry,) = await store.read_or_miss([name])
         return entry.value
 
     async def anew(self, name: bytes) -> Any:
         if self._is_nested(name):
             return (await self._load_alone([name]))[name].value
-        return (await self._lead(name, NO_ENTRY, takes_others=False)).value
-
-    async def _lead(self, name: bytes, entry: Entry, *, takes_others: bool = True) -> Outcome:
-        """Ask the server, for all callers of this process, until there is a value."""
-        wait_ms, has_waited = 0, False
         with Leases(self._driver, self._rules.load_timeout_ms) as leases:
-            while not (takes_others and entry.is_usable()):
-                asked_at = time.monotonic()
-                ((word, *rest),) = await leases.ask({name: entry.stamp}, wait_ms)
-                if word == LOAD:
-                    outcome = (await self._load_leased(leases, replaces=not takes_others))[name]
-                    if name in self._unstored and not takes_others:
-                        await self._store.discard(name, entry.stamp)
-                    return outcome
-                if word == HIT:
-                    entry = await self._store.filled(name, *rest)
-                elif word == BUSY and (time.monotonic() - asked_at) * 2000 >= wait_ms:
-                    if not has_waited:
-                        self._count_wait()
-                    has_waited = True
-                elif word == FAILED and not takes_others:
-                    await self._driver.join(Future(), REFRESH_REST_MS / 1000)
-                elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
-                    if not text.startswith(_IS_NONE):
-                        self._failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
-                        raise self._failure.exception()
-                    if text == _none_with(await self._generations(name)):
-                        return Outcome(None, asked_at)
-                else:
-                    # Also BUSY long before the end of the wait: the server's queue is full.
-                    return await self._lead_alone(name, replaces=not takes_others)
-                if not (takes_others and entry.is_usable()):
-                    if not (left_ms := self._left_ms(name)):
-                        return await self._lead_alone(name, replaces=not takes_others)
-                    # In pieces, so that the end of a remote server is noticed.
-                    wait_ms = min(left_ms, self._rules.load_timeout_ms, int(self._state.timeout * 1000))
-                    wait_ms = self._driver.begin_wait(wait_ms)
-        return Outcome(entry.value)
+            return (await self._wait(leases, name, NO_ENTRY, await leases.ask_one(name, 0), takes_others=False)).value
+
+    async def _wait(self, leases: Leases, name: bytes, entry: Entry, answer: list[Any], *, takes_others: bool = True) -> Outcome:
+        """Go on from the server's first answer, and ask again until there is a value."""
+        wait_ms, has_waited, asked_at = 0, False, leases.began
+        while True:
+            word, *rest = answer
+            if word == LOAD:
+                outcome = await self._load_one(leases, name, replaces=not takes_others)
+                if name in self._unstored and not takes_others:
+                    await self._store.discard(name, entry.stamp)
+                return outcome
+            if word == HIT:
+                entry = await self._store.filled(name, *rest)
+            elif word == BUSY and (time.monotonic() - asked_at) * 2000 >= wait_ms:
+                if not has_waited:
+                    self._count_wait()
+                has_waited = True
+            elif word == FAILED and not takes_others:
+                await self._driver.join(Future(), REFRESH_REST_MS / 1000)
+            elif word == FAILED and (text := _unsigned(rest[0], self._store.fingerprint)) != _NOT_STORED:
+                if not text.startswith(_IS_NONE):
+                    self._failure = Failure.received(text, b"".join(rest[1:]), self._state.codec)
+                    raise self._failure.exception()
+                if text == _none_with(await self._generations(name)):
+                    return Outcome(None, asked_at)
+            else:
+                # Also BUSY long before the end of the wait: the server's queue is full.
+                return await self._lead_alone(name, replaces=not takes_others)
+            if takes_others and entry.is_usable():
+                return Outcome(entry.value)
+            if not (left_ms := self._left_ms(name)):
+                return await self._lead_alone(name, replaces=not takes_others)
+            # In pieces, so that the end of a remote server is noticed.
+            wait_ms = self._driver.begin_wait(min(left_ms, self._rules.load_timeout_ms, int(self._state.timeout * 1000)))
+            asked_at = time.monotonic()
+            answer = await leases.ask_one(name, entry.stamp, wait_ms)
 
     async def _lead_alone(self, name: bytes, *, replaces: bool) -> Outcome:
         outcome = (await self._load_alone([name]))[name]
@@ -461,6 +465,26 @@ class _Call:
             self._note_unstored([name], error)
             return None
 
+    async def _load_one(self, leases: Leases, name: bytes, *, replaces: bool = False) -> Outcome:
+        """`_load_leased` for one key. Most misses end at its first `return`."""
+        rules, tag, began = self._rules, self._rules.function_tag, time.monotonic()
+        try:
+            has_own_tag_only = len(rules.tags) == 1 and tag is not None
+            tags = (has_own_tag_only and self._store.lasting_generation(tag, rules.longest_ms)) or await self._generations(name)
+            if not has_own_tag_only:
+                self._keep_tags(leases)
+            values = await self._load((name,))
+            tags = tags if leases.are_direct else self._unless_dropped([name], tags, began)
+            arguments = await self._stored_as(name, values[0], tags)
+        except Exception as error:
+            await self._fail(leases, error, 0)
+            raise
+        if not arguments:
+            return (await self._end(leases, values, tags, [None], began, replaces=replaces))[name]
+        if type(result := await leases.fill(name, arguments)) is int:
+            return Outcome(self._store.result(name, values[0], result))
+        return (await self._outcomes(leases, values, ["FILL"], [result], began, began))[name]
+
     async def _load_leased(self, leases: Leases, rest_ms: int = 0, *, replaces: bool) -> dict[bytes, Outcome]:
         """`rest_ms`: how long nobody tries again after a failure. `replaces`: others are reading an old value."""
         began, names = time.monotonic(), list(leases.tokens)
@@ -468,40 +492,52 @@ class _Call:
             tags = await self._generations(names[0])
             self._keep_tags(leases)
             values = await self._load(names)
-            # A worker on this host would void the lease, but one on another host knows of no mark.
-            if not leases.are_direct and self._state.is_local:
-                began_ms = system_ms() - int((time.monotonic() - began) * 1000) - 1
-                tags = None if self._state.was_dropped([*names, *dict(tags or ())], stamp_before(began_ms)) else tags
-            commands: list[Command] = []
-            for at, name in enumerate(names):
-                arguments = await self._stored_as(name, values[at], tags)
-                commands.append(("FILL", name, leases.tokens[name], *arguments) if arguments else ())
+            tags = tags if leases.are_direct else self._unless_dropped(names, tags, began)
+            fills = [await self._stored_as(name, value, tags) for name, value in zip(names, values, strict=True)]
         except Exception as error:
-            self._failure = failure = Failure.of(error)
-            text, detail = _signed(failure.described, self._store.fingerprint), failure.detail(self._state.codec, len(names))
-            await leases.end([leases.leave(name, text, rest_ms, detail) for name in names])
+            await self._fail(leases, error, rest_ms)
             raise
-        valid_at = began
-        if not all(commands):
-            ended_at = time.monotonic()
-            if is_current := await self._store.stand(tags):
-                valid_at = ended_at
-            for at, name in enumerate(names):
-                if commands[at]:
-                    continue
-                if replaces and tags is not None:
-                    # The old value is known to be wrong now. Its deletion ends the lease.
-                    commands[at] = ("DEL", name)
-                else:
-                    is_none = is_current and values[at] is None
-                    commands[at] = leases.leave(name, _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED)
+        return await self._end(leases, values, tags, fills, began, replaces=replaces)
+
+    def _unless_dropped(self, names: Sequence[bytes], tags: Generations | None, began: float) -> Generations | None:
+        """None if a write was dropped during the load. A worker on this host would void the lease, but others know of no mark."""
+        began_ms = system_ms() - int((time.monotonic() - began) * 1000) - 1
+        return None if self._state.is_local and self._state.was_dropped([*names, *dict(tags or ())], stamp_before(began_ms)) else tags
+
+    async def _fail(self, leases: Leases, error: Exception, rest_ms: int) -> None:
+        """Give the load's exception to the waiters."""
+        self._failure = failure = Failure.of(error)
+        text, detail = _signed(failure.described, self._store.fingerprint), failure.detail(self._state.codec, len(leases.tokens))
+        await leases.end([leases.leave(name, text, rest_ms, detail) for name in leases.tokens])
+
+    async def _end(
+        self, leases: Leases, values: Sequence[Any], tags: Generations | None, fills: Sequence[Command | None], began: float, *, replaces: bool
+    ) -> dict[bytes, Outcome]:
+        """End each lease: by a FILL with these arguments, or else without a value."""
+        ended_at, commands = time.monotonic(), list[Command]()
+        is_current = not all(fills) and await self._store.stand(tags)
+        for (name, token), value, arguments in zip(leases.tokens.items(), values, fills, strict=True):
+            if arguments:
+                commands.append(("FILL", name, token, *arguments))
+            elif replaces and tags is not None:
+                # The old value is known to be wrong now. Its deletion ends the lease.
+                commands.append(("DEL", name))
+            else:
+                is_none = is_current and value is None
+                commands.append(leases.leave(name, _signed(_none_with(tags), self._store.fingerprint) if is_none else _NOT_STORED))
+        words, results = [command[0] for command in commands], await leases.end(commands)
+        return await self._outcomes(leases, values, words, results, began, ended_at if is_current else began)
+
+    async def _outcomes(
+        self, leases: Leases, values: Sequence[Any], words: Sequence[str], results: Sequence[Any], began: float, valid_at: float
+    ) -> dict[bytes, Outcome]:
+        """After the commands that have ended the leases."""
         outcomes, failed = {}, []
-        for at, result in enumerate(await leases.end(commands)):
-            word, name = commands[at][0], names[at]
+        for name, loaded, word, result in zip(leases.tokens, values, words, results, strict=True):
             has_failed = isinstance(result, ShmcacheError)
             if word == "FILL" and (has_failed or result is None):
                 self._note_unstored([name], result or _VOIDED)
-            value = self._store.result(name, values[at], result if word == "FILL" else None)
+            value = self._store.result(name, loaded, result if word == "FILL" else None)
             if has_failed:
                 failed.append(leases.leave(name, _NOT_STORED))
                 outcomes[name] = Outcome(value, began)

@@ -8,7 +8,7 @@ from ...limits import FINGERPRINT_DEPTH_MAX
 
 
 class Row(bytes):
-    """The name of a memoized function's row. It stands in for the function, so that no call derives it again."""
+    """The name of a memoized function's row. Calls pass it instead of the function."""
 
     tag = 0
     """The hex digits of the function's own tag, as a number."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from .sets import Sets
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Session:
     """Each view of a client has its own, and they share the routes."""
 

@@ -173,7 +173,7 @@ class Arbiter(Protocol):
         """The error that a refused request ends with; None: the usual rules apply."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Request:
     """One message to one shard, and where it stands."""
 

@@ -47,7 +47,7 @@ class Link(Protocol):
 L = TypeVar("L", bound=Link)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Peer(Generic[L]):
     """A link, and what its server has said in answer to the hello."""
 
