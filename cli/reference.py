@@ -79,6 +79,8 @@ Other commands finish their work.
 
 _SHARED: Final = ("instance_argument", "instance_option", "instance_url", "server_key", "client_key")
 """Parameters that most commands have. The page describes them once."""
+_SUMMARISED: Final = "bench"
+"""The group whose subcommands get a row each instead of a section."""
 _PLACEHOLDERS: Final = {int: "N", float: "NUMBER", Path: "PATH"}
 _TABLE_HEAD: Final = ("| parameter | default | meaning |", "| --- | --- | --- |")
 
@@ -171,11 +173,23 @@ def _section(words: str, command: Any) -> Iterator[str]:
         yield ""
 
 
+def _summary(words: str, group: Any) -> Iterator[str]:
+    """One section for all subcommands of a group, without their options."""
+    yield from (f"### {words}", "", f"    {words} COMMAND [OPTIONS]", "")
+    yield from (f"`{words} COMMAND --help` lists a command's options.", "")
+    yield from ("| command | purpose |", "| --- | --- |")
+    for name, command in sorted(group.commands.items()):
+        required = (_syntax(command, parameter) for parameter in command.params if parameter.required)
+        yield f"| `{' '.join((name, *required))}` | {' '.join(command.help.split())} |"
+    yield ""
+
+
 def reference() -> str:
     """The text of docs/reference/cli.md."""
     root: Any = typer.main.get_command(build())
     assert sorted(ORDER) == sorted(root.commands), "each command belongs to one of TOPICS"
     found = {name: dict(commands(root.commands[name], f"shmcache {name}")) for name in ORDER}
+    found[_SUMMARISED] = {f"shmcache {_SUMMARISED}": root.commands[_SUMMARISED]}
 
     lines = [_INTRODUCTION, "| topic | commands |", "| --- | --- |"]
     for topic, names in TOPICS.items():
@@ -190,7 +204,7 @@ def reference() -> str:
     lines += ["", "## Commands", ""]
     variables: dict[str, str] = {}
     for words, command in itertools.chain.from_iterable(map(dict.items, found.values())):
-        lines += _section(words, command)
+        lines += _summary(words, command) if words in found[_SUMMARISED] else _section(words, command)
         variables |= {each.envvar: each.opts[0] for each in command.params if each.envvar}
     rows = (f"| `{name}` | default of `{flag}`, where noted above |\n" for name, flag in variables.items())
     return "\n".join([*lines, _ENDING]) + "".join(rows)

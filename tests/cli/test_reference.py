@@ -17,6 +17,15 @@ def test_the_reference_page_is_current():
     assert PAGE.read_text() == reference(), "run: python -m shmcache.cli.reference > docs/reference/cli.md"
 
 
+def test_each_benchmark_has_a_row_and_each_other_command_a_section():
+    page = reference()
+    table = page.partition("### shmcache bench\n")[2].partition("\n#")[0]
+    names = {words for words, _ in commands(typer.main.get_command(build()))}
+    benchmarks = {words for words in names if words.startswith("shmcache bench ")}
+    assert {f"shmcache bench {name}" for name in re.findall(r"(?m)^\| `([\w-]+)", table)} == benchmarks
+    assert set(re.findall(r"(?m)^### (.*)", page)) == names - benchmarks | {"shmcache bench"}
+
+
 def test_each_parameter_has_a_help_text_that_survives_rich():
     """Rich takes lower-case text in square brackets for markup and drops it."""
     texts = {
