@@ -119,4 +119,3 @@ nav:
       - internals/testing.md
       - internals/conformance.md
       - internals/fault-rounds.md
-      - internals/benchmarking.md
