@@ -17,9 +17,6 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PROGRAMS = sorted((ROOT / "tests/typed_programs").glob("*.py"))
 """They are only type-checked. `assert_type` pins a result, and `type: ignore` a mistake that mypy finds."""
 
-SKETCHES = {"docs/internals/testing.md"}
-"""Its blocks outline calls of the test harness, and are not programs."""
-
 SENTINEL_CALL = re.compile(r"\b(?:Sentinel|sentinel\.master_for|sentinel\.slave_for)\(.*")
 """redis-py has no annotations for them. `untyped_calls_exclude` would invalidate mypy's whole cache."""
 
@@ -67,7 +64,7 @@ def test_the_examples_pass_strict_mypy(tmp_path: Path):
     """Outside the checkout, mypy treats the package as installed, and reads it only if it has `py.typed`."""
     for page in PAGES:
         name = page.relative_to(ROOT).as_posix()
-        if name not in SKETCHES and (program := program_of(page)):
+        if program := program_of(page):
             module = name.removesuffix(".md").replace("/", "_").replace("-", "_")
             (tmp_path / f"{module}.py").write_text(program)
         for file, text in named_files(page).items():

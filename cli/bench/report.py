@@ -46,7 +46,7 @@ _KINDS: Final = {
 _BULK: Final = (
     "All servers have the same keys and values, and a GB is what these take in shmcache's memory. "
     "Each row names the better of the peers that ran. "
-    "[The method](../../internals/benchmarking.md#bulk-operations) "
+    "[The method](../benchmarks.md#snapshots-restores-and-full-syncs) "
     "has the servers' options."
 )
 _MOVES: Final = (
