@@ -23,7 +23,7 @@ from .client.routing.isolation import address_of, in_memory
 from .client.routing.url import Url
 from .client.transport.turns import end_turn, is_turn_over
 from .django_extras import RedisExtras, cache_arguments, tolerant
-from .django_writes import LoopWriter, is_small_data
+from .django_writes import LoopWriter, ThreadWrites, is_small_data
 from .errors import CacheTimeout, ConfigError, LoadFailed
 from .limits import CACHE_TTL_S_MAX
 
@@ -108,8 +108,7 @@ class Cache(RedisExtras):
         self._settings = (location, str(self.key_prefix), params.get("OPTIONS", {}))
         self._usual = _cache_of(*self._settings, _is_test_command() or _is_in_tests())
         self._of_tests: BackendCache | None = None
-        self._in_thread: dict[str, object] = {}
-        """By key: the latest asynchronous write that awaits a thread. Later writes of the key queue after it."""
+        self._thread_writes = ThreadWrites()
 
     @property
     def _cache(self) -> BackendCache:
@@ -274,7 +273,12 @@ class Cache(RedisExtras):
     async def aset_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        return await sync_to_async(self.set_many)(data, timeout, version)
+        return await self._in_thread(None, self.set_many, data, timeout, version)  # type: ignore[no-any-return]
+
+    async def _in_thread(self, name: str | None, method: Callable[..., Any], *arguments: Any) -> Any:
+        """A write of this key, or with None of any keys, in Django's thread."""
+        with self._thread_writes.queued(name, functools.partial(method, *arguments)) as call:
+            return await sync_to_async(call)()
 
     async def _write(
         self, method: Callable[..., Any], arguments: tuple[Any, ...], write: Callable[[Store, str], Coroutine[Any, Any, Any]],
@@ -283,26 +287,22 @@ class Cache(RedisExtras):
         """Do what `method(key, ..., version)` does: by `write`, which begins in the event loop, or else by that call in a thread."""
         # A tracer's proxy may have the `__func__` of the method that it wraps.
         if type(method) is not MethodType or (function := method.__func__) not in _OWN_WRITES:
-            return await sync_to_async(method)(*arguments)
+            return await self._in_thread(None, method, *arguments)
         cache, name, began = self._cache, self.make_and_validate_key(arguments[0], arguments[-1]), time.monotonic()
 
         async def in_thread(call: Callable[[], Any], is_whole: bool = False) -> Any:
             def rest(_: Cache) -> Any:
                 return call()
 
-            self._in_thread[name] = call
             try:
-                return await sync_to_async(rest if is_whole or function is _SET else tolerant(rest))(self)
+                return await self._in_thread(name, rest if is_whole or function is _SET else tolerant(rest), self)
             except BaseException as error:
                 if function in (_SET, _DELETE) and not isinstance(error, Exception):
                     cache._threads.note_failure([cache._state.name(name)], error, began)
                 raise
-            finally:
-                if self._in_thread.get(name) is call:
-                    self._in_thread.pop(name, None)
 
         writer = _writer_of(cache._state)
-        if name in self._in_thread or (native := writer.dispatcher()) is None or (is_quick and not is_quick(name)):
+        if self._thread_writes.concern(name) or (native := writer.dispatcher()) is None or (is_quick and not is_quick(name)):
             return await in_thread(functools.partial(method, *arguments), is_whole=True)
         return await writer.write(native, lambda store: write(store, name), in_thread)
 
@@ -331,10 +331,13 @@ class Cache(RedisExtras):
         return await self._write(self.delete, (key, version), Store.delete_one)
 
     async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        return await sync_to_async(self.incr_version)(key, delta, version)
+        return await self._in_thread(None, self.incr_version, key, delta, version)  # type: ignore[no-any-return]
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        await sync_to_async(self.delete_many)(keys, version)
+        await self._in_thread(None, self.delete_many, keys, version)
+
+    async def aclear(self) -> None:
+        await self._in_thread(None, self.clear)
 
 
 _SET: Final = Cache.set

@@ -4,8 +4,9 @@ docs/internals/client.md describes the rules.
 """
 
 import contextlib
+import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from types import coroutine
@@ -128,6 +129,45 @@ class _Driver(ThreadDriver):
         self._writer.paused_until = 0.0
         state.follow(client)
         return result
+
+
+class ThreadWrites:
+    """The writes of one backend that Django's thread has yet to finish. No later one may overtake them."""
+
+    def __init__(self) -> None:
+        self._by_key: dict[str | None, set[object]] = {}
+        self._lock = threading.RLock()
+
+    def concern(self, name: str) -> bool:
+        return name in self._by_key or None in self._by_key
+
+    @contextlib.contextmanager
+    def queued(self, name: str | None, write: Callable[[], Any]) -> Iterator[Callable[[], Any]]:
+        """Yields the function for the thread. A write that has begun outlasts the cancellation of its task."""
+        # Either the thread takes the write or the end of the block does, because `pop` is atomic.
+        unclaimed = {0: write}
+
+        def forget() -> None:
+            with self._lock:
+                self._by_key[name].remove(write)
+                if not self._by_key[name]:
+                    del self._by_key[name]
+
+        def call() -> Any:
+            if unclaimed.pop(0, None) is None:
+                return None
+            try:
+                return write()
+            finally:
+                forget()
+
+        with self._lock:
+            self._by_key.setdefault(name, set()).add(write)
+        try:
+            yield call
+        finally:
+            if unclaimed.pop(0, None) is not None:
+                forget()
 
 
 class LoopWriter:

@@ -224,7 +224,7 @@ class _Builder:
         names = [one.name for one in self._parameters]
         return self._plan(
             fields=[
-                (_encoded(before), names.index(name), getter, None if formatter is format else formatter)
+                (_encoded(before), names.index(name), getter, formatter, formatter is format)
                 for before, name, getter, formatter in pattern.fields
             ],
             end=_encoded(pattern.end),

@@ -227,3 +227,38 @@ def test_a_stalled_worker_blocks_the_loop_once_for_a_thousand_tasks(instance):
 
     assert asyncio.run(main()) < 0.01
     assert cache.get_many(keys) == dict.fromkeys(keys, 1)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("first", ["set", "set_many", "delete_many", "clear"])
+def test_no_write_overtakes_one_that_the_thread_has_begun(first, is_cancelled):
+    cache, has_begun, may_end = connected("memory://"), threading.Event(), threading.Event()
+    # A Fraction needs pickle, and so the thread.
+    arguments = {
+        "set": ("key", Fraction(1)),
+        "set_many": ({"key": 1},),
+        "delete_many": (["key"],),
+        "clear": (),
+    }
+    inner = {"set": "store_one", "set_many": "store"}.get(first, first)
+
+    def slowly(*given, method=getattr(cache._cache, inner)):
+        if not has_begun.is_set():
+            has_begun.set()
+            may_end.wait(60)
+        return method(*given)
+
+    async def write_twice():
+        earlier = asyncio.create_task(getattr(cache, f"a{first}")(*arguments[first]))
+        await asyncio.to_thread(has_begun.wait, 60)
+        if is_cancelled:
+            earlier.cancel()
+        await asyncio.sleep(0.01)
+        later = asyncio.create_task(cache.aset("key", "later"))
+        await asyncio.sleep(0.01)
+        may_end.set()
+        await asyncio.gather(earlier, later, sync_to_async(int)(), return_exceptions=True)
+
+    with mock.patch.object(cache._cache, inner, slowly):
+        asyncio.run(write_twice())
+    assert cache.get("key") == "later" and not cache._thread_writes.concern(cache.make_key("key"))

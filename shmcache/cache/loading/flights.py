@@ -47,11 +47,9 @@ class Flights:
     def __init__(self) -> None:
         self._by_name: dict[bytes, Flight] = {}
 
-    def enter(self, name: bytes) -> tuple[Flight, bool]:
-        """The key's flight, and whether the caller leads it."""
-        own = Flight()
-        flight = self._by_name.setdefault(name, own)
-        return flight, flight is own
+    def enter(self, name: bytes, own: Flight) -> Flight:
+        """The key's flight. The caller leads it if that is `own`."""
+        return self._by_name.setdefault(name, own)
 
     def remove(self, name: bytes, flight: Flight) -> None:
         """If two threads race here, one more caller leads: the server's lease still lets only one load."""

@@ -27,7 +27,7 @@ from ..outages.outage import UNREACHED
 from ..replica_sets.sets import tag_beside
 from ..state import MISSING, UNSURE, system_ms
 from ..store import NO_ENTRY, Entry, Store
-from .flights import Outcome
+from .flights import Flight, Outcome
 from .leases import BUSY, DOWN, FAILED, HIT, LOAD, Leases
 from .rows import Row
 from .scopes import own_scope, refreshes_inline
@@ -109,10 +109,11 @@ def compute(store: Store, key: Key, fetched: Any, load: Any, rules: Rules, loade
     call = _Call(store, loader or _loader_of(store, load), rules, load)
     if fetched is not MISSING:
         return _compute_unsure(store, key, call, load, rules)
+    name = store.state.name(key)
     store.state.counts["misses"] += 1
     if _log.isEnabledFor(logging.DEBUG):
         _log_miss(store, key, NO_ENTRY)
-    return call.one(store.state.name(key), NO_ENTRY)
+    return call.one(name, NO_ENTRY)
 
 
 async def _compute_unsure(store: Store, key: Key, call: "_Call", load: Any, rules: Rules) -> Any:
@@ -299,17 +300,16 @@ class _Call:
             return (await self._load_alone([name]))[name].value
         flights, flight_name = state.flights, name + (store.fingerprint or b"") + store.flight_suffix
         while entry is NO_ENTRY or not entry.is_usable():
-            flight, leads = flights.enter(flight_name)
-            if leads:
-                outcome = _NO_OUTCOME
-                try:
+            own, outcome = Flight(), _NO_OUTCOME
+            try:
+                if (flight := flights.enter(flight_name, own)) is own:
                     with Leases(self._driver, self._rules.load_timeout_ms) as leases:
                         answer = await leases.ask_one(name, entry.stamp)
                         outcome = await (self._load_one(leases, name) if answer[0] == LOAD else self._wait(leases, name, entry, answer))
                     return store.take(outcome.value) if self._began <= outcome.valid_at else outcome.value
-                finally:
-                    flights.remove(flight_name, flight)
-                    flight.end(outcome._replace(failure=self._failure) if self._failure else outcome)
+            finally:
+                flights.remove(flight_name, own)
+                own.end(outcome._replace(failure=self._failure) if self._failure else outcome)
             if not (left_ms := self._left_ms(name)):
                 return (await self._load_alone([name]))[name].value
             self._count_wait()
@@ -398,8 +398,8 @@ class _Call:
     async def _load(self, names: Sequence[bytes]) -> Sequence[Any]:
         self._state.counts["loads"] += len(names)
         under_way, outer, began = set(names), _loading.get(), time.monotonic()
-        _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
         try:
+            _loading.set((*outer, (self._state.url, self._store.fingerprint, under_way)))
             return await self.loader(names)
         except Exception as error:
             self._failure = Failure.of(error)

@@ -2,7 +2,6 @@
 //! Python for the others.
 
 use pyo3::gc::{PyTraverseError, PyVisit};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFrozenSet, PyInt, PyString, PyTuple, PyType};
 use smallvec::SmallVec;
@@ -32,8 +31,10 @@ struct Field(
     usize,
     /// Follows the rest of its name, such as `.id`.
     Option<Py<PyAny>>,
-    /// None for `format`.
-    Option<Py<PyAny>>,
+    /// Makes its text.
+    Py<PyAny>,
+    /// Whether that is `format` without a specification.
+    bool,
 );
 
 #[derive(FromPyObject)]
@@ -269,17 +270,16 @@ impl PyKeyPlan {
         detail: &Bound<'py, PyAny>,
         key: &mut Name,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let (py, Field(_, _, getter, formatter)) = (argument.py(), field);
+        let (py, Field(_, _, getter, formatter, is_plain)) = (argument.py(), field);
         let value = getter
             .as_ref()
             .map_or_else(|| Ok(argument.clone()), |getter| getter.bind(py).call1((argument,)))?;
-        let text = match formatter {
-            Some(formatter) => formatter.bind(py).call1((&value,))?,
-            None if append_int(&value, key) => return Ok(value.get_type().into_any()),
-            None if value.is_exact_instance_of::<PyString>() => value.clone(),
-            None => value
-                .get_type()
-                .call_method1(intern!(py, "__format__"), (&value, intern!(py, "")))?,
+        if *is_plain && append_int(&value, key) {
+            return Ok(value.get_type().into_any());
+        }
+        let text = match *is_plain && value.is_exact_instance_of::<PyString>() {
+            true => value.clone(),
+            false => formatter.bind(py).call1((&value,))?,
         };
         append_text(&text, key)?;
         match self.is_simple(&value)? {
