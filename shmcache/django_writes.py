@@ -143,7 +143,7 @@ class ThreadWrites:
 
     @contextlib.contextmanager
     def queued(self, name: str | None, write: Callable[[], Any]) -> Iterator[Callable[[], Any]]:
-        """Yields the function for the thread. A write that has begun outlasts the cancellation of its task."""
+        """Yields the function for the thread. A write that has begun outlasts its cancelled task."""
         # Either the thread takes the write or the end of the block does, because `pop` is atomic.
         unclaimed = {0: write}
 

@@ -124,7 +124,7 @@ def _life_ms(function: TtlOf[Any], default_ms: int | None, none_ms: int | Defaul
     return ttl_ms(function(value), default_ms, "the result of the ttl function")
 
 
-@dataclass(eq=False, repr=False, slots=True)
+@dataclass(slots=True)
 class Rules:
     """How a value is loaded and kept. Only a new `copy` is ever changed; a frozen class would slow every miss."""
 

@@ -171,7 +171,7 @@ def test_writes_of_a_key_keep_their_order(instance):
         await writes
 
     asyncio.run(main())
-    assert cache.get("key") == 3 and not cache._in_thread
+    assert cache.get("key") == 3 and not cache._thread_writes.concern(cache.make_key("key"))
 
 
 @pytest.mark.parametrize("is_queued", [False, True])
@@ -241,8 +241,9 @@ def test_no_write_overtakes_one_that_the_thread_has_begun(first, is_cancelled):
         "clear": (),
     }
     inner = {"set": "store_one", "set_many": "store"}.get(first, first)
+    method = getattr(cache._cache, inner)
 
-    def slowly(*given, method=getattr(cache._cache, inner)):
+    def slowly(*given):
         if not has_begun.is_set():
             has_begun.set()
             may_end.wait(60)
