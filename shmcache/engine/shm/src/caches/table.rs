@@ -141,7 +141,8 @@ impl<'a, W: Word + 'a, F: Fn(u64) -> &'a W> Table<F> {
             false => self.change(KEY_MARKS, |count| count.wrapping_add(1)),
         }
         self.word(own).store(identity, Release); // [P]
-                                                 // Of two marks with the same last stamp, only the one in the higher place frees the other, so one always stays.
+
+        // Of two marks with the same last stamp, only the one in the higher place frees the other, so one always stays.
         self.free_replaced(places, |id, other| {
             mark.includes(other) && (other.last(), id.place) < (mark.last(), own)
         });
@@ -149,8 +150,8 @@ impl<'a, W: Word + 'a, F: Fn(u64) -> &'a W> Table<F> {
     }
 
     fn raise_newest_pattern(&self, stamp: u64) {
-        self.change(NEWEST_PATTERN, |newest| stamp.max(newest.saturating_add(1)));
         // [N]
+        self.change(NEWEST_PATTERN, |newest| stamp.max(newest.saturating_add(1)));
     }
 
     pub fn raise_floor(&self, stamp: u64) {
