@@ -39,6 +39,9 @@ def test_those_with_keys_publish_and_subscribe_by_tcp(carrying: RunningInstance,
         assert local.publish("secret", "two") == 2
         for subscriber in (far, near):
             assert [subscriber.get_message(timeout=5)["data"] for _ in range(2)] == [b"one", b"two"]
+    with shmcache.connect(carrying.url) as local:
+        # As in Redis, `close` does not wait until the server has noticed it.
+        wait_until(lambda: local.pubsub_numsub("secret") == [(b"secret", 0)])
 
     async def by_asyncio() -> bytes:
         async with shmcache.aio.connect(carrying.tcp, **keys.of_client()) as cache, cache.pubsub(True) as subscriber:
