@@ -3,6 +3,7 @@
 For what only the supervisor can do, such as starting a process that the instance did without so far.
 """
 
+import contextlib
 import json
 import selectors
 import socket
@@ -27,21 +28,27 @@ class RequestServer:
         self._path, self._gid, self._selector, self._handler = path, gid, selector, handler
         path.unlink(missing_ok=True)
         self._connections: dict[socket.socket, bytes] = {}
-        self._listen()
+        self._listener = self._listen()
 
-    def _listen(self) -> None:
-        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        with private_socket(self._path, self._gid):
-            self._listener.bind(str(self._path))
-        self._listener.listen(_CONNECTIONS_MAX)
-        self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
+    def _listen(self) -> socket.socket:
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        try:
+            with private_socket(self._path, self._gid):
+                listener.bind(str(self._path))
+        except OSError:
+            listener.close()
+            raise
+        listener.listen(_CONNECTIONS_MAX)
+        self._selector.register(listener, selectors.EVENT_READ, self._accept)
+        return listener
 
     def renew(self) -> None:
-        """Listen again if somebody has removed the file."""
+        """Listen again if somebody has removed the file. If the folder is gone too, a later call succeeds."""
         if not self._path.exists():
-            self._selector.unregister(self._listener)
-            self._listener.close()
-            self._listen()
+            with contextlib.suppress(FileNotFoundError):
+                former, self._listener = self._listener, self._listen()
+                self._selector.unregister(former)
+                former.close()
 
     def _accept(self) -> None:
         connection, _ = self._listener.accept()
