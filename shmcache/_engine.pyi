@@ -331,6 +331,7 @@ class Port:
     def blocking_command(self, id: int) -> list[bytes]:
         """The unanswered one, with keys as they are stored; empty if there is none."""
     def set_reads_stale(self, id: int, reads_stale: bool) -> None: ...
+    def set_late_writes(self, id: int, has_any: bool) -> None: ...
     def reset(self, id: int) -> None: ...
     def mute(self, id: int, is_muted: bool | None) -> None:
         """CLIENT REPLY; None is SKIP."""
@@ -1557,6 +1558,9 @@ def pack_frame(
     is_marked: bool = False,
 ) -> bytes:
     """A frame as relays publish it (engine/shm/src/log/shipped.rs). `uncompressed_bytes`: of records that are compressed. `is_marked`: `needs_of` them is not empty."""
+
+def log_subscriptions(shard: int, with_records: bool) -> list[bytes]:
+    """The ZeroMQ subscriptions for the heartbeats of a shard's log, and perhaps for its records."""
 
 def unpack_frame(message: bytes) -> tuple[tuple[int, int, int, int, int, int, int, int, int, bytes], int | None, bool]:
     """(The arguments of `pack_frame` up to the records, the last two). Raises `EngineError` with what is wrong; the records' own checksums are not looked at."""

@@ -644,6 +644,8 @@ FORWARD_HOLD_MS_MAX: Final = 60_000
 """A router holds the reply to a forwarded write at most this long for the write to be replicated."""
 FORWARD_HOLD_MARGIN_MS: Final = 500
 """It sends the reply this long before the client's deadline in any case."""
+LATE_WRITES_AGE_S: Final = 0.25
+"""Once a replica lags by less than this, a local client with late writes asks whether they have arrived."""
 FORWARD_REPLICAS_MAX: Final = 30
 """Replicas that a write may pass. It ends a circle before a router rejects the message for its frames."""
 FORWARD_DOUBT_S_MAX: Final = 60.0
@@ -815,8 +817,19 @@ DIRECTORY_READS_MAX: Final = 100
 """Attempts to read a data directory between two of the keeper's removals."""
 FILES_CHECK_S: Final = 5.0
 """How often the keeper checks that the files of a cold start still exist."""
+SEGMENTS_CHECKED_MAX: Final = 128
+"""Of more segments than this, each of those checks looks only at a part."""
+SEGMENTS_DELETED_MAX: Final = 256
+SEGMENT_BYTES_DELETED_MAX: Final = 64 << 20
+"""The keeper deletes at most so many segments, and about so many bytes, between two rounds of writes."""
+COMPACTION_SEGMENTS_MAX: Final = 5_000
+"""Without timed snapshots, so many segments cause a compaction. With an archive, that is one in 3.5 days."""
+COLD_START_EXCESS_MAX: Final = 1.1
+"""Under noeviction, a start keeps the regions if they hold so many times its memory. A new load is more compact."""
 ARCHIVE_CHECK_S_MIN: Final = 10.0
 """The keeper lists its archive after so long, or after `--archive-every` if that is longer."""
+ARCHIVE_LISTED_OBJECTS: Final = 500
+"""An archive with more objects is listed less often, in proportion."""
 SNAPSHOT_SPARE_BYTES: Final = 64 << 20
 """Writes are throttled while the disk has less free than this, beyond what the running snapshot needs."""
 THROTTLED_LAG_BYTES: Final = 16 << 10
@@ -868,7 +881,7 @@ ARCHIVE_OWNER_RENEW_S: Final = 20.0
 ARCHIVE_OWNER_MISSES_MAX: Final = 3
 """An archive's owner counts as dead when it has missed so many renewals."""
 ARCHIVE_RIVAL_SILENCE_S: Final = 86_400.0
-"""The same, for an instance whose data directory existed while that owner still ran."""
+"""The same, for an instance that has run at the same time as that owner."""
 ARCHIVE_FETCHES_AT_ONCE: Final = 4
 """Objects that a restore fetches together."""
 ARCHIVE_TIMEOUT_S: Final = 120.0

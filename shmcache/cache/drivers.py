@@ -21,7 +21,6 @@ from ..client.core import NOT_READ, ClientCore
 from ..client.routing.exchange import Steps
 from ..client.transport.turns import end_turn
 from ..errors import (
-    CacheTimeout,
     DataError,
     OutcomeUnknown,
     ShmcacheError,
@@ -196,7 +195,7 @@ class Driver(ABC):
         """After an answer from shared memory, for which the caller may ask again at once."""
 
     async def catch_up(self) -> None:
-        """Wait until each forwarding replica that answers this client's reads has all writes of its primary."""
+        """At a forwarding replica: make this client's reads see all writes that the primary has so far."""
         if is_standalone(self.client):
             return
         deadline = self.client._deadline(None)
@@ -222,11 +221,9 @@ class Driver(ABC):
         await self._ask(lambda client: client._drive(steps))
 
     async def _catch_up(self, target: SetClient, slots: SlotMap) -> None:
-        timeout, began = self.state.timeout, time.monotonic()
-        # Near its timeout a forwarded write waits only for its own shard's log, and then for none.
-        _checked(await self._ask(lambda _: probe(target, slots, range(slots.shards), timeout)))
-        if time.monotonic() - began >= timeout:
-            raise CacheTimeout(f"this replica did not catch up with its primary within {timeout:g} s")
+        _checked(await self._ask(lambda _: probe(target, slots, range(slots.shards), self.state.timeout)))
+        if (late_writes := target.client._route.late_writes).is_pending:
+            late_writes.add_all_slots()
 
     async def open(self, key: bytes) -> None:
         """Connect to the key's set."""
@@ -475,6 +472,7 @@ class LoopDriver(Driver):
             from ..client.aio import Client
 
             client = self._local.client = Client(self.state.url, **self.state.client_options)
+            client._route.late_writes = self.state.late_writes
         return client
 
     async def result(self, returned: Any) -> Any:

@@ -96,6 +96,10 @@ def _guarded(dropped: DroppedWrites, prefix: bytes, read: _Read, key: Any, *rest
     return UNSURE if dropped.has_tags or dropped.hides(key_bytes(key, prefix)) else read(key, *rest)
 
 
+def _unsure(*_: Any) -> object:
+    return UNSURE
+
+
 def _missing(*_: Any) -> object:
     return MISSING
 
@@ -157,6 +161,8 @@ class State:
         self._checks_age = max_staleness is not None
         self.client_options: dict[str, Any] = {"timeout": self.timeout, "options": request_options(ack, max_staleness, self.timeout), **options}
         self.client = Client(url, **self.client_options)
+        self.late_writes = self.client._route.late_writes
+        """All clients of the cache share them."""
         self.outage = Outage(self.client)
         self.raises_when_down = when_down == "raise"
         self._new_codec = partial(Codec, pickle_keys.secret_keys(pickle), checks_pickles=checks_pickles)
@@ -217,17 +223,18 @@ class State:
                 method()
 
     def _expose_readers(self) -> None:
-        """While writes are dropped, each reader has a guard. Otherwise a hit pays nothing for them."""
-        exposed = None
-        # Another thread may change either of the two meanwhile.
-        while exposed != (wanted := (self._readers, self.dropped.is_pending, self._has_variable or bool(switch.blocks))):
-            readers, is_guarded, self.is_disabled = exposed = wanted
-            if self.is_disabled:
-                readers, is_guarded = (_missing,) * len(readers), False
+        """While writes are dropped or late, each reader has a guard. Otherwise a hit pays nothing for them."""
+        exposed, late = None, self.late_writes
+        # Another thread may change any of these meanwhile.
+        while exposed != (wanted := (self._readers, self.dropped.is_pending, late.is_pending, self._has_variable or bool(switch.blocks))):
+            readers, is_guarded, is_late, self.is_disabled = exposed = wanted
+            if self.is_disabled or is_late:
+                readers, is_guarded = (_missing if self.is_disabled else _unsure,) * len(readers), False
             guarded = [partial(_guarded, self.dropped, self.prefix, read) for read in readers]
             self.fetch, self.fetch_matching, self.peek, self.view, self.pin, self.receipt = guarded if is_guarded else readers
             owner = getattr(self.fetch_matching, "__self__", None)
             self.matcher = owner if isinstance(owner, Fetcher) else self.fetch_matching
+            self._is_late = is_late
 
     @property
     def is_degraded(self) -> bool:
@@ -239,6 +246,8 @@ class State:
         if client._route.layout is not None and (owners := owners_of(client)) and owners.version > self._owners_version:
             self._owners_version, self.outage.owners = owners.version, owners
             self.renewals.follow(owners)
+        if self.late_writes.is_pending != self._is_late:
+            self._expose_readers()
         attachment = client.attachment
         if attachment is not None and attachment.reader is not self._reader:
             self.codec = codec = self._new_codec(attachment.is_private)

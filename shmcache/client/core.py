@@ -40,6 +40,7 @@ from .routing import isolation
 from .routing.access import Access, find_access, settings_of
 from .routing.exchange import Deadline, Step, Steps
 from .routing.hub_route import HubRoute
+from .routing.late_writes import LateWrites
 from .routing.memory import MemoryInstance, memory_instance
 from .routing.memory_route import MemoryRoute
 from .routing.routes import AnyRoute, Attachment, LocalRoute, RouterRoute
@@ -74,6 +75,13 @@ def _after_move(route: object) -> None:
     """The native dispatchers of a client and its views still lead to the former node."""
     for client in all_clients():
         if client._route is route:
+            client._leave_reader()
+
+
+def _leave_readers(late_writes: LateWrites) -> None:
+    """A native read would not notice that it has to go to the primary."""
+    for client in all_clients():
+        if client._route.late_writes is late_writes:
             client._leave_reader()
 
 
@@ -166,6 +174,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         if memory is None and (address.instance is None or owner_of(cluster_name(address.instance)) is not None):
             # It imports all that needs ZeroMQ. A later call may be in a signal handler, or unable to open files.
             import_module(".transport.curve_link", __package__)
+        route.late_writes = LateWrites(_leave_readers)
         self._use_session(Session(route, HubRoute(route), options, db, is_pinned=address.is_direct))
         self._open_channels()
         self._number = next(_numbers)
@@ -270,7 +279,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             return NOT_READ
         if args[0] in LOCAL_SWEEPS and not route.ready:
             return NOT_READ
-        if args[0] in LOCAL and isinstance(route, LocalRoute) and route.attachment is not None:
+        if args[0] in LOCAL and isinstance(route, LocalRoute) and route.attachment is not None and not route.reads_at_primary([args]):
             self._session.check_fresh()
             try:
                 return self._finished(args, read(route.attachment, self._session.entered(args)))
@@ -414,7 +423,7 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
         """The short ways look at nothing but the data: not at how old they are."""
         self._use_dispatcher()
         route = self._route
-        if route.has_own_clock:
+        if route.has_own_clock or route.late_writes.is_pending:
             return
         if isinstance(route, LocalRoute) and route.attachment is not None and self._options.max_staleness is None and not self._decodes_itself:
             reader = DatabaseReader(route.attachment.reader, self._database) if self._database else route.attachment.reader
@@ -423,6 +432,9 @@ class ClientCore(CommandMethods, ChannelMethods, ServerMethods):
             self._reader_hget = reader.hget
             self._reader_sismember = reader.sismember
             self._reader_zscore = reader.zscore
+            if route.late_writes.is_pending:
+                # Another thread has written meanwhile.
+                self._leave_reader()
 
 
 explain_missing(ClientCore)

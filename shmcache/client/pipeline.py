@@ -153,7 +153,7 @@ class PipelineCore(CommandMethods):
         route = self._client._route
         if not names <= LOCAL or self._is_whole or counts_keys(self._client._session, names):
             return None
-        if not isinstance(route, LocalRoute) or route.attachment is None:
+        if not isinstance(route, LocalRoute) or route.attachment is None or route.reads_at_primary(commands):
             return None
         if not names.isdisjoint(LOCAL_SWEEPS) and not route.ready:
             return None

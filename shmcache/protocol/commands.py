@@ -219,6 +219,18 @@ def _plan_without_keys(spec: CommandSpec, args: Args, slots: SlotMap) -> Plan:
 # The public cursor is inner cursor * shards + shard. (0, 0) is the start, and because a shard that is done
 # leads to (next shard, 0), 0 is never an intermediate cursor: it ends the scan.
 
+PRIMARY_CURSOR: Final = 1 << 62
+"""This bit is set in the cursors of a scan that a replica forwards. They mean nothing in the replica's own index."""
+
+
+def scan_cursor(args: Args) -> int | None:
+    """None unless the command is a SCAN with a valid cursor."""
+    return read_cursor(args[1]) if args[0] == "SCAN" and len(args) > 1 else None
+
+
+def scans_primary(args: Args) -> bool:
+    return (scan_cursor(args) or 0) // PRIMARY_CURSOR == 1
+
 
 def unpack_cursor(cursor: int, shards: int) -> tuple[int, int]:
     """Public cursor -> (shard, inner cursor)."""
@@ -252,12 +264,15 @@ def cursor_number(cursor: Any) -> int:
 def _plan_cursor(args: Args, slots: SlotMap) -> Plan:
     if len(args) < 2:
         return Plan((Part(0, slots.slot_of[0], args),), _first)
-    shard, inner = unpack_cursor(cursor_number(args[1]), slots.shards)
+    cursor, mark = cursor_number(args[1]), PRIMARY_CURSOR if slots.forwarded else 0
+    # A scan may return a key twice, so one that has changed its instance can start again.
+    shard, inner = unpack_cursor(cursor & ~mark if scans_primary(args) == slots.forwarded else 0, slots.shards)
 
     def merge(results: list[Any]) -> Any:
         result = results[0]
         if isinstance(result, ResponseError):
             return result
-        return [pack_cursor(shard, int(result[0]), slots.shards), result[1]]
+        following = pack_cursor(shard, int(result[0]), slots.shards)
+        return [following and following | mark, result[1]]
 
     return Plan((Part(shard, slots.slot_of[shard], (args[0], inner, *args[2:])),), merge)

@@ -46,15 +46,12 @@ class Replaced:
     def revive(self, deadline: Deadline) -> tuple[()]:
         return ()
 
-    def arrived(self, slot: int, stamp: int) -> bool:
-        return True
-
     def fits(self, plan: int, flags: int) -> bool:
         return True
 
     def forget(self) -> None: ...
 
-    def wrote(self, *, forwarded: bool) -> None: ...
+    def wrote(self, request, *, forwarded: bool, is_late: bool) -> None: ...
 
 
 def results(*each: Any) -> tuple[int, bytes]:

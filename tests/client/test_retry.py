@@ -53,6 +53,9 @@ class Shards(Replaced):
     def replaced(self, target: Target, slot: int, flags: int = 0) -> bool:
         return False
 
+    def reads_at_primary(self, commands: Any) -> bool:
+        return False
+
     def forget(self) -> None:
         self.fetches += 1
         self.slots = self.write_slots = SlotMap.of(HALVES, 2 + self.fetches)

@@ -45,7 +45,7 @@ def test_a_set_is_not_repeated_after_a_crash():
 def test_reads_are_always_repeated(retry_writes, monkeypatch):
     options = RequestOptions(retry_writes=retry_writes)
     for command, expected in (("GET", "k"), True), (("DEL", "k"), retry_writes), (("INCR", "k"), False):
-        assert batch_request(Batch(0, 0, [command], []), options, 0, with_reads=False).repeatable is expected
+        assert batch_request(Batch(0, 0, [command], []), options, 0, is_forwarded=True).repeatable is expected
     monkeypatch.setattr(administration, "exchange", lambda route, requests, deadline: requests)
     with shmcache.connect("memory://") as client:
         for command, expected in (

@@ -80,7 +80,7 @@ class FakeWire:
 class Replica:
     """A router with a clock, a replication region and connections of its own."""
 
-    is_replica, primary_table = True, SlotTable(2)
+    is_replica, is_syncing, primary_table = True, False, SlotTable(2)
 
     def __init__(self, primary=A, *, has_sessions=True):
         self.hello = {"router": b"first", "release": RELEASE} if has_sessions else {}
@@ -126,9 +126,9 @@ class Replica:
                     result = [self.outcome for _ in ids] or {"us": self.now_us + AHEAD_US, **self.hello}
                     wire.take(control.reply(result, frames.request_id_of(header)))
 
-    def write(self, number, *, route=(b"client",), tag=0, has_deadline=True, key=b""):
+    def write(self, number, *, route=(b"client",), tag=0, has_deadline=True, key=b"", flags=0):
         deadline_us = self.now_us + 30_000 * MS if has_deadline else 0
-        header = frames.pack_header(frames.HOST_CLOCK, 0, tag, number, deadline_us)
+        header = frames.pack_header(frames.HOST_CLOCK | flags, 0, tag, number, deadline_us)
         self.outstanding += 1
         self.upstream.write([*route, header, codec.encode_commands([("INCR", "n")])], key)
 
@@ -167,6 +167,18 @@ def test_an_executed_write_is_answered_before_its_deadline_even_if_it_never_arri
     replica.run(29_900)
     assert replica.outcomes() == {1: "OK"}
     assert frames.stamp_of(replica.replies[0][1]) == 5
+
+
+def test_during_a_sync_only_the_replies_for_earlier_releases_wait():
+    replica = Replica()
+    for number, flags in enumerate((frames.MAY_BE_LATE, 0, frames.MAY_BE_LATE), 1):
+        replica.is_syncing = number > 1
+        replica.write(number, flags=flags)
+        replica.wires[0].answer(stamps=(0, 7))
+        assert [*replica.outcomes()] == [3] * (number == 3)
+    replica.run(10)
+    assert [*replica.outcomes()] == [3, 1]
+    assert all(frames.stamp_of(header) for _, header, _ in replica.replies)
 
 
 def test_a_failover_from_a_frozen_primary_sends_nothing_twice():

@@ -119,11 +119,13 @@ def split(batch: Batch, bytes_max: int) -> list[Batch]:
 
 
 def batch_request(
-    batch: Batch, options: RequestOptions, tag: int, *, with_reads: bool = True, transaction: bool = False
+    batch: Batch, options: RequestOptions, tag: int, *, is_forwarded: bool = False, transaction: bool = False
 ) -> Request:
-    """`tag`: as `Request.plan`. `with_reads`: a batch that only reads is flagged so."""
+    """`tag`: as `Request.plan`. `is_forwarded`: it is for the primary, even if it only reads."""
     commands = batch.commands
-    flags = request_flags(commands, only_reads=with_reads and {one[0] for one in commands} <= READ_ONLY)
+    flags = request_flags(commands, only_reads=not is_forwarded and {one[0] for one in commands} <= READ_ONLY)
+    if is_forwarded:
+        flags |= frames.MAY_BE_LATE
     if transaction:
         # A map after a command's arguments tells the worker the user or the database.
         is_scripted = any(type(one[-1]) is dict or one[0] in _SCRIPTED_IN_TRANSACTIONS for one in commands)

@@ -31,8 +31,9 @@ def _command_steps(session: Session, deadline: Deadline, args: Args) -> Steps:
         return (yield from all_keys_steps(route, args[0], session.database, deadline, options))
     if args[0] in LOCAL and isinstance(route, LocalRoute):
         yield from route.prepare(deadline)
-        session.check_fresh()
-        return (yield from read_steps(route, args, deadline, options))
+        if not route.reads_at_primary([args]):
+            session.check_fresh()
+            return (yield from read_steps(route, args, deadline, options))
     if options.read_from_replicas and args[0] in READ_ONLY and isinstance(route, RouterRoute):
         # Imported here, so that other clients do not pay for it.
         from .replica_reads import spread_steps
@@ -53,7 +54,8 @@ def own_batch_steps(
     route, names = session.route, {command[0] for command in commands}
     if counts_keys(session, names) and not is_transaction:
         return _counting_steps(session, commands, deadline)
-    if names <= LOCAL and not is_transaction and isinstance(route, LocalRoute):
+    is_local = names <= LOCAL and not is_transaction
+    if is_local and isinstance(route, LocalRoute) and not route.reads_at_primary(commands):
         session.check_fresh()
         return reads_steps(route, commands, deadline, session.options)
     return planner_of(session, deadline, is_transaction).steps(commands)

@@ -14,6 +14,7 @@ from ...protocol.commands import (
     keys_in,
     pack_cursor,
     scan_rest,
+    scans_primary,
     slots_of_keys,
     unpack_cursor,
 )
@@ -46,6 +47,8 @@ def _scan(attachment: Attachment, args: Args) -> Any:
     options = {(name.decode("latin-1") if type(name) is bytes else str(name)).upper(): value for name, value in zip(args[2::2], args[3::2], strict=False)}
     if len(args) % 2 or not options.keys() <= {"MATCH", "COUNT", "TYPE"}:
         raise Busy("the owner knows what is wrong with it")
+    if scans_primary(args):
+        raise Busy("the scan has begun at the primary")
     match, kind = options.get("MATCH"), options.get("TYPE")
     count = integer(options.get("COUNT", 10))
     if count is None:

@@ -22,7 +22,7 @@ from ...errors import (
     WrongSet,
 )
 from ...limits import CLIENT_POLL_MS, FSYNC_POLL_MS, REPLICAS_MAX, WAIT_MARGIN_MS
-from ...protocol.commands import READ_ONLY, SINGLE_KEY, Args, SlotMap, slot_of_key
+from ...protocol.commands import READ_ONLY, SINGLE_KEY, Args, SlotMap, scans_primary, slot_of_key
 from ...protocol.wire import frames
 from ...protocol.wire.codec import encode_commands, encode_control, encode_options
 from ..routing.exchange import Deadline, Receive, Request, Step, Steps, batch_bytes, exchange, pause, sole
@@ -60,7 +60,11 @@ class ShardPlanner:
         return run_steps(self, commands, sent, self.options.retry_writes)
 
     def choose_slots(self, commands: Sequence[Args]) -> SlotMap:
-        self.writes = self.go_with_writes(commands)
+        self.writes = (
+            self.go_with_writes(commands)
+            or self.route.reads_at_primary(commands)
+            or any(map(scans_primary, commands))
+        )
         self.slots = self.route.write_slots if self.writes else self.route.slots
         return self.slots
 
@@ -69,7 +73,7 @@ class ShardPlanner:
 
     def request(self, batch: Batch) -> Request:
         # Reads that were divided by the primary's slots go there, too.
-        return batch_request(batch, self.options, self.slots.tag, with_reads=not self.slots.forwarded)
+        return batch_request(batch, self.options, self.slots.tag, is_forwarded=self.slots.forwarded)
 
     def plan(self, units: list[Any], at_first: bool) -> Planning:
         yield from self.route.prepare(self.deadline)
@@ -179,7 +183,7 @@ class CommandPlanner(ShardPlanner):
     def request(self, batch: Batch) -> Request:
         """The frame of a command with one key names the key's slot, so it fits every slot map."""
         tag = 0 if batch.commands[0][0] in SINGLE_KEY else self.slots.tag
-        return batch_request(batch, self.options, tag, with_reads=not self.slots.forwarded)
+        return batch_request(batch, self.options, tag, is_forwarded=self.slots.forwarded)
 
     def plan(self, units: list[Any], at_first: bool) -> Planning:
         if at_first or units[0][0] not in SINGLE_KEY or len(units[0]) < 2:
@@ -211,7 +215,8 @@ class _Wait(CommandPlanner):
             # Control calls are not forwarded, so a batch asks for the acknowledgements. Its reply says only
             # that there were enough, so the result is at most `replicas`.
             replicas = min(max(0, replicas), REPLICAS_MAX)
-            flags, options = frames.OPTIONS, {"ack": replicas, "ack_timeout_ms": timeout_ms}
+            flags = frames.OPTIONS | frames.MAY_BE_LATE
+            options = {"ack": replicas, "ack_timeout_ms": timeout_ms}
             payload = encode_options(options) + encode_commands([("PING",)])
         else:
             flags, self.writes = frames.CONTROL, False

@@ -26,8 +26,8 @@ class TransactionPlanner(ShardPlanner):
         return results * len(commands) if type(results[0]) is Wider else list(only_result(results))
 
     def request(self, batch: Batch) -> Request:
-        with_reads = not self.slots.forwarded
-        return batch_request(batch, self.options, self.slots.tag, with_reads=with_reads, transaction=True)
+        slots = self.slots
+        return batch_request(batch, self.options, slots.tag, is_forwarded=slots.forwarded, transaction=True)
 
     def plan(self, units: list[Any], at_first: bool) -> Planning:
         yield from self.route.prepare(self.deadline)

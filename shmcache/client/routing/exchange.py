@@ -29,7 +29,6 @@ from ...errors import (
     WrongSet,
 )
 from ...limits import (
-    ARRIVAL_POLL_MS,
     CLIENT_OVERDUE_MS,
     CLIENT_PARKED_POLL_MS,
     CLIENT_POLL_MS,
@@ -47,7 +46,6 @@ from ...protocol.wire.codec import (
     encode_commands,
     encode_control,
     encode_error,
-    encode_options,
 )
 from ...protocol.wire.plans import with_epoch
 from .endpoints import FORGOTTEN, LOST, REFUSED
@@ -152,17 +150,17 @@ class Route(Protocol):
     def revive(self, deadline: "Deadline") -> Iterable[Step]:
         """A request could not be sent: start the server if it is gone and this client may. Raises StartFailed."""
 
-    def arrived(self, slot: int, stamp: int) -> bool:
-        """Whether reads here see the write with this stamp."""
-
     def forget(self) -> None:
         """A server said MOVED: look again."""
 
     def fits(self, plan: int, flags: int) -> bool:
         """False if it is known here that a request with this plan tag was split by an outdated slot map."""
 
-    def wrote(self, *, forwarded: bool) -> None:
-        """A write was answered: by the instance itself, or by the primary that it forwards to."""
+    def wrote(self, request: "Request", *, forwarded: bool, is_late: bool) -> None:
+        """A write was answered: by the instance itself, or by the primary that it forwards to.
+
+        `is_late`: the instance that has forwarded it does not have it yet.
+        """
 
 
 @runtime_checkable
@@ -194,10 +192,6 @@ class Request:
     refusal: ShmcacheError | None = None
     may_have_happened: bool = False
     """It writes, and was sent before without an answer: a refusal now does not say that nothing was executed."""
-    stamp: int = 0
-    """Of the shard after the request, as the reply says."""
-    forwarded: bool = False
-    """It was executed at the primary of the instance that was asked."""
     outcome: bytes | ShmcacheError | None = None
     """The reply's payload, or why there is none."""
     plan: int = 0
@@ -396,7 +390,6 @@ def exchange(
     finally:
         if search is not None:
             search.close()
-    yield from _see_own_writes(route, requests, deadline)
 
 
 def _watch_nodes(route: Route, search: Probes, idle: list[Request], waiting: dict[int, Request]) -> Generator[Step, Any, float]:
@@ -422,22 +415,6 @@ def _abandon(route: Route, error: ShmcacheError, waiting: dict[int, Request], id
     for request in idle:
         request.outcome = error
     idle.clear()
-
-
-def _see_own_writes(route: Route, requests: Sequence[Request], deadline: Deadline) -> Generator[Step, Any, None]:
-    """Wait until what was written elsewhere (a replica that forwards) can be read here, or the time is over."""
-    probes = []
-    for request in requests:
-        if not request.may_write or not request.stamp:
-            continue
-        if request.forwarded and not route.sees_workers:
-            # Nothing to look at from another host: a batch without commands is refused until the write is there.
-            payload = encode_options({"after_stamp": request.stamp}) + encode_commands([])
-            probes.append(Request(request.shard, request.slot, frames.READ_ONLY | frames.OPTIONS, payload))
-        while not route.arrived(request.slot, request.stamp) and _clock() < deadline.at:
-            yield Receive(min(deadline.at, _clock() + ARRIVAL_POLL_MS / 1000))
-    if probes:
-        yield from exchange(route, probes, deadline)
 
 
 def _send_all(
@@ -515,10 +492,9 @@ def _take(
             request.refusal = refusal
             route.forget()
             return _postpone(request, idle)
-    request.stamp = frames.stamp_of(reply.header)
-    request.forwarded = bool(reply.header[1] & frames.FORWARDED)
     if request.may_write:
-        route.wrote(forwarded=request.forwarded)
+        forwarded = bool(reply.header[1] & frames.FORWARDED)
+        route.wrote(request, forwarded=forwarded, is_late=forwarded and frames.stamp_of(reply.header) != 0)
     request.outcome = reply.payload
 
 

@@ -10,7 +10,7 @@ from ...protocol.shm.directory import DirectorySnapshot, Trait
 from ...protocol.wire.channels import seen_from
 from ...protocol.wire.streams import stream_path
 from .endpoints import DATA, MEMORY_HUB, UNIX, marked
-from .exchange import Deadline, Probes, Step, Target, calling, exchange, sole
+from .exchange import Deadline, Probes, Request, Step, Target, calling, exchange, sole
 from .routes import AnyRoute, LocalRoute, RouterRoute
 
 
@@ -64,10 +64,6 @@ class HubRoute:
         self._remote = control, messages
         return router._replace(endpoint=control)
 
-    def arrived(self, slot: int, stamp: int) -> bool:
-        """Messages have no stamps."""
-        return True
-
     def target(self, slot: int, flags: int = 0) -> Target | None:
         if self._route.memory is not None:
             return Target(MEMORY_HUB, (1, 1))
@@ -95,7 +91,7 @@ class HubRoute:
     def fits(self, plan: int, flags: int) -> bool:
         return True
 
-    def wrote(self, *, forwarded: bool) -> None:
+    def wrote(self, request: Request, *, forwarded: bool, is_late: bool) -> None:
         """Hubs have ways of their own to each other."""
 
     def forget(self) -> None:

@@ -16,11 +16,12 @@ from ...errors import (
     Unavailable,
 )
 from ...limits import (
+    LATE_WRITES_AGE_S,
     MESSAGE_BYTES_MAX,
     START_WAIT_S_MAX,
 )
 from ...protocol.attach import open_reader
-from ...protocol.commands import SlotMap
+from ...protocol.commands import Args, SlotMap
 from ...protocol.releases import check_instance
 from ...protocol.shm.directory import Directory, DirectorySnapshot, ShardRecord, Trait
 from ...protocol.shm.names import cluster_name, directory_name
@@ -45,12 +46,14 @@ from .exchange import (
     CLOSED,
     Deadline,
     Receive,
+    Request,
     Step,
     Target,
     most_of,
     pause,
 )
 from .ignored_options import warn_of_ignored_options
+from .late_writes import LateWrites
 from .launcher import Launcher
 from .policy import retry_delay
 
@@ -150,6 +153,7 @@ class LocalRoute:
         self._forward_slots: SlotMap | None = None
         self.layout: Layout | None = None
         """For a client of a node whose cluster has several sets."""
+        self.late_writes = LateWrites()
         self._instance = instance
         self._decode = decode
 
@@ -439,19 +443,19 @@ class LocalRoute:
             *([] if region is None else region.guards(Word.IS_REPLICA, Word.FORWARD_WRITES)),
         ]
 
-    def arrived(self, slot: int, stamp: int) -> bool:
-        """Whether a write of the primary, which this instance forwards to, is here already. True where
-        nothing is forwarded.
-        """
-        attachment = self.attachment
-        if attachment is None or not self._forwards(attachment):
+    def reads_at_primary(self, commands: Iterable[Args]) -> bool:
+        """Whether these reads go where writes go, because of `late_writes`."""
+        if not self.late_writes.is_pending or (attachment := self.attachment) is None:
+            return False
+        if not self._forwards(attachment):
+            self.late_writes.note_arrival(time.monotonic())
             return True
-        region = self._replication_region()
-        assert region is not None
-        return region.has_arrived(slot, stamp)
+        # Once the replica is current again, any forwarded read shows that the writes have arrived.
+        return self.late_writes.concern(commands, in_all_slots=(self.replica_age() or 0) < LATE_WRITES_AGE_S)
 
     def forget(self) -> None:
         """The directory tells by itself when it has changed."""
 
-    def wrote(self, *, forwarded: bool) -> None:
-        """So does the replication region."""
+    def wrote(self, request: Request, *, forwarded: bool, is_late: bool) -> None:
+        if forwarded:
+            self.late_writes.note_reply(request.commands, request.sent_at, is_late=is_late)

@@ -18,7 +18,7 @@ from ...limits import (
     CLIENT_TOPOLOGY_CALLS_MAX,
     MESSAGE_BYTES_MAX,
 )
-from ...protocol.commands import SlotMap
+from ...protocol.commands import Args, SlotMap
 from ...protocol.connections.host_addresses import hosts_of, prefetch
 from ...protocol.wire.codec import decode_results
 from ...protocol.wire.topology import (
@@ -28,8 +28,21 @@ from ...protocol.wire.topology import (
     read_write_slots,
 )
 from .endpoints import DATA, marked
-from .exchange import CLOSED, POLL_S, Deadline, Probes, Receive, Step, Target, calling, exchange, most_of
+from .exchange import (
+    CLOSED,
+    POLL_S,
+    Deadline,
+    Probes,
+    Receive,
+    Request,
+    Step,
+    Target,
+    calling,
+    exchange,
+    most_of,
+)
 from .explanation import explanation
+from .late_writes import LateWrites
 from .policy import refusal_error
 
 if TYPE_CHECKING:
@@ -67,6 +80,7 @@ class RouterRoute:
         self._target: Target | None = Target(endpoint, (0, 0))
         self.known: SlotMap | None = None
         self._write_slots: SlotMap | None = None
+        self.late_writes = LateWrites()
         self._stale = False
         """What is known may not be true any more."""
         self._is_direct, self.only_loopback, self._changed = is_direct, only_loopback, changed
@@ -224,9 +238,9 @@ class RouterRoute:
         """The router checks it."""
         return True
 
-    def arrived(self, slot: int, stamp: int) -> bool:
-        """Asked of the replica, if a reply says that the write was forwarded."""
-        return True
+    def reads_at_primary(self, commands: Iterable[Args]) -> bool:
+        """As in `LocalRoute`."""
+        return self.forwards and self.late_writes.concern(commands)
 
     def forget(self) -> None:
         """The router goes by the slot, so this is a needless split at worst; but for writes that are
@@ -234,7 +248,8 @@ class RouterRoute:
         """
         self._stale = True
 
-    def wrote(self, *, forwarded: bool) -> None:
+    def wrote(self, request: Request, *, forwarded: bool, is_late: bool) -> None:
+        self.late_writes.note_reply(request.commands, request.sent_at, is_late=is_late)
         if forwarded != (self._write_slots is not None):
             # The role of the instance is another one than when it was asked.
             self._stale = True

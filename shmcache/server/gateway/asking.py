@@ -50,16 +50,13 @@ class _ProcessRoute:
     def revive(self, deadline: Deadline) -> tuple[()]:
         return ()
 
-    def arrived(self, slot: int, stamp: int) -> bool:
-        return True
-
     def forget(self) -> None:
         """There is nowhere else to look."""
 
     def fits(self, plan: int, flags: int) -> bool:
         return True
 
-    def wrote(self, *, forwarded: bool) -> None:
+    def wrote(self, request: Request, *, forwarded: bool, is_late: bool) -> None:
         """Control calls write nothing."""
 
 

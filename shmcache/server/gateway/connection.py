@@ -88,6 +88,7 @@ class Connection:
         self.is_authenticated = self.is_monitor = self.no_evict = self.no_touch = False
         self.reads_stale = False
         """It has sent READONLY to a cluster node."""
+        self._has_late_writes = False
         self.tracking: Tracking | None = None
         self.tokens: dict[tuple[bytes, int], None] = {}
         """Keys and tokens of its leases, the oldest first."""
@@ -130,6 +131,14 @@ class Connection:
         guard = self.gateway.guard
         session = self.resp == 3, self.is_monitor, guard.needs_login(self), guard.rights(self)
         self.gateway.port.set_session(self.id, *session)
+
+    def note_late_writes(self, began_at: float) -> None:
+        """Before the reply to what began then. While a write of this client may be late, Python gets its reads."""
+        late = self.gateway.route.late_writes
+        has_any = late.is_pending and (self._has_late_writes or late.latest_at >= began_at)
+        if has_any != self._has_late_writes:
+            self._has_late_writes = has_any
+            self.gateway.port.set_late_writes(self.id, has_any)
 
     def close_when_idle(self) -> None:
         """Close it once all that has arrived is answered, but not within a request or a transaction."""

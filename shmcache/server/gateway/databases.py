@@ -24,7 +24,7 @@ def number_of(text: bytes, complaint: str = "value is not an integer or out of r
 
 async def scan(gateway: Any, args: Args) -> list[Any]:
     """The result of SCAN, from shared memory if possible. It continues into the next shards until it has used its COUNT."""
-    if (attachment := gateway.attachment()) is not None:
+    if (attachment := gateway.attachment()) is not None and not gateway.route.reads_at_primary([args]):
         with contextlib.suppress(EngineError):
             result: list[Any] = read(attachment, args)
             return result

@@ -209,7 +209,7 @@ class Gateway:
         """The result of a command from shared memory; None if the workers must be asked. Raises ShmcacheError."""
         begun, attachment = time.perf_counter_ns(), self.attachment()
         try:
-            result = None if attachment is None else read(attachment, args)
+            result = None if attachment is None or self.route.reads_at_primary([args]) else read(attachment, args)
         except EngineError as error:
             self.attachment(regions_gone=isinstance(error, Retired))
             return None
@@ -337,11 +337,16 @@ class Gateway:
             client.task = self.start(self._answer(client, name, fields[1:]))
 
     async def _answer(self, client: Connection, name: str, fields: list[Any]) -> None:
+        began_at = time.monotonic()
         try:
             if name == "units":
-                return self.port.finish(client.id, await units.execute(client, fields[0]))
+                outcomes = await units.execute(client, fields[0])
+                client.note_late_writes(began_at)
+                return self.port.finish(client.id, outcomes)
             client.database, args, client.queued, client.is_in_exec, client.slot = fields
-            self.port.answer(client.id, await _QUESTIONS[name](client, args))
+            answer = await _QUESTIONS[name](client, args)
+            client.note_late_writes(began_at)
+            self.port.answer(client.id, answer)
         except Exception:
             self.log.exception("a command failed", client=client.peer)
             reply = client.encode(CommandFailed("ERR", "internal error; see the server's log"))

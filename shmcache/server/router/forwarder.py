@@ -1,7 +1,8 @@
 """Writes that a replica's router forwards to the primary: what is sent, held back and given up. No I/O.
 
 No request is ever sent twice from here. A reply is held until this replica has applied all that the primary
-had logged when it replied, so the client reads its own write in whichever shards it took place.
+had logged when it replied, so the client reads its own write in whichever shards it took place. During a sync
+that could take minutes, so a client that can read from the primary instead gets its reply at once.
 """
 
 from collections import deque
@@ -36,6 +37,9 @@ class Replica(Protocol):
     def primary_table(self) -> SlotTable:
         """Without shards until the relay's handshake."""
 
+    @property
+    def is_syncing(self) -> bool: ...
+
     def has_applied(self, stamps: Sequence[int]) -> bool: ...
 
 
@@ -46,6 +50,7 @@ class _Held(NamedTuple):
     stamps: tuple[int, ...]
     slot: int
     until_us: int
+    may_be_late: bool
 
 
 class Forwarder:
@@ -144,10 +149,10 @@ class Forwarder:
         elif self.primary is not None and 0 < self.primary.failover_us < now - self._opened_us:
             self._open()
         self.release()
-        if self._held and any(held.until_us <= now for held in self._held):
-            waiting, self._held = self._held, deque()
+        if self._held:
+            waiting, self._held, is_syncing = self._held, deque(), self._replica.is_syncing
             for held in waiting:
-                if held.until_us <= now:
+                if held.until_us <= now or (held.may_be_late and is_syncing):
                     self._release_early(held)
                 else:
                     self._held.append(held)
@@ -172,6 +177,8 @@ class Forwarder:
 
     def _take(self, writes: UpstreamWrites, sent: Sent, reply: Sequence[bytes]) -> None:
         (*hops, header, payload), route, request = reply, sent.route, sent.header
+        # The upstream of a chained replica may be in a sync itself.
+        is_late_upstream = header[1] & frames.FORWARDED and frames.stamp_of(header)
         header = frames.as_forwarded(frames.renumbered(header, request.request_id))
         if header[1] & frames.ERROR and not route[0].startswith(SESSION_PREFIX):
             if getattr(codec.decode_error(payload), "code", "") == FORGOTTEN:
@@ -182,10 +189,13 @@ class Forwarder:
         if not hops or not (stamps := envelopes.read_reply(hops[-1])):
             # An error has no stamps.
             return self._answer(route, request.request_id, [header, payload])
-        held = _Held(route, header, payload, stamps, request.slot, _hold_until(request, self._clock()))
+        until_us, may_be_late = _hold_until(request, self._clock()), bool(request.flags & frames.MAY_BE_LATE)
+        held = _Held(route, header, payload, stamps, request.slot, until_us, may_be_late)
         self._held_bytes += len(payload)
         if writes is not self._current:
             return self._release(held._replace(stamps=()))
+        if may_be_late and (self._replica.is_syncing or is_late_upstream):
+            return self._release_early(held)
         self._held.append(held)
         self.release()
         while self._held_bytes > ROUTER_BACKLOG_BYTES_MAX and len(self._held) > 1:
@@ -201,9 +211,9 @@ class Forwarder:
             self._release(self._held.popleft()._replace(stamps=()))
 
     def _release_early(self, held: _Held) -> None:
-        """The client waits for the rest of its time by itself, but only for the shard that it asked."""
+        """The stamp tells the client that its write is late. A client of an earlier release waits for it."""
         table = self._replica.primary_table._replace(shards=len(held.stamps))
-        self._release(held, held.stamps[table.shard_of(held.slot)])
+        self._release(held, max(held.may_be_late, held.stamps[table.shard_of(held.slot)]))
 
     def _release(self, held: _Held, stamp: int = 0) -> None:
         route, request_id = held.route, frames.request_id_of(held.header)

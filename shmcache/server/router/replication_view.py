@@ -70,6 +70,10 @@ class ReplicationView:
         return self._word(Word.IS_REPLICA) != 0
 
     @property
+    def is_syncing(self) -> bool:
+        return self._word(Word.FULL_SYNCS) % 2 == 1
+
+    @property
     def epoch_fields(self) -> dict[str, int]:
         """For the reply to `clock`."""
         self.open()

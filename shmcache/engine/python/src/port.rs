@@ -406,6 +406,10 @@ impl PyPort {
         self.change(py, id, |connection, _| connection.reads_stale = reads_stale);
     }
 
+    fn set_late_writes(&self, py: Python, id: u64, has_any: bool) {
+        self.change(py, id, |connection, _| connection.has_late_writes = has_any);
+    }
+
     fn reset(&self, py: Python, id: u64) {
         self.change(py, id, Connection::reset);
     }

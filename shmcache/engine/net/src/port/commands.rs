@@ -246,7 +246,7 @@ impl Connection {
             return self.add_command(cx, row, Some(spec), args, Kind::Blocking);
         }
         // A log record may be visible before its value, so a tracked read asks the worker, which sees both.
-        if !is_local(spec) || self.tracks_reads() {
+        if !is_local(spec) || self.tracks_reads() || self.may_need_primary(cx) {
             timer.stop(cx);
             return self.add_command(cx, row, Some(spec), args, Kind::Command);
         }

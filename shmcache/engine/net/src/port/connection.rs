@@ -124,6 +124,8 @@ pub struct Connection {
     pub is_sentinel: bool,
     /// It has sent READONLY.
     pub reads_stale: bool,
+    /// This replica may lack writes that it has forwarded for the connection (`late_writes.py`).
+    pub has_late_writes: bool,
     /// With `--resp-cluster`: those of the command that is being begun.
     pub(super) slots: Slots,
     /// CLIENT REPLY OFF and SKIP.
@@ -212,6 +214,7 @@ impl Connection {
             is_monitor: false,
             is_sentinel: false,
             reads_stale: false,
+            has_late_writes: false,
             slots: Slots::None,
             is_muted: false,
             skips_reply: false,

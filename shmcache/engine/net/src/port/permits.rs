@@ -106,7 +106,7 @@ impl Connection {
         terms.grant = match () {
             _ if !self.is_idle() || !self.input.rest().is_empty() || self.closing != Closing::No => Grant::Busy,
             _ if self.needs_login || !self.reads_all => Grant::Denied,
-            _ if self.is_special() => Grant::Special,
+            _ if self.is_special() || self.may_need_primary(cx) => Grant::Special,
             _ => Grant::Granted,
         };
         if traffic != terms.traffic || terms.until_us == 0 {

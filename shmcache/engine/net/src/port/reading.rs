@@ -89,6 +89,12 @@ impl Context {
 }
 
 impl Connection {
+    /// Whether Python has to decide between this replica and its primary for each read.
+    #[inline]
+    pub(super) fn may_need_primary(&self, cx: &Context) -> bool {
+        self.has_late_writes && !cx.is_direct()
+    }
+
     #[inline]
     pub(super) fn begin_read(
         &mut self,
