@@ -97,11 +97,12 @@ class Connect(NamedTuple):
 
 
 class Subscribe(NamedTuple):
-    """To a peer's logs, always over a new connection."""
+    """To a peer's published messages that begin with one of these prefixes, and to no others."""
 
     peer: Peer
-    endpoint: str
-    shards: int
+    prefixes: frozenset[bytes]
+    endpoint: str = ""
+    """If given, a new connection is made."""
 
 
 class Disconnect(NamedTuple):

@@ -37,11 +37,6 @@ Fields = tuple[int, int, int, int, int, int, int, int, int, bytes]
 """Those of a `Frame`, without its name: to give it one costs more than to pack it."""
 
 
-def topic(shard: int) -> bytes:
-    """What to subscribe to for one shard's log."""
-    return b"log/%d\0" % shard
-
-
 class Encoder:
     """Packs frames; compresses them if asked to. Not thread-safe."""
 

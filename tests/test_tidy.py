@@ -36,7 +36,7 @@ LAYERS = (
 """A module imports from its own part of the package and from lower layers."""
 CONFIG = {"option_values"}
 """It belongs to `config`, but lies beside it: processes that only parse a size must not build all option models."""
-COMPAT = {("compat", "__init__"): ("protocol",), ("compat", "clients"): ("server", "worker", "clients")}
+COMPAT = {("compat", "__init__"): ("protocol",), ("compat", "previous"): ("protocol", "previous"), ("compat", "clients"): ("server", "worker", "clients")}
 """Where these modules stand among the layers."""
 PROCESSES = {"supervisor", "worker", "router", "relay", "keeper", "hub", "metrics", "gateway", "agent"}
 ENTRIES = {"__init__", "__main__", "child", "successor", "prefork", "layouts"}

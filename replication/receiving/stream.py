@@ -1,9 +1,11 @@
 """A link while it follows: it applies the published logs, fetches their gaps, and acknowledges."""
 
 from dataclasses import replace
+from itertools import chain, starmap
 
 from shmcache import limits
-from shmcache._engine import EngineError, pack_acks
+from shmcache._engine import EngineError, log_subscriptions, pack_acks
+from shmcache.compat.previous import flags_heartbeats
 from shmcache.errors import ProtocolError
 
 from .. import frames
@@ -45,11 +47,14 @@ class Stream:
         self._acks_due = set(known)
         """Shards of which more is applied than the upstream knows."""
         self.last_error = ""
-        self._subscribe()
+        self._subscribed: list[bool] = []
+        """By shard: whether its records are subscribed to."""
+        self._has_resubscribed = False
         fields = {"upstream_name": welcome.instance, "epoch": welcome.epoch, "copying": [*syncs]}
         node.context.log.info("following", upstream=remote.address, **fields)
         if syncs:
             self.sync.begin(syncs, "handshake")
+        self._subscribe(reconnects=True)
         state.receive_from(remote.address, self.positions)
 
     @property
@@ -80,6 +85,7 @@ class Stream:
         if has_news and self.sync.copies:
             for number in self.sync.advance():
                 self._note_applied(number)
+            self._subscribe()
             self.confirm(now)
         if has_news or now >= self._calm_until:
             self._check_silence(now)
@@ -108,9 +114,16 @@ class Stream:
         self._fetches.excuse(seconds)
         self.sync.puller.excuse(seconds)
 
-    def _subscribe(self) -> None:
-        self._has_resubscribed = True
-        self._context.emit(Subscribe(self.remote.peer, self.remote.log_endpoint, len(self.shards)))
+    def _subscribe(self, *, reconnects: bool = False) -> None:
+        """Slices bring the log with them, so only heartbeats are needed of a shard that is being copied."""
+        wanted = [shard.phase in ("following", "sweeping") for shard in self.shards]
+        if not flags_heartbeats(self.welcome.release):
+            wanted = [True] * len(wanted)
+        if reconnects or wanted != self._subscribed:
+            self._subscribed, self._has_resubscribed = wanted, reconnects or self._has_resubscribed
+            prefixes = frozenset(chain.from_iterable(starmap(log_subscriptions, enumerate(wanted))))
+            endpoint = self.remote.log_endpoint if reconnects else ""
+            self._context.emit(Subscribe(self.remote.peer, prefixes, endpoint))
 
     def _check_silence(self, now: float) -> None:
         silent_ms, address = (now - self.heard_at) * 1000, self.remote.address
@@ -120,7 +133,7 @@ class Stream:
             raise LinkError(f"no message from {address} for {timeout_ms} ms")
         if silent_ms > limits.LOG_SILENCE_MS_MAX and not self._has_resubscribed:
             # A corrupt length leaves a connection waiting for bytes for ever.
-            self._subscribe()
+            self._subscribe(reconnects=True)
         is_overdue = self._fetches.are_overdue(now)
         if (is_overdue and not self._fetches.give_up()) or not self.sync.puller.review(now):
             raise LinkError(f"the relay of {address} does not answer")
@@ -227,7 +240,7 @@ class Stream:
                 if together is not None:
                     together.close(ends, [one.follower.position for one in self.shards])
         if shard.phase in ("marking", "copying") or (applier.is_held and applier.is_full):
-            # Slices bring the log with them. What a held applier has no room for is fetched later.
+            # Its subscription may not have ended yet. What a held applier has no room for is fetched later.
             follower.head = max(follower.head, end)
             return
         if records and not is_fetched and self._lacks_room(number):

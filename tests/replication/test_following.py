@@ -96,7 +96,7 @@ def test_a_frame_survives_the_wire(compress: bool):
 
 def test_a_damaged_header_is_refused():
     message = frames.Encoder(False).encode(frame(1, 2))
-    start = len(frames.topic(0))
+    start = len(b"log/0\0")
     for at in range(start, len(message) - len(frame(1, 2).records)):
         damaged = bytearray(message)
         damaged[at] ^= 1

@@ -5,7 +5,9 @@ import uuid
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.directory import SHARDS_MAX
 from shmcache.protocol.shm.replication import ReplicationRegion, Word
-from tests.replication.links import Following
+from shmcache.replication.effects import Subscribe
+from shmcache.replication.frames import Encoder, Frame
+from tests.replication.links import EPOCH, HISTORY, Following
 from tests.support.instance import remove_objects
 
 
@@ -47,3 +49,17 @@ def test_another_upstream_begins_without_stamps() -> None:
     finally:
         region.close()
         remove_objects(name)
+
+
+def test_a_shards_records_are_subscribed_to_when_its_copy_ends() -> None:
+    """Until then the slices bring them, and published ones would cross the link only to be discarded."""
+
+    def arriving():
+        prefixes = tuple([one for one in following.context.effects if isinstance(one, Subscribe)][-1].prefixes)
+        frames = (Frame(shard, EPOCH, HISTORY, 640, 640 + size, 0, 0, 1, 1, bytes(size)) for shard in (0, 1) for size in (0, 64))
+        return [Encoder(False).encode(frame).startswith(prefixes) for frame in frames]
+
+    following = Following({1: 640})
+    assert arriving() == [True, False, True, True]
+    following.slice(1_000, done=True)
+    assert arriving() == [True] * 4

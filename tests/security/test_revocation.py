@@ -22,7 +22,6 @@ from shmcache.errors import NotAuthorized, OutcomeUnknown, ShmcacheError
 from shmcache.limits import ROUTER_UNREAD_BYTES
 from shmcache.protocol.connections import curve
 from shmcache.protocol.wire import control, frames
-from shmcache.replication.frames import topic
 from tests.replication.pairs import primary, replica, status, wait_caught_up
 from tests.support.etcd import etcd_cluster
 from tests.support.instance import WaitTimeout, running_instance, wait_until
@@ -265,7 +264,7 @@ def call_to_the_relay(site, who):
 def published_log(site, who):
     endpoint = Wire(site.socket(who, site.server.tcp)).control("replication")["log"]
     socket, local = site.socket(who, endpoint, zmq.SUB), site.local()
-    socket.subscribe(topic(0))
+    socket.subscribe(b"log/0\0")
 
     def hears(text):
         local.set("logged", text)

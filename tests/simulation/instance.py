@@ -49,7 +49,7 @@ class Instance:
         ) = 0
         self.relay, self.effects_left, self.awaits_change, self.stored = None, 0, False, None
         self.is_rung = self.is_tick_due = False
-        self.inbox, self.connections, self.callers, self.subscribers = deque(), {}, {}, []
+        self.inbox, self.connections, self.callers, self.subscribers = deque(), {}, {}, {}
         self.debug = self.info = self.warning = self.error = self.log
         self.boot(replica_of)
 
@@ -130,7 +130,8 @@ class Instance:
             self.owners[shard] = _engine.Owner.attach(*fds)
         self.owner(shard).configure(hash_compact_entries=2)
         settings = {"instance": self.snapshot.instance, "ack": "0", "in_cluster": False, "min_replicas": 0}
-        worker = Replicating(self.owners[shard], SimpleNamespace(shard=shard, **settings), NO_DOORS, self)
+        settings |= {"shard": shard, "gid": -1, "create": False}
+        worker = Replicating(self.owners[shard], SimpleNamespace(**settings), NO_DOORS, self)
         self.workers[shard], self.queues[shard] = worker, None
         record = replace(record, state="serving", endpoints=("",), generation=record.generation + 1)
         records = tuple(record if one.shard == shard else one for one in self.snapshot.shards)
@@ -272,8 +273,9 @@ class Instance:
         self.callers[connection.route[0]] = connection
         self.step(events.Acknowledged(connection.route, data))
 
-    def on_subscription(self, connection):
-        self.subscribers = [one for one in self.subscribers if one.is_open] + [connection]
+    def on_subscription(self, connection, prefixes):
+        self.subscribers = {one: own for one, own in self.subscribers.items() if one.is_open}
+        self.subscribers[connection] = tuple(prefixes)
 
     def on_message(self, peer, message):
         if isinstance(message, bytes):
@@ -310,8 +312,10 @@ class Instance:
         effects.Store(identity, *others).write(self.region)
 
     def do_publish(self, message):
-        for connection in self.subscribers:
-            connection.to_client(message, keeps_order=self.world.random.random() < 0.9)
+        for connection, prefixes in self.subscribers.items():
+            keeps_order = self.world.random.random() < 0.9
+            if message.startswith(prefixes):
+                connection.to_client(message, keeps_order=keeps_order)
 
     def do_acknowledge(self, peer, data):
         self.connection(peer, "relay").to_server(Instance.on_acknowledgement, data)
@@ -319,9 +323,10 @@ class Instance:
     def do_connect(self, peer, _endpoint):
         self.close(peer, lambda lane: lane in ("router", "relay"))
 
-    def do_subscribe(self, peer, _endpoint, _shards):
-        self.close(peer, lambda lane: lane == "log")
-        self.connection(peer, "log").to_server(Instance.on_subscription)
+    def do_subscribe(self, peer, prefixes, endpoint):
+        if endpoint:
+            self.close(peer, lambda lane: lane == "log")
+        self.connection(peer, "log").to_server(Instance.on_subscription, prefixes)
 
     def do_disconnect(self, peer, only_slices):
         self.close(peer, lambda lane: isinstance(lane, int) or not only_slices)

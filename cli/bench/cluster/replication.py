@@ -19,8 +19,8 @@ from ..common.peers import redis_programs, redis_server
 from ..common.region import VALUE, key_of, memory_for
 from ..common.results import Row, missing
 from ..common.timing import Percentiles, percentiles
-from . import acknowledged, relay_load
-from .two_hosts import Host, two_hosts
+from . import acknowledged, relay_load, slow_link
+from .two_hosts import Host, limit_link, two_hosts
 
 SECONDS = 5.0
 KEYS_FOR_FIGURES = 100_000
@@ -67,7 +67,7 @@ class Measured:
 def run(keys: int) -> list[Row]:
     """`keys` different keys of 16 bytes with values of 64; each measurement takes some seconds."""
     calls = ACK_CALLS // (2 if keys >= KEYS_FOR_FIGURES else 100)
-    return [*_between_hosts(keys), *relay_load.run(30 * calls), *acknowledged.run(calls)]
+    return [*_between_hosts(keys), *over_slow_link(keys), *relay_load.run(30 * calls), *acknowledged.run(calls)]
 
 
 def _between_hosts(keys: int) -> list[Row]:
@@ -82,6 +82,23 @@ def _between_hosts(keys: int) -> list[Row]:
             except PeerMissing as reason:
                 rows += [*_rows(ours, peer, None, joined, keys), missing("replication", f"{peer} pair", str(reason))]
         return rows
+
+
+def over_slow_link(keys: int) -> list[Row]:
+    work = f"full sync while writes use {slow_link.WRITE_SHARE:.0%} of the link"
+    values = 2_400 if keys >= KEYS_FOR_FIGURES else 50
+    with two_hosts() as (here, there, _):
+        if not limit_link(here, slow_link.LINK_BYTES_PER_S):
+            return [Row(work, None, "s", note="needs root and tc")]
+        try:
+            with _redis_pair("redis-server", 1, here, there) as pair:
+                theirs = slow_link.sync_seconds(pair.primary, pair.replica, pair.begin, values)
+        except PeerMissing as reason:
+            return [missing(work, "Redis pair", str(reason))]
+        with _our_pair(2 * KEYS_FOR_FIGURES, here, there) as pair:
+            ours = slow_link.sync_seconds(pair.primary, pair.replica, pair.begin, values)
+    note = f"{values * slow_link.VALUE_BYTES / 1e6:g} MB at {slow_link.LINK_BYTES_PER_S / 1e6:g} MB/s"
+    return [Row(work, round(ours, 3), "s", "<= 2x Redis", "Redis", theirs, theirs / ours, note=note)]
 
 
 @contextlib.contextmanager

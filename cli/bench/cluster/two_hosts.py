@@ -51,6 +51,14 @@ def two_hosts() -> Iterator[tuple[Host, Host, str]]:
                 subprocess.run([ip, "netns", "delete", name], capture_output=True, timeout=_COMMAND_S_MAX, check=False)
 
 
+def limit_link(host: Host, bytes_per_s: int) -> bool:
+    """Limit what this host sends. False without a veth pair, or without `tc`."""
+    if "netns" not in host.prefix or (tc := shutil.which("tc")) is None:
+        return False
+    words = f"qdisc add dev w0 root tbf rate {bytes_per_s}bps burst 32kb latency 50ms".split()
+    return not subprocess.run([*host.prefix, tc, *words], capture_output=True, timeout=_COMMAND_S_MAX, check=False).returncode
+
+
 def _address(number: int) -> str:
     return f"10.213.7.{number}"
 

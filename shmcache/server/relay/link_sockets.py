@@ -18,7 +18,6 @@ from ...protocol.wire import codec, frames
 from ...protocol.wire.control import read_reply, request
 from ...replication.effects import Connect, Disconnect, Peer, Send, Subscribe
 from ...replication.events import Corrupted, Event, Notified, Published, Replied, Unreachable
-from ...replication.frames import topic
 from ...replication.messages import CALLS, Message, decode, encode
 from ..common.network.connection import Connection, Network
 from .threads import LOG_AFFINITY, Threads
@@ -41,6 +40,7 @@ class LinkSockets:
         self._lanes = [
             new(partial(self._on_slice, n), has_attachments=True) for n in range(threads.connections)
         ]
+        self._prefixes: frozenset[bytes] = frozenset()
         self._silent_since: dict[int, float] = {}
         """By lane: its first request since its last reply."""
 
@@ -49,11 +49,17 @@ class LinkSockets:
             case Connect(_, endpoint):
                 self._router.close()
                 self._open(self._relay, endpoint)
-            case Subscribe(_, endpoint, shards):
-                self._open(self._log, endpoint)
+            case Subscribe(_, prefixes, endpoint):
+                if endpoint:
+                    self._prefixes = frozenset()
+                    self._open(self._log, endpoint)
                 if self._log.socket is not None:
-                    for shard in range(shards):
-                        self._log.socket.subscribe(topic(shard))
+                    for prefix in prefixes - self._prefixes:
+                        self._log.socket.subscribe(prefix)
+                    for prefix in self._prefixes - prefixes:
+                        self._log.socket.unsubscribe(prefix)
+                    self._network.selector.used(self._log.socket)
+                self._prefixes = prefixes
             case Disconnect(_, only_slices):
                 for connection in self._lanes + (
                     [] if only_slices else [self._router, self._relay, self._log]

@@ -291,13 +291,13 @@ fn pack_frame<'py>(
     uncompressed_bytes: Option<u32>,
     is_marked: bool,
 ) -> PyResult<Bound<'py, PyBytes>> {
-    let compressed = if uncompressed_bytes.is_some() {
-        shipped::COMPRESSED
-    } else {
-        0
+    let kind = match uncompressed_bytes {
+        Some(_) => shipped::COMPRESSED,
+        None if records.is_empty() && from_position == to_position => shipped::HEARTBEAT,
+        None => 0,
     };
     let head = shipped::head(&shipped::Header {
-        flags: compressed | if is_marked { shipped::MARKED } else { 0 },
+        flags: kind | if is_marked { shipped::MARKED } else { 0 },
         shard,
         epoch,
         history,
@@ -313,6 +313,12 @@ fn pack_frame<'py>(
         out.write_all(&head)?;
         Ok(out.write_all(records)?)
     })
+}
+
+#[pyfunction]
+fn log_subscriptions(py: Python<'_>, shard: u16, with_records: bool) -> Vec<Bound<'_, PyBytes>> {
+    let prefixes = shipped::subscriptions(shard, with_records);
+    prefixes.iter().map(|prefix| PyBytes::new(py, prefix)).collect()
 }
 
 /// The fields, the size of the records before compression if they are compressed, and whether there are marks among them.
@@ -489,6 +495,7 @@ pub fn register(module: &Bound<PyModule>) -> PyResult<()> {
     module.add("LOG_RUNNING_AT", shm::layout::log::RUNNING)?;
     module.add_class::<PyRecordSplitter>()?;
     module.add_function(wrap_pyfunction!(pack_frame, module)?)?;
+    module.add_function(wrap_pyfunction!(log_subscriptions, module)?)?;
     module.add_function(wrap_pyfunction!(unpack_frame, module)?)?;
     module.add_function(wrap_pyfunction!(pack_acks, module)?)?;
     module.add_function(wrap_pyfunction!(unpack_acks, module)?)?;

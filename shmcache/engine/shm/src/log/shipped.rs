@@ -8,7 +8,7 @@
 //! | offset | size | field |
 //! | --- | --- | --- |
 //! | 0 | 1 | version (2) |
-//! | 1 | 1 | flags: 1 = the records are compressed with zstd, 2 = there are marks among them (`mark.rs`); others are for later, and not looked at |
+//! | 1 | 1 | flags: 1 = the records are compressed with zstd, 2 = there are marks among them (`mark.rs`), 4 = a heartbeat, from 0.4 on; others are for later, and not looked at |
 //! | 2 | 2 | shard |
 //! | 4 | 4 | epoch of the primary |
 //! | 8 | 8 | history: lineage of this log |
@@ -31,6 +31,7 @@
 pub const VERSION: u8 = 2;
 pub const COMPRESSED: u8 = 1;
 pub const MARKED: u8 = 2;
+pub const HEARTBEAT: u8 = 4;
 pub const HEADER_BYTES: usize = 72;
 const ID_BYTES: usize = 16;
 const POSITION_BYTES: usize = 10;
@@ -52,9 +53,19 @@ pub struct Header {
     pub size: u32,
 }
 
+fn topic(shard: u16) -> Vec<u8> {
+    format!("log/{shard}\0").into_bytes()
+}
+
+/// The ZeroMQ subscriptions, which are prefixes of messages, for a shard's heartbeats and perhaps its records.
+pub fn subscriptions(shard: u16, with_records: bool) -> Vec<Vec<u8>> {
+    let heartbeats = [HEARTBEAT, HEARTBEAT | MARKED].map(|flags| [topic(shard), vec![VERSION, flags]].concat());
+    heartbeats.into_iter().chain(with_records.then(|| topic(shard))).collect()
+}
+
 /// What stands before the records.
 pub fn head(header: &Header) -> Vec<u8> {
-    let mut out = format!("log/{}\0", header.shard).into_bytes();
+    let mut out = topic(header.shard);
     let start = out.len();
     out.reserve_exact(HEADER_BYTES);
     out.extend([VERSION, header.flags]);
