@@ -12,6 +12,7 @@ import redis
 import shmcache
 from shmcache._engine import are_repeatable
 from tests.support.instance import RunningInstance, remove_objects, running_instance, wait_until
+from tests.support.slow_work import SlowWork
 
 KEYS = [f"k{number}" for number in range(1500)]
 
@@ -88,6 +89,23 @@ def test_a_flush_keeps_its_place_in_a_pipeline(served: RunningInstance, single: 
 def test_a_swap_is_never_sent_again() -> None:
     assert are_repeatable([("FLUSHDB", "SWEEP", 1)])
     assert not are_repeatable([("FLUSHDB", "SWEEP", 1, 2)])
+
+
+@pytest.mark.slow
+def test_a_swap_waits_for_a_slow_disk(tmp_path: Path) -> None:
+    """Each shard's values are several times its log."""
+    slow, sizes = SlowWork(tmp_path), [5_000] * 99 + [200_000]
+    options = {"data_dir": tmp_path / "data", "aof": "everysec", "log_size": "2MB", "memory": "128MB"}
+    with running_instance(workers=4, resp="127.0.0.1:0", environment=slow.environment, **options) as instance:
+        with redis.Redis(port=instance.resp_port) as client:
+            for at in range(50):
+                client.mset({f"{at}:{n}": bytes(size) for n, size in enumerate(sizes)})
+            client.execute_command("WAITAOF", 1, 0, 0)
+            with slow.slowed("aof", 20):
+                client.execute_command("SWAPDB", 0, 1)
+                client.execute_command("WAITAOF", 1, 0, 0)
+        assert '"warning"' not in instance.log() and '"error"' not in instance.log()
+        assert not [*(tmp_path / "data/snapshots").iterdir()]
 
 
 @pytest.mark.slow

@@ -123,7 +123,7 @@ impl ShardStream {
             let room = max_bytes.saturating_sub(work).max(1);
             let owes_part = self.log_lead > 0 && (self.cursor.is_some() || !self.large.is_empty());
             let step = match log.as_deref_mut() {
-                Some(tailer) if tailer.position < self.log_due && !(owes_part && tailer.is_pacing()) => {
+                Some(tailer) if tailer.position < self.log_due && !(owes_part && tailer.is_pacing() && !tailer.is_sweeping()) => {
                     let due = (self.log_due - tailer.position) as usize;
                     self.copy_log(reader, tailer, room.min(due), whole, out, &mut frame)
                 }

@@ -22,9 +22,11 @@ use shm::log::{Effect, Record};
 use shm::slots::{in_scope, slot_of};
 use shm::sync::Ordering;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 /// Entries of a bucket are prefetched so many buckets before its turn.
 const BUCKETS_AHEAD: u64 = 4;
+const PACING_PAUSE: Duration = Duration::from_micros(200);
 
 /// For each slot, a number that hashes to it.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
@@ -184,10 +186,18 @@ impl Owner {
                             self.next_origin()
                         };
                         self.erase_as(&found, Effect::Delete, origin, self.buries());
+                        self.wait_for_tailers();
                     }
                 }
                 Ok(())
             }
+        }
+    }
+
+    /// Back-pressure between two keys. The shard serves nothing during a sweep, so the worker can sleep.
+    fn wait_for_tailers(&mut self) {
+        while self.laggard().is_some() {
+            std::thread::sleep(PACING_PAUSE);
         }
     }
 
@@ -233,6 +243,7 @@ impl Owner {
                 result = Err(Refused::NoSpace);
             }
             self.unpin();
+            self.wait_for_tailers();
         }
         self.swapped_before = 0;
         result
