@@ -1,5 +1,6 @@
 """Scripts that once broke Lua in Redis, and scripts that do not end: the worker goes on, and so do other clients."""
 
+import hashlib
 from collections.abc import Iterator
 
 import pytest
@@ -154,3 +155,16 @@ def test_script_flush_frees_lua(instance, one, script):
     before = resident_after(10)
     # Each Lua takes about 250 KB.
     assert resident_after(100) - before < 5 << 20
+
+
+@pytest.mark.slow
+def test_the_files_of_generated_scripts_have_one_limit_for_all_workers() -> None:
+    with running_instance(workers=4, resp="127.0.0.1:0") as instance, redis.Redis(port=instance.resp_port) as client:
+        for at in range(0, 14_000, 1_000):
+            pipeline = client.pipeline(transaction=False)
+            for number in range(at, at + 1_000):
+                pipeline.eval(f"return {number}", 1, number)
+            pipeline.execute()
+        assert 5_000 < sum(len(path.name) == 40 for path in instance.folder.rglob("*")) <= 10_000
+        sha = hashlib.sha1(b"return 13999").hexdigest()
+        assert {client.evalsha(sha, 1, key) for key in range(20)} == {13_999}

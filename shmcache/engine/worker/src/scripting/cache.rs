@@ -1,7 +1,7 @@
 //! The script cache, and the SCRIPT command.
 //!
-//! EVAL reaches one worker and a later EVALSHA any other, so each worker keeps its texts in a folder that the others read. A
-//! file that cannot be written or read costs a NOSCRIPT, after which clients send the text again.
+//! EVAL reaches one worker and a later EVALSHA any other, so each worker keeps its latest texts in a folder that the others read. A
+//! file that is gone, or cannot be written or read, costs a NOSCRIPT, after which clients send the text again.
 
 use super::limits::{CACHED_BYTES_MAX, CACHED_MAX, COMPILED_BYTES_MAX, TEXT_BYTES_MAX};
 use super::runtime::{Program, Runtime};
@@ -10,6 +10,7 @@ use crate::owner::Owner;
 use hashlink::{LinkedHashMap, LruCache};
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
+use std::collections::VecDeque;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
@@ -81,6 +82,9 @@ pub struct Cache {
     flushes: u64,
     own_folder: Option<PathBuf>,
     other_folders: Vec<PathBuf>,
+    /// The files in `own_folder` with their sizes, oldest first.
+    files: VecDeque<(Sha, usize)>,
+    file_bytes: usize,
 }
 
 impl Cache {
@@ -99,6 +103,8 @@ impl Cache {
             flushes: 0,
             own_folder,
             other_folders: folders.into_iter().flatten().collect(),
+            files: VecDeque::new(),
+            file_bytes: 0,
         }
     }
 
@@ -153,20 +159,30 @@ impl Cache {
                 },
             )
             .map_or(0, |old| old.text.len());
-        if let Some(folder) = self.own_folder.as_ref().filter(|_| !self.other_folders.is_empty()) {
-            let _ = fs::DirBuilder::new().mode(0o700).create(folder);
-            let _ = fs::write(folder.join(&*program.name), text);
-        }
+        self.share(&sha, text);
         while self.scripts.len() > CACHED_MAX || self.bytes > CACHED_BYTES_MAX {
-            let (sha, old) = self.scripts.remove_lru().expect("the cache is over its limit");
+            let (_, old) = self.scripts.remove_lru().expect("the cache is over its limit");
             self.bytes -= old.text.len();
             self.shas.remove(&xxh3_64(&old.text));
-            let _ = self
-                .own_folder
-                .as_ref()
-                .map(|folder| fs::remove_file(folder.join(&*lossy(&sha))));
         }
         Ok(program)
+    }
+
+    /// Write a text for the other workers. The files of all workers together keep the limits of one cache.
+    fn share(&mut self, sha: &Sha, text: &[u8]) {
+        let Some(folder) = self.own_folder.as_ref().filter(|_| !self.other_folders.is_empty()) else {
+            return;
+        };
+        let workers = self.other_folders.len() + 1;
+        self.file_bytes += text.len();
+        while self.files.len() >= CACHED_MAX / workers || self.file_bytes > CACHED_BYTES_MAX / workers {
+            let Some((old, bytes)) = self.files.pop_front() else { break };
+            self.file_bytes -= bytes;
+            let _ = fs::remove_file(folder.join(&*lossy(&old)));
+        }
+        self.files.push_back((*sha, text.len()));
+        let _ = fs::DirBuilder::new().mode(0o700).create(folder);
+        let _ = fs::write(folder.join(&*lossy(sha)), text);
     }
 
     pub fn by_sha(&mut self, runtime: &mut Runtime, name: &[u8]) -> Result<Program, Fail> {
@@ -194,7 +210,8 @@ impl Cache {
     fn clear(&mut self, runtime: &mut Runtime) {
         self.scripts.clear();
         self.shas.clear();
-        self.bytes = 0;
+        self.files.clear();
+        (self.bytes, self.file_bytes) = (0, 0);
         runtime.reset();
     }
 
