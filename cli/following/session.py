@@ -48,7 +48,7 @@ def abort(address: Address, sentinel: str, url: str | None, timeout: float, cons
         elif not any(lock.tokens):
             raise ImportFailed(
                 "the target is not locked: there is no import to abort. "
-                "If it has restarted during a cutover, CLIENT UNPAUSE ends the source's pause"
+                "If it has rebooted during a cutover, CLIENT UNPAUSE ends the source's pause"
             )
         # This comes first, so that a waiting cutover stops renewing its pause.
         target.state = State(lock.state.source, settings=settings, is_aborted=True)
@@ -141,7 +141,7 @@ class Session:
             what = f"{keys:,} keys" if keys else "function libraries"
             raise ImportFailed(
                 f"the target has {what}, which a copy would delete: empty it (FLUSHALL, FUNCTION FLUSH). "
-                "If it has restarted during a cutover, keep its data, and stop the source to finish"
+                "If it has rebooted during a cutover, keep its data, and stop the source to finish"
             )
 
     def _take_over(self, lock: Lock) -> None:

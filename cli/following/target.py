@@ -66,11 +66,11 @@ class Position(NamedTuple):
 
 @dataclass
 class State:
-    """What an import tells its successor. The first worker of the target keeps it in memory."""
+    """What an import tells its successor. The first worker of the target keeps it."""
 
     source: str = ""
     writer: str = ""
-    """The process that has stored it. Empty if the worker has restarted since."""
+    """The process that has stored it. Empty if the worker has lost it."""
     beat: int = 0
     """Grows while the import runs."""
     positions: dict[str, Position] | None = None
@@ -172,10 +172,11 @@ class Target:
     def read_lock(self) -> Lock:
         return self._call([{}] * len(self._workers))
 
-    def _notes(self) -> dict[str, bytes]:
+    def _notes(self) -> dict[str, Any]:
         """A successor repeats its request, so that of a killed one lapses."""
         self.state.writer = self._writer
-        return {"state": json.dumps(asdict(self.state)).encode(), "request": b""}
+        state = json.dumps(asdict(self.state)).encode()
+        return {"state": state, "request": b"", "keeps": self.state.settings is not None}
 
     def successor(self) -> State | None:
         """The state that another process has stored. It restores a state that the worker has lost."""

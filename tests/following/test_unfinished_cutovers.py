@@ -63,6 +63,21 @@ def test_a_restarted_worker_gets_the_state_again(source, instance, start):
     assert not is_paused(source)
 
 
+def test_abort_ends_the_pause_after_a_warm_restart_of_the_target(source):
+    with (
+        running_instance(ephemeral=False) as instance,
+        importing(address(source), instance.name, "--cutover") as running,
+    ):
+        running.phase("open")
+        running.process.kill()
+        instance.stop()
+        instance.start()
+        with importing(address(source), instance.name, "--abort") as aborting:
+            aborting.ends(0)
+        assert not is_paused(source) and source.client.set("old", 1)
+        assert not os.path.exists(f"/dev/shm/shmcache.{instance.name}.cutover")
+
+
 def test_without_its_target_it_prints_how_to_end_the_pause(source):
     with (
         running_instance() as instance,

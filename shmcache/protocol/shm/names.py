@@ -93,6 +93,11 @@ def libraries_name(instance: str) -> str:
     return f"{NAME_PREFIX}{check_instance_name(instance)}.functions"
 
 
+def cutover_name(instance: str) -> str:
+    """POSIX name of the state of an import that has paused its Redis."""
+    return f"{NAME_PREFIX}{check_instance_name(instance)}.cutover"
+
+
 def start_name(instance: str) -> str:
     """POSIX name of the object that is locked while a client starts the server."""
     return f"{NAME_PREFIX}{check_instance_name(instance)}.start"
@@ -105,7 +110,7 @@ def instance_of(object_name: str) -> str | None:
     parts = object_name.removeprefix("/").split(".")
     if len(parts) < 3 or parts[0] != "shmcache" or not _INSTANCE.fullmatch(parts[1]):
         return None
-    is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"], ["claims"], ["functions"], ["caches"], ["project"])
+    is_directory = parts[2:] in (["directory"], ["replication"], ["persistence"], ["private"], ["history"], ["cluster"], ["claims"], ["functions"], ["caches"], ["project"], ["cutover"])
     is_region = len(parts) == 4 and parts[2].isdecimal() and parts[3] in REGION_KINDS
     is_of_port = len(parts) == 3 and _OF_PORT.fullmatch(parts[2])
     return parts[1] if is_directory or is_region or is_of_port else None

@@ -1,10 +1,15 @@
 """A worker's side of the lock that `shmcache import --follow` holds (docs/internals/following.md)."""
 
+import contextlib
+from pathlib import Path
 from typing import Any, Final
 
 from ... import _engine
 from ...errors import LimitExceeded, ProtocolError
 from ...limits import IMPORT_NOTE_BYTES_MAX
+from ...protocol.shm.names import cutover_name
+from ..common.paths import replace_file
+from ..common.settings import WorkerSettings
 
 _LOCKED: Final = (
     "LOADING",
@@ -14,13 +19,21 @@ _NOT_HELD: Final = ("NOTLOCKED", "this import does not hold the lock; not execut
 
 
 class ImportLock:
-    def __init__(self, owner: _engine.Owner) -> None:
+    def __init__(self, owner: _engine.Owner, settings: WorkerSettings) -> None:
         self._owner = owner
         self.token = owner.import_lock
         self._is_unwritten = False
         """Whether no request that may write was admitted since this worker was unlocked."""
         self._notes = {"state": b"", "request": b""}
         """What the processes of an import tell each other. The worker does not read them."""
+        self._kept = Path(f"/dev/shm{cutover_name(settings.instance)}")
+        """The state during a cutover. Without it, a restart would leave the import's Redis paused."""
+        self._gid = settings.gid
+        with contextlib.suppress(OSError):
+            if settings.shard == 0 and settings.create:
+                self._kept.unlink()
+            elif settings.shard == 0:
+                self._notes["state"] = self._kept.read_bytes()
 
     @property
     def sees_writes(self) -> bool:
@@ -43,13 +56,23 @@ class ImportLock:
         self._owner.set_import_lock(token)
         self.token, self._is_unwritten = token, not token
 
+    def _keep(self, state: bytes) -> None:
+        # On a full /dev/shm the cutover goes on, with its state in this process only.
+        with contextlib.suppress(OSError):
+            replace_file(self._kept, state, self._gid) if state else self._kept.unlink()
+
     def call(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Set `token` and the notes, if the present token is `held`. Returns what was there before."""
+        """Set `token` and the notes, if the present token is `held`. Returns what was there before.
+
+        With `keeps`, the state outlasts this worker.
+        """
         owner, notes = self._owner, {name: arguments[name] for name in self._notes if name in arguments}
         if any(type(note) is not bytes or len(note) > IMPORT_NOTE_BYTES_MAX for note in notes.values()):
             raise LimitExceeded(f"a note of an import has at most {IMPORT_NOTE_BYTES_MAX} bytes")
         before = {"token": self.token, "is_unwritten": self._is_unwritten, **self._notes}
         if arguments.get("held") == self.token:
+            if "keeps" in arguments:
+                self._keep(notes["state"] if arguments["keeps"] else b"")
             if (token := arguments.get("token", self.token)) != self.token:
                 if token and owner.is_replica:
                     raise ProtocolError("it is a replica: import into its primary")

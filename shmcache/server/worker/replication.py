@@ -39,7 +39,7 @@ class Replicating:
         self._region: ReplicationRegion | None = None
         self._acks: _engine.Acks | None = None
         self._cluster = ClusterRegion.open(settings.instance) if settings.in_cluster else None
-        self.import_lock = ImportLock(owner)
+        self.import_lock = ImportLock(owner, settings)
         self._pieces = bytearray()
         self.paused = self._is_catching_up = False
         self._grace_until = 0.0
