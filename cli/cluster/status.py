@@ -8,7 +8,7 @@ from shmcache.option_values import format_size
 from shmcache.protocol.progress import Progress
 from shmcache.protocol.shm.cluster import FOREVER_US
 from shmcache.protocol.shown import shown
-from shmcache.protocol.wire.membership import NodeRecord, SetState, name_of
+from shmcache.protocol.wire.membership import NO_STANDBY, NodeRecord, SetState, name_of
 from shmcache.protocol.wire.moves import CANCELLED, Move
 from shmcache.protocol.wire.slot_owners import mask_of
 
@@ -74,7 +74,11 @@ def _health(survey: Survey, inspection: Inspection, set_name: str) -> tuple[str,
         return "unknown", survey.errors[state.primary]
     if primary is None:
         name = survey.awaited(set_name)
-        return "no_primary", name and f"the set waits for node {name}, which stopped with the newest data"
+        if name:
+            has = "stopped with" if state.awaited or state.restored else "may have"
+            return "no_primary", f"the set waits for node {name}, which {has} the newest data"
+        timeout = "another node takes over after a timeout, and the primary's last writes may be lost"
+        return "no_primary", timeout if state.standby == NO_STANDBY and survey.running(set_name) else ""
     if not primary.lease_left_ms:
         return "no_primary", f"node {primary.node.name} has no lease"
     if error := primary.memory.write_error or inspection.errors.get(state.primary):
@@ -102,6 +106,7 @@ def _describe_set(
         "has_started": state.version > 0,
         "epoch": state.epoch,
         "began_empty": state.began_empty,
+        "began_by_timeout": state.cause == "timeout",
         "primary": name_of(state.primary) or None,
         "standby": name_of(state.standby) or None,
         "awaited": (health == "no_primary" and survey.awaited(name)) or None,
@@ -279,6 +284,8 @@ def as_text(found: dict[str, Any]) -> str:
         lines.append(f"set {one['name']}: {_HEALTH[one['health']]} ({roles})")
         lines += [f"  cause: {one['cause']}"] if one["cause"] else []
         lines += ["  it came back empty: no running node had complete data"] if one["began_empty"] else []
+        if one["began_by_timeout"]:
+            lines.append("  a timeout has replaced the former primary, whose last writes may be lost")
         rows = [list(_COLUMNS), *map(_cells, one["nodes"])] if one["nodes"] else []
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines += ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]

@@ -16,7 +16,7 @@ from shmcache.errors import (
 from shmcache.limits import CLUSTER_NODES_MAX
 from shmcache.protocol.progress import Progress
 from shmcache.protocol.shm.cluster import Memory
-from shmcache.protocol.wire.membership import NodeRecord, RelayReport, Report, SetState, name_of
+from shmcache.protocol.wire.membership import NO_STANDBY, NodeRecord, RelayReport, Report, SetState, name_of
 from shmcache.protocol.wire.moves import Move, MoveReport, Moves
 from shmcache.protocol.wire.slot_owners import SlotOwners
 
@@ -164,9 +164,12 @@ class Survey:
         return max(self.states(set_name), key=lambda state: (state.epoch, state.version))
 
     def awaited(self, set_name: str) -> str:
-        """The node that has recorded its stop or a restore, and has not returned; else empty."""
+        """The node that no timeout replaces, and that has not returned; else empty."""
         state = self.state(set_name)
         name = state.awaited or (state.restored if len(state.fork_nodes) == 1 else "")
+        nodes = [node for node in self.records.values() if node.set == set_name]
+        if state.standby == NO_STANDBY and state.awaits_primary(nodes):
+            name = name_of(state.primary)
         return "" if any(one.node.name == name for one in self.running(set_name)) else name
 
     def has_etcd_lost(self, set_name: str) -> bool:

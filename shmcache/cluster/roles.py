@@ -9,6 +9,7 @@ Invariants, with messages lost, late or doubled and agents killed at any point:
 5. After all faults end, a primary writes and has a standby.
 6. A read replica is never the primary or the standby, and no other node waits for it.
 7. While a primary that has recorded its stop is away, no timeout elects a node with older data.
+   In a durable set, none elects past a primary without such a record either.
 8. After a restore, a node with the replaced data leads only if the restored data are known to be lost.
 """
 
@@ -368,7 +369,7 @@ def _is_abandoned(view: View) -> bool:
 
 
 def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
-    """`waits`: for nodes that do not answer. A stop record or a restore can make that wait endless."""
+    """`waits`: for nodes that do not answer. The wait for the last primary or a restore can be endless."""
     own, state = view.report(), view.memory.state
     for node in view.eligible_others():
         peer = view.peer(node.id)
@@ -376,6 +377,8 @@ def _has_newest_data(view: View, now_us: int, *, waits: bool) -> bool:
         is_newer = (peer.report.stamp, peer.report.rank, view.id) > (own.stamp, own.rank, node.id)
         # By name, and at each election: it may return with a new id, and stop again before it leads.
         is_awaited = node.name == state.awaited and own.stamp < state.stop_stamp
+        if node.name == name_of(state.primary) and name_of(state.standby) != view.memory.node.name:
+            is_awaited |= state.awaits_primary((node, view.memory.node))
         if state.restored and node.name in state.fork_nodes:
             is_awaited |= is_outdated(view.memory)
         elif state.restored and is_silent and descends(state, view.memory.node.name, own.stamp):

@@ -128,6 +128,22 @@ def is_passed_over(world):
     world.start_all()
 
 
+def is_awaited(world):
+    """In a durable set, a stale node starts long before the crashed primary, which had no standby left."""
+    for node in world.nodes.values():
+        node.memory.node = replace(node.memory.node, is_durable=True)
+        world.registered[node.name] = replace(world.registered[node.name], is_durable=True)
+    last = world.primary.name
+    for name in (order := [*world.shuffled(but=last), last]):
+        world.stop(name, is_graceful=False)
+        world.run(3_000)
+    world.require_last_writes()
+    stale = world.boot(order[0])
+    stale.memory.node = replace(stale.memory.node, is_durable=True)
+    world.run(LATE_MS)
+    world.start_all()
+
+
 def is_restored(world):
     """The restored node may crash, and return before or after the others."""
     name = world.shuffled()[0]
@@ -143,7 +159,7 @@ def is_restored(world):
     world.start_all((*SOON_MS, *SOON_MS, LATE_MS))
 
 
-STORIES = (starts_unevenly, runs_outside, is_passed_over, is_restored)
+STORIES = (starts_unevenly, runs_outside, is_passed_over, is_awaited, is_restored)
 
 
 def survive_restart(story, seed):

@@ -10,7 +10,7 @@ from shmcache.cluster.roles import decide
 from shmcache.cluster.view import Peer
 from shmcache.protocol.wire.membership import Report, SetState, canonical
 from shmcache.server.agent import process
-from tests.cluster.simulated_restarts import STORIES, is_restored, runs_outside, survive_restart
+from tests.cluster.simulated_restarts import STORIES, is_awaited, is_restored, runs_outside, survive_restart
 from tests.cluster.simulation import settled
 from tests.cluster.test_repairs import STATE, running, survey
 from tests.cluster.test_stop_rules import CRASHED, NOW_US, put_of, view_of
@@ -20,7 +20,7 @@ OLD, CHOSEN, NEW = (ms << 16 for ms in (100, 200, 300))
 FORKED = CRASHED.successor("a.1/3", **CRASHED.choice("a", CHOSEN))
 RESTORE = {"fork_nodes": ["c"], "fork_stamp": CHOSEN, "restored": "c"}
 RESTORED = CRASHED.successor("c.1/3", **RESTORE)
-USUAL = [(is_restored, 0), (runs_outside, 2)]
+USUAL = [(is_restored, 0), (runs_outside, 2), (is_awaited, 1)]
 
 
 @pytest.mark.slow

@@ -41,6 +41,17 @@ def test_no_timeout_elects_a_node_below_the_stop_record(stamp, leads):
     assert put_of(view_of("b", CRASHED, stamp)).primary == "b.1"
 
 
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_no_timeout_elects_past_the_silent_primary_of_a_durable_set(is_durable):
+    nodes = {name: replace(node, is_durable=is_durable) for name, node in RECORDS.items()}
+    assert bool(put_of(view_of("b", CRASHED, 1, nodes))) != is_durable
+    found = survey(running("b", state=CRASHED), stored=CRASHED)
+    found.records |= nodes
+    text = status.as_text(status.describe(found))
+    assert ("waits for node a" if is_durable else "writes may be lost") in text
+    assert "failover s0 --accept-loss" in text
+
+
 @pytest.mark.parametrize(
     ("stamp", "heard_us", "leads"),
     [(1, NOW_US, True), (100, NOW_US, False), (-1, NOW_US, False), (100, 1, False)],

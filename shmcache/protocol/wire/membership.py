@@ -4,6 +4,7 @@ A node's id is `NAME.REPLICA_ID`. A node that has lost its memory has another on
 """
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any, Final, Literal, Self
@@ -125,6 +126,10 @@ class SetState(Record):
         """The primary's name if it has left a stop record, else empty."""
         return name_of(self.primary) if self.stop_version == self.version else ""
 
+    def awaits_primary(self, nodes: Iterable["NodeRecord"]) -> bool:
+        """Whether a primary without a stop record may have the only copy of writes that its set must keep."""
+        return not (self.awaited or self.restored) and any(node.is_durable for node in nodes)
+
     @property
     def has_standby(self) -> bool:
         return self.standby not in (NO_STANDBY, ALONE)
@@ -161,6 +166,8 @@ class NodeRecord(Record):
     sentinel_tls: str = ""
     has_plain_resp: bool = False
     """It serves Redis clients without `--resp-cluster`, so it cannot be in a sharded cluster."""
+    is_durable: bool = False
+    """It has files, and `--ack` or `--aof always` promises that an acknowledged write is not lost."""
     place: str = ""
     """Names the kernel, /dev/shm and instance name. Only one server runs in a place at a time."""
     is_stopped: bool = False

@@ -31,6 +31,7 @@ from ...protocol.shm.replication import Completeness, ReplicationRegion, new_ide
 from ...protocol.wire import control
 from ...protocol.wire.membership import NodeRecord, SetState, name_of, replica_id_of
 from ...protocol.wire.moves import MoveOrders
+from ...protocol.wire.needs import parse_ack
 from ...protocol.wire.slot_owners import SlotOwners, bitmap_of
 from ..common.paths import ipc_endpoint
 from ..common.settings import AgentSettings, GatewaySettings
@@ -183,7 +184,7 @@ def _place(instance: str) -> str:
 
 def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
     """What the agent starts with: `former`, unless that is of other data or another node."""
-    options, security = config.cluster, config.security
+    options, security, files = config.cluster, config.security, config.persistence
     node_id = f"{node_name(config)}.{replica_id}"
     memory = Memory(cluster=options.cluster, set=options.replica_set)
     if former and (former.cluster, former.set, former.node.id) == (memory.cluster, memory.set, node_id):
@@ -198,6 +199,7 @@ def _memory(config: Config, former: Memory | None, replica_id: str) -> Memory:
         formats=_engine.LOG_VERSION,
         key=curve.load_keypair(security.server_key).public.decode() if security.server_key else "",
         has_plain_resp=bool(config.resp.resp or config.resp.resp_tls) and not config.resp.resp_cluster,
+        is_durable=bool(files.data_dir) and (files.aof == "always" or parse_ack(config.replication.ack) != 0),
         place=_place(config.instance.name),
         is_stopped=False,
     )
