@@ -21,6 +21,10 @@ _REASONS: Final = {
     "unrelated": "it is a primary with other data, in the place of a former one: run `shmcache demote` "
     "there to make it a replica, or `shmcache promote` here to leave it independent",
 }
+_CLAIMS: Final = (
+    "it was a replica of this address, and was promoted without its data: run `shmcache demote` at the one "
+    "whose data should go, or `shmcache promote` there to leave both independent"
+)
 _STRAYS: Final = f"it follows another primary, which does not yield to this one: {_DEMOTE}"
 REFUSES: Final = (
     "it refuses this primary's announcement, and may still take writes. If its release is older than the "
@@ -96,7 +100,8 @@ class Announcer:
         if not isinstance(reply, Announced):
             return
         if (former := rules.predecessor(state.terms, address)) and not former.has_ended:
-            state.ancestry = state.ancestry.at(address, has_ended=True, name=former.name or reply.name)
+            name = former.name or ("" if reply.meeting == "unrelated" else reply.name)
+            state.ancestry = state.ancestry.at(address, has_ended=True, name=name)
         # An address that was forgotten here must not return with each reply.
         news = (one for one in reply.members if one not in contact.last.members)
         state.ancestry = state.ancestry.with_members(*news)
@@ -145,6 +150,8 @@ class Announcer:
             self._step_down(call.router, call.terms[-1].epoch)
         elif meeting == "rival":
             node.conflicts.add(call.router or call.terms[-1].name, _REASONS[meeting])
+        elif meeting == "unrelated" and former and not former.name:
+            node.conflicts.add(call.router or call.terms[-1].name, _CLAIMS)
         # A rival would bring back the addresses that an operator has released at the sender.
         members, other_ms = state.ancestry.members if tails and not state.is_primary else (), 0
         if tails and not meeting and "promotion" in rules.kinds(tails[1]):

@@ -137,7 +137,8 @@ def _has_forgotten(own: Terms, former: Term, epoch: int, is_empty: bool) -> bool
     chosen = _CHOSEN - {"promotion"} if former.kind == "unknown" and not former.has_ended else _CHOSEN
     if kinds(own) & chosen or own[-1].epoch >= epoch:
         return False
-    is_namesake = former.name in ("", own[-1].name)
+    # A replica that has never reached its upstream knows no name, and an address alone proves nothing.
+    is_namesake = former.name == own[-1].name
     if not former.has_ended and (is_empty or (is_namesake and former.kind == "unknown")):
         return True
     return is_namesake and (is_empty or own[0].began_ms > max(former.began_ms, former.seen_ms))

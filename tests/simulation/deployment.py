@@ -214,6 +214,11 @@ class Deployment(Hosts):
         return self._request(name, "promote", "promote", needs_complete=True)
 
     @told
+    def force(self, name):
+        """`promote --accept-loss`."""
+        return self._request(name, "promote", "promote")
+
+    @told
     def detach(self, name):
         """REPLICAOF NO ONE."""
         return self._request(name, "detach", "promote", detaches=True)

@@ -194,8 +194,7 @@ def yield_to(node, successor):
         assert other.succeeds(own), "deposed: by an instance that is no promoted descendant"
     else:
         assert other.promotions and not own.promotions | own.restores, "deposed: by unrelated data"
-        # A replica that has never synced cannot tell its upstream from another instance at that address.
-        assert own.origin == "start" or other.origin == "unsynced", "stranger: it is deposed"
+        assert own.origin == "start", "stranger: it is deposed"
     ancestry = replace(node.ancestry, grant=None, is_tentative=True)
     return node.but(ancestry=ancestry, upstream=successor.address)
 

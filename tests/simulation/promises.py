@@ -10,8 +10,7 @@ dropped      So is a write that a running instance drops for related data, even 
 primaries    Two primaries do not coexist unnoticed, if they can know of each other.
 deposed      A primary steps down only on request, or for a promoted instance that leads.
 role         A restart with unchanged options keeps the role, if the memory or a data directory is left.
-stranger     An unrelated instance with data of its own is never changed. Excused is the promotion of a
-             replica that has never synced: it knows only an address, and warns of that.
+stranger     An unrelated instance with data of its own is never changed.
 drill        A copy of a data directory never affects the original.
 switchover   It never has two writers, and loses no write, unless the operator overrules it.
 replica      It converges or shows a conflict. After a successful `replicate` it converges.
@@ -39,7 +38,6 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from shmcache.persistence.aside.sets import automatic_sets
-from shmcache.protocol.shm.full_syncs import NEVER_SYNCED
 from tests.simulation.server import Server
 
 IN_FLIGHT_MS = 600
@@ -90,8 +88,6 @@ class Oracle:
         self.findings = {}
         """By kind: the first case."""
         self.switchover, self.strangers = None, {}
-        self.claimed = set()
-        """The upstreams of replicas that were promoted before their first sync."""
 
     def find(self, kind, case):
         self.findings.setdefault(kind, f"{self.world.t} ms: {case}")
@@ -168,7 +164,7 @@ class Oracle:
                 self.find("drill: the original gets the copy's data", node.name)
         if node.storage == "aof" and not keys <= record.durable and node.is_fsynced():
             record.durable |= keys
-        is_stranger = node.host in self.strangers and node.address not in self.claimed
+        is_stranger = node.host in self.strangers
         if is_stranger and (keys != self.strangers[node.host] or record.role[0] != "primary"):
             self.find("stranger: an unrelated instance is changed", f"{node.name} is {record.role}")
 
@@ -207,8 +203,6 @@ class Oracle:
             descent if is_known else Descent(family, is_detached=is_detached or descent.is_detached)
         )
         record.must_announce, record.is_promoted, record.led_at = is_known, True, self.world.t
-        if self.world.logged[NEVER_SYNCED] and not keys:
-            self.claimed.add(upstream)
         if "stranger" in self._families(keys):
             # It has followed the stranger, and so is its legitimate successor.
             self.strangers.clear()

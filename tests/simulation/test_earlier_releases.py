@@ -68,10 +68,7 @@ def test_an_upgrade_keeps_all_pending_fences():
     assert rules.unnotified(upgraded(A, B)) == [A, B]
 
 
-@pytest.mark.parametrize(
-    ("kind", "epoch", "meeting"),
-    [("promotion", 2, "yields"), ("promotion", 3, "unrelated"), ("restore", 2, "unrelated")],
-)
-def test_a_pending_fence_deposes_an_earlier_promotion(kind, epoch, meeting):
-    own = Term(1, "start", 1), Term(2, kind, epoch, "a", A)
-    assert rules.meet(own, upgraded(A), A, is_empty=False) == meeting
+@pytest.mark.parametrize(("is_empty", "meeting"), [(True, "yields"), (False, "unrelated")])
+def test_a_pending_fence_names_only_an_address_and_so_erases_no_data(is_empty, meeting):
+    own = Term(1, "start", 1), Term(2, "promotion", 2, "a", A)
+    assert rules.meet(own, upgraded(A), A, is_empty=is_empty) == meeting

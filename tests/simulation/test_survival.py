@@ -133,6 +133,22 @@ def test_an_unrelated_instance_at_a_dead_primarys_address_keeps_its_data(instanc
     assert world.writers() == ["b", "a"] and keys <= world.nodes["a"].keys()
 
 
+@pytest.mark.parametrize("step", ["force", "detach"])
+@pytest.mark.parametrize("age_ms", [0, 3_600_000])
+def test_a_promotion_without_a_sync_empties_no_instance_at_the_upstreams_address(step, age_ms):
+    world = deployed()
+    world.retire("a")
+    world.add("b", "a")
+    world.run(400)
+    assert world.succeeds(getattr(world, step)("b"))
+    written(world, "b")
+    world.give_address_to_stranger("a", "other", age_ms=age_ms)
+    keys = world.nodes["a"].keys()
+    assert not world.settle(), survival.report(world)
+    assert keys and keys <= world.nodes["a"].keys()
+    assert all(node.status()["conflicts"] for node in world.nodes.values())
+
+
 def test_a_replica_follows_a_primary_that_rebooted_empty_after_two_switchovers():
     world = deployed("ba", a="memory", b="memory")
     for source, target in ("ab", "ba"):

@@ -8,9 +8,7 @@ from ...errors import InstanceNotFound, Unavailable
 from .replication import Completeness, ReplicationRegion, Word
 
 INCOMPLETE: Final = "a full sync is in progress, so the data are incomplete"
-NEVER_SYNCED: Final = (
-    "this replica is empty and has never synced, so its promotion empties the former primary"
-)
+NEVER_SYNCED: Final = "this replica is empty and has never synced, so it lacks the former primary's data"
 
 
 class FullSyncs:
