@@ -14,13 +14,21 @@ from pathlib import Path
 from typing import Any, Final
 
 from ..errors import ConfigError, DamagedFile
-from ..limits import PERSISTENCE_RETRY_MS, SYNC_MS, UNSYNCED_BYTES_MAX
+from ..limits import PERSISTENCE_RETRY_MS, SEGMENTS_CHECKED_MAX, SYNC_MS, UNSYNCED_BYTES_MAX
 from ..protocol.shm.persistence import PersistenceRegion, Row, State, Text, Word
 from ..protocol.shm.rounds import Frames
 from .blocks import BlockWriter, Cipher
 from .files import Files
 from .recovery import NOWHERE, Restore, close_open_segments, find_restore, sync_names
-from .segments import Scan, SegmentMeta, SegmentWriter, is_suspect, mark_suspect, segment_numbers
+from .segments import (
+    Scan,
+    SegmentMeta,
+    SegmentWriter,
+    is_suspect,
+    mark_suspect,
+    segment_numbers,
+    segment_path,
+)
 from .snapshots import read_manifest, snapshot_folder, snapshot_numbers
 
 NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -65,7 +73,7 @@ class Appender:
         """Whether what is written leads from something on the disk; if not, nothing is durable."""
         self._next: tuple[int, dict[int, int], str] | None = None
         """Number, positions and predecessor of the segment that is to be begun when there is space again."""
-        self._last_number = self._base_number = 0
+        self._last_number = self._base_number = self._checks = 0
         self._dirty = False
         self._due = self._retry_at = self._sync_began = 0.0
         self._syncing: Future[tuple[int, dict[int, int]]] | None = None
@@ -165,7 +173,7 @@ class Appender:
         if not self._is_based:
             self._say_trouble(error)
 
-    def has_lost_files(self) -> bool:
+    def has_lost_files(self, *, is_thorough: bool) -> bool:
         """Whether a file that a cold start needs has been deleted, or its snapshot truncated. An earlier snapshot with its segments is enough."""
         if not self._is_based:
             return False
@@ -174,7 +182,10 @@ class Appender:
             for number in snapshot_numbers(self._folder)[-1:]:
                 snapshot = read_manifest(self._folder, number)
                 first, sizes = snapshot.first_segment, {snapshot_folder(self._folder, number) / one.file: one.bytes for one in snapshot.shards}
-            has_segments = set(segment_numbers(self._folder)).issuperset(range(first, self._last_number + 1))
+            needed, self._checks = range(first, self._last_number + 1), self._checks + 1
+            # Successive checks cover all of a long AOF.
+            stride = 1 if is_thorough else 1 + len(needed) // SEGMENTS_CHECKED_MAX
+            has_segments = all(segment_path(self._folder, number).exists() for number in (*needed[self._checks % stride :: stride], *needed[-1:]))
             return not (first >= self._base_number and has_segments and all(path.stat().st_size == size for path, size in sizes.items()))
         except (ConfigError, DamagedFile, FileNotFoundError):
             return True

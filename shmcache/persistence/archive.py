@@ -18,7 +18,7 @@ import datetime
 import os
 import re
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -181,16 +181,6 @@ def part_bytes(size: int) -> int:
     """Of a file of that size: as many megabytes as it takes for no more parts than a store takes."""
     least = -(-size // ARCHIVE_PARTS_MAX)
     return max(ARCHIVE_PART_BYTES, -(-least // (1 << 20)) << 20)
-
-
-def file_crc32(path: Path, progress: Callable[[int], None] = lambda _: None) -> int:
-    """Of a local file. `progress` gets the size of each part."""
-    crc = 0
-    with path.open("rb") as file:
-        while data := file.read(1 << 20):
-            crc = zlib.crc32(data, crc)
-            progress(len(data))
-    return crc
 
 
 def _text(error: BaseException) -> str:

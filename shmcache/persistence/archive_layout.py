@@ -5,7 +5,7 @@ the newest one: on a new disk, or after a restore to an earlier state.
 
     snapshots/, log/        the first history
     histories/TIME/         a later one, named by the Unix millisecond of its start
-    owner                   who may write (archive_owner.py)
+    owners/NUMBER           who may write (archive_owner.py)
     complete/TIME           put when that history has a backup with keys
 """
 
@@ -121,6 +121,10 @@ class HistoryEnd:
     def instance(self) -> str:
         """Its writer's name. Empty if it has only segments of an earlier release."""
         return next((one.instance for one in (self._segment, self._manifest) if one and one.instance), "")
+
+    @property
+    def lineage(self) -> int:
+        return next((one.lineage for one in (self._segment, self._manifest) if one), 0)
 
     @property
     def written_ms(self) -> int:

@@ -8,6 +8,7 @@ The segment that a snapshot begins with goes before its manifest: what the archi
 
 import contextlib
 import hashlib
+import secrets
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -16,8 +17,14 @@ from pathlib import Path
 from typing import Any
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
-from ..limits import ARCHIVE_CLAIM_S, ARCHIVE_OWNER_RENEW_S, ARCHIVE_RETRY_S, ARCHIVE_RETRY_S_MAX
-from .archive import Archive, NoSuchObject, file_crc32
+from ..limits import (
+    ARCHIVE_CLAIM_S,
+    ARCHIVE_LISTED_OBJECTS,
+    ARCHIVE_OWNER_RENEW_S,
+    ARCHIVE_RETRY_S,
+    ARCHIVE_RETRY_S_MAX,
+)
+from .archive import Archive, NoSuchObject
 from .archive_layout import (
     HEADER_BYTES,
     HistoryEnd,
@@ -31,9 +38,9 @@ from .archive_layout import (
     segment_name,
     snapshot_name,
 )
-from .archive_owner import Ownership, Right, read_owner
+from .archive_owner import Ownership, Right
 from .archived_slots import outdated_slots, send_slots
-from .files import held_open
+from .files import file_crc32, held_open
 from .libraries import changes_among, logged_changes
 from .lifecycle.markers import SLOTS_FILE, read_slots_file
 from .retention import Policy, Stored, plan_retention
@@ -60,9 +67,9 @@ class Archiver:
 
     def __init__(
         self, folder: Path, url: str, *, keep: int, verify: bool, log: Any, instance: str = "", prepare: Callable[[], None] = lambda: None,
-        check_s: float | None = None,
+        check_s: float | None = None, run: int = 0,
     ) -> None:
-        """`keep`: snapshots; `verify`: read everything back; `prepare` is called first, in the thread; `check_s`: between listings."""
+        """`keep`: snapshots; `verify`: read everything back; `prepare` is called first, in the thread; `check_s`: between listings; `run`: as in `Owner`."""
         self._check_s, self._listed_at = check_s, 0.0
         self._folder, self._url, self._keep, self._verify, self._log, self._prepare = folder, url, keep, verify, log, prepare
         self._instance, self._started_ms = instance, time.time_ns() // 1_000_000
@@ -75,11 +82,13 @@ class Archiver:
         self._there: dict[str, int] = {}
         self._claims: dict[Path, bytes] = {}
         """Of unfinished uploads. Retention may rewrite a manifest between two attempts."""
-        self._segments: frozenset[int] = frozenset()
+        self._segments: set[int] = set()
         self._snapshots: dict[int, Manifest] = {}
         """Archived, or known to be."""
-        self._orphans: frozenset[int] = frozenset()
+        self._orphans: set[int] = set()
         """Segments after a gap, which are not uploaded."""
+        self._retired: dict[str, None] = {}
+        """Objects that are still to be deleted, in this order."""
         self._wanted, self._is_new, self._stopping = Wanted(), False, False
         self._condition = threading.Condition()
         self.is_superseding = False
@@ -89,7 +98,7 @@ class Archiver:
         self.uploaded = self.uploaded_bytes = self.skipped = self.failures = self.last_ms = 0
         self.last_error = ""
         self._every_s = min(check_s or ARCHIVE_OWNER_RENEW_S, ARCHIVE_OWNER_RENEW_S)
-        self._ownership, self._has_ended = Ownership(folder, instance, self._every_s), threading.Event()
+        self._ownership, self._has_ended = Ownership(folder, instance, run or secrets.randbits(63), self._every_s), threading.Event()
         threading.Thread(target=self._renew, name="archive owner", daemon=True).start()
         self._thread = threading.Thread(target=self._run, name="archive", daemon=True)
         self._thread.start()
@@ -203,7 +212,9 @@ class Archiver:
 
     def _may_have_lost_files(self) -> bool:
         """A replaced volume or a bucket's expiry rule makes no upload fail."""
-        if self._archive is None or self._check_s is None or time.monotonic() < self._listed_at + self._check_s or self._stopping:
+        if self._archive is None or self._check_s is None or self._stopping:
+            return False
+        if time.monotonic() < self._listed_at + self._check_s * max(1, len(self._there) / ARCHIVE_LISTED_OBJECTS):
             return False
         self._listed_at = time.monotonic()
         with contextlib.suppress(Exception):
@@ -222,15 +233,15 @@ class Archiver:
         self._delay = "uploads wait until the archive's former owner counts as dead" if right is Right.WAITS else ""
         if self._delay:
             return False
-        if self._history is None or right is Right.INHERITS:
-            self._history, self._archive, self._there = self._choose_history(inherits=right is Right.INHERITS), None, {}
-            self._segments, self._snapshots, self._orphans = frozenset(), {}, frozenset()
+        if self._history is None or not self._ownership.is_held:
+            self._history, self._archive, self._there = self._choose_history(), None, {}
+            self._segments, self._snapshots, self._orphans, self._retired = set(), {}, set(), {}
         self._ownership.take(self._root)
         if self._archive is None:
             archive = Archive(history_url(self._url, self._history), retries=1, create=True)
             if missing := self._missing_from(listing := archive.list()):
                 self._log.warning("files were deleted from the archive; uploading those on disk again", count=len(missing), first=missing[0])
-                self._segments, self._snapshots = frozenset(), {}
+                self._segments, self._snapshots = set(), {}
             self._there, self._listed_at = listing, time.monotonic()
             self._archive = archive
         history, newest = self._history or 0, last_complete(self._root)
@@ -242,12 +253,18 @@ class Archiver:
         is_restorable = wanted.snapshots[-1] in self._snapshots if wanted.snapshots else 1 in self._segments
         if history > newest and wanted.has_keys and is_restorable:
             # The upload may have taken long.
-            if self._ownership.judge(self._root) is not Right.OWNS:
+            if self._ownership.judge(self._root) is not Right.OWNS or not self._ownership.is_held:
                 return False
             self._send_slots()
             mark_complete(self._root, history)
             self.is_superseding = False
         self._retire(self._archive)
+        # A month's segments take minutes to delete, and new files must not wait for that.
+        for name in [*self._retired]:
+            self._delete(self._archive, [name])
+            del self._retired[name]
+            if self._offered_at is not None and not self._stopping:
+                break
         if history < newest:
             raise ArchiveError(f"another instance named {self._instance!r} has begun a newer history in {self._url}: give each instance its own prefix")
         return True
@@ -259,11 +276,14 @@ class Archiver:
         # A corrupt newest one must fail the upload.
         snapshots = sorted({*(one.number for one in manifests if one not in surplus), *wanted.snapshots[-1:]})
         starts = {first: at for at, number in enumerate(snapshots) for first in self._first_segments([number])}
-        for number in [number for number in wanted.segments if not self.has_segment(number)]:
+        missing = [number for number in wanted.segments if not self.has_segment(number)]
+        # Only earlier releases have left such files, so the usual single segment needs no listing.
+        changes = logged_changes(self._folder, missing) if missing and missing[0] - 1 not in self._segments else []
+        for number in missing:
             if self._is_orphan(number):
-                self._orphans |= {number}
+                self._orphans.add(number)
                 continue
-            self._send_segment(archive, number)
+            self._send_segment(archive, number, changes_among(changes, [number]))
             if number in starts:
                 self._send_snapshots(archive, snapshots[: starts[number] + 1])
         self._send_snapshots(archive, snapshots)
@@ -291,20 +311,17 @@ class Archiver:
             return False
         return segment < min(self._first_segments(snapshot_numbers(self._folder)), default=0)
 
-    def _choose_history(self, *, inherits: bool) -> int:
+    def _choose_history(self) -> int:
         """The newest, if the files on disk continue it, else a new one. Raises ArchiveError for another instance's archive."""
         begun, complete = last_begun(self._root), history_at(self._root)
         for history in dict.fromkeys([begun, complete]):
             end = HistoryEnd(Archive(history_url(self._url, history), retries=1, create=True))
-            if (end.is_continued_by(self._folder) and not inherits) or (end.is_empty and history == complete):
+            if end.is_continued_by(self._folder) or (end.is_empty and history == complete):
                 return history
-        if read_owner(self._root) is None and (not end.instance or end.instance != self._instance):
+        if not end.instance and not self._ownership.has_seen_owner:
             raise _of_others(self._root, "")
         history = max(self._started_ms, begun + 1)
-        if inherits and end.is_continued_by(self._folder):
-            self._log.info("taking the archive over from its former owner, in a new history", url=history_url(self._url, history))
-        else:
-            self._log.warning("the data on disk do not continue the archive: beginning a new history", url=history_url(self._url, history))
+        self._log.warning("the data on disk do not continue the archive: beginning a new history", url=history_url(self._url, history))
         return history
 
     def _send_slots(self) -> None:
@@ -312,16 +329,16 @@ class Archiver:
         if read_slots_file(self._folder):
             send_slots(self._root, self._root.list(SLOTS_FILE) if self._history else self._there, self._folder)
 
-    def _send_segment(self, archive: Archive, number: int) -> None:
+    def _send_segment(self, archive: Archive, number: int, changes: list[str]) -> None:
         try:
             with self._claimed(archive, segment_name(number), segment_path(self._folder, number)):
-                for name in logged_changes(self._folder, [number]):
+                for name in changes:
                     self._send(archive, name, self._folder / name, may_replace=True)
                 self._send(archive, segment_name(number), segment_path(self._folder, number), may_replace=False)
         except FileNotFoundError:
             # A snapshot has retired it meanwhile.
             return
-        self._segments |= {number}
+        self._segments.add(number)
         self.last_ms = time.time_ns() // 1_000_000
 
     def _send_snapshot(self, archive: Archive, number: int) -> None:
@@ -424,9 +441,9 @@ class Archiver:
             self._delete(archive, outdated_slots(self._there, self._snapshots[min(self._snapshots)].last_ms))
         # Otherwise these would grow by one number for each segment, for as long as the keeper runs.
         oldest = min(self._wanted.segments, default=0)
-        self._segments = frozenset(number for number in self._segments if number >= min(oldest, plan.first_segment))
-        self._orphans = frozenset(number for number in self._orphans if number >= min(oldest, plan.first_segment))
-        self._delete(archive, [*changes_among(self._there, plan.segments), *map(segment_name, plan.segments)])
+        self._segments = {number for number in self._segments if number >= min(oldest, plan.first_segment)}
+        self._orphans = {number for number in self._orphans if number >= min(oldest, plan.first_segment)}
+        self._retired |= dict.fromkeys([*changes_among(self._there, plan.segments), *map(segment_name, plan.segments)])
 
     def _delete(self, archive: Archive, names: list[str]) -> None:
         for name in names:

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from ..errors import ArchiveError, ConfigError, DamagedFile
 from ..limits import ARCHIVE_FETCHES_AT_ONCE, ARCHIVE_PART_BYTES, ARCHIVE_RETRIES
-from .archive import Archive, NoSuchObject, file_crc32
+from .archive import Archive, NoSuchObject
 from .archive_layout import (
     HEADER_BYTES,
     archived_manifest,
@@ -28,10 +28,10 @@ from .archive_layout import (
     segment_name,
     snapshot_name,
 )
-from .files import OS_FILES, Files, write_synced
+from .files import OS_FILES, Files, file_crc32, write_synced
 from .libraries import NAME as LIBRARIES
 from .libraries import changes_among
-from .lifecycle.markers import forget_recovery
+from .lifecycle.markers import Standing, forget_recovery, note_archive_standing
 from .point_in_time import choose_snapshot, find_restore_at
 from .recovery import FETCHING, time_text
 from .segments import open_segment, scan, segment_numbers
@@ -111,13 +111,11 @@ def _make_plan(archive: Archive, names: dict[str, int], until_ms: int) -> Plan:
     first = manifest.first_segment if manifest else 1
     wanted = [number for number in segments if number >= first] if first else []
     expected = list(range(first, wanted[-1] + 1)) if wanted else [first] if first else []
-    for number in expected:
-        if number not in wanted and until_ms and number > first:
-            # `find_restore_at` refuses a time after the beginning of the gap.
-            wanted = list(range(first, number))
-            break
-        if number not in wanted:
-            raise ArchiveError(f"{archive.url}/{segment_name(number)}: this segment of the log is missing; --until can restore a time before it")
+    if (gap := min({*expected} - {*wanted}, default=0)) and until_ms and gap > first:
+        # `find_restore_at` refuses a time after the beginning of the gap.
+        wanted = list(range(first, gap))
+    elif gap:
+        raise ArchiveError(f"{archive.url}/{segment_name(gap)}: this segment of the log is missing; --until can restore a time before it")
     needed = {name: names[name] for name in (*map(segment_name, wanted), *changes_among(names, wanted))}
     if manifest is not None:
         for part in manifest.shards:
@@ -309,6 +307,7 @@ class Fetching:
         # Both describe whatever was here before. The archive's libraries are in its snapshot and its log.
         (self._folder / LIBRARIES).unlink(missing_ok=True)
         forget_recovery(self._files, self._folder)
+        note_archive_standing(self._files, self._folder, Standing.FETCHED)
         for parent in ("snapshots", "log", ""):
             self._files.sync_folder(self._folder / parent)
         self._files.unlink(self._into / _PLAN)

@@ -6,7 +6,8 @@ import errno
 import os
 import shutil
 import sys
-from collections.abc import Iterator
+import zlib
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
@@ -127,6 +128,16 @@ def free_bytes(folder: Path) -> int:
     """Unlimited if the file system reports no size, as many FUSE ones do. Raises OSError."""
     usage = shutil.disk_usage(folder)
     return usage.free if usage.total else sys.maxsize
+
+
+def file_crc32(path: Path, progress: Callable[[int], None] = lambda _: None) -> int:
+    """Of a local file. `progress` gets the size of each part."""
+    crc = 0
+    with path.open("rb") as file:
+        while data := file.read(1 << 20):
+            crc = zlib.crc32(data, crc)
+            progress(len(data))
+    return crc
 
 
 @contextmanager

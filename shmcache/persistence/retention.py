@@ -6,15 +6,17 @@
 * A set in `aside/` may have the only copy of a write. It goes last, and only if the disk is full.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
+from functools import cached_property
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
 from ..limits import (
     ARCHIVE_HELD_SEGMENTS_MAX,
     ASIDE_LATEST_SETS,
     COMPACTION_EARLY_BYTES_MIN,
+    COMPACTION_SEGMENTS_MAX,
     DISK_RESERVE_BYTES_MAX,
 )
 from .aside.sets import SavedSet
@@ -31,7 +33,7 @@ class Policy(NamedTuple):
     """The size at which the AOF is compacted, unless `is_timed`. 0: it never is, even on a short disk."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Stored:
     """The files of a data directory or an archive, each kind oldest first."""
 
@@ -42,10 +44,24 @@ class Stored:
     """The automatic ones."""
     linked_sets: Collection[SavedSet] = ()
     """Those that take no space of their own."""
-    unarchived: Collection[int] = ()
+    unarchived: Container[int] = ()
     open_segment: int = 0
     awaits_upload: bool = False
     """The newest snapshot does, and uploads work."""
+
+    @property
+    def needed(self) -> int:
+        """The first segment that a cold start reads."""
+        return self.snapshots[-1].first_segment if self.snapshots else 0
+
+    def before(self, end: int) -> Iterator[int]:
+        """The segments before this one. A plan visits no others, so it stays cheap while they accumulate."""
+        return takewhile(lambda number: number < end, self.segments)
+
+    @cached_property
+    def window_bytes(self) -> int:
+        """Of the segments that only a recovery to an earlier time needs."""
+        return sum(self.segments[number] for number in self.before(self.needed))
 
 
 class Space(NamedTuple):
@@ -83,16 +99,17 @@ def plan_retention(stored: Stored, policy: Policy, space: Space | None = None) -
     plan = _cut(stored, kept, first, 0)
     if space is None:
         return plan
-    needed = kept[-1].first_segment if kept else 0
-    # What each step frees. Step 0 has the snapshots without an AOF.
-    steps = {number: size for number, size in stored.segments.items() if number < needed}
-    for one in kept[:-1]:
-        if one.purpose != Purpose.BACKUP and one.first_segment < max(1, needed):
-            steps[one.first_segment] = steps.get(one.first_segment, 0) + one.bytes
-    room = space.free_bytes + sum(steps.values())
+    # Each snapshot of the window goes with its first segment, and one without an AOF at step 0.
+    window = [one for one in kept[:-1] if one.purpose != Purpose.BACKUP and one.first_segment < max(1, stored.needed)]
+    room = space.free_bytes + stored.window_bytes + sum(one.bytes for one in window)
     lacking = min(DISK_RESERVE_BYTES_MAX, (room + space.log_bytes) // 4) - space.free_bytes
-    # What the policy deletes anyway may be enough.
-    if not plan.deletes and steps and (lacking > 0 or space.is_full):
+    # What each step frees. What the policy deletes anyway may be enough.
+    steps: dict[int, int] = {}
+    if not plan.deletes and (lacking > 0 or space.is_full):
+        steps = {number: stored.segments[number] for number in stored.before(stored.needed)}
+        for one in window:
+            steps[one.first_segment] = steps.get(one.first_segment, 0) + one.bytes
+    if steps:
         for last in sorted(steps):
             if (lacking := lacking - steps[last]) <= 0:
                 break
@@ -137,11 +154,11 @@ def _cut(stored: Stored, kept: list[Manifest], first: int, abandoned: int) -> Pl
     abandoned = max(abandoned, stored.open_segment - ARCHIVE_HELD_SEGMENTS_MAX)
     numbers = {one.number for one in kept}
     # A crash on a full disk can leave a manifest that names deleted segments.
-    attached = first and max(first, min(stored.segments, default=0))
+    attached = first and max(first, next(iter(stored.segments), 0))
     return Plan(
         snapshots=[one for one in stored.snapshots if one.number not in numbers],
         detached=[one for one in kept[:-1] if 0 < one.first_segment < attached],
-        segments=[n for n in stored.segments if n < first and (n <= abandoned or n not in stored.unarchived)],
+        segments=[n for n in stored.before(first) if n <= abandoned or n not in stored.unarchived],
         sets=[one for one in stored.sets[:-ASIDE_LATEST_SETS] if one not in _protected(stored.sets)],
         first_segment=first,
         shortens_window=False,
@@ -165,10 +182,11 @@ def _compacts(stored: Stored, policy: Policy, space: Space, room: int) -> bool:
     log, snapshot = space.log_bytes, space.snapshot_bytes
     if not policy.log_bytes_max:
         return False
-    waiting = stored.open_segment - (stored.snapshots[-1].first_segment if stored.snapshots else 0)
+    waiting = stored.open_segment - stored.needed
     # A compaction would remove a snapshot before its upload, or take space from the window.
     is_costly = policy.is_timed or (stored.awaits_upload and waiting < ARCHIVE_HELD_SEGMENTS_MAX)
-    if not is_costly and log >= policy.log_bytes_max:
+    has_many = log > 0 and min(waiting, len(stored.segments)) >= COMPACTION_SEGMENTS_MAX
+    if not is_costly and (log >= policy.log_bytes_max or has_many):
         return True
     # Early enough for the snapshot, and for the writes during it, which go into both.
     margin = (3 * snapshot + 2 * log) // (2 if is_costly else 1)

@@ -9,6 +9,7 @@ transaction over several shards is read in part.
 
 import contextlib
 import errno
+import itertools
 import os
 import time
 from collections.abc import Iterator
@@ -37,9 +38,23 @@ def segment_path(folder: Path, number: int) -> Path:
     return folder / FOLDER / f"{number:010d}{_SUFFIX}"
 
 
+def _names(folder: Path) -> list[str]:
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+        return os.listdir(folder / FOLDER)
+    return []
+
+
+def segments_from(folder: Path, first: int) -> Iterator[tuple[int, os.stat_result]]:
+    """The segments from this one on, up to the first that is missing. It needs no listing. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        for number in itertools.count(first):
+            yield number, segment_path(folder, number).stat()
+
+
 def segment_numbers(folder: Path) -> list[int]:
     """Numbers of the segments in a data folder, in order."""
-    numbers = {int(path.stem) for path in (folder / FOLDER).glob(f"*{_SUFFIX}") if path.stem.isdigit()}
+    stems = (name[: -len(_SUFFIX)] for name in _names(folder) if name.endswith(_SUFFIX))
+    numbers = {int(stem) for stem in stems if stem.isdecimal()}
     for number in list(numbers):
         # Of two files that are created during a listing, it may show only the later one.
         while (number := number - 1) not in numbers and segment_path(folder, number).exists():
@@ -191,11 +206,13 @@ def is_suspect(folder: Path, number: int) -> bool:
     return segment_path(folder, number).with_suffix(_SUSPECT).exists()
 
 
-def remove_segment(files: Files, folder: Path, number: int) -> None:
-    """With what was kept beside it. Raises OSError."""
-    path = segment_path(folder, number)
-    for beside in path.parent.glob(f"{path.stem}.*"):
-        files.unlink(beside)
+def side_files(folder: Path) -> dict[int, list[Path]]:
+    """By segment: the files that are kept with it, and deleted with it."""
+    found: dict[int, list[Path]] = {}
+    for name in _names(folder):
+        if not name.endswith(_SUFFIX) and (stem := name.partition(".")[0]).isdecimal():
+            found.setdefault(int(stem), []).append(folder / FOLDER / name)
+    return found
 
 
 @contextmanager

@@ -193,7 +193,7 @@ def test_a_staging_instance_of_the_same_name_leaves_the_previous_release_its_arc
     with running_instance(prefix=served_by(previous), data_dir=tmp_path / "production", aof="always", archive=url) as production:
         assert archived(production, "first") == ""
         (staging := tmp_path / "staging/snapshots").mkdir(parents=True)
-        ownership = Ownership(staging.parent, production.name, ARCHIVE_OWNER_RENEW_S)
+        ownership = Ownership(staging.parent, production.name, 1, ARCHIVE_OWNER_RENEW_S)
         assert ownership.judge(Archive(url, retries=0)) is Right.WAITS
 
 

@@ -1,41 +1,97 @@
 """Reading an archive gives no right to write it, and a replaced or renamed instance needs no operator."""
 
 import os
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 import shmcache
+from shmcache.errors import ArchiveError
 from shmcache.persistence.archive import Archive
-from shmcache.persistence.archive_owner import NAME, Owner, Right, read_owner, right_of
+from shmcache.persistence.archive_owner import FOLDER, Owner, Ownership, Right, read_heartbeats, right_of
 from shmcache.persistence.birth import birth_ns
-from tests.persistence.calls import keeper_call
+from shmcache.persistence.lifecycle.markers import Standing, archive_standing
+from tests.persistence.calls import execute, keeper_call
 from tests.support.instance import remove_objects, running_instance, wait_until
+from tests.support.object_store import BUCKET, s3_server
 from tests.support.words import in_process
 
 DAY_MS = 86_400_000
+FIXTURES = Path(__file__).parents[1] / "fixtures"
+RUNS, STOPPED = Owner("a", 1, 5_000, 1_000), Owner("a", 1, 5_000, 0)
 
 
 @pytest.mark.parametrize(
-    ("own", "born_ms", "owner", "right"),
+    ("own", "standing", "owner", "continues", "right"),
     [
-        (("renamed", 1, 5_000), 0, ("a", 1, 5_000, 1_000), Right.OWNS),
-        (("staging", 2, DAY_MS * 2), 9_000, ("a", 1, 5_000, 0), Right.REFUSED),
-        (("a", 2, 7_000), 6_000, ("a", 1, 5_000, 1_000), Right.WAITS),
-        (("a", 2, 9_000), 6_000, ("a", 1, 5_000, 1_000), Right.INHERITS),
-        (("a", 2, 7_000), 6_000, ("a", 1, 5_000, 0), Right.INHERITS),
-        (("a", 2, 60_000), 1_000, ("a", 1, 5_000, 0), Right.REFUSED),
-        (("a", 2, DAY_MS * 2), 1_000, ("a", 1, 5_000, 1_000), Right.INHERITS),
+        pytest.param(("a", 1, 5_000), "", RUNS, True, Right.OWNS, id="warm restart"),
+        pytest.param(("b", 2, 5_000), "", STOPPED, True, Right.OWNS, id="renamed"),
+        pytest.param(("b", 2, 5_000), "", STOPPED, False, Right.REFUSED, id="outdated clone"),
+        pytest.param(("b", 2, DAY_MS * 2), "", RUNS, True, Right.REFUSED, id="clone, after a crash"),
+        pytest.param(("b", 2, 5_000), "fetched", STOPPED, True, Right.REFUSED, id="staging"),
+        pytest.param(("a", 2, 7_000), "fetched", RUNS, True, Right.WAITS, id="early replacement"),
+        pytest.param(("a", 2, 9_000), "fetched", RUNS, True, Right.OWNS, id="replacement"),
+        pytest.param(("a", 2, 7_000), "", STOPPED, False, Right.OWNS, id="restored"),
+        pytest.param(("a", 2, 60_000), "rival", STOPPED, True, Right.REFUSED, id="rival"),
+        pytest.param(("a", 2, DAY_MS * 2), "rival", RUNS, True, Right.OWNS, id="rival, after a day"),
     ],
 )
-def test_who_may_write(own, born_ms, owner, right):
-    assert right_of(Owner(*own, 1_000), born_ms, Owner(*owner)) is right
+def test_who_may_write(own, standing, owner, continues, right):
+    assert right_of(Owner(*own, 1_000), Standing(standing), owner, lambda: continues) is right
 
 
-def test_the_stored_owner_is_read():
-    archive = Archive((Path(__file__).parents[1] / "fixtures/archive-owner").as_uri(), retries=0)
-    assert read_owner(archive) == Owner("production", 1_799_000_000_000_000_000, 1_799_000_060_000, 60_000)
+@pytest.mark.parametrize(("fixture", "run"), [("archive-owner", 0), ("archive-owner-2", 4_242)])
+def test_the_stored_owner_is_read(fixture, run):
+    archive = Archive((FIXTURES / fixture).as_uri(), retries=0)
+    assert read_heartbeats(archive).owner == Owner("production", run, 1_799_000_060_000, 60_000)
+    assert archive_standing(FIXTURES / fixture) is (Standing.RIVAL if run else Standing.NONE)
+
+
+@pytest.fixture(scope="module")
+def store():
+    with s3_server() as found, pytest.MonkeyPatch.context() as patch:
+        for name, value in found.environment.items():
+            patch.setenv(name, value)
+        yield found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_versioned", [False, True], ids=["plain", "versioned"])
+def test_a_clone_never_takes_a_bucket_from_a_running_owner(store, tmp_path, is_versioned):
+    if is_versioned:
+        setting = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+        store.call("PUT", f"{BUCKET}?versioning", setting)
+    url, folders = f"{store.url}/{is_versioned}", [tmp_path / name for name in ("production", "clone")]
+    options = {"archive": url, "aof": "everysec", "environment": store.environment}
+    with running_instance(data_dir=folders[0], **options) as production:
+        assert not archived(production, "first")
+        shutil.copytree(*folders)
+        with running_instance(data_dir=folders[1], **options) as staging:
+            assert f"named {production.name!r}" in archived(staging, "test")
+            production.stop()
+            assert archived(staging, "again")
+    with running_instance(data_dir=folders[0], **options) as renamed:
+        assert not archived(renamed, "second")
+    with running_instance(data_dir=tmp_path / "check", restore=url, environment=store.environment) as check:
+        assert sorted(execute(check, "KEYS", "*")) == [b"first", b"second"]
+
+    root = Archive(url, retries=0)
+    owner, rival = (Ownership(folder, renamed.name, run, 60) for run, folder in enumerate(folders, 1))
+    assert owner.judge(root) is Right.OWNS
+    owner.take(root)
+    with pytest.raises(ArchiveError, match="belongs to other data"):
+        rival.judge(root)
+        owner.leave()
+        rival.judge(root)
+    for _ in range(5):
+        owner.leave()
+    versions = re.findall(
+        r"<Version>.*?<Key>(.*?)</Key>", store.call("GET", f"{BUCKET}?versions").decode(), re.S
+    )
+    heartbeats = [name for name in versions if f"{is_versioned}/{FOLDER}/" in name]
+    assert len(heartbeats) == len({*heartbeats}) > 5 * is_versioned and len(root.list(FOLDER)) == 1
 
 
 def test_a_copy_is_born_later_and_a_renamed_directory_is_not(tmp_path):
@@ -81,7 +137,7 @@ def test_staging_reads_the_archive_and_production_keeps_it(tmp_path, has_owner):
         assert not archived(production, "first")
         if not has_owner:
             production.stop()
-            (tmp_path / "archive" / NAME).unlink()
+            shutil.rmtree(tmp_path / "archive" / FOLDER)
         with running_instance(data_dir=tmp_path / "staging", restore=url, **options) as staging:
             assert f"named {production.name!r}" in archived(staging, "test")
         if not has_owner:
@@ -103,7 +159,7 @@ def test_a_replaced_host_takes_over_and_a_renamed_instance_continues(tmp_path):
         assert "warning" not in production.log()
     with running_instance(data_dir=tmp_path / "new", **options) as renamed:
         assert not archived(renamed, "third")
-    assert len([*(tmp_path / "archive/histories").iterdir()]) == 1
+    assert not (tmp_path / "archive/histories").exists()
     assert restored_keys(url, tmp_path / "check") == [b"first", b"second", b"third"]
 
 

@@ -77,8 +77,7 @@ def test_two_that_begin_at_the_same_time(folders: list[Path], url: str, monkeypa
     assert "belongs to other data" in wait_until(lambda: second.status()["last_error"], 60)
     for each in (first, second):
         each.stop(60)
-    found = contents(f"{url}/race")
-    del found["owner"]
+    found = {name: data for name, data in contents(f"{url}/race").items() if not name.startswith("owners/")}
     assert "snapshots/0000000001/manifest.json" in found
     assert {name: (folders[0] / name).read_bytes() for name in found} == found
 

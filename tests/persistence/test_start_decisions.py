@@ -99,7 +99,7 @@ def test_incomplete_data_are_not_served(starts):
 
 
 def test_checks_come_first_and_the_token_last(starts):
-    checks = {Step.CHECK_NODE, Step.CHECK_SLOTS, Step.READ_LIBRARIES, Step.SAVE_FILES}
+    checks = {Step.CHECK_NODE, Step.CHECK_SLOTS, Step.CHECK_FILES, Step.READ_LIBRARIES, Step.SAVE_FILES}
     for options, _, _, start in starts:
         assert checks.isdisjoint(itertools.dropwhile(checks.__contains__, start.steps))
         assert (start.steps[-1] is Step.JOIN_DIRECTORY) == bool(options.data_dir)

@@ -3,18 +3,23 @@
 Each node with an archive runs the real `Archiver`, without its threads. Promises:
 
 archive    A restore gives every key that production had when it last uploaded, and none of staging's.
-refusal    Production's uploads work again, without an operator, within `TAKEOVER_MS`. Staging's fail.
+refusal    Production's uploads work again, without an operator, within `TAKEOVER_MS`. Staging's fail,
+           also if it has a block-level clone of production's disk, and while production reboots.
+versions   The passing of time rewrites no object.
 """
 
+import shutil
 import threading
 from types import SimpleNamespace
 
-from shmcache.persistence import archiving
+from shmcache.persistence import archiving, birth
+from shmcache.persistence.archive import Archive
 from shmcache.persistence.segments import segment_numbers
 from shmcache.persistence.snapshots import snapshot_numbers
+from shmcache.protocol.shm.persistence import Word
 from tests.simulation.deployment import Deployment, told
 
-STEPS = tuple("backup backup backup reboot replace replace rename staging staging idle".split())
+STEPS = tuple("backup backup backup reboot restart replace replace rename staging staging clone idle".split())
 CHECK_S = 10
 TAKEOVER_MS = 40_000
 
@@ -25,6 +30,13 @@ class Archives(Deployment):
         self.url, self.archivers = f"file://{self.root}/archive", {}
         idle = SimpleNamespace(start=lambda: None, join=lambda _: None)
         self.patch(archiving, threading=SimpleNamespace(**vars(threading) | {"Thread": lambda **_: idle}))
+        put, self.rewritten = Archive.put, set()
+
+        def note_put(archive, name, data):
+            self.rewritten |= {name} & {*archive.list()}
+            put(archive, name, data)
+
+        self.patch(Archive, put=note_put)
 
     def upload(self, name):
         """Returns the error."""
@@ -33,7 +45,8 @@ class Archives(Deployment):
         folder, instance = node.host.data_dir, node.arguments["name"]
         if node not in self.archivers:
             options = {"keep": 3, "verify": False, "log": node, "instance": instance, "check_s": CHECK_S}
-            self.archivers[node] = archiving.Archiver(folder, self.url, **options)
+            run = node.keeper.real.storage.region.word(Word.LINEAGE)
+            self.archivers[node] = archiving.Archiver(folder, self.url, run=run, **options)
         # There is no AOF, so each segment has ended.
         wanted = archiving.Wanted(tuple(segment_numbers(folder)), tuple(snapshot_numbers(folder)))
         try:
@@ -50,6 +63,21 @@ class Archives(Deployment):
             self.t += CHECK_S * 1000
             errors = {name: self.upload(name) for name in self.nodes}
         return errors
+
+    def stop(self, name):
+        if archiver := self.archivers.get(self.nodes[name]):
+            self.enter(self.nodes[name].host)
+            archiver._ownership.leave()
+        super().stop(name)
+
+    @told
+    def clone(self, name, to, instance):
+        """As a snapshot of the volume does, it keeps the files' metadata."""
+        original, host = self.nodes[name], self._add_host(to, "drill")
+        shutil.copytree(original.host.data_dir, host.data_dir)
+        birth_ns, born_ns = birth.birth_ns, birth.birth_ns(original.host.data_dir)
+        self.patch(birth, birth_ns=lambda folder: born_ns if folder == host.data_dir else birth_ns(folder))
+        self._serve(to, host, original.storage, original.arguments | {"name": instance})
 
     def fetch(self, name, instance, family):
         self.add(name, "", "snapshots", instance=instance, restore=self.url, family=family)
@@ -74,10 +102,25 @@ class Operator:
         self.keys = keys
 
     def idle(self):
+        self.world.idle(10_000)
+        self.world.rewritten.clear()
         self.world.idle(self.choice((10_000, 300_000)))
+        if self.world.rewritten:
+            self.world.oracle.find("versions: an object is rewritten", str(self.world.rewritten))
 
     def reboot(self):
-        self.world.reboot("a")
+        """It may take longer than a takeover."""
+        world = self.world
+        self.choice((world.stop, world.kill))("a")
+        world.power_off("a")
+        if "s" in world.nodes:
+            self.refuse_staging()
+        world.start("a")
+        self.backup()
+
+    def restart(self):
+        self.choice((self.world.stop, self.world.kill))("a")
+        self.world.start("a")
 
     def replace(self):
         self.world.retire("a")
@@ -93,16 +136,27 @@ class Operator:
         self.world.start("a")
         self.backup()
 
-    def staging(self):
-        world = self.world
+    def staging(self, *, is_clone=False):
+        world, instance = self.world, self.choice((self.instance, "staging"))
         if "s" in world.nodes:
             world.retire("s")
-        world.fetch("s", self.choice((self.instance, "staging")), "drill")
-        self.check("s")
+        if is_clone:
+            world.clone("a", "s", instance)
+        else:
+            world.fetch("s", instance, "drill")
+            self.check("s")
         self.save("s")
         world.upload("s")
-        if world.idle(TAKEOVER_MS)["s"] in ("", "waits"):
-            world.oracle.find("refusal: staging's uploads do not fail", "")
+        self.refuse_staging()
+        if self.choice((False, True)):
+            world.reboot("s")
+
+    def clone(self):
+        self.staging(is_clone=True)
+
+    def refuse_staging(self):
+        if self.world.idle(TAKEOVER_MS)["s"] in ("", "waits"):
+            self.world.oracle.find("refusal: staging's uploads do not fail", "")
 
     def check(self, name):
         keys = self.world.nodes[name].keys()

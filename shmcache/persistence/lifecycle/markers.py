@@ -9,6 +9,7 @@ import os
 import re
 import secrets
 import zlib
+from enum import Enum
 from pathlib import Path
 from typing import Final
 
@@ -31,10 +32,36 @@ _RECOVERING_FILE: Final = "recovering"
 _SCHEDULE_FILE: Final = "schedule"
 _UNSAVED_FILE: Final = "unsaved"
 _PRIVATE_FILE: Final = "private"
+_STANDING_FILE: Final = "standing"
 KEPT_ASIDE: Final = (_EPOCH_FILE, SLOTS_FILE, _RECOVERING_FILE)
 """`private` is not among them: an instance that loads a set must not trust unsigned pickles."""
 _UNKNOWN: Final = "the cause could not be recorded, probably because the disk was full"
 _HEAD_BYTES: Final = 4096
+
+
+class Standing(Enum):
+    """Why a data directory that does not own its archive is known not to be the owner's."""
+
+    NONE = ""
+    FETCHED = "fetched"
+    """It was restored from the archive."""
+    RIVAL = "rival"
+    """Its instance has run at the same time as the owner."""
+
+
+def archive_standing(folder: Path) -> Standing:
+    with contextlib.suppress(OSError, ValueError):
+        return Standing((folder / _STANDING_FILE).read_text("ascii"))
+    return Standing.NONE
+
+
+def note_archive_standing(files: Files, folder: Path, standing: Standing) -> None:
+    """Raises OSError."""
+    if standing is Standing.NONE:
+        files.unlink(folder / _STANDING_FILE)
+        files.sync_folder(folder)
+    else:
+        replace_durably(files, folder / _STANDING_FILE, standing.value.encode())
 
 
 def is_restored(folder: Path) -> bool:

@@ -37,10 +37,11 @@ class Options:
 
 
 class Step(Enum):
-    """In the order of their execution. The first four may refuse the start, so they replace no data."""
+    """In the order of their execution. The first five may refuse the start, so they replace no data."""
 
     CHECK_NODE = auto()
     CHECK_SLOTS = auto()
+    CHECK_FILES = auto()
     READ_LIBRARIES = auto()
     SAVE_FILES = auto()
     REMOVE_REGIONS = auto()
@@ -277,6 +278,7 @@ def _with_steps(options: Options, facts: Facts, start: Start) -> Start:
     is_needed = {
         Step.CHECK_NODE: options.in_cluster,
         Step.CHECK_SLOTS: is_warm and options.has_new_slots,
+        Step.CHECK_FILES: start.restore is not None and memory.exists and not memory.is_half_loaded,
         Step.READ_LIBRARIES: has_disk,
         Step.SAVE_FILES: is_warm and has_disk and not has_own_files,
         Step.REMOVE_REGIONS: not is_warm and (has_disk or options.is_cold),

@@ -70,6 +70,7 @@ class RestoreSettings(Part):
     snapshot: int
     """0: none."""
     segments: tuple[int, ...]
+    """The first and the last, if there are any. All of them might not fit into a command line."""
     until_ms: int
     rewound_ms: int = 0
     """Going back to an earlier state counts as a write at this time."""

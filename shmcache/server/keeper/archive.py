@@ -10,7 +10,6 @@ from ...limits import ARCHIVE_CHECK_S_MIN, ARCHIVE_SLOTS_LOOK_S, ARCHIVE_STOP_S
 from ...persistence.appending import Appender
 from ...persistence.archiving import Archiver, Wanted
 from ...persistence.lifecycle.markers import slots_changed_ns
-from ...persistence.segments import segment_numbers
 from ...persistence.snapshots import snapshot_numbers
 from ...protocol.wire.moves import SaveReport
 from ..common.settings import KeeperSettings
@@ -22,7 +21,8 @@ _NICE: Final = 10
 class KeeperArchive:
     """What an instance with `--archive` does beside its snapshots and its log."""
 
-    def __init__(self, settings: KeeperSettings, log: Any, has_keys: Callable[[], bool], is_timed: Callable[[], bool]) -> None:
+    def __init__(self, settings: KeeperSettings, log: Any, run: int, ended: Callable[[int], tuple[int, ...]], has_keys: Callable[[], bool], is_timed: Callable[[], bool]) -> None:
+        self._ended = ended
         self._has_keys, self._is_timed, self._log = has_keys, is_timed, log
         self._folder = Path(settings.data_dir)
         self._every_s = settings.archive_every_ms / 1000
@@ -34,6 +34,7 @@ class KeeperArchive:
             log=log,
             check_s=max(self._every_s, ARCHIVE_CHECK_S_MIN),
             instance=settings.instance,
+            run=run,
             prepare=lambda: os.setpriority(os.PRIO_PROCESS, 0, _NICE),
         )
         self._seen: tuple[int, int] | None = None
@@ -65,7 +66,7 @@ class KeeperArchive:
         return self._slots_changed_ns != before
 
     def _offer(self, open_segment: int) -> None:
-        ended = tuple(number for number in segment_numbers(self._folder) if number != open_segment)
+        ended = self._ended(open_segment)
         self.archiver.offer(Wanted(ended, tuple(snapshot_numbers(self._folder)), self._has_keys(), self._is_timed()))
 
     def report(self, segment: int, snapshot: int) -> SaveReport:

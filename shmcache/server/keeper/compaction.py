@@ -6,7 +6,7 @@ from typing import Final
 
 from ...limits import COMPACTION_CHECK_S, COMPACTION_RETRY_S, SNAPSHOT_SPARE_BYTES
 from ...persistence.files import free_bytes
-from ...persistence.segments import segment_numbers, segment_path
+from ...persistence.segments import segment_numbers, segments_from
 from ...persistence.snapshots import Manifest
 from ...persistence.walking import Walk
 from ..common.settings import KeeperSettings
@@ -31,9 +31,9 @@ class Compaction:
     def note_snapshot(self, manifest: Manifest | None, written: int, used_bytes: int | None) -> None:
         """`used_bytes`: the memory in use, if it has just finished. Writes inflate a running snapshot."""
         first, self._offset, self.retry_at = manifest.first_segment if manifest else 0, -written, 0.0
-        for number in segment_numbers(self._folder):
-            with contextlib.suppress(OSError):
-                self._offset += segment_path(self._folder, number).stat().st_size if number >= first else 0
+        with contextlib.suppress(OSError):
+            first = first or min(segment_numbers(self._folder), default=1)
+            self._offset += sum(status.st_size for _, status in segments_from(self._folder, first))
         if manifest is not None:
             raw_bytes = sum(shard.raw_bytes for shard in manifest.shards)
             self._compression = min(1, manifest.bytes / max(1, raw_bytes))

@@ -61,6 +61,7 @@ class KeeperExecutor:
             storage.aof.step(now)
             if storage.gathering is not None:
                 storage.gathering.synced(records)
+        storage.pruner.delete_some()
         self._step(On.TURN, now)
         if storage.archive is not None:
             storage.archive.step(now, storage.aof, storage.snapshots.last_number)
@@ -74,7 +75,7 @@ class KeeperExecutor:
             return KEEPER_POLL_MS
         if has_read:
             return 0 if aof is not None and aof.policy == "always" else tailers.pause_ms()
-        if self.storage.is_disk_full:
+        if self.storage.is_disk_full or self.storage.pruner.is_deleting:
             return KEEPER_POLL_MS
         if not tailers.prepare_wait():
             return 0
@@ -109,12 +110,15 @@ class KeeperExecutor:
             storage.region.store_unsaved(cause)
         if storage.archive is not None:
             storage.archive.end()
+        while storage.pruner.is_deleting:
+            storage.pruner.delete_some()
+            storage.region.increment(Word.STOP_PROGRESS)
         return exit_codes.UNSAVED if cause else exit_codes.STOPPED
 
     def _finish(self, wait: Callable[[float], object]) -> None:
         storage = self.storage
         self._follow_syncs()
-        self._check_files()
+        self._check_files(is_thorough=True)
         has_all = storage.aof is None and storage.snapshots.has_all(storage.log_ends())
         self._step(steps.Stopping(has_all, HELD.has_lost_any()))
         self._step(steps.Finishing(was_busy=True))
@@ -247,9 +251,9 @@ class KeeperExecutor:
             return True
         return False
 
-    def _check_files(self) -> None:
+    def _check_files(self, *, is_thorough: bool = False) -> None:
         """Writes to a deleted segment succeed, so no error would show the loss."""
-        if self.storage.aof is not None and self.storage.aof.has_lost_files():
+        if self.storage.aof is not None and self.storage.aof.has_lost_files(is_thorough=is_thorough):
             self._log.error("files were deleted from the data directory; saving all data again")
             with contextlib.suppress(OSError):
                 prepare_folder(self.storage.folder, self._host.files)

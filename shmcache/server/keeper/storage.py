@@ -34,13 +34,13 @@ class Storage:
         self._cipher = open_cipher(settings.data_key_file)
         self.region = PersistenceRegion.open(settings.instance, writable=True)
         self.syncs = FullSyncs(settings.instance, self.region.word(Word.FULL_SYNCS))
-        self._pruner = Pruner(host, self.folder, log)
-        self.guard = ReplacementGuard(host.files, self.folder, self.region, log, self._pruner.reclaim)
+        self.pruner = Pruner(host, self.folder, log)
+        self.guard = ReplacementGuard(host.files, self.folder, self.region, log, self.pruner.reclaim)
         self.host = replace(host, files=self.guard.files)
         self.aof: Appender | None = None
         self.gathering: Gathering | None = None
         self.archive: KeeperArchive | None = None
-        self.snapshots = Snapshots(settings, self.region, self._cipher, log, self.host, self._pruner)
+        self.snapshots = Snapshots(settings, self.region, self._cipher, log, self.host, self.pruner)
         self.snapshots.on_disk_error = lambda why: self.aof.note_failed_snapshot(why) if self.aof else None
 
     def open(self, layout: DirectorySnapshot, on_durable: Callable[[], None]) -> Started:
@@ -55,9 +55,14 @@ class Storage:
             from .archive import KeeperArchive
 
             self.archive = KeeperArchive(
-                self._settings, self._log, self._has_saved_keys, lambda: self.snapshots.times.is_set
+                self._settings,
+                self._log,
+                self.region.word(Word.LINEAGE),
+                self.pruner.ended_segments,
+                self._has_saved_keys,
+                lambda: self.snapshots.times.is_set,
             )
-            self._pruner.archiver = self.archive.archiver
+            self.pruner.archiver = self.archive.archiver
         self.tailers = Tailers(layout, self.reader, self.host.clock)
         return Started(starts is not None, is_overrun=starts is not None and not self.tailers.open(starts))
 
@@ -103,13 +108,13 @@ class Storage:
     def needs_compaction(self, now: float) -> bool:
         """Also deletes what retention no longer keeps: one plan decides both."""
         aof, compaction = self.aof, self.snapshots.compaction
-        if not compaction.begins_check(now, aof.file_bytes if aof else 0, self._pruner.stride_bytes):
+        if not compaction.begins_check(now, aof.file_bytes if aof else 0, self.pruner.stride_bytes):
             return False
         if aof is None:
-            return self._pruner.step(self.snapshots.policy)
+            return self.pruner.step(self.snapshots.policy)
         sizes = compaction.log_bytes(aof.file_bytes), compaction.snapshot_bytes(self.total("used_bytes"))
-        is_due = self._pruner.step(self.snapshots.policy, aof.segment, *sizes)
-        self.tailers.limit_lag(self._pruner.stride_bytes)
+        is_due = self.pruner.step(self.snapshots.policy, aof.segment, *sizes)
+        self.tailers.limit_lag(self.pruner.stride_bytes)
         return is_due and aof.is_based and aof.takes and now >= compaction.retry_at
 
     def _has_saved_keys(self) -> bool:

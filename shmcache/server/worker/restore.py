@@ -95,7 +95,8 @@ def _load(owner: _engine.Owner, settings: WorkerSettings, slots: bytes, region: 
     found = settings.restore
     assert found is not None
     snapshot = read_manifest(folder, found.snapshot) if found.snapshot else None
-    restore = Restore(folder, snapshot, found.segments, found.until_ms)
+    segments = range(found.segments[0], found.segments[-1] + 1) if found.segments else ()
+    restore = Restore(folder, snapshot, tuple(segments), found.until_ms)
     began, memory = time.monotonic(), LoadMemory(owner, settings, region, has_log=bool(restore.segments))
 
     def say(loaded: Loaded) -> None:

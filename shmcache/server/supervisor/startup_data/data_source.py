@@ -36,6 +36,7 @@ from ..node_names import restore_url
 from ..plan import Plan
 from ..progress import Steps
 from ..regions import Leftover, adoptable, fits, leftovers, list_objects, remove_regions
+from .file_check import check_files, check_fit
 from .partial_data import check_partial_data, disown_data, forbidden_in_memory
 from .resharding import repair, reshard, undo_half_set_aside
 from .restored_slots import backup_url, has_no_backup_yet
@@ -81,7 +82,7 @@ def begin_worker(start: Start, worker: WorkerSettings, config: Config) -> Worker
     if found := start.restore:
         restore = RestoreSettings(
             snapshot=found.snapshot.number if found.snapshot else 0,
-            segments=found.segments,
+            segments=found.segments[:1] + found.segments[-1:],
             until_ms=found.until_ms,
             rewound_ms=start.rewound_ms or markers.last_rewind_ms(found.folder),
         )
@@ -182,6 +183,10 @@ class _Executor:
                 for checked, item in enumerate(self._shards):
                     note(checked, len(self._shards))
                     refuse_foreign_keys(plan.instance, item.shard, self._forbidden, "/dev/shm")
+            case Step.CHECK_FILES:
+                assert start.restore is not None
+                check_fit(config, plan, start.restore)
+                check_files(start.restore, self._cipher, plan.workers, self._steps.begin("restore"))
             case Step.READ_LIBRARIES:
                 if not (start.warm and any(path.exists() for path in self._libraries_file.paths)):
                     restore = start.restore or Restore(self._folder, None, ())
