@@ -820,8 +820,8 @@ FILES_CHECK_S: Final = 5.0
 SEGMENTS_CHECKED_MAX: Final = 128
 """Of more segments than this, each of those checks looks only at a part."""
 SEGMENTS_DELETED_MAX: Final = 256
-SEGMENT_BYTES_DELETED_MAX: Final = 64 << 20
-"""The keeper deletes at most so many segments, and about so many bytes, between two rounds of writes."""
+SEGMENTS_DELETION_S_MAX: Final = 0.005
+"""Between two rounds of writes, the keeper deletes at most so many segments, and for about so long."""
 COMPACTION_SEGMENTS_MAX: Final = 5_000
 """Without timed snapshots, so many segments cause a compaction. With an archive, that is one in 3.5 days."""
 COLD_START_EXCESS_MAX: Final = 1.1

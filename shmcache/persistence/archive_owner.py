@@ -77,7 +77,7 @@ class Ownership:
         self._found = Heartbeats([], None)
         self._first_seen: Owner | None = None
         self._standing = archive_standing(folder)
-        self.has_seen_owner = False
+        self.has_seen_owner = self._standing is Standing.RIVAL
         """If the archive has none now, an operator has deleted it."""
 
     @property
@@ -104,11 +104,13 @@ class Ownership:
                 self._root = None
                 # An owner that shows a sign of life has run at the same time as this instance.
                 if owner != self._first_seen and not self._is_copy_of(owner.instance):
-                    self._note_standing(Standing.RIVAL)
+                    self._standing = Standing.RIVAL
             right = right_of(self._own(), self._standing, owner, lambda: end().is_continued_by(self._folder))
+            if right is Right.REFUSED and found.owner and not self._is_copy_of(owner.instance):
+                self._note_standing(Standing.RIVAL)
         if right is not Right.REFUSED:
             return right
-        remedy = f"delete {root.url}/{f'{FOLDER}/' if found.numbers else FORMER_NAME} while this one runs"
+        remedy = f"delete {root.url}/{f'{FOLDER}/' if found.numbers else FORMER_NAME}"
         if found.owner is None or self._is_copy_of(owner.instance):
             remedy = "restart this one with its name"
         raise ArchiveError(
@@ -128,15 +130,13 @@ class Ownership:
             or (self.has_seen_owner and not self._is_copy_of(name))
         ):
             return None
-        if self._first_seen is None and self._standing is Standing.RIVAL:
-            self._note_standing(Standing.NONE)
         is_upgraded = self._standing is Standing.NONE and end().is_continued_by(self._folder)
         every_ms = 0 if is_upgraded else self._every_ms * _EARLIER_RENEWALS
         return Owner(name, end().lineage, end().written_ms, every_ms)
 
     def _note_standing(self, standing: Standing) -> None:
-        if standing is not self._standing:
-            self._standing = standing
+        self._standing = standing
+        if standing is not archive_standing(self._folder):
             # A full disk must not stop the uploads.
             with contextlib.suppress(OSError):
                 note_archive_standing(OS_FILES, self._folder, standing)

@@ -219,8 +219,11 @@ def _plan_without_keys(spec: CommandSpec, args: Args, slots: SlotMap) -> Plan:
 # The public cursor is inner cursor * shards + shard. (0, 0) is the start, and because a shard that is done
 # leads to (next shard, 0), 0 is never an intermediate cursor: it ends the scan.
 
-PRIMARY_CURSOR: Final = 1 << 62
-"""This bit is set in the cursors of a scan that a replica forwards. They mean nothing in the replica's own index."""
+PRIMARY_CURSOR: Final = 1 << 44
+"""This bit is set in the cursors of a scan that a replica forwards, which mean nothing in the replica's own index.
+
+It is low enough for clients that keep a cursor in a double.
+"""
 
 
 def scan_cursor(args: Args) -> int | None:

@@ -115,6 +115,13 @@ def test_references_become_values(shard: Shard):
     plain.close()
 
 
+def test_the_values_of_references_count_for_the_size_of_a_frame(shard: Shard):
+    """A keeper that took all of them at once would seem stalled, and the writers would overrun it."""
+    made, owner, tailer = shard
+    execute(owner, [("SET", number, bytes(LARGE)) for number in range(20)])
+    assert max(len(frame.records) for frame in frames(tailer, 2 * LARGE, made.reader())) < 3 * LARGE
+
+
 def test_a_value_past_its_deadline_is_still_shipped(shard: Shard):
     """The log says when it expires, not the reader's clock."""
     made, owner, tailer = shard

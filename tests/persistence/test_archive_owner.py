@@ -147,6 +147,24 @@ def test_staging_reads_the_archive_and_production_keeps_it(tmp_path, has_owner):
 
 
 @pytest.mark.slow
+def test_deleting_the_heartbeats_gives_the_archive_back_to_a_stopped_instance(tmp_path):
+    url = f"file://{tmp_path}/archive"
+    options = {"archive": url, "aof": "everysec"}
+    with running_instance(data_dir=tmp_path / "production", **options) as production:
+        assert not archived(production, "first")
+        production.stop()
+        clone = shutil.copytree(tmp_path / "production", tmp_path / "clone")
+        with running_instance(data_dir=clone, **options) as staging:
+            assert not archived(staging, "test")
+        assert f"delete {url}/{FOLDER}/" in archived(production.start(), "second")
+        production.stop()
+        shutil.rmtree(tmp_path / "archive" / FOLDER)
+        assert not archived(production.start(), "third")
+        wait_until(lambda: [*tmp_path.glob("archive/complete/*")])
+    assert restored_keys(url, tmp_path / "check") == [b"first", b"second", b"third"]
+
+
+@pytest.mark.slow
 def test_a_replaced_host_takes_over_and_a_renamed_instance_continues(tmp_path):
     url = f"file://{tmp_path}/archive"
     options = {"archive": url, "aof": "everysec"}

@@ -1,5 +1,7 @@
 """A cold start that would fail keeps the data in /dev/shm."""
 
+import time
+
 import pytest
 
 import shmcache
@@ -39,3 +41,14 @@ def test_the_files_are_checked_before_the_memory_is_discarded(tmp_path, pattern,
             path.write_bytes(data)
         instance.start()
         assert execute(instance, "DBSIZE") == 20 and "warm" in instance.ready_line
+
+
+@pytest.mark.slow
+def test_keys_that_have_expired_need_no_memory(tmp_path):
+    with running_instance(data_dir=tmp_path, policy="noeviction", ephemeral=False) as instance:
+        with shmcache.connect(instance.url) as client:
+            for number in range(20):
+                client.set(number, bytes(1 << 20), px=1_500)
+        instance.stop()
+        time.sleep(1.5)
+        assert execute(instance.start(cold=True, memory="8MB"), "DBSIZE") == 0

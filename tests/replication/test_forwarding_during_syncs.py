@@ -95,6 +95,22 @@ def test_a_cache_computes_once_and_sees_its_deletions(syncing, way):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("way", ["url", "tcp"])
+def test_a_replica_that_waits_for_its_syncing_upstream_forwards_at_once(syncing, way):
+    with running_instance(replica_of=syncing.tcp, forward_writes=True) as third:
+        wait_forwarding(third)
+        with connect(third, way) as client:
+            assert client.set("chained", way) and client.get("chained") == way.encode()
+
+
+@pytest.mark.slow
+def test_another_database_counts_the_own_write_and_a_cursor_fits_a_double(syncing):
+    with redis.Redis(port=syncing.resp_port, db=3) as client:
+        assert client.mset({f"{{tag}}{n}": n for n in range(50)}) and client.dbsize() == 50
+        assert 0 < client.scan(count=5)[0] < 2**53
+
+
+@pytest.mark.slow
 def test_reads_are_local_again_after_the_sync(tmp_path):
     with held_sync(tmp_path) as (one, two, release), contextlib.ExitStack() as stack:
         clients = {way: stack.enter_context(connect(two, way)) for way in ("url", "tcp", "port")}

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from ..._engine import EXACT_KEYSPACE
 from ...protocol.commands import READ_ONLY, TABLE, Args, has_arity, keys_in, scan_cursor, slots_of_keys
 from ...protocol.scripts import RUN_SCRIPTS
 
@@ -25,7 +26,7 @@ _OF_ANY_KEY: Final = frozenset(
 def _slots(commands: Iterable[Args]) -> Iterator[int]:
     for args in commands:
         # A scan that has begun stays where it is.
-        if args[0] in _OF_ANY_KEY or scan_cursor(args) == 0:
+        if args[0] in _OF_ANY_KEY or scan_cursor(args) == 0 or tuple(args) == ("INFO", EXACT_KEYSPACE):
             yield _ANY_SLOT
         elif args[0] in TABLE and has_arity(TABLE[args[0]], args):
             yield from slots_of_keys(keys_in(args))

@@ -40,6 +40,7 @@ from ...protocol.wire import frames
 from ...protocol.wire.lines import endpoint_of
 from ...protocol.wire.topology import (
     forwarded_slots,
+    presumed_table,
 )
 from .data_directories import find_for
 from .exchange import (
@@ -184,11 +185,10 @@ class LocalRoute:
         region, attachment = self._replication_region(), self.attachment
         if region is None or attachment is None or not self._forwards(attachment):
             return self.slots
-        table = region.upstream_table()
-        slots = self._forward_slots
-        if table.shards and (slots is None or slots.table != table):
+        table, slots = presumed_table(region.upstream_table()), self._forward_slots
+        if slots is None or slots.table != table:
             slots = self._forward_slots = forwarded_slots(table)
-        return slots if table.shards and slots is not None else self.slots
+        return slots
 
     def detach(self) -> None:
         """Give up the mapping; it is unmapped when no other thread is in it any more."""

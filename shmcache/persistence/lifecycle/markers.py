@@ -46,7 +46,7 @@ class Standing(Enum):
     FETCHED = "fetched"
     """It was restored from the archive."""
     RIVAL = "rival"
-    """Its instance has run at the same time as the owner."""
+    """Its instance has run at the same time as the owner, or was refused for another reason."""
 
 
 def archive_standing(folder: Path) -> Standing:

@@ -84,6 +84,11 @@ def forwarded_slots(table: SlotTable) -> SlotMap:
     return replace(_map_of(table), forwarded=True)
 
 
+def presumed_table(table: SlotTable) -> SlotTable:
+    """Before a replica's handshake its primary's table is unknown, and only commands of one key are forwarded."""
+    return table if table.shards else SlotTable(1)
+
+
 def read_write_slots(answer: dict[str, Any]) -> SlotMap | None:
     """The same from a `topology` reply; None if no writes are forwarded. Raises `ProtocolError`."""
     if "write_slots" not in answer:

@@ -17,9 +17,9 @@ from ...limits import (
     AOF_FRAME_BYTES,
     AOF_LAG_BYTES_MAX,
     FILES_CHECK_S,
-    SEGMENT_BYTES_DELETED_MAX,
     SEGMENTS_CHECKED_MAX,
     SEGMENTS_DELETED_MAX,
+    SEGMENTS_DELETION_S_MAX,
     SHORT_WINDOW_WARNING_S,
 )
 from ...persistence.appending import NO_SPACE
@@ -55,8 +55,8 @@ class Pruner:
         self._policy, self._stored = Policy(), Stored()
         self._segments: dict[int, int] = {}
         """As in `Stored`, which shares it. The retired ones are not among them."""
-        self._retired: deque[tuple[int, int]] = deque()
-        """Number and size of the segments that are still to be deleted."""
+        self._retired: deque[int] = deque()
+        """The segments that are still to be deleted."""
         self._side_files: dict[int, list[Path]] | None = None
         self._newest = 0
         self.stride_bytes = AOF_LAG_BYTES_MAX
@@ -158,7 +158,7 @@ class Pruner:
         if self._segments and not is_thorough:
             found = [*segments_from(self._folder, next(reversed(self._segments)))]
         if not found or found[-1][0] < open_segment:
-            self._segments, found, retired = {}, [], dict(self._retired)
+            self._segments, found, retired = {}, [], set(self._retired)
             for number in [number for number in segment_numbers(self._folder) if number not in retired]:
                 with contextlib.suppress(FileNotFoundError):
                     found.append((number, segment_path(self._folder, number).stat()))
@@ -185,9 +185,11 @@ class Pruner:
         # A manifest stops naming its AOF before that goes, unless the disk is too full even for a manifest.
         is_detached = self._detach(plan)
         if plan.segments:
-            self._retired += ((number, self._segments.pop(number, 0)) for number in plan.segments)
-            # A dictionary stays slow to iterate after its first entries were removed.
-            self._segments, self._side_files = dict(self._segments), None
+            self._retired += plan.segments
+            retired, self._side_files = set(plan.segments), None
+            self._segments = {
+                number: size for number, size in self._segments.items() if number not in retired
+            }
             self._stored = replace(self._stored, segments=self._segments)
             if len(plan.segments) <= SEGMENTS_DELETED_MAX:
                 self._delete_slice()
@@ -202,13 +204,13 @@ class Pruner:
     def _delete_slice(self) -> None:
         if self._side_files is None:
             self._side_files = side_files(self._folder)
-        deleted_bytes = 0
+        until = self._clock() + SEGMENTS_DELETION_S_MAX
         for _ in range(min(len(self._retired), SEGMENTS_DELETED_MAX)):
-            number, size = self._retired.popleft()
+            number = self._retired.popleft()
             for path in (*self._side_files.get(number, ()), segment_path(self._folder, number)):
                 with contextlib.suppress(FileNotFoundError):
                     self._files.unlink(path)
-            if (deleted_bytes := deleted_bytes + size) >= SEGMENT_BYTES_DELETED_MAX:
+            if self._clock() >= until:
                 break
 
     def _detach(self, plan: Plan) -> bool:

@@ -12,7 +12,7 @@ from ...limits import OUTCOMES_IDS_MAX
 from ...protocol.shm.replication import RELAY_CALLS
 from ...protocol.wire import codec, frames
 from ...protocol.wire.clocks import now_us
-from ...protocol.wire.topology import relay_addresses, topology
+from ...protocol.wire.topology import presumed_table, relay_addresses, topology
 from ..common.stats import router_stats
 from .cluster_view import describe
 from .forwarder import Message
@@ -105,7 +105,7 @@ class Questions:
 
     def _topology(self, *, is_compact: bool) -> dict[str, Any]:
         view, replication = self.view, self.view.replication
-        primary = replication.primary_table if view.upstream.forwards else None
+        primary = presumed_table(replication.primary_table) if view.upstream.forwards else None
         result = topology(view.snapshot, primary, is_compact=is_compact)
         result["bundles"] = True
         if replication.is_replicated:

@@ -71,7 +71,8 @@ class ReplicationView:
 
     @property
     def is_syncing(self) -> bool:
-        return self._word(Word.FULL_SYNCS) % 2 == 1
+        """Or about to be, because it has had no handshake yet."""
+        return self._word(Word.FULL_SYNCS) % 2 == 1 or not self.primary_table.shards
 
     @property
     def epoch_fields(self) -> dict[str, int]:

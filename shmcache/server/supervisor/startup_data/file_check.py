@@ -28,12 +28,16 @@ def check_fit(config: Config, plan: Plan, restore: Restore) -> None:
         if markers.token_of(restore.folder) not in markers.tokens_of(PersistenceRegion.open(plan.instance)):
             return
         headers = [item.info for item in leftovers(plan.instance) if item.info]
-        needed, keys = (sum(one[name] for one in headers) for name in ("used_bytes", "keys"))
+        needed, keys, expires = (
+            sum(one[name] for one in headers) for name in ("used_bytes", "keys", "expires")
+        )
+        # Keys with a TTL may have expired since.
+        needed = needed * (keys - expires) // max(1, keys)
         if restore.snapshot is not None and not restore.segments:
             needed = needed * min(keys, restore.snapshot.keys) // max(1, keys)
         if needed > config.memory.memory * COLD_START_EXCESS_MAX:
             raise ConfigError(
-                f"the data on disk need about {format_size(needed)}, and do not fit into --memory under "
+                f"the data on disk need at least {format_size(needed)}, and do not fit into --memory under "
                 "noeviction: raise --memory. The data in /dev/shm are kept until `shmcache stop --purge`"
             )
 

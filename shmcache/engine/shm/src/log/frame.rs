@@ -31,6 +31,7 @@ use super::sweep::Sweep;
 use super::tailer::{read_groups_until, LogTailer, TailError};
 use crate::layout::{header, log, Kind, WORD};
 use crate::reader::{ShardReader, Unread};
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
@@ -93,7 +94,14 @@ impl LogTailer {
         whole: bool,
         until: u64,
     ) -> Result<Option<Frame>, FrameError> {
-        self.poll_frame_until(max_bytes, reader, whole, |record| record.stamp >= until)
+        // The values that short references stand for count too. Otherwise the tailer would seem stalled while it copies them.
+        let referred = Cell::new(0);
+        self.poll_frame_until(max_bytes, reader, whole, |record| {
+            if let (Effect::SetRef, Some((_, bytes))) = (record.effect, record.place()) {
+                referred.set(bytes.saturating_add(referred.get()));
+            }
+            record.stamp >= until || referred.get() >= max_bytes as u64
+        })
     }
 
     /// As `poll_frame`, but it ends after the first group that refers to a value. References are short, so `max_bytes` of them could
