@@ -10,7 +10,14 @@ from dataclasses import dataclass, replace
 from shmcache.cluster.registry import Registry, prefix_of
 from shmcache.errors import ConfigError
 from shmcache.limits import ETCD_SWAP_KEYS_MAX, RECOVERY_EPOCHS, RECOVERY_VERSIONS
-from shmcache.protocol.wire.membership import NO_STANDBY, NodeRecord, SetState, canonical, name_of
+from shmcache.protocol.wire.membership import (
+    FORGOTTEN_PUT,
+    NO_STANDBY,
+    NodeRecord,
+    SetState,
+    canonical,
+    name_of,
+)
 
 from .access import Change
 from .survey import Answer, Survey, check_eligible
@@ -244,7 +251,8 @@ def removal(survey: Survey, name: str) -> Change:
         raise ConfigError(f"node {name} is the last one of set {node.set}{advice}")
     if name == state.awaited and node.is_stopped and not state.has_standby:
         # The next state has no stop record, so the heartbeat timeout elects one of the other nodes.
-        return _change(registry, {f"node/{name}": "", f"set/{node.set}": state.successor("forget/").text})
+        new = state.successor(FORGOTTEN_PUT)
+        return _change(registry, {f"node/{name}": "", f"set/{node.set}": new.text})
     for role, node_id in (("primary", state.primary), ("standby", state.standby)):
         if name_of(node_id) == name:
             raise ConfigError(

@@ -103,7 +103,8 @@ def test_the_wait_ends_without_the_newest_data(etcd, way):
 
 
 def test_a_primary_that_returns_warm_and_then_crashes_is_replaced(etcd):
-    with set_with_aof(etcd) as nodes:
+    """With `--aof always`, the set would wait for it."""
+    with set_with_aof(etcd, aof="everysec") as nodes:
         first, last = stop_in_turn(nodes)
         assert stored_state(etcd, nodes).awaited
         last.start()

@@ -130,7 +130,7 @@ def test_last_words(tmp_path: Path, s3: S3) -> None:
             fill(instance, "second")
             keeper_call(instance, "save")
             wait_archived(instance, snapshot=1)
-            assert any(name.startswith("histories/") and name.endswith("log/0000000002.aof") for name in s3.names())
+            assert "log/0000000002.aof" in s3.names()
         with restored(tmp_path / "third", s3.url, environment=s3.environment) as third:
             assert has(third)
             assert has(third, "second")

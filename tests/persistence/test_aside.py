@@ -202,10 +202,9 @@ def test_promoting_a_replica_that_never_synced(tmp_path, capsys, has_directory):
             done = in_process(capsys, "promote", b.name, "--accept-loss")
         assert done.returncode == 0 and b"has never synced" in done.stderr
         if has_directory:
-            wait_equal(a.start(), b)
-            wait_caught_up(a)
-            with rescued(a) as rescue:
-                assert state(rescue) == expected
+            a.start()
+            wait_until(lambda: status(a)["conflicts"] and status(b)["conflicts"])
+            assert (role(a), state(a)) == ("primary", expected)
 
 
 @pytest.mark.slow

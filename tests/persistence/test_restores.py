@@ -139,7 +139,7 @@ def test_a_new_node_starts_with_restore_unless_the_archive_is_unreachable(node, 
     shutil.rmtree(node.options["data_dir"])
     assert got(node.start()) == b"kept"
     wait_saved(node)
-    assert len([*(tmp_path / "archive/histories").iterdir()]) == 1
+    assert not (tmp_path / "archive/histories").exists()
 
 
 def test_the_earlier_of_two_writers_with_one_name_reports_the_conflict(node, tmp_path):

@@ -10,6 +10,8 @@ from functools import cached_property
 from typing import Any, Final, Literal, Self
 
 SCHEMA: Final = 1
+FORGOTTEN_PUT: Final = "forget/"
+"""The `put_id` with which an operator gives up a stopped primary."""
 NO_STANDBY: Final = "*"
 """The primary has no standby, and sends heartbeats to etcd instead."""
 ALONE: Final = ""
@@ -128,7 +130,8 @@ class SetState(Record):
 
     def awaits_primary(self, nodes: Iterable["NodeRecord"]) -> bool:
         """Whether a primary without a stop record may have the only copy of writes that its set must keep."""
-        return not (self.awaited or self.restored) and any(node.is_durable for node in nodes)
+        is_settled = self.awaited or self.restored or self.put_id == FORGOTTEN_PUT
+        return not is_settled and any(node.is_durable for node in nodes)
 
     @property
     def has_standby(self) -> bool:
