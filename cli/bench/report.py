@@ -186,6 +186,7 @@ GROUPS: Final = {
         "One connection sends 4,000 requests a second. The result counts from when a request was due. The "
         "column `p99` is that of the SETs alone, from when they were sent.",
     ),
+    "patterns": ("Request patterns", "One redis-py client over loopback. shmcache has four workers."),
     "connections": ("New connections", "One client connects over loopback, reads a key and closes."),
     "sparse": ("Sparse writes", "One connection to the Redis port."),
     "contended": (

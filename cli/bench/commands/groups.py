@@ -17,11 +17,12 @@ from shmcache.errors import ShmcacheError
 from ..common.contest import RunFailed, Server, servers
 from ..common.launcher import PeerMissing
 from ..common.results import Row, missing
-from . import client_rows, connection_rows, port_rows, queue_rows, router_rows, worker_rows
+from . import client_rows, connection_rows, pattern_rows, port_rows, queue_rows, router_rows, worker_rows
 
 GROUPS: Final[dict[str, tuple[str, ...]]] = {
     "port": tuple(port_rows.WORKS),
     "connections": tuple(connection_rows.HANDSHAKES),
+    "patterns": tuple(pattern_rows.PATTERNS),
     "sparse": ("set",),
     "contended": ("get", "set"),
     "queues": tuple(queue_rows.QUEUES),
@@ -90,6 +91,8 @@ def _measure(
         return port_rows.port(among, port_rows.WORKS[name], settings.pipelines, seconds, rounds, tls)
     if group == "connections":
         return connection_rows.connections(among, name, seconds, rounds)
+    if group == "patterns":
+        return pattern_rows.rows(among, name, seconds, rounds)
     if group == "queues":
         return queue_rows.queue(among, name, seconds, rounds, settings.libraries)
     if group == "client":
