@@ -15,7 +15,9 @@
 use crate::view::{string_of, Part, View};
 use protocol::reply::Sink;
 use protocol::{Args, Fail};
-use xxhash_rust::xxh3::xxh3_64;
+use std::borrow::Cow;
+use std::cell::RefCell;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_64};
 
 const INDEX_BITS: u32 = 14;
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -26,6 +28,12 @@ const RANK_MAX: u8 = RANK_BITS as u8 + 1;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 /// Longer ones become dense.
 const SPARSE_BYTES_MAX: usize = 3000;
+const SPARSE_RANK_MAX: u8 = 32;
+/// For more elements, it is faster to unpack a sparse sketch than to search it for each.
+const RAISED_RUNS_MAX: usize = 32;
+/// A sketch without elements.
+pub const EMPTY: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff";
+const KNOWN_ESTIMATES: usize = 256;
 const FORMER_ENTRY_BYTES: usize = 3;
 const FORMER_ENTRIES_MAX: usize = 1000;
 
@@ -132,13 +140,34 @@ impl<'a> Sketch<'a> {
         Ok(Sketch { family, is_dense, body })
     }
 
-    /// Whether one of these registers is lower.
-    pub fn is_below(&self, places: &[(usize, u8)]) -> Result<bool, Fail> {
+    /// The value with these registers raised to at least these ranks. None if none of them rises.
+    pub fn raised(&self, places: &[(usize, u8)]) -> Result<Option<Vec<u8>>, Fail> {
+        let header = || self.family.header(self.is_dense.into());
         if self.is_dense {
-            return Ok(places.iter().any(|&(register, rank)| dense_rank(self.body, register) < rank));
+            if places.iter().all(|&(register, rank)| dense_rank(self.body, register) >= rank) {
+                return Ok(None);
+            }
+            let mut value = [&header(), self.body].concat();
+            let body = &mut value[self.family.header_bytes()..];
+            places.iter().for_each(|&(register, rank)| raise_dense(body, register, rank));
+            return Ok(Some(value));
         }
-        let ranks = self.ranks()?;
-        Ok(places.iter().any(|&(register, rank)| ranks[register] < rank))
+        let fits_runs = |&(_, rank): &(usize, u8)| rank <= SPARSE_RANK_MAX;
+        if self.family == Family::Redis && places.len() <= RAISED_RUNS_MAX && places.iter().all(fits_runs) {
+            let (mut body, mut has_risen) = (Cow::Borrowed(self.body), false);
+            for &(register, rank) in places {
+                has_risen |= raise_run(&mut body, register, rank)?;
+            }
+            if !has_risen || body.len() <= SPARSE_BYTES_MAX {
+                return Ok(has_risen.then(|| [&header(), &body[..]].concat()));
+            }
+        }
+        let (mut ranks, mut has_risen) = (self.ranks()?, false);
+        for &(register, rank) in places {
+            has_risen |= ranks[register] < rank;
+            ranks[register] = ranks[register].max(rank);
+        }
+        Ok(has_risen.then(|| pack(self.family, &ranks)))
     }
 
     pub fn ranks(&self) -> Result<Box<Ranks>, Fail> {
@@ -171,20 +200,66 @@ impl<'a> Sketch<'a> {
     }
 }
 
+/// The first run of Redis' sparse form: its registers, their rank, and its bytes.
+#[inline(always)]
+fn first_run(body: &[u8]) -> Result<(usize, u8, usize), Fail> {
+    match *body {
+        [first @ 0..0x40, ..] => Ok((first as usize + 1, 0, 1)),
+        [first @ 0x80..=0xff, ..] => Ok(((first & 3) as usize + 1, (first >> 2 & 0x1f) + 1, 1)),
+        [first, second, ..] => Ok(((((first & 0x3f) as usize) << 8 | second as usize) + 1, 0, 2)),
+        _ => Err(corrupted()),
+    }
+}
+
+fn push_run(body: &mut Vec<u8>, rank: u8, length: usize) {
+    match (rank, length.checked_sub(1)) {
+        (_, None) => {}
+        (0, Some(less @ 0..0x40)) => body.push(less as u8),
+        (0, Some(less)) => body.extend([0x40 | (less >> 8) as u8, less as u8]),
+        _ => body.extend((0..length).step_by(4).map(|done| 0x80 | (rank - 1) << 2 | ((length - done).min(4) - 1) as u8)),
+    }
+}
+
+/// Split the run that has this register, and join the register to neighbours of its new rank. False if it does not rise.
+fn raise_run(body: &mut Cow<[u8]>, register: usize, rank: u8) -> Result<bool, Fail> {
+    let (runs, mut at, mut first, mut previous) = (&body[..], 0, 0, (0, 0, 0));
+    let (length, old, bytes) = loop {
+        let run @ (length, _, bytes) = first_run(&runs[at..])?;
+        if register < first + length {
+            break run;
+        }
+        (at, first, previous) = (at + bytes, first + length, run);
+    };
+    if old >= rank {
+        return Ok(false);
+    }
+    let (before, after) = (register - first, first + length - register - 1);
+    let joined = |is_next_to: bool, (length, other, bytes)| if is_next_to && other == rank { (length, bytes) } else { (0, 0) };
+    let (left, right) = (joined(before == 0, previous), joined(after == 0, first_run(&runs[at + bytes..]).unwrap_or_default()));
+    let mut split = Vec::with_capacity(runs.len() + 4);
+    split.extend_from_slice(&runs[..at - left.1]);
+    for (rank, length) in [(old, before), (rank, left.0 + 1 + right.0), (old, after)] {
+        push_run(&mut split, rank, length);
+    }
+    split.extend_from_slice(&runs[at + bytes + right.1..]);
+    *body = Cow::Owned(split);
+    Ok(true)
+}
+
+fn raise_dense(body: &mut [u8], register: usize, rank: u8) {
+    let (byte, shift) = (register * 6 / 8, register * 6 % 8);
+    let old = dense_rank(body, register);
+    let [low, high] = (u16::from(old ^ old.max(rank)) << shift).to_le_bytes();
+    body[byte] ^= low;
+    body.get_mut(byte + 1).into_iter().for_each(|next| *next ^= high);
+}
+
 /// The registers of Redis' sparse form.
 fn runs(mut body: &[u8], mut visit: impl FnMut(usize, u8)) -> Result<(), Fail> {
     let mut register = 0;
-    while let Some((&first, rest)) = body.split_first() {
-        body = rest;
-        let (length, rank) = match first >> 6 {
-            0 => (first as usize + 1, 0),
-            1 => {
-                let (&second, rest) = body.split_first().ok_or_else(corrupted)?;
-                body = rest;
-                ((((first & 0x3f) as usize) << 8 | second as usize) + 1, 0)
-            }
-            _ => ((first & 3) as usize + 1, (first >> 2 & 0x1f) + 1),
-        };
+    while !body.is_empty() {
+        let (length, rank, bytes) = first_run(body)?;
+        body = &body[bytes..];
         if register + length > REGISTERS {
             return Err(corrupted());
         }
@@ -236,20 +311,12 @@ pub fn pack(family: Family, ranks: &Ranks) -> Vec<u8> {
 }
 
 fn pack_runs(ranks: &Ranks) -> Option<Vec<u8>> {
-    const SPARSE_RANK_MAX: u8 = 32;
     let mut body = Vec::new();
     for run in ranks.chunk_by(|one, other| one == other) {
-        let (rank, length) = (run[0], run.len());
-        match (rank, length - 1) {
-            (0, less @ 0..0x40) => body.push(less as u8),
-            (0, less) => body.extend([0x40 | (less >> 8) as u8, less as u8]),
-            (rank, _) if rank > SPARSE_RANK_MAX => return None,
-            (rank, _) => {
-                for part in run.chunks(4) {
-                    body.push(0x80 | (rank - 1) << 2 | (part.len() - 1) as u8);
-                }
-            }
+        if run[0] > SPARSE_RANK_MAX {
+            return None;
         }
+        push_run(&mut body, run[0], run.len());
         if body.len() > SPARSE_BYTES_MAX {
             return None;
         }
@@ -355,10 +422,19 @@ impl Counts {
     }
 }
 
+/// A reader cannot store its estimate in the sketch, as Redis does. So each thread remembers some, by the sketch's hash.
 fn estimate_of_one(value: &[u8]) -> Result<u64, Fail> {
-    let mut counts = Counts::default();
-    Sketch::open(value)?.for_each(|register, rank| counts.add(register, rank))?;
-    Ok(estimate(&counts.total()))
+    thread_local!(static KNOWN: RefCell<Vec<(u128, u64)>> = RefCell::new(vec![(0, 0); KNOWN_ESTIMATES]));
+    let (sketch, hash) = (Sketch::open(value)?, xxh3_128(value));
+    KNOWN.with_borrow_mut(|known| {
+        let known = &mut known[hash as usize % KNOWN_ESTIMATES];
+        if known.0 != hash {
+            let mut counts = Counts::default();
+            sketch.for_each(|register, rank| counts.add(register, rank))?;
+            *known = (hash, estimate(&counts.total()));
+        }
+        Ok(known.1)
+    })
 }
 
 /// Ertl 2017, algorithm 6. `counts[r]`: how many registers hold r.
@@ -492,6 +568,25 @@ mod tests {
                 assert_eq!(pack(family, &ranks), value);
                 assert!((0..REGISTERS).all(|register| !is_dense || dense_rank(sketch.body, register) == ranks[register]));
             }
+        }
+    }
+
+    #[test]
+    fn raising_registers_in_place_gives_the_same_ranks() {
+        let mut random = Random(100);
+        for (span, steps) in [(40, 300), (REGISTERS, 1500)] {
+            let (mut value, mut ranks) = (EMPTY.to_vec(), Box::new([0; REGISTERS]));
+            assert_eq!(value, pack(Family::Redis, &ranks));
+            for step in 0..steps {
+                let mut place = || (REGISTERS - 1 - random.number() as usize % span, 1 + random.number() as u8 % 4);
+                let places: Vec<_> = (0..1 + step % 3).map(|_| place()).collect();
+                let raised = Sketch::open(&value).unwrap().raised(&places).unwrap();
+                assert_eq!(raised.is_some(), places.iter().any(|&(register, rank)| ranks[register] < rank));
+                places.iter().for_each(|&(register, rank)| ranks[register] = ranks[register].max(rank));
+                value = raised.unwrap_or(value);
+                assert!(Sketch::open(&value).unwrap().ranks().unwrap() == ranks);
+            }
+            assert_eq!(Sketch::open(&value).unwrap().is_dense, span == REGISTERS);
         }
     }
 

@@ -5,7 +5,8 @@ use crate::owner::Owner;
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
-use reads::hyperloglog::{pack, Family, Sketch, Unions, REGISTERS};
+use reads::hyperloglog::{pack, Family, Sketch, Unions, EMPTY};
+use smallvec::SmallVec;
 
 /// Each part of a sketch that changes is one write.
 const PART_BYTES: usize = 512;
@@ -21,28 +22,21 @@ pub fn write(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Si
 /// Writes only if a register rises (or there is no key yet).
 pub(crate) fn add(owner: &mut Owner, args: &Args, out: &mut impl Sink) -> Result<(), Fail> {
     let entry = string_entry(owner, args[1])?;
-    let old = entry.as_ref().map(|entry| Sketch::open(owner.value(entry))).transpose()?;
-    let family = old.map_or(Family::Redis, |old| old.family);
-    let places: Vec<(usize, u8)> = args[2..].iter().map(|element| family.place(element)).collect();
-    let mut risen = None;
-    if old.map_or(Ok(true), |old| old.is_below(&places))? {
-        let mut ranks = old.map_or_else(|| Ok(Box::new([0; REGISTERS])), |old| old.ranks())?;
-        places
-            .iter()
-            .for_each(|&(register, rank)| ranks[register] = ranks[register].max(rank));
-        risen = Some(pack(family, &ranks));
-    }
+    let old = Sketch::open(entry.as_ref().map_or(EMPTY, |entry| owner.value(entry)))?;
+    let places: SmallVec<[_; 4]> = args[2..].iter().map(|element| old.family.place(element)).collect();
+    let risen = old.raised(&places)?.or_else(|| entry.is_none().then(|| EMPTY.to_vec()));
     if let Some(value) = &risen {
         // A dense sketch has 12 KB, and changes in one place for each element.
-        if entry.is_some_and(|entry| owner.value(&entry).len() > value.len()) {
+        if entry.is_none_or(|entry| owner.value(&entry).len() != value.len()) {
             replace(owner, args[1], entry, value)?;
         } else {
             let before = entry.map_or(&[][..], |entry| owner.value(&entry));
             let parts = value
                 .chunks(PART_BYTES)
                 .enumerate()
+                .filter(|(number, part)| !before[number * PART_BYTES..].starts_with(part))
                 .map(|(number, part)| changed_part(before, number * PART_BYTES, part));
-            let writes: Vec<_> = parts.filter(|(_, bytes)| !bytes.is_empty()).collect();
+            let writes: Vec<_> = parts.collect();
             owner.patch_all(args[1], entry.as_ref(), &writes)?;
         }
     }
