@@ -194,6 +194,7 @@ impl Connection {
             Action::Subscribe { kind, is_on } => return self.subscribe(cx, row, args, kind, is_on),
             Action::Exec => return self.exec(cx),
             Action::Greet => return self.greet(cx, args),
+            Action::FindScripts => return Ok(self.find_scripts(args)),
             Action::SetInfo => self.set_info(args[2], args[3])?,
             Action::Wait => return self.wait_for_replicas(cx, row, args),
             Action::Watch => return self.watch(cx, &args[1..]),

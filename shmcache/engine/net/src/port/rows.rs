@@ -24,6 +24,8 @@ pub enum Action {
     SetInfo,
     /// CLIENT SHM.
     Greet,
+    /// SCRIPT EXISTS, which one worker answers for all.
+    FindScripts,
     Publish {
         is_shard: bool,
     },
@@ -61,6 +63,7 @@ fn action(name: &str) -> Action {
         "EVAL" | "EVALSHA" | "EVAL_RO" | "EVALSHA_RO" | "FCALL" | "FCALL_RO" => Action::Script,
         "CLIENT|SETINFO" => Action::SetInfo,
         "CLIENT|SHM" => Action::Greet,
+        "SCRIPT|EXISTS" => Action::FindScripts,
         "PING" => Action::Ping,
         "ECHO" => Action::Echo,
         "SELECT" => Action::Select,
@@ -81,7 +84,7 @@ fn action(name: &str) -> Action {
     }
 }
 
-const OWN_PARTS: [(&str, i32); 2] = [("CLIENT|SETINFO", 4), ("CLIENT|SHM", 3)];
+const OWN_PARTS: [(&str, i32); 3] = [("CLIENT|SETINFO", 4), ("CLIENT|SHM", 3), ("SCRIPT|EXISTS", -3)];
 
 pub static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
     let others = OTHERS.iter().filter(|other| !other.name.contains(' '));
@@ -189,11 +192,12 @@ impl Row {
     /// The row of a subcommand that the port answers, if the number of arguments is right.
     #[inline]
     pub fn own_part(&self, args: &Args) -> Option<&'static Row> {
-        if !matches!(self.action, Action::Call) || self.name != "CLIENT" {
+        if !matches!(self.action, Action::Call) || !matches!(self.name, "CLIENT" | "SCRIPT") {
             return None;
         }
         let mut parts = ROWS[ROWS.len() - OWN_PARTS.len()..].iter();
-        parts.find(|part| part.takes(args) && is_one_of(args[1], &[&part.name["CLIENT|".len()..]]))
+        let is_named = |part: &Row| part.name.starts_with(self.name) && is_one_of(args[1], &[&part.name[self.name.len() + 1..]]);
+        parts.find(|part| part.takes(args) && is_named(part))
     }
 
     /// MEMORY USAGE is the one subcommand with a key of a command that Python answers.

@@ -264,6 +264,16 @@ impl Connection {
         flow
     }
 
+    /// Queue SCRIPT EXISTS. Workers share their scripts, so any of them can answer.
+    pub(super) fn find_scripts(&mut self, args: &Args) -> Flow {
+        let mut unit = self.queue.unit(Kind::Command, self.is_silent(), self.slots);
+        (unit.scripts, unit.namings) = (SCRIPTS, BY_DIGEST);
+        self.queue
+            .write(&mut unit, "SCRIPT", &args[1..], Form::Reply(&PLAIN, KeysAt::default()));
+        self.queue.add(unit);
+        Flow::Next
+    }
+
     /// The log does not say who wrote. The stamps of a NOLOOP client's keys before and after its unit do.
     pub(super) fn write_own(
         &mut self,

@@ -34,6 +34,8 @@ struct Script {
     text: Vec<u8>,
     /// With the epoch in which it was compiled.
     compiled: (u64, Program),
+    /// The number of its file, which is gone if it is below `Cache::removed_files`.
+    file: usize,
 }
 
 /// The scripts in `Slot::Scripts`. When they are too many, a new epoch starts without any.
@@ -85,6 +87,7 @@ pub struct Cache {
     /// The files in `own_folder` with their sizes, oldest first.
     files: VecDeque<(Sha, usize)>,
     file_bytes: usize,
+    removed_files: usize,
 }
 
 impl Cache {
@@ -105,6 +108,7 @@ impl Cache {
             other_folders: folders.into_iter().flatten().collect(),
             files: VecDeque::new(),
             file_bytes: 0,
+            removed_files: 0,
         }
     }
 
@@ -148,6 +152,7 @@ impl Cache {
         let compiled = self.compiled.add(runtime, &sha, text)?;
         let program = compiled.1.clone();
         self.shas.insert(hash, sha);
+        let file = self.share(&sha, text);
         self.bytes += text.len();
         self.bytes -= self
             .scripts
@@ -156,10 +161,10 @@ impl Cache {
                 Script {
                     text: text.to_vec(),
                     compiled,
+                    file,
                 },
             )
             .map_or(0, |old| old.text.len());
-        self.share(&sha, text);
         while self.scripts.len() > CACHED_MAX || self.bytes > CACHED_BYTES_MAX {
             let (_, old) = self.scripts.remove_lru().expect("the cache is over its limit");
             self.bytes -= old.text.len();
@@ -169,20 +174,35 @@ impl Cache {
     }
 
     /// Write a text for the other workers. The files of all workers together keep the limits of one cache.
-    fn share(&mut self, sha: &Sha, text: &[u8]) {
+    fn share(&mut self, sha: &Sha, text: &[u8]) -> usize {
         let Some(folder) = self.own_folder.as_ref().filter(|_| !self.other_folders.is_empty()) else {
-            return;
+            return 0;
         };
         let workers = self.other_folders.len() + 1;
         self.file_bytes += text.len();
         while self.files.len() >= CACHED_MAX / workers || self.file_bytes > CACHED_BYTES_MAX / workers {
             let Some((old, bytes)) = self.files.pop_front() else { break };
-            self.file_bytes -= bytes;
+            (self.file_bytes, self.removed_files) = (self.file_bytes - bytes, self.removed_files + 1);
             let _ = fs::remove_file(folder.join(&*lossy(&old)));
         }
         self.files.push_back((*sha, text.len()));
         let _ = fs::DirBuilder::new().mode(0o700).create(folder);
         let _ = fs::write(folder.join(&*lossy(sha)), text);
+        self.removed_files + self.files.len() - 1
+    }
+
+    /// Whether every worker can run this script.
+    fn has(&mut self, runtime: &mut Runtime, name: &[u8]) -> bool {
+        let sha = Sha::try_from(name.to_ascii_lowercase()).unwrap_or([0; 40]);
+        match self.scripts.peek(&sha) {
+            None => return self.by_sha(runtime, name).is_ok(),
+            Some(script) if script.file < self.removed_files => {
+                let file = self.share(&sha, &script.text.clone());
+                self.scripts.peek_mut(&sha).into_iter().for_each(|script| script.file = file);
+            }
+            Some(_) => {}
+        }
+        true
     }
 
     pub fn by_sha(&mut self, runtime: &mut Runtime, name: &[u8]) -> Result<Program, Fail> {
@@ -229,10 +249,7 @@ impl Cache {
             ("load", [text]) => out.bytes(self.by_text(runtime, text)?.name.as_bytes()),
             ("exists", shas @ [_, ..]) => {
                 out.array(shas.len());
-                for sha in shas {
-                    let is_cached = Sha::try_from(sha.to_ascii_lowercase()).is_ok_and(|sha| self.scripts.contains_key(&sha));
-                    out.flag(is_cached || self.by_sha(runtime, sha).is_ok());
-                }
+                shas.iter().for_each(|sha| out.flag(self.has(runtime, sha)));
             }
             ("flush", [mode]) if !is(mode, "SYNC") && !is(mode, "ASYNC") => {
                 Err(Fail::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?
