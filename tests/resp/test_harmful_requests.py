@@ -16,6 +16,7 @@ from tests.replication.pairs import primary, replica
 from tests.replication.test_forwarding import wait_forwarding
 from tests.support.instance import running_instance, wait_until
 from tests.support.real_redis import real_redis
+from tests.support.signals import stopped
 from tests.support.stories import Client
 
 MB = 1 << 20
@@ -368,3 +369,45 @@ def test_a_read_that_kills_its_worker_is_tried_twice_and_others_succeed(is_trans
         assert instance.snapshot().shards[0].generation == generation + 2
         assert {*results} == {b"7"}
         assert re.search("SRANDMEMBER.*workers die in it", instance.log())
+
+
+def test_a_committed_transaction_ends_although_its_client_has_left_without_reading():
+    with (
+        running_instance(resp="127.0.0.1:0", resp_output="1MB") as instance,
+        redis.Redis(port=instance.resp_port) as client,
+    ):
+        client.set("large", bytes(700_000))
+        with client.pubsub(ignore_subscribe_messages=True) as listener:
+            listener.subscribe("done")
+            wait_until(lambda: client.pubsub_numsub("done")[0][1])
+            with socket.create_connection(("127.0.0.1", instance.resp_port)) as leaving:
+                leaving.sendall(
+                    b"CLIENT SETNAME leaving\r\nMULTI\r\nINCR n\r\n"
+                    + b"GET large\r\nPING\r\n" * 30
+                    + b"PUBLISH done 1\r\nEXEC\r\n"
+                )
+                wait_until(lambda: client.get("n"))
+            assert wait_until(listener.get_message)["data"] == b"1"
+        wait_until(lambda: all(one["name"] != "leaving" for one in client.client_list()))
+
+
+def test_a_later_publish_does_not_overtake_pipelined_subscriptions():
+    with (
+        running_instance(resp="127.0.0.1:0", channels=True) as instance,
+        redis.Redis(port=instance.resp_port) as client,
+    ):
+        with (
+            client.pubsub() as listener,
+            socket.create_connection(("127.0.0.1", instance.resp_port)) as publisher,
+        ):
+            listener.subscribe("old")
+            assert listener.get_message(timeout=30)
+            with stopped(instance.hub_pid()):
+                listener.subscribe("first")
+                listener.unsubscribe("old")
+                listener.subscribe("second")
+                client.set("key", 1)
+                publisher.sendall(b"PUBLISH second result\r\n")
+                client.set("key", 2)
+            found = [listener.get_message(timeout=10) for _ in range(4)]
+            assert [one and one["data"] for one in found] == [2, 1, 2, b"result"]

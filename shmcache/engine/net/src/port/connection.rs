@@ -77,9 +77,9 @@ pub struct Connection {
     pub(super) traffic: Traffic,
     pub input: Buffer,
     pub output: Buffer,
-    parser: Parser,
+    pub(super) parser: Parser,
     /// The keys of so many bytes of `input` have been prefetched.
-    prefetched: usize,
+    pub(super) prefetched: usize,
     pub(super) queue: Queue,
     pub(super) wait: Wait,
     pub(super) verdict: Option<Verdict>,
@@ -316,6 +316,9 @@ impl Connection {
                 self.release_late(cx);
                 has_more = self.begin_commands(cx);
             }
+        }
+        if matches!(self.wait, Wait::Subscriptions(_)) {
+            self.subscribe_ahead(cx);
         }
         // While a pipeline goes on, its replies are collected for one write.
         let sends = !matches!(self.wait, Wait::Units(_)) || self.output.rest().len() >= STEP_BYTES;

@@ -1,11 +1,13 @@
 //! PUBLISH and subscriptions, through the thread's one connection to the hub.
 
-use super::connection::{Connection, Flow, Wait};
+use super::commands::Timer;
+use super::connection::{Closing, Connection, Flow, Wait};
 use super::rows::Row;
 use super::units::{Kind, State};
 use super::{rows, Context, Failure, Map, Question, Request};
 use crate::hub::feed::Event;
 use protocol::reply::Sink;
+use protocol::requests::Parser;
 use protocol::resp::RespSink;
 use protocol::{Args, Fail, WRONG_SET};
 use shm::glob::matches;
@@ -15,6 +17,8 @@ use std::time::Duration;
 
 const KINDS: [u8; 3] = *b"cps";
 const SUBSCRIPTIONS_MAX: usize = 1_000_000;
+/// Of the replies that wait for the hub together.
+const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// For the names of all subscriptions of one client of a Sentinel port.
 const SENTINEL_TOPICS_BYTES_MAX: usize = 1024;
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
@@ -142,16 +146,50 @@ impl Connection {
             told.int(others as i64);
         }
         let syncs = has_left && cx.feed.fd().is_some();
+        let pending = if let Wait::Subscriptions(left) = self.wait { left } else { 0 };
         if syncs {
             cx.feed.sync(ticket);
-        } else if added.is_empty() {
+        } else if added.is_empty() && pending == 0 {
             self.output.data.extend_from_slice(&told.out);
             return Ok(Flow::Next);
         }
         cx.subscribers.insert(listener.into(), self.id);
-        self.wait = Wait::Subscriptions(added.len() + usize::from(syncs));
-        self.subscribing = (told.out, kind, added);
+        self.wait = Wait::Subscriptions(pending + added.len() + usize::from(syncs));
+        self.subscribing.0.append(&mut told.out);
+        self.subscribing.1 = kind;
+        self.subscribing.2.append(&mut added);
         Ok(Flow::Last)
+    }
+
+    /// Begin the SUBSCRIBEs and UNSUBSCRIBEs behind one that awaits the hub. Celery subscribes to each task without waiting for the
+    /// reply, and would miss a result if another client's later PUBLISH overtook that.
+    pub(super) fn subscribe_ahead(&mut self, cx: &mut Context) {
+        let is_plain =
+            self.subscribing.1 == b'c' && !self.is_in_exec && self.closing == Closing::No && cx.options.redirects.is_none();
+        if !is_plain || cx.options.checks_all || !cx.is_current() || !cx.feed.connect() {
+            return;
+        }
+        let (mut input, mut parser, mut timer) = (std::mem::take(&mut self.input), Parser::default(), Timer::default());
+        while let (Ok(Some(bytes)), true) = (parser.parse(input.rest(), false), self.subscribing.0.len() < AHEAD_BYTES_MAX) {
+            let args = parser.words(input.rest());
+            let may_begin = args.len() > 1
+                && rows::find(args[0]).is_some_and(|row| match row.name {
+                    "SUBSCRIBE" => !self.is_denied(row, &args) && self.has_room_for(b'c', &args[1..]),
+                    // The channel's messages must come before that reply.
+                    "UNSUBSCRIBE" => !self.is_denied(row, &args) && self.late_pushes.is_empty(),
+                    _ => false,
+                });
+            if !may_begin || self.begin(cx, &args, false, &mut timer) == Flow::Again {
+                break;
+            }
+            drop(args);
+            input.consume(bytes);
+            parser.reset();
+            self.parser.reset();
+            self.prefetched = 0;
+        }
+        timer.stop(cx);
+        self.input = input;
     }
 
     /// End subscriptions without a request, as Redis does when their slot has moved.

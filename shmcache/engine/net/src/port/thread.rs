@@ -354,7 +354,7 @@ impl Io {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
-        if connection.closing == Closing::Now {
+        if connection.closing == Closing::Now && !connection.lingers(&mut self.cx) {
             connection.unpark(&mut self.cx, super::Verdict::Nil);
             connection.reset(&mut self.cx);
             connection.uncount(&mut self.cx);

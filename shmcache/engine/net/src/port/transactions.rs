@@ -1,10 +1,10 @@
 //! MULTI, EXEC and WATCH. The shards' commands of a transaction are one unit; the others are replayed after it.
 
 use super::commands::{database_of, Timer};
-use super::connection::{Connection, Flow, Wait};
+use super::connection::{Closing, Connection, Flow, Wait};
 use super::redirects::Slots;
 use super::rows::{is_one_of, Action, Row};
-use super::units::{stored_keys, write_for_caller, Form, Kind, Unit};
+use super::units::{stored_keys, write_for_caller, Form, Kind, State, Unit};
 use super::{rows, Context, Request};
 use protocol::lines::header::{ASKS_CONFINED, SCRIPTS};
 use protocol::plan::Reach;
@@ -231,6 +231,27 @@ impl Connection {
                 }
             }
         });
+    }
+
+    /// The connection is to be closed. Returns whether a committed transaction has to run to its end first, without replies.
+    pub(super) fn lingers(&mut self, cx: &mut Context) -> bool {
+        let is_owed = |form: &Form| matches!(form, Form::Replayed(request) if !request.is_empty());
+        let is_in_flight = matches!(self.wait, Wait::Units(_) | Wait::Handed) && self.queue.forms.iter().any(is_owed);
+        // Otherwise it has lingered already, and nothing has happened since.
+        let has_news = !self.has_ended || !self.output.rest().is_empty();
+        if !(has_news && (self.is_in_exec || is_in_flight)) {
+            return false;
+        }
+        for unit in &mut self.queue.units {
+            unit.is_silent = true;
+            if let State::Done(reply) = &mut unit.state {
+                reply.end = reply.start;
+            }
+        }
+        self.output = Default::default();
+        (self.closing, self.has_ended, self.is_exec_silent) = (Closing::AfterReply, true, true);
+        cx.due.push(self.id);
+        true
     }
 
     /// Take the next steps of an EXEC. Returns whether there may be more to do.
