@@ -109,10 +109,11 @@ DIFFERENCES: Final[tuple[tuple[str, str], ...]] = (
     ("OBJECT REFCOUNT", "Redis returns 2147483647 for small shared integers."),
     (
         "OBJECT IDLETIME",
-        "Writes, including TTL changes, are timed exactly. A read counts as of the start of its tick of the "
-        "eviction clock, which advances whenever 1/64 of the keys have been written. The ticks of "
-        "`allkeys-density` are 1/14 of the limit, count mostly added bytes, and date a read less exactly. "
-        "Reads are unknown under policies other than density and LRU, and from before the worker started.",
+        "It may be too low, but never too high. A use counts as of the end of its tick of the eviction "
+        "clock, which advances whenever 1/64 of the keys have been written. The ticks of `allkeys-density` "
+        "are 1/14 of the limit, count mostly added bytes, and date a use less exactly. So without writes the "
+        "answer stays 0, as it does under policies other than density and LRU, which record no reads. It is "
+        "at most the age of the worker. Hits in a near cache do not count.",
     ),
     # Hashes and sets
     (

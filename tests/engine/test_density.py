@@ -125,17 +125,18 @@ def test_ghosts_count_against_the_limit_and_yield_to_a_value(owner):
 
 
 def test_marks_tell_uses_and_idle_time(made, owner):
-    write(owner, [b"read", b"unread"])
-    time.sleep(1.05)
+    write(owner, [b"read", b"unread", b"polled"])
     reader = made.reader()
-    began = time.time()
     for round_ in range(3):
         # Two ticks or more, so that the sweep passes the key's bucket between the reads.
         write(owner, names(f"new{round_}", 100 << round_), b"v" * 100)
         reader.get(b"read")
     assert [owner.command("OBJECT", "FREQ", key) for key in ("read", "unread")] == [3, 0]
-    assert owner.command("OBJECT", "IDLETIME", "read") <= time.time() - began + 0.01
+    time.sleep(1.05)
+    began = time.time()
+    reader.get(b"polled")
     assert owner.command("OBJECT", "IDLETIME", "unread") >= 1
+    assert all(owner.command("OBJECT", "IDLETIME", key) <= time.time() - began for key in ("read", "polled"))
 
 
 def test_marks_of_another_policy_are_cleared(made):

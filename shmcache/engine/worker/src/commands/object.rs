@@ -93,7 +93,7 @@ fn idle_seconds(owner: &Owner, entry: &Entry) -> Result<i64, Fail> {
     if counts_accesses(owner) {
         return Err(Fail::err("An LFU maxmemory policy is selected, idle time not tracked."));
     }
-    Ok((owner.now_ms.saturating_sub(owner.used_ms(entry)) / 1000) as i64)
+    Ok((owner.now_ms.saturating_sub(owner.used_until_ms(entry)) / 1000) as i64)
 }
 
 fn frequency(owner: &Owner, entry: &Entry) -> Result<i64, Fail> {

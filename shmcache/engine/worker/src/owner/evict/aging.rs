@@ -96,6 +96,20 @@ impl Owner {
         (self.stamp(entry) >> 16).max(self.mark_of(entry).map_or(0, |mark| self.marked_ms(mark)))
     }
 
+    /// The latest time at which an entry may have been used, unix ms. That is now if the marks do not exclude it.
+    pub fn used_until_ms(&self, entry: &Entry) -> u64 {
+        let evictor = &self.evictor;
+        let marked_ms = match (evictor.mode, self.mark_of(entry)) {
+            (MARK_CLOCK, Some(mark)) if mark != evictor.clock as u8 => evictor.turned_ms[mark.wrapping_add(1) as usize],
+            // The running sweep may have aged the mark already, and again after a split of its bucket.
+            (MARK_DENSITY, Some(mark)) if density_mark::age(mark) > 2 => {
+                evictor.density.used_until_ms[density_mark::age(mark) - 2]
+            }
+            _ => self.now_ms,
+        };
+        marked_ms.max(evictor.marks_since_ms).max(self.stamp(entry) >> 16)
+    }
+
     /// `marked_ms` of each mark. Empty if the policy's marks tell no time.
     pub fn ticks_ms(&self) -> Vec<u64> {
         let marks = (0..=u8::MAX).filter(|_| matches!(self.evictor.mode, MARK_CLOCK | MARK_DENSITY));

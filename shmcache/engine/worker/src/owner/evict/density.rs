@@ -51,6 +51,8 @@ pub struct Density {
     older: [u8; MARKS],
     /// For each age, the earliest time at which such an entry was last used, unix ms; 0 = not known.
     pub used_since_ms: [u64; AGES],
+    /// The same for the latest time, as of the end of the last tick.
+    pub used_until_ms: [u64; AGES],
     /// The last stamp at the start of the latest parts of ticks, oldest first, and the part that is under way.
     part_stamps: [u64; 3],
     part: u64,
@@ -79,6 +81,7 @@ impl Density {
             swept: [0; 3],
             older: older_marks(1),
             used_since_ms: [0; AGES],
+            used_until_ms: [0; AGES],
             part_stamps: [0; 3],
             part: 0,
         }
@@ -93,6 +96,10 @@ impl Density {
     fn begin_tick(&mut self, now_ms: u64) {
         for age in (1..AGES).rev().filter(|&age| grows_older(age, self.tick)) {
             self.used_since_ms[age] = self.used_since_ms[age - 1];
+        }
+        self.used_until_ms[0] = now_ms;
+        for age in (1..AGES).rev().filter(|&age| grows_older(age - 1, self.tick)) {
+            self.used_until_ms[age] = self.used_until_ms[age - 1];
         }
         self.used_since_ms[0] = std::mem::replace(&mut self.tick_began_ms, now_ms);
         self.tick += 1;

@@ -32,6 +32,8 @@ pub struct Evictor {
     clock: u64,
     /// When each turn of the clock began, unix ms; 0 = not known.
     turned_ms: Box<[u64; 256]>,
+    /// When this owner began to age marks of this mode, unix ms.
+    marks_since_ms: u64,
     writes: u64,
     sweep_bucket: u64,
     decayed_ms: u64,
@@ -57,6 +59,7 @@ impl Evictor {
             mode: policy.mark_mode(),
             clock: map.load(header::MARK_CLOCK) & 0xff,
             turned_ms: Box::new([0; 256]),
+            marks_since_ms: shm::clock::now_ms(),
             writes: 0,
             sweep_bucket: 0,
             decayed_ms: 0,
@@ -72,7 +75,9 @@ impl Evictor {
 
     /// Put the settings where readers and later owners find them.
     pub fn publish(&mut self, map: &mut OwnerMap) {
-        self.mode = self.policy.mark_mode();
+        if std::mem::replace(&mut self.mode, self.policy.mark_mode()) != self.mode {
+            self.marks_since_ms = shm::clock::now_ms();
+        }
         self.pool.clear();
         map.store(header::SAMPLES, self.samples);
         map.store(header::LFU_LOG_FACTOR, self.lfu_log_factor);
