@@ -3,12 +3,23 @@
 use crate::collections::{if_small, look_for};
 use crate::random;
 use crate::view::{Elements, View};
+use protocol::number::parse_int;
 use protocol::reply::Sink;
 use protocol::table::Command;
 use protocol::{Args, Fail};
 use shm::compact::Compact;
 use shm::layout::Kind;
 use shm::name_sets::membership;
+
+/// The members in the order of Redis' intset. None unless all of them are integers. Sets are stored unsorted.
+pub fn ascending(set: Compact<'_>) -> Option<Vec<&[u8]>> {
+    let mut members: Vec<_> = set
+        .strings()
+        .map(|member| Some((parse_int(member)?, member)))
+        .collect::<Option<_>>()?;
+    members.sort_unstable_by_key(|&(number, _)| number);
+    Some(members.into_iter().map(|(_, member)| member).collect())
+}
 
 /// Commands that a lock-free reader answers too.
 pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: &mut S) -> Result<(), Fail> {
@@ -36,9 +47,13 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
         },
         Command::Smembers => {
             let small = if_small(view, args[1], Kind::Set, |compact| {
-                let members = compact.unwrap_or_default().strings();
-                out.array(members.clone().count());
-                members.for_each(|member| out.bytes(member));
+                let set = compact.unwrap_or_default();
+                if let Some(members) = ascending(set) {
+                    out.array(members.len());
+                    return members.iter().for_each(|member| out.bytes(member));
+                }
+                out.array(set.strings().count());
+                set.strings().for_each(|member| out.bytes(member));
             })?;
             if small.is_none() {
                 let large = view.large(args[1], Kind::Set)?;

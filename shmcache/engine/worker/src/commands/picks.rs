@@ -149,7 +149,11 @@ pub fn scan(owner: &mut Owner, kind: Kind, args: &Args, out: &mut impl Sink) -> 
     match opened {
         Opened::Missing => {}
         Opened::Compact(entry) => {
-            let mut pairs = pairs_in(kind, Some(owner.small(&entry)));
+            let compact = owner.small(&entry);
+            let mut pairs = match (kind == Kind::Set).then(|| reads::sets::ascending(compact)).flatten() {
+                Some(members) => members.into_iter().map(|member| (member, &[][..])).collect(),
+                None => pairs_in(kind, Some(compact)),
+            };
             pairs.retain(|pair| options.keeps(pair.0));
             write_step(0, &pairs, options.values, out);
         }
