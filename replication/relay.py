@@ -190,6 +190,9 @@ class Relay:
             self.node.applier.forget()
             for link in self.roles.links.values():
                 link.fail(f"shard {shard} cannot apply records: {failure.reason}")
+            if failure.code == "GAP":
+                # The same records would fail again, so the next handshake begins a full sync.
+                self._state.forget_positions()
             return now
         if reply is not None:
             self._has_news = True

@@ -118,31 +118,23 @@ def test_commands_with_many_members_of_a_set_of_integers(shards):
     assert sorted(map(int, [*popped, *ask("SMEMBERS", "a")])) == sorted({*one} - {*other})
 
 
-@pytest.mark.slow_after_first
 @each_shape
 @pytest.mark.parametrize("update", ["add", "remove", "renew"])
-@pytest.mark.parametrize(
-    ("tailer", "is_shipped"),
-    [(("relay",), True), (("keeper", 1 << 20), True), (("keeper",), False), (("snapshot", 1 << 20), False)],
-)
-def test_a_small_update_enlarges_only_for_an_aof_or_replicas(shards, shape, update, tailer, is_shipped):
+def test_it_stays_compact_with_replicas(shards, shape, update):
     shard, copy = shards(), shards(replica=True)
     command = {"add": ADD[shape].format(77), "remove": REMOVE[shape], "renew": "EXPIRE k 9000"}[update]
-    with tailed(shard, *tailer):
-        for _ in range(2):
-            execute(shard.owner, [CREATE[shape], ["EXPIRE", "k", 5000]])
-        assert is_compact(shard)
+    with tailed(shard, "relay"):
+        execute(shard.owner, [CREATE[shape], ["EXPIRE", "k", 5000]])
         execute(shard.owner, [command.split(), ["EXISTS", "k"]], _engine.FLAG_TRANSACTION)
-    assert is_compact(shard) != is_shipped
+    assert is_compact(shard)
     copy.owner.apply(shard.news())
     assert read(copy.command, "k") == read(shard.command, "k") and copy.command("TTL", "k") > 0
 
 
-def test_small_values_stay_compact_with_replicas(shards):
-    with tailed(shard := shards(), "relay"):
-        shard.command("HSET", "k", "long", LONG)
-        add(shard, "hash", 77)
-    assert is_compact(shard)
+def test_a_set_of_integers_is_listed_in_ascending_order(shards):
+    ask = shards().command
+    ask("SADD", "s", 30, 4, 100, -7)
+    assert ask("SMEMBERS", "s") == ask("SSCAN", "s", 0)[1] == [b"-7", b"4", b"30", b"100"]
 
 
 def test_removals_take_no_memory_from_a_full_cache(shards):

@@ -121,7 +121,7 @@ def test_while_a_tailer_of_before_reads_there_are_only_whole_values(writers: Wri
     primary, replica = writers(), writers(replica=True)
     for writer in (primary, replica):
         with mmap.mmap(writer.regions.log, 4096) as page:
-            assert page[READS_AT] == 3
+            assert page[READS_AT] == _engine.RECORDS_VERSION
             page[READS_AT] = 0
     other = writers()
     other.command("SET", "k", LONG)

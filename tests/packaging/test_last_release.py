@@ -5,6 +5,7 @@ Only the servers of the previous release run beside ours. `test_older_servers.py
 
 import json
 import os
+import random
 import sys
 import time
 from pathlib import Path
@@ -17,8 +18,10 @@ import shmcache
 from shmcache.limits import ARCHIVE_OWNER_RENEW_S
 from shmcache.persistence.archive import Archive
 from shmcache.persistence.archive_owner import Ownership, Right
+from tests.persistence.calls import begin_cold, keeper_call, refusal
 from tests.persistence.test_archive_owner import archived
-from tests.replication.pairs import primary, replica
+from tests.replication import test_splices as splices
+from tests.replication.pairs import digests, primary, replica, wait_equal
 from tests.replication.test_forwarding import wait_forwarding
 from tests.replication.test_libraries import text as library
 from tests.replication.test_libraries import wait_names
@@ -186,6 +189,39 @@ def test_a_cache_is_cleared_at_peers_of_both_releases(previous: str):
             settle(old, new)
             with connect(old) as first, connect(new) as second:
                 assert first.keys() == second.keys() == [b"kept"]
+
+
+@pytest.mark.parametrize("is_primary_old", [False, True], ids=["old replica", "old primary"])
+def test_small_updates_of_collections_reach_a_replica_of_the_other_release(previous: str, tmp_path: Path, is_primary_old: bool):
+    """The replica also fetches a backlog that was logged while it was away."""
+    first, second = ([], served_by(previous))[:: -1 if is_primary_old else 1]
+    pick = random.Random(1)
+    with primary(prefix=first, data_dir=tmp_path, aof="everysec") as one, shmcache.connect(one.url, timeout=60) as client:
+        splices.fill(client)
+        with replica(one, prefix=second, ephemeral=False) as two:
+            splices.update(client, pick, 10)
+            two.stop()
+            splices.update(client, pick, 10)
+            two.start()
+            wait_equal(one, two)
+
+
+def test_the_previous_release_refuses_splices_until_a_snapshot_is_saved(previous: str, tmp_path: Path):
+    with running_instance(data_dir=tmp_path, aof="always") as instance:
+        with shmcache.connect(instance.url) as client:
+            splices.fill(client)
+            splices.update(client, random.Random(1), 5)
+        before = digests(instance)
+        instance.stop()
+        instance.prefix = served_by(previous)
+        assert "its kind is unknown" in refusal(instance)
+        instance.prefix = []
+        begin_cold(instance)
+        keeper_call(instance, "save")
+        instance.stop()
+        instance.prefix = served_by(previous)
+        begin_cold(instance)
+        assert digests(instance) == before
 
 
 def test_a_staging_instance_of_the_same_name_leaves_the_previous_release_its_archive(previous: str, tmp_path: Path):

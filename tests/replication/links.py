@@ -86,7 +86,7 @@ class Following:
             ancestry=bytes,
         )
         node.state = State(stored, has_peers=False)
-        node.memory.state.empty_epoch = 0
+        node.memory.state.empty_epoch, node.logs.snapshot.release = 0, RELEASE
         node.name, node.arrivals.is_chained = "no-such-instance", False
         node.copy.return_value = Copy((), 0, is_empty=True, is_forced=False, has_files=False)
         node.persistence.return_value, node.logs.figures.return_value = None, [0]

@@ -134,11 +134,21 @@ def test_idle_time_and_frequency(client: redis.Redis) -> None:
     client.config_set("maxmemory-policy", "allkeys-lru")
     client.set("read", "v")
     client.set("left", "v")
-    time.sleep(1.1)
-    began = time.monotonic()
     # The clock turns with the writes.
     for number in range(100):
         client.set(f"k{number % 10}", "v")
+    time.sleep(1.1)
+    began = time.monotonic()
     client.get("read")
     assert client.object("idletime", "read") <= time.monotonic() - began + CLOCK_SLACK_S
     assert client.object("idletime", "left") >= 1
+
+
+def test_info_counts_the_calls_of_scripts_and_expired_fields(client):
+    client.config_resetstat()
+    client.eval("for _ = 1, 100 do redis.call('incr', KEYS[1]) end", 1, "counter")
+    client.hset("hash", mapping={"a": 1, "b": 2, "c": 3})
+    client.execute_command("HPEXPIRE", "hash", 1, "FIELDS", 2, "a", "b")
+    wait_until(lambda: client.info("stats")["expired_subkeys"] == 2)
+    stats = client.info("stats")
+    assert stats["expired_keys"] == 0 and stats["total_commands_processed"] > 100

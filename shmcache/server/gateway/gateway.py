@@ -42,7 +42,7 @@ from .busy import Busy
 from .clients import Clients, Welcome, hello_parts
 from .connection import Connection, State, Totals
 from .diagnostics.call_stats import CallStats
-from .diagnostics.shard_stats import ShardStats
+from .diagnostics.shard_stats import COUNTERS, ShardStats
 from .diagnostics.slowlog import SlowLog
 from .figures import Figures
 from .pausing import Pause
@@ -229,7 +229,7 @@ class Gateway:
     async def totals(self) -> dict[str, int]:
         """Counters of all workers, added up."""
         shards = await self.shard_stats.read()
-        return {name: sum(shard.get(name, 0) for shard in shards) for name in ("hits", "misses", "expired", "evicted")}
+        return {name: sum(shard.get(name, 0) for shard in shards) for name in COUNTERS}
 
     # --- clients ------------------------------------------------------------------------------------
     @property

@@ -60,6 +60,7 @@ pub fn apply(error: ApplyError) -> PyErr {
             NoSpace::new_err("a record cannot be applied: NoSpace, the system has no memory left for the region")
         }
         ApplyError::Refused(Refused::OutOfMemory | Refused::LargerThanMemory) => NoRoom::new_err(error.to_string()),
+        ApplyError::Gap => Python::attach(|py| command_error(py, "GAP", &error.to_string())),
         other => EngineError::new_err(other.to_string()),
     }
 }

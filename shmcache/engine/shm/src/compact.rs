@@ -10,6 +10,7 @@
 //! that another program damaged: then the walk ends early, and nothing else happens.
 
 use crate::layout::roots::FORM_COMPACT;
+use crate::layout::Kind;
 use std::ops::Range;
 
 const HEADER_BYTES: usize = 8;
@@ -93,6 +94,19 @@ impl<'a> Compact<'a> {
             count: numbers.len(),
             body: &from[..from.len() - rest.len()],
         }
+    }
+
+    /// Where the elements lie in the whole value, from the one at this offset on.
+    #[inline]
+    pub fn elements(&self, kind: Kind, mut at: usize) -> impl Iterator<Item = Range<usize>> + use<'a> {
+        let body = self.body;
+        std::iter::from_fn(move || {
+            let score_bytes = if kind == Kind::Zset { 8 } else { 0 };
+            let (_, rest) = take_string(body.get(at - HEADER_BYTES + score_bytes..)?)?;
+            let rest = if kind == Kind::Hash { take_string(rest)?.1 } else { rest };
+            let start = std::mem::replace(&mut at, HEADER_BYTES + body.len() - rest.len());
+            Some(start..at)
+        })
     }
 
     /// Bytes of all strings with their lengths.

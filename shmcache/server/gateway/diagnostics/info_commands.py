@@ -22,6 +22,7 @@ from ..connection import Connection
 from ..replies import Verbatim
 from ..rows import answers
 from .memory_figures import MemoryFigures
+from .shard_stats import COUNTERS
 
 SECTIONS: Final = (
     "server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules", "commandstats", "errorstats", "latencystats", "cluster", "keyspace",
@@ -227,12 +228,12 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
     gateway = client.gateway
     hub = await _channels(gateway)
     # A killed worker loses the counts since its last tick, which CONFIG RESETSTAT may have seen.
-    counts = {name: max(0, _total(shards, name) - gateway.base.get(name, 0)) for name in ("expired", "evicted", "hits", "misses")}
+    counts = {name: max(0, _total(shards, name) - gateway.base.get(name, 0)) for name in COUNTERS}
     ops, in_kbps, out_kbps = gateway.figures.rates()
     totals = gateway.client_totals()
     return {
         "total_connections_received": gateway.connections,
-        "total_commands_processed": gateway.commands,
+        "total_commands_processed": gateway.commands + counts["script_calls"],
         "instantaneous_ops_per_sec": int(ops),
         "total_net_input_bytes": gateway.bytes_in,
         "total_net_output_bytes": gateway.bytes_out,
@@ -246,6 +247,7 @@ async def _stats(client: Connection, shards: list[Any]) -> dict[str, Any]:
         "sync_full": 0,
         "sync_partial_ok": 0,
         "sync_partial_err": 0,
+        "expired_subkeys": counts["expired_subkeys"],
         "expired_keys": counts["expired"],
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,

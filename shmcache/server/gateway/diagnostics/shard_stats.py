@@ -1,7 +1,7 @@
 """The shards' statistics for INFO, read from shared memory so that no worker has to wake up."""
 
 import contextlib
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from ...._engine import Summaries
 from ....errors import ShmcacheError
@@ -11,6 +11,9 @@ from ..asking import call_workers
 
 if TYPE_CHECKING:
     from ..gateway import Gateway
+
+COUNTERS: Final = ("hits", "misses", "expired", "expired_subkeys", "evicted", "script_calls")
+"""Those that CONFIG RESETSTAT resets."""
 
 
 class ShardStats:

@@ -168,7 +168,7 @@ impl Changes {
                     .filter(|(record, _)| !is_reserved(record.key) && !record.is_move())
                 {
                     is_flushed |= matches!(record.effect, Effect::Flush);
-                    if matches!(record.effect, Effect::Set | Effect::SetRef | Effect::Changed | Effect::Patch) {
+                    if matches!(record.effect, Effect::Set | Effect::SetRef | Effect::Changed) || record.effect.is_partial() {
                         self.touched
                             .extend(self.watchers.get(record.key).into_iter().flatten().map(|&id| (id, true)));
                     }

@@ -682,6 +682,8 @@ impl PyOwner {
             ("local_retries", stats.clients.retries),
             ("cross_commands", counters.cross_commands),
             ("expired", counters.expired),
+            ("expired_subkeys", counters.expired_subkeys),
+            ("script_calls", counters.script_calls),
             ("evicted", counters.evicted),
             ("refaults", counters.refaults),
             ("released_bytes", counters.released_bytes),

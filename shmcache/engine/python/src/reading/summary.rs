@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyDict};
 use shm::clock::now_ms;
 use shm::layout::{header, log};
-use shm::log::summary::{GAUGES, GENERATION, OF_SCRIPTS, OF_TICKS};
+use shm::log::summary::{COUNTS, GAUGES, GENERATION, OF_SCRIPTS, OF_TICKS};
 use shm::memory::{object_bytes, SharedMap};
 use std::iter::zip;
 
@@ -37,6 +37,7 @@ impl PySummaries {
 
     fn total<'py>(&self, py: Python<'py>, reader: &PyReader) -> PyResult<Option<Bound<'py, PyDict>>> {
         let (mut gauges, mut of_ticks, mut of_scripts, mut others) = ([0; 12], [0; 4], [0; 5], [0; 4]);
+        let mut counts = [0; 2];
         let (mut ttl_ms, mut sampled, now_ms) = (0.0, 0.0, now_ms());
         for (shard, map) in zip(reader.shards.iter(), &self.0) {
             if GENERATION.load(map) != [shard.header(header::GENERATION)] {
@@ -51,6 +52,7 @@ impl PySummaries {
             }
             add(&mut gauges, own);
             add(&mut of_ticks, slow);
+            add(&mut counts, COUNTS.load(map));
             let [bytes, head, seq] = [log::RING_BYTES, log::HEAD, log::HEAD_SEQ].map(|at| map.load(at));
             add(&mut others, [bytes, head, seq, shard.header(header::MEMORY_BYTES)]);
             zip(&mut of_scripts, OF_SCRIPTS.load(map)).for_each(|(most, value)| *most = value.max(*most));
@@ -67,6 +69,7 @@ impl PySummaries {
         let total = zip(GAUGES.names, gauges)
             .chain(slow.clone().take(1))
             .chain(zip(names, others))
+            .chain(zip(COUNTS.names, counts))
             .into_py_dict(py)?;
         total.set_item("worker", slow.skip(1).take(2).into_py_dict(py)?)?;
         total.set_item("scripts", zip(OF_SCRIPTS.names, of_scripts).into_py_dict(py)?)?;

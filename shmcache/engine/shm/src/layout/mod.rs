@@ -56,9 +56,11 @@ pub const LAYOUT_VERSION: u64 = 1;
 pub const SHORT_LAYOUT_VERSION: u64 = 2;
 /// Version of a log region that has records of kinds that version 1 does not know. One without them says 1.
 pub const LOG_VERSION: u64 = 2;
-/// What tailers and replicas declare that they can apply. 3: patches within groups. Their encoding is that of version 2, so the
-/// region keeps that version.
-pub const RECORDS_VERSION: u64 = 3;
+/// What tailers and replicas declare that they can apply. 4: splices. The region keeps its version, so that earlier clients can
+/// tail it.
+pub const RECORDS_VERSION: u64 = 4;
+/// The version that has added patches within groups.
+pub const GROUP_PATCHES_VERSION: u64 = 3;
 /// Version of the log region of a shard that has had long names (`parts.rs`). Workers and supervisors of earlier releases refuse it.
 pub const LONG_NAMES_LOG_VERSION: u64 = 3;
 pub const MAGIC_DATA: u64 = u64::from_le_bytes(*b"shmcDATA");

@@ -19,7 +19,7 @@
 //! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
 //!
 //! # Receivers of before
-//! do not know patches. A frame for them (`whole`) has the whole value instead, once for all patches in it.
+//! do not know patches or splices. A frame for them (`whole`) has the whole value instead, once for all patches in it.
 
 use super::mark::{self, Needs};
 use super::merge::join;
@@ -107,7 +107,7 @@ impl LogTailer {
     /// As `poll_frame`, but it ends after the first group that refers to a value. References are short, so `max_bytes` of them could
     /// stand for gigabytes.
     pub fn poll_short_frame(&mut self, max_bytes: usize, reader: &ShardReader, whole: bool) -> Result<Option<Frame>, FrameError> {
-        let refers = |record: &Record| record.effect == Effect::SetRef || whole && record.effect == Effect::Patch;
+        let refers = |record: &Record| record.effect == Effect::SetRef || whole && record.effect.is_partial();
         self.poll_frame_until(max_bytes, Some(reader), whole, refers)
     }
 
@@ -189,7 +189,7 @@ impl Frame {
                 u64::from_le_bytes(bytes.try_into().expect("eight bytes"))
             };
             let (length, seq, stamp, kind) = (word(0) as u32 as usize, word(1), word(2), (word(3) >> 48) as u8);
-            has_references |= kind == Effect::SetRef as u8 || whole && kind == Effect::Patch as u8;
+            has_references |= kind == Effect::SetRef as u8 || whole && Effect::from_code(kind).is_some_and(Effect::is_partial);
             if self.first_seq == 0 {
                 self.first_seq = seq;
             }
@@ -238,7 +238,7 @@ impl Gaps {
             sweep = sweep.or_else(|| record.sweep());
             let wants_value = match record.effect {
                 Effect::SetRef => true,
-                Effect::Patch if self.whole => true,
+                effect if effect.is_partial() && self.whole => true,
                 effect if effect.keeps_value() => self.keys.contains(record.key),
                 _ => false,
             };

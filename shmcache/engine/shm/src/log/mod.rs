@@ -15,6 +15,7 @@ pub mod ring;
 pub mod segment;
 pub mod shipped;
 mod skim;
+pub mod splice;
 pub mod split;
 pub mod steps;
 pub mod summary;

@@ -52,6 +52,8 @@ pub enum Effect {
     /// A part of the key's string changed: `value` is where, 8 bytes, the place of the whole entry in the owner's region, 8 bytes, and what is there now,
     /// behind zeros if the string was shorter. Its deadline stays.
     Patch = 10,
+    /// A part of the key's compact collection changed: `value` builds it from its previous version (`splice.rs`).
+    Splice = 11,
 }
 
 impl Effect {
@@ -67,13 +69,20 @@ impl Effect {
             8 => Effect::Changed,
             9 => Effect::Group,
             10 => Effect::Patch,
+            11 => Effect::Splice,
             _ => return None,
         })
     }
 
     /// Whether the record changes an entry that is there, and does not have its value.
     pub fn keeps_value(self) -> bool {
-        matches!(self, Effect::Deadline | Effect::Changed | Effect::Patch)
+        matches!(self, Effect::Deadline | Effect::Changed | Effect::Patch | Effect::Splice)
+    }
+
+    /// Whether the record has only a part of the new value, which some receivers cannot apply.
+    #[inline]
+    pub fn is_partial(self) -> bool {
+        matches!(self, Effect::Patch | Effect::Splice)
     }
 
     pub fn name(self) -> &'static str {
@@ -85,7 +94,7 @@ impl Effect {
             Effect::Evicted => "evicted",
             Effect::Flush => "flush",
             Effect::SetRef => "set_ref",
-            Effect::Changed | Effect::Patch => "changed",
+            Effect::Changed | Effect::Patch | Effect::Splice => "changed",
             Effect::Group => "group",
         }
     }

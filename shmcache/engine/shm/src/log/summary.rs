@@ -4,7 +4,7 @@
 //! release leaves them alone, so they count only while their generation is the shard's.
 //!
 //! ```text
-//! log::SUMMARY_AT:  | generation | GAUGES | OF_TICKS | OF_SCRIPTS |
+//! log::SUMMARY_AT:  | generation | GAUGES | OF_TICKS | OF_SCRIPTS | COUNTS |
 //! ```
 
 use crate::layout::{log, WORD};
@@ -38,8 +38,10 @@ pub const GAUGES: Words<12> = GENERATION.then([
 /// `mean_deadline_ms` is a Unix time, so that it stays right while the worker sleeps; 0: no key had a TTL.
 pub const OF_TICKS: Words<4> = GAUGES.then(["hints_bytes", "cpu_user_ms", "cpu_system_ms", "mean_deadline_ms"]);
 pub const OF_SCRIPTS: Words<5> = OF_TICKS.then(["scripts", "script_bytes", "functions", "libraries", "lua_bytes"]);
+/// Stored with the gauges. They count from the worker's start.
+pub const COUNTS: Words<2> = OF_SCRIPTS.then(["expired_subkeys", "script_calls"]);
 
-const _: () = assert!(OF_SCRIPTS.then([]).at <= log::RING_AT);
+const _: () = assert!(COUNTS.then([]).at <= log::RING_AT);
 
 impl<const COUNT: usize> Words<COUNT> {
     const fn then<const NEXT: usize>(&self, names: [&'static str; NEXT]) -> Words<NEXT> {

@@ -24,6 +24,8 @@ pub enum ApplyError {
     Refused(Refused),
     /// The value stands only in the sender's region.
     Reference,
+    /// A splice was made for another version of its value, so records before it are missing.
+    Gap,
 }
 
 impl std::fmt::Display for ApplyError {
@@ -31,6 +33,7 @@ impl std::fmt::Display for ApplyError {
         match self {
             ApplyError::Corrupt(at, what) => write!(out, "the record at byte {at} is corrupt: {what}"),
             ApplyError::Refused(refused) => write!(out, "a record cannot be applied: {refused:?}"),
+            ApplyError::Gap => write!(out, "a record changes another version of its collection: earlier records are missing"),
             ApplyError::Reference => write!(out, "a set_ref record has no value: fetch it from its region first"),
         }
     }
@@ -264,6 +267,11 @@ impl Owner {
                 }
                 _ => return Ok(false),
             },
+            Effect::Splice => {
+                let Some(found) = found.filter(|found| !found.meta.is_tombstone()) else { return Ok(false) };
+                let value = self.spliced(&found.into(), record)?;
+                return self.replay(&Record { effect: Effect::Set, value: &value, ..*record });
+            }
             Effect::Changed => match found {
                 Some(found) if self.is_large_root(&found) => self.change_root(record.key, &found, origin),
                 _ => return Ok(false),
@@ -426,7 +434,7 @@ impl Owner {
                 self.pend(record.key, None, origin, record.effect);
                 return Ok(there || self.buries());
             }
-            Effect::Deadline | Effect::Changed | Effect::Patch => {
+            Effect::Deadline | Effect::Changed | Effect::Patch | Effect::Splice => {
                 let entry = match pending {
                     Some(pending) => pending.offset.map(|offset| self.pending_entry(offset)),
                     None => found.filter(|found| !found.meta.is_tombstone()).map(Entry::from),
@@ -442,6 +450,7 @@ impl Owner {
                         self.patch_pending(record.key, &entry, at, bytes, Some(origin))?;
                         return Ok(true);
                     }
+                    Effect::Splice => (self.spliced(&entry, record)?, record.deadline),
                     Effect::Changed => (self.value(&entry).to_vec(), self.deadline(&entry)),
                     _ if self.draft_deadline(record.key, &entry, record.deadline, Some(origin)) => return Ok(true),
                     _ => (self.value(&entry).to_vec(), record.deadline),
@@ -472,6 +481,7 @@ pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), Appl
         }
         Effect::SetRef | Effect::Group => Err(ApplyError::Reference),
         Effect::Patch if record.patch().is_none() => Err(ApplyError::Corrupt(at, "it changes no string")),
+        Effect::Splice if !record.kind.is_collection() => Err(ApplyError::Corrupt(at, "it changes no collection")),
         Effect::Flush if !single => Err(ApplyError::Corrupt(at, "a flush cannot be part of a group")),
         Effect::Flush if !matches!(record.value.len(), 0 | shm::slots::SlotSet::BYTES) => {
             Err(ApplyError::Corrupt(at, "the scope of its flush is no slot bitmap"))

@@ -65,6 +65,9 @@ pub struct Counters {
     pub cross_commands: u64,
     /// Gauge: the part of the pool that statistics add to the limit (`budget/pool.rs`).
     pub pool_bytes: u64,
+    /// Of this owner only: expired hash fields, and the commands that scripts have called.
+    pub expired_subkeys: u64,
+    pub script_calls: u64,
     /// Executed commands by family.
     pub families: [u64; FAMILIES.len()],
 }
@@ -82,6 +85,12 @@ impl Counters {
             *count = map.load(header::FAMILY_CALLS + at as u64 * WORD);
         }
         counters
+    }
+
+    #[inline]
+    pub fn count_script_calls(&mut self, calls: u64) {
+        self.commands += calls;
+        self.script_calls += calls;
     }
 
     fn publish(&mut self, map: &mut OwnerMap) {
@@ -226,6 +235,7 @@ impl Owner {
         let (heap, Counters { peak_bytes, hits, misses, expired, evicted, .. }) = (&self.heap, &self.counters);
         let (in_heap, committed, free, index) = (heap.used_bytes(), heap.committed_bytes(), heap.free_page_bytes(), self.index.used_bytes());
         summary::GAUGES.store(self.log.map(), [keys, expires, used_bytes, *peak_bytes, in_heap, committed, free, index, *hits, *misses, *expired, *evicted]);
+        summary::COUNTS.store(self.log.map(), [self.counters.expired_subkeys, self.counters.script_calls]);
     }
 
     #[inline]

@@ -125,7 +125,10 @@ impl Owner {
             }
         };
         let flags = if self.is_there(place.1.as_ref()) { 0 } else { FLAG_CREATED };
-        self.stage_entry(key, value, self.log.wants_value(value.len()), (offset, origin, deadline, flags));
+        match place.1.and_then(|old| self.splice_between(old.offset, offset)) {
+            Some(splice) => self.stage_splice(key, &splice, offset, origin, flags),
+            None => self.stage_entry(key, value, self.log.wants_value(value.len()), (offset, origin, deadline, flags)),
+        }
         self.log.commit();
         pass(FailPoint::LogPublished);
         self.link(place, key, offset);
@@ -231,6 +234,19 @@ impl Owner {
     #[inline]
     pub(super) fn stage_set(&mut self, key: &[u8], value: &[u8], offset: Offset, origin: Origin, deadline: u64, flags: u8) {
         self.stage_entry(key, value, value.len() <= self.log.max_value_bytes(), (offset, origin, deadline, flags));
+    }
+
+    pub(super) fn stage_splice(&mut self, key: &[u8], splice: &[u8], offset: Offset, origin: Origin, flags: u8) {
+        self.tell_leases(key, Effect::Splice);
+        let meta = self.map.meta(offset);
+        self.log.stage(Record {
+            kind: meta.kind(),
+            more: flags & FLAG_MORE != 0,
+            created: flags & FLAG_CREATED != 0,
+            deadline: self.map.deadline(offset, meta),
+            value: splice,
+            ..self.record(Effect::Splice, origin, key)
+        });
     }
 
     /// Unless the record `has_value`, it refers to the entry.
@@ -419,6 +435,7 @@ impl Owner {
         self.log.commit();
         pass(FailPoint::LogPublished);
         match effect {
+            Effect::Expired if found.meta.is_part() => self.counters.expired_subkeys += 1,
             Effect::Expired => self.counters.expired += 1,
             // A load counts only its own evictions, not those in the files.
             Effect::Evicted if !self.is_loading() => self.counters.evicted += 1,
@@ -482,11 +499,6 @@ impl Owner {
         }
         let kind = entry.meta.kind();
         let value = self.value(entry).to_vec();
-        // A transaction that only renews the TTL is a small update too.
-        let is_renewed = entry.meta.has_deadline() && entry.place.is_some();
-        if kind.is_collection() && is_renewed && self.should_enlarge(kind, self.small(entry), 0) {
-            return self.put_rest(key, kind, &value, deadline, 0);
-        }
         self.rewrite(entry, |owner| owner.put(key, kind, &value, deadline).map(|_| ()))
     }
 

@@ -437,7 +437,7 @@ impl Owner {
         if let Some(Scripts { tally, .. }) = self.scripts.as_deref_mut() {
             tally.add_entry(entry, code.is_some(), ns);
             if is_final {
-                self.counters.commands += tally.end_group(true);
+                self.counters.count_script_calls(tally.end_group(true));
             }
             tally.record(latencies);
         }
@@ -476,7 +476,7 @@ impl Owner {
         if let Some(scripts) = &mut self.scripts {
             scripts.publisher.end_group(is_committed);
             scripts.functions.end_group(is_committed);
-            self.counters.commands += scripts.tally.end_group(is_committed);
+            self.counters.count_script_calls(scripts.tally.end_group(is_committed));
         }
     }
 

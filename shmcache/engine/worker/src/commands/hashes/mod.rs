@@ -186,7 +186,6 @@ fn rebuild(owner: &Owner, entry: &Entry, pairs: &[Pair]) -> Option<(Vec<u8>, usi
     }
     let (new, value) = (builder.count() - before, builder.finish());
     let hash = Compact::parse(&value)?;
-    let limit = owner.update_limit(Kind::Hash, hash.bytes(), pairs.len(), given_bytes);
     limit.holds(Kind::Hash, hash).then_some((value, new))
 }
 
@@ -233,7 +232,7 @@ pub(super) fn delete_fields(owner: &mut Owner, key: &[u8], fields: &[&[u8]]) -> 
                 owner.remove(key);
             } else if gone > 0 {
                 let deadline = owner.deadline(&entry);
-                owner.put_rest(key, Kind::Hash, &builder.finish(), deadline, gone)?;
+                owner.put(key, Kind::Hash, &builder.finish(), deadline)?;
             }
             Ok(gone)
         }

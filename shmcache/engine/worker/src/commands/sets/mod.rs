@@ -108,7 +108,6 @@ fn extended(owner: &Owner, entry: &Entry, members: &[&[u8]]) -> Extended {
     let bytes = old.bytes() + new_bytes;
     // So many members are integers, and need not be parsed again.
     let unchecked = old.strings().take(if old.count > limit.elements { 0 } else { old.count });
-    let limit = owner.update_limit(Kind::Set, bytes, new.len(), new_bytes);
     if !limit.fits(old.count + new.len(), bytes, new.iter().copied().chain(unchecked)) {
         return Extended::TooLarge;
     }
@@ -164,7 +163,7 @@ fn keep(owner: &mut Owner, key: &[u8], entry: &Entry, mut keeps: impl FnMut(&[u8
         owner.remove(key);
     } else if gone > 0 {
         let deadline = owner.deadline(entry);
-        owner.put_rest(key, Kind::Set, &builder.finish(), deadline, gone)?;
+        owner.put(key, Kind::Set, &builder.finish(), deadline)?;
     }
     Ok(gone)
 }

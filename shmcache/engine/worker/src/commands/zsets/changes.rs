@@ -114,9 +114,7 @@ pub fn set_scores(owner: &mut Owner, key: &[u8], pairs: &[Scored], rules: Rules)
     }
     sort(&mut all);
     let bytes: usize = all.iter().map(|(_, member)| 8 + string_bytes(member)).sum();
-    let changed = outcome.added + outcome.updated;
-    let limit = owner.update_limit(Kind::Zset, bytes, changed, bytes * changed / all.len());
-    if limit.fits(all.len(), bytes, all.iter().map(|&(_, member)| member)) {
+    if owner.compact_limit(Kind::Zset).fits(all.len(), bytes, all.iter().map(|&(_, member)| member)) {
         let mut builder = Builder::with_room(bytes);
         all.iter().for_each(|&(score, member)| builder.scored(score, member));
         let value = builder.finish();
@@ -179,7 +177,7 @@ pub fn remove_members<N: AsRef<[u8]>>(owner: &mut Owner, key: &[u8], members: &[
             } else if gone > 0 {
                 let deadline = owner.deadline(&entry);
                 let value = builder.finish();
-                owner.put_rest(key, Kind::Zset, &value, deadline, gone)?;
+                owner.put(key, Kind::Zset, &value, deadline)?;
             }
             Ok(gone)
         }

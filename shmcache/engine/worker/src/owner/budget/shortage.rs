@@ -161,6 +161,7 @@ impl Owner {
             .seq
             .wrapping_sub(self.counters.evicted)
             .wrapping_sub(self.counters.expired)
+            .wrapping_sub(self.counters.expired_subkeys)
     }
 
     /// Whether the running unit has changed nothing so far.

@@ -2,15 +2,14 @@
 //!
 //! The options limit the number of elements and the size of each. A collection beyond them can still be *compact by size*.
 
-use super::large::{decode, CompactLimit, PART_BYTES};
+use super::large::{decode, CompactLimit};
 use crate::owner::{ApplyError, Entry, Owner};
 use protocol::number::parse_int;
-use protocol::Refused;
 use shm::compact::Compact;
 use shm::layout::roots::root_value;
-use shm::layout::{header, Kind, Origin};
+use shm::layout::{header, log, Kind, Meta, Offset, Origin, RECORDS_VERSION};
 use shm::log::pacing::is_paced_by;
-use shm::log::{Effect, Record};
+use shm::log::{splice, Effect, Record};
 use shm::parts::part_key;
 use shm::slots::slot_of;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -18,8 +17,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const TOTAL_BYTES_MAX: usize = 2 << 10;
 const INTEGERS_MAX: usize = 512;
 const INTEGERS_BYTES_MAX: usize = 4 << 10;
-/// Any update may send a value of this size to the AOF and to replicas.
-const SHIPPED_BYTES_MAX: usize = 512;
 
 impl CompactLimit {
     /// Whether `count` elements that take `bytes` are compact. `strings` are their fields, values and members.
@@ -53,7 +50,6 @@ impl CompactLimit {
 }
 
 impl Owner {
-    /// The limit for a collection that is written as a whole.
     pub fn compact_limit(&self, kind: Kind) -> CompactLimit {
         match self.node() {
             0 => self.compact_limits.of(kind).by_size(kind),
@@ -61,41 +57,37 @@ impl Owner {
         }
     }
 
-    /// The limit for a value that has `bytes` after an update of `count` elements with `changed_bytes` in all.
-    pub fn update_limit(&self, kind: Kind, bytes: usize, count: usize, changed_bytes: usize) -> CompactLimit {
-        if self.floods_log(bytes, count, changed_bytes) {
-            self.compact_limits.of(kind)
-        } else {
-            self.compact_limit(kind)
+    /// The value of the record that turns the entry `old` into `new`. None if the whole value has to be logged.
+    #[inline]
+    pub(in crate::owner) fn splice_between(&self, old: Offset, new: Offset) -> Option<Vec<u8>> {
+        let (before, after) = (self.map.meta(old), self.map.meta(new));
+        let is_update = after.is_collection() && before.kind_code() == after.kind_code() && !before.is_stale();
+        // A copy that has evicted the key for its TTL must get it back when that is removed.
+        let is_alike = is_update && before.has_deadline() == after.has_deadline() && self.map.stamp(old) < self.map.stamp(new);
+        if !is_alike || after.value_bytes() < splice::VALUE_BYTES_MIN as u64 || !self.logs_splices() {
+            return None;
         }
+        let value = |offset: Offset, meta: Meta| self.map.slice(offset.at() + meta.value_at(), meta.value_bytes());
+        splice::between(after.kind(), value(old, before), value(new, after))
+            .filter(|splice| splice.len() <= self.log.max_value_bytes())
     }
 
-    /// Whether an AOF or a replica would get over twice as much as for the same update of a large collection.
-    fn floods_log(&self, bytes: usize, count: usize, changed_bytes: usize) -> bool {
+    /// Only an AOF or a replica gains by them. The receivers of a sweep have replaced the previous values already.
+    fn logs_splices(&self) -> bool {
         // The keeper paces the log only while it writes an AOF.
-        bytes > SHIPPED_BYTES_MAX.max(2 * (changed_bytes + count * PART_BYTES as usize))
-            && (self.log.has_tailer("relay") || is_paced_by(self.log.map(), "keeper"))
+        let is_shipped = self.log.has_tailer("relay") || is_paced_by(self.log.map(), "keeper");
+        is_shipped && self.node() == 0 && self.log.map().load(log::SWEEP_STAMP) == 0 && self.log.takes(RECORDS_VERSION)
+    }
+
+    /// The value that a Splice record makes of an entry.
+    pub(in crate::owner) fn spliced(&self, entry: &Entry, record: &Record) -> Result<Vec<u8>, ApplyError> {
+        let old = (entry.meta.kind_code() == record.kind as u8).then(|| self.value(entry));
+        old.and_then(|old| splice::apply(old, record.value)).ok_or(ApplyError::Gap)
     }
 
     pub fn is_compact_by_size(&self, kind: Kind, value: Compact) -> bool {
         let limit = self.compact_limits.of(kind);
         limit.by_size(kind).holds(kind, value) && !limit.holds(kind, value)
-    }
-
-    /// Whether a value that has only lost `gone` elements or changed its TTL should become large. That must take only free memory.
-    pub(in crate::owner) fn should_enlarge(&self, kind: Kind, value: Compact, gone: usize) -> bool {
-        let large_bytes = value.bytes() as u64 + value.count as u64 * PART_BYTES;
-        self.floods_log(value.bytes(), gone, 0)
-            && self.used_bytes() + 2 * large_bytes <= self.nominal_bytes()
-            && self.is_compact_by_size(kind, value)
-    }
-
-    /// Write what is left of a compact collection without `gone` of its elements.
-    pub fn put_rest(&mut self, key: &[u8], kind: Kind, value: &[u8], deadline: u64, gone: usize) -> Result<(), Refused> {
-        match Compact::parse(value).filter(|&rest| self.should_enlarge(kind, rest, gone)) {
-            Some(rest) => self.store_large(key, kind, &decode(kind, rest), deadline).map(drop),
-            None => self.put(key, kind, value, deadline).map(drop),
-        }
     }
 
     /// Before an active-active peer serves: enlarge all that is compact by size. The next start repeats an unfinished walk.
@@ -139,5 +131,66 @@ impl Owner {
         }
         add(key, kind, &root_value(id, false), self.deadline(entry), false);
         records
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::owner::testing::{run, Regions};
+    use crate::owner::Owner;
+    use shm::failpoint::{arm, FailPoint};
+    use shm::layout::policy::Policy;
+    use shm::log::LogTailer;
+    use std::os::fd::AsFd;
+    use std::panic::{catch_unwind, AssertUnwindSafe};
+
+    /// Each word pushes to the list, deletes it, or makes it anew. Several words are the units of one group.
+    fn write(owner: &mut Owner, words: &str) {
+        if words.len() > 1 {
+            owner.open_group();
+        }
+        for word in words.bytes() {
+            owner.next_unit();
+            match word {
+                b'd' => run(owner, &[b"DEL", b"k"]),
+                b'n' => run(owner, &[&[&b"RPUSH"[..], b"k"][..], &[&[word; 40][..]; 20]].concat()),
+                _ => run(owner, &[b"LPUSH", b"k", &[word]]),
+            };
+        }
+        if words.len() > 1 {
+            owner.commit_group().unwrap();
+        }
+    }
+
+    #[test]
+    fn splices_are_redone_after_a_kill() {
+        let list = |owner: &mut Owner| owner.lookup(b"k").map(|entry| owner.value(&entry).to_vec());
+        let points = [
+            FailPoint::LogPublished,
+            FailPoint::GroupLogged,
+            FailPoint::GroupHalfApplied,
+            FailPoint::EntryFreed,
+        ];
+        let mut crashes = 0;
+        for (words, point, after) in ["a", "abc", "ad", "adnb"].into_iter().flat_map(|words| {
+            points
+                .into_iter()
+                .flat_map(move |point| (0..4).map(move |after| (words, point, after)))
+        }) {
+            let [regions, calm] = [Regions::new(), Regions::new()];
+            let [mut owner, mut expected] = [&regions, &calm].map(|one| one.create(16 << 20, 1 << 20, Policy::NoEviction));
+            write(&mut owner, "n");
+            let tailer = LogTailer::register(regions.log.as_fd(), "relay", None).unwrap();
+            arm(Some(point), after);
+            crashes += u32::from(catch_unwind(AssertUnwindSafe(|| write(&mut owner, words))).is_err());
+            arm(None, 0);
+            drop(owner);
+            assert!(words.contains('n') || tailer.lag_bytes() < 500);
+            write(&mut expected, &format!("n{words}"));
+            let mut owner = regions.attach().unwrap();
+            assert_eq!(list(&mut owner), list(&mut expected), "{words} {point:?} {after}");
+            owner.verify().unwrap();
+        }
+        assert!(crashes > 15, "{crashes}");
     }
 }

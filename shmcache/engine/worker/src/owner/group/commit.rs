@@ -14,8 +14,9 @@ use shm::log::annex::MAX_GROUP_BYTES;
 use shm::log::mark::Mark;
 use shm::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
 use shm::log::sweep::Sweep;
-use shm::log::{mark, Effect, Record};
+use shm::log::{mark, splice, Effect, Record};
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 
 impl Owner {
     /// Make the open group's writes real, all or none.
@@ -169,23 +170,44 @@ impl Owner {
         }
         let (event, count) = (self.event(), writes.len());
         let mut notices = notices.iter().peekable();
+        // By key: the entry of its latest record, if that is a collection's.
+        let mut logged = BTreeMap::<&[u8], Offset>::new();
         for (index, (key, pending)) in writes.enumerate() {
             while let Some(notice) = notices.next_if(|notice| notice.origin < pending.origin) {
                 self.stage_notice(notice);
             }
             let more = index + 1 < count;
             self.set_event(pending.event);
+            let previous = logged.remove(key);
             match pending.offset {
                 Some(_) if pending.is_change() => self.stage_drafted(drafts, key, &pending, more),
                 Some(offset) => {
                     let meta = self.map.meta(offset);
-                    let deadline = self.map.deadline(offset, meta);
-                    // The slice borrows the map only, but the method takes all of self: copy.
-                    let value =
-                        SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
                     let existed = meta.is_part() || self.existed_before(key, &pending);
                     let flags = if more { FLAG_MORE } else { 0 } | if existed { 0 } else { FLAG_CREATED };
-                    self.stage_set(key, &value, offset, pending.origin, deadline, flags);
+                    // For a longer value, the log has reserved only the room of a reference.
+                    let bytes = meta.value_bytes() as usize;
+                    let splice = (meta.is_collection()
+                        && (splice::VALUE_BYTES_MIN..=self.log.max_value_bytes()).contains(&bytes))
+                    .then(|| {
+                        logged.insert(key, offset);
+                        self.splice_between(
+                            if pending.existed.is_some() {
+                                previous
+                            } else {
+                                self.linked(key)
+                            }?,
+                            offset,
+                        )
+                    });
+                    if let Some(splice) = splice.flatten() {
+                        self.stage_splice(key, &splice, offset, pending.origin, flags);
+                    } else {
+                        // The slice borrows the map only, but the method takes all of self: copy.
+                        let value =
+                            SmallVec::<[u8; 128]>::from_slice(self.map.slice(offset.at() + meta.value_at(), meta.value_bytes()));
+                        self.stage_set(key, &value, offset, pending.origin, self.map.deadline(offset, meta), flags);
+                    }
                 }
                 None => self.stage_delete(key, pending.effect, pending.origin, more),
             }

@@ -138,7 +138,7 @@ impl Owner {
         }
         let has_room = |Group { drafts, .. }: &Group| drafts.entries.len() < DRAFTS_MAX && drafts.copied_bytes < COPIED_BYTES_MAX;
         self.draft_of(old).is_some()
-            || old.place.is_some() && self.group.as_ref().is_none_or(has_room) && self.log.takes(RECORDS_VERSION)
+            || old.place.is_some() && self.group.as_ref().is_none_or(has_room) && self.log.takes(GROUP_PATCHES_VERSION)
     }
 
     /// Whether a draft can take all of these partial writes.

@@ -86,6 +86,12 @@ impl Owner {
                 }
             }
             Effect::Patch if newer && found.is_some() => self.redo_patch(record).map_err(refused)?,
+            Effect::Splice => {
+                // The key is missing if a later record of the group has deleted it.
+                if let Some(value) = found.filter(|_| newer).and_then(|found| self.spliced(&found.into(), record).ok()) {
+                    self.redo(&Record { effect: Effect::Set, value: &value, ..*record })?;
+                }
+            }
             Effect::Set | Effect::SetRef | Effect::Patch => {}
             Effect::Group => unreachable!("its records were read instead"),
         }
