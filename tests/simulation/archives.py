@@ -121,6 +121,7 @@ class Operator:
     def restart(self):
         self.choice((self.world.stop, self.world.kill))("a")
         self.world.start("a")
+        self.backup()
 
     def replace(self):
         self.world.retire("a")
