@@ -3,12 +3,17 @@
 An older cluster needs a stop of all its nodes.
 """
 
+import random
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 import shmcache
 from tests.cluster.redis_port import RESP, Raw
+from tests.replication import test_splices as splices
 from tests.replication.pairs import wait_equal
-from tests.support.instance import wait_until
+from tests.support.collections import collections
+from tests.support.instance import running_instance, wait_until
 from tests.support.releases import LATEST, TOO_OLD, cases, output, release_python, served_by
 from tests.support.replica_set import SETTLE_S, memory_of, request_failover
 from tests.support.sharded import sharded_cluster
@@ -98,6 +103,36 @@ def test_failovers_and_moves_in_each_step_of_an_upgrade(etcd, tmp_path, release)
         for node in second.settle():
             upgrade(node)
         assert all(memory_of(node).owners == cluster.owners for node in cluster.running())
+
+
+@pytest.mark.parametrize("release", cases(LATEST))
+@pytest.mark.timeout(BUILD_S_MAX)
+def test_compact_collections_move_while_they_change(etcd, release):
+    """Set s1 has the previous release. An instance without a cluster gets the same commands."""
+    pick = random.Random(1)
+    with (
+        sharded_cluster(etcd, ((2, 1), (1,), (1, 1)), starts=False, failover_after="20s") as cluster,
+        running_instance() as plain,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        cluster.nodes["s1a"].prefix = served_by(release_python(release))
+        cluster.start()
+        cluster.settle()
+        urls = cluster.sets["s0"].primary().tcp, plain.url
+        with shmcache.connect(urls[0], timeout=SETTLE_S) as moving, shmcache.connect(urls[1]) as still:
+            for client in (moving, still):
+                splices.fill(client)
+            for target in ("s2", "s1", "s0"):
+                move = pool.submit(cluster.move, "0-4095", target)
+                while not move.done():
+                    (name, key, *words), number = splices.updates(pick, 1)[0], pick.randrange(8)
+                    # SPOP and EXPIRE would have different effects, and LSET may find no list.
+                    for client in (moving, still) if name not in ("SPOP", "LSET", "EXPIRE") else ():
+                        client.execute_command(name, f"{key}{number}", *words)
+                move.result()
+                assert collections(moving, still.keys()) == collections(still, still.keys())
+                for nodes in cluster.sets.values():
+                    wait_equal(*nodes.running(), seconds=SETTLE_S)
 
 
 @pytest.mark.parametrize("release", cases(*TOO_OLD[2:]))

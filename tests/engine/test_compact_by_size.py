@@ -135,6 +135,7 @@ def test_a_set_of_integers_is_listed_in_ascending_order(shards):
     ask = shards().command
     ask("SADD", "s", 30, 4, 100, -7)
     assert ask("SMEMBERS", "s") == ask("SSCAN", "s", 0)[1] == [b"-7", b"4", b"30", b"100"]
+    assert ask("SINTER", "s", "s") == ask("SUNION", "s", "none") == ask("SDIFF", "s") == ask("SMEMBERS", "s")
 
 
 def test_removals_take_no_memory_from_a_full_cache(shards):

@@ -1,4 +1,4 @@
-"""HyperLogLog: the rules of a real redis-server; the estimates may differ by the sketches' errors (another hash, another estimator)."""
+"""HyperLogLog: the rules and the estimates of a real redis-server."""
 
 import random
 
@@ -10,7 +10,7 @@ STANDARD_ERROR = 0.0081
 
 
 def estimates(count: int) -> float:
-    """How far two sketches of `count` elements may be from each other."""
+    """How far the estimate for `count` elements may be from that number."""
     return max(1, 6 * STANDARD_ERROR * count)
 
 
@@ -36,12 +36,12 @@ def test_estimates(both: Differential):
         elements = [chooser.randbytes(chooser.randrange(8, 20)) for _ in range(batch)]
         seen |= set(elements)
         for start in range(0, batch, 5000):
-            both.same("PFADD", "all", *elements[start : start + 5000], by=near(1))
-            both.same("PFADD", f"{{x}}part{batch}", *elements[start : start + 5000], by=near(1))
-        counted = both.same("PFCOUNT", "all", by=near(estimates(len(seen))))
+            both.same("PFADD", "all", *elements[start : start + 5000])
+            both.same("PFADD", f"{{x}}part{batch}", *elements[start : start + 5000])
+        counted = both.same("PFCOUNT", "all")
         assert abs(counted - len(seen)) <= estimates(len(seen))
     parts = [f"{{x}}part{batch}" for batch in (1, 10, 100, 500, 2000, 30_000, 100_000)]
-    both.same("PFCOUNT", *parts, by=near(estimates(len(seen))))
+    both.same("PFCOUNT", *parts)
     assert both.engine_answer("PFCOUNT", *parts) == both.engine_answer("PFCOUNT", "all")
     both.same("PFMERGE", "union", *parts)
     assert both.engine_answer("GET", "union") == both.engine_answer("GET", "all")

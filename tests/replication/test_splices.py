@@ -1,7 +1,8 @@
-"""Small updates of compact collections beside snapshots, syncs and kills."""
+"""Small updates of compact collections and HyperLogLogs beside snapshots, syncs and kills."""
 
 import contextlib
 import random
+import shutil
 
 import pytest
 
@@ -11,6 +12,7 @@ from shmcache.protocol.shm.regions import opened
 from tests.engine.test_splices import CREATE, updates
 from tests.persistence.calls import begin_cold, keeper_call
 from tests.replication.pairs import digests, primary, replica, wait_equal
+from tests.support.real_redis import real_redis
 
 
 def update(client, pick, rounds):
@@ -48,6 +50,45 @@ def test_the_primary_its_replica_and_its_files_are_equal(tmp_path):
         one.kill()
         begin_cold(one, workers=3)
         assert digests(one) == before
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
+def test_hyperloglogs_count_as_in_redis(tmp_path):
+    pick, keys = random.Random(1), [f"visitors{number}" for number in range(6)]
+
+    def command():
+        key, others = pick.choice(keys), pick.sample(keys, pick.randrange(3))
+        elements = [pick.randrange(1 << 20) for _ in range(pick.choice((0, 1, 1, 1, 5, 40, 400)))]
+        forms = [
+            ("PFADD", key, *elements),
+            ("PFCOUNT", key, *others),
+            ("PFMERGE", key, *others),
+            ("DEL", key),
+        ]
+        return pick.choices(forms, (60, 30, 2, 2))[0]
+
+    def assert_same_counts(instance):
+        with shmcache.connect(instance.url, timeout=60) as reader:
+            assert [*map(reader.pfcount, keys)] == [*map(peer.client.pfcount, keys)]
+
+    with (
+        real_redis("redis-server") as peer,
+        primary(workers=2, data_dir=tmp_path, aof="always") as one,
+        shmcache.connect(one.url, timeout=60) as client,
+        replica(one, workers=3) as two,
+    ):
+        for turn in range(2):
+            for words in (command() for _ in range(600)):
+                ours, theirs = (each.execute_command(*words) for each in (client, peer.client))
+                assert ours == theirs or words[0] == "PFMERGE", words
+            one.wait_healed(turn, one.kill_worker(turn))
+            assert_same_counts(one)
+        wait_equal(one, two)
+        assert_same_counts(two)
+        one.kill()
+        begin_cold(one)
+        assert_same_counts(one)
 
 
 @pytest.mark.slow

@@ -228,7 +228,10 @@ def test_a_waiter_whose_element_has_come_does_not_time_out_for_lack_of_its_claim
         wait_until(lambda: stats_of(instance, 1)["blocked_commands"])
         with long_script(instance, client, pool, [keys[6], keys[7]], []):
             client.rpush(keys[1], "element")
-            wait_until(lambda: not stats_of(instance, 1)["blocked_commands"])
+            with pytest.raises(TimeoutError):
+                moved.result(8.5)
+            # The port has repeated the command, which now waits for its claim.
+            wait_until(lambda: stats_of(instance, 1)["blocked_commands"] == 1)
         assert moved.result() == b"element"
 
 

@@ -44,13 +44,33 @@ def _pipelined(*commands: str) -> Callable[[Any], None]:
     return send
 
 
-def _connection(*commands: str) -> Callable[[Any], None]:
-    def connect(client: Any) -> None:
-        client.connection_pool.disconnect()
-        for command in (*commands, "GET key"):
-            client.execute_command(*command.split())
+def _requests(*commands: str, connects: bool = False) -> Callable[[Any], None]:
+    """Each command waits for its reply. In the commands, `{0}` is a number below 500."""
 
-    return connect
+    def send(client: Any) -> None:
+        if connects:
+            client.connection_pool.disconnect()
+        number = next(_numbers) % 500
+        for command in commands:
+            client.execute_command(*command.format(number).split())
+
+    return send
+
+
+def _connection(*commands: str) -> Callable[[Any], None]:
+    return _requests(*commands, "GET key0", connects=True)
+
+
+def _handshake(client: Any) -> None:
+    """Lettuce, and redis-py with RESP3, request notifications that neither server has."""
+    client.connection_pool.disconnect()
+    client.execute_command("HELLO", 3)
+    client.pipeline(transaction=False).execute_command("CLIENT MAINT_NOTIFICATIONS", "ON").execute(False)
+    client.get("key0")
+
+
+def _counter_transaction(client: Any) -> None:
+    client.pipeline().incr(key := f"rate{next(_numbers) % 500}").expire(key, 60).execute()
 
 
 PATTERNS: Final[dict[str, tuple[str, Callable[[Any], None]]]] = {
@@ -64,7 +84,18 @@ PATTERNS: Final[dict[str, tuple[str, Callable[[Any], None]]]] = {
     "getex": (f"{_DEPTH} GETEXs", _pipelined("GETEX key{1} EX 900")),
     "named": ("a connection with CLIENT SETNAME", _connection("CLIENT SETNAME application")),
     "login": ("a connection with AUTH and SELECT", _connection("AUTH default secret", "SELECT 0")),
+    "handshake": ("a connection with RESP3", _handshake),
+    "quit": ("a connection that ends with QUIT", _requests("GET key0", "QUIT", connects=True)),
     "ready": ("a connection that checks INFO", _connection("INFO")),
+    "session": ("a PHP session", _requests("GET key{0}", "SETEX key{0} 1440 data", connects=True)),
+    "persistent": ("phpredis' persistent connection", _requests("ECHO check", "SELECT 0", "GET key{0}")),
+    "fetch": ("a miss in Rails' cache", _requests("GET new{0}", "SET new{0} data PX 60000", "DEL new{0}")),
+    "increment": ("a counter in Rails' cache", _requests("INCRBY n{0} 1", "TTL n{0}", "EXPIRE n{0} 60")),
+    "rate": ("INCR and EXPIRE in a transaction", _counter_transaction),
+    "scrape": (
+        "a scrape by redis_exporter",
+        _connection("CLIENT SETNAME exporter", "CONFIG GET *", "INFO ALL", "LATENCY LATEST", "SLOWLOG GET 1"),
+    ),
 }
 
 

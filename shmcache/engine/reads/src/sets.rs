@@ -12,11 +12,8 @@ use shm::layout::Kind;
 use shm::name_sets::membership;
 
 /// The members in the order of Redis' intset. None unless all of them are integers. Sets are stored unsorted.
-pub fn ascending(set: Compact<'_>) -> Option<Vec<&[u8]>> {
-    let mut members: Vec<_> = set
-        .strings()
-        .map(|member| Some((parse_int(member)?, member)))
-        .collect::<Option<_>>()?;
+pub fn ascending<'a>(set: impl Iterator<Item = &'a [u8]>) -> Option<Vec<&'a [u8]>> {
+    let mut members: Vec<_> = set.map(|member| Some((parse_int(member)?, member))).collect::<Option<_>>()?;
     members.sort_unstable_by_key(|&(number, _)| number);
     Some(members.into_iter().map(|(_, member)| member).collect())
 }
@@ -48,7 +45,7 @@ pub fn read<V: View, S: Sink>(view: &mut V, command: Command, args: &Args, out: 
         Command::Smembers => {
             let small = if_small(view, args[1], Kind::Set, |compact| {
                 let set = compact.unwrap_or_default();
-                if let Some(members) = ascending(set) {
+                if let Some(members) = ascending(set.strings()) {
                     out.array(members.len());
                     return members.iter().for_each(|member| out.bytes(member));
                 }

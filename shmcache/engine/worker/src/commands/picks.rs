@@ -150,7 +150,8 @@ pub fn scan(owner: &mut Owner, kind: Kind, args: &Args, out: &mut impl Sink) -> 
         Opened::Missing => {}
         Opened::Compact(entry) => {
             let compact = owner.small(&entry);
-            let mut pairs = match (kind == Kind::Set).then(|| reads::sets::ascending(compact)).flatten() {
+            let sorted = (kind == Kind::Set).then(|| reads::sets::ascending(compact.strings()));
+            let mut pairs = match sorted.flatten() {
                 Some(members) => members.into_iter().map(|member| (member, &[][..])).collect(),
                 None => pairs_in(kind, Some(compact)),
             };

@@ -197,10 +197,11 @@ impl Parked {
         Some(Duration::from_micros(until_us.saturating_sub(monotonic_us())))
     }
 
-    /// The waiting commands, and the keys of this shard that commands of any shard wait for.
+    /// The commands that wait for a key or a claim, and the keys of this shard that commands of any shard wait for.
     pub fn counts(&self) -> (usize, usize) {
         let commands = self.waiters.keys().filter(|&id| id & WATCH == 0).count();
-        (commands, self.keys.values().filter(|awaited| !awaited.is_remote).count())
+        let keys = self.keys.values().filter(|awaited| !awaited.is_remote).count();
+        (commands + self.unclaimed.len(), keys)
     }
 
     pub(super) fn add(&mut self, origin: Origin, request: Request, topics: Vec<Topic>) -> Result<(), Fail> {

@@ -15,6 +15,8 @@ use shm::name_sets::{membership, NameSet};
 const DEL: u8 = event("del");
 /// Further compact sets of one command are searched linearly, which takes no memory.
 const TABLES_MAX: usize = 64;
+/// Redis returns up to this many integers in ascending order.
+const INTSET_MAX: usize = 512;
 
 /// The operation, its sources, and the limit of SINTERCARD.
 type Request<'a> = (Operation, &'a Args<'a>, Option<usize>);
@@ -46,6 +48,8 @@ pub fn run(owner: &mut Owner, command: Command, args: &Args, out: &mut impl Sink
     }
     let stores = matches!(command, Command::Sinterstore | Command::Sunionstore | Command::Sdiffstore);
     if !stores {
+        let sorted = (members.len() <= INTSET_MAX).then(|| reads::sets::ascending(members.iter().copied()));
+        let members = sorted.flatten().unwrap_or(members);
         out.array(members.len());
         members.into_iter().for_each(|member| out.bytes(member));
         return Ok(());
@@ -161,7 +165,8 @@ fn union<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
 
 /// The first's members that no other has. Smaller sets are read and larger ones searched, so each costs at most its own size.
 fn difference<'a>(owner: &'a Owner, sets: &'a [Opened]) -> Vec<&'a [u8]> {
-    let (read, searched): (Vec<&Opened>, Vec<&Opened>) = sets[1..].iter().partition(|set| size(owner, set) < size(owner, &sets[0]));
+    let (read, searched): (Vec<&Opened>, Vec<&Opened>) =
+        sets[1..].iter().partition(|set| size(owner, set) < size(owner, &sets[0]));
     let gone: NameSet = read.into_iter().flat_map(|set| members(owner, set)).collect();
     let searched = tests_of(owner, &searched, size(owner, &sets[0]));
     members(owner, &sets[0])
