@@ -158,13 +158,16 @@ class Instance:
             return self.world.later(STEP, self.work, shard, queue)
         (header, payload), owner = queue.popleft(), self.owner(shard)
         name, arguments = codec.decode_control(payload)
-        result = self.workers[shard].call(name, arguments)
+        result = self.call_worker(shard, name, arguments)
         while result.get("cursor") and chance.random() < 0.5:
-            result = self.workers[shard].call(name, arguments | {"cursor": result["cursor"]})
+            result = self.call_worker(shard, name, arguments | {"cursor": result["cursor"]})
         if name != "nothing" and chance.random() < 0.2:
             owner.tick(0)
         self.is_rung = True
         self.post(self.step, events.WorkerReplied(shard, control.reply(result, frames.request_id_of(header))))
+
+    def call_worker(self, shard, name, arguments):
+        return self.workers[shard].call(name, arguments)
 
     def dump(self):
         """The records of a snapshot, and their newest stamp."""
