@@ -25,8 +25,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         let mut written = Vec::new();
         record.encode(&mut written);
         assert_eq!(Record::decode(&written), Ok((record, written.len())));
-        let _ = (record.place(), record.patch(), record.own_sweep(), record.replaced_write());
-        let _ = (record.libraries(), record.pattern_deletion());
+        let _ = (record.place(), record.patch(), record.body());
     }
     let Ok(parts) = split::split(&data, &SLOTS, SHARDS, 0) else {
         return;

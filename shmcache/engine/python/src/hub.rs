@@ -10,7 +10,7 @@ use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList, PyTuple};
 use pyo3::IntoPyObjectExt;
 use shm::clock::now_ms;
 use shm::glob;
-use shm::log::record::Effect;
+use shm::log::{Body, Effect};
 use shm::slots::SlotSet;
 use std::os::fd::RawFd;
 use std::time::Duration;
@@ -178,7 +178,8 @@ impl PyHubCore {
     fn read_key_events(&mut self, tailer: &mut PyLogTailer, letters: &str, mut stamp: u64, out: &Bound<PyList>) -> PyResult<u64> {
         let (mut events, mut found) = (KeyEvents::new(letters), Vec::new());
         let read = tailer.read_to_head(|record| {
-            let (record, mut messages) = (record.replaced_write().unwrap_or(record), Vec::new());
+            let record = if let Body::Notice(write) = record.body() { write } else { record };
+            let mut messages = Vec::new();
             stamp = stamp.max(record.stamp);
             events.each_message(&record, |channel, payload| {
                 if self.0.channels.is_watched(channel) {

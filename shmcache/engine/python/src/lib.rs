@@ -140,8 +140,8 @@ fn _engine(module: &Bound<PyModule>) -> PyResult<()> {
     let prefixes = (0..databases::COUNT).map(|database| PyBytes::new(py, &databases::prefix(database)));
     module.add("DATABASE_PREFIXES", PyTuple::new(py, prefixes)?)?;
     module.add("PART_PREFIX", PyBytes::new(py, &PREFIX))?;
-    module.add("EVENTS_TAILER_NAME", shm::log::notice::TAILER_NAME)?;
-    module.add("MARK_KEY", PyBytes::new(py, &shm::log::mark::KEY))?;
+    module.add("EVENTS_TAILER_NAME", shm::log::body::EVENTS_TAILER)?;
+    module.add("MARK_KEY", PyBytes::new(py, &shm::log::body::MARK_KEY))?;
     module.add_function(wrap_pyfunction!(arm_fail_point, module)?)?;
     module.add("BACKGROUND_WORK", PyTuple::new(py, shm::slowdown::WORK_NAMES)?)?;
     module.add_function(wrap_pyfunction!(slow_down, module)?)?;

@@ -11,7 +11,7 @@ use shm::layout::SLOT_COUNT;
 use shm::log::mark::Needs;
 use shm::log::pacing::WatchedLog;
 use shm::log::record::{records, Effect, Record};
-use shm::log::{mark, merge, moved, pattern_deletion, shipped, split, steps, LogTailer};
+use shm::log::{mark, merge, moved, pattern_deletion, shipped, split, steps, Body, LogTailer};
 use std::io::Write;
 use worker::owner::Seen;
 
@@ -181,7 +181,7 @@ fn decode_records<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, P
     let list = PyList::empty(py);
     for item in self::records(records) {
         let (record, _) = item.map_err(damaged)?;
-        if record.replaced_write().is_some() || record.libraries().is_some() {
+        if let Body::Notice(_) | Body::Libraries(_) = record.body() {
             continue;
         }
         let (at, value) = match record.effect {
@@ -217,11 +217,11 @@ fn decode_records<'py>(py: Python<'py>, records: &[u8]) -> PyResult<Bound<'py, P
 #[pyfunction]
 fn needs_of(records: &[u8]) -> PyResult<Needs> {
     let mut needs = Needs::new();
-    let mut at = 0;
     for item in self::records(records) {
-        let (record, end) = item.map_err(damaged)?;
-        mark::note(&records[at..], record.effect as u8, &mut needs);
-        at = end;
+        let (record, _) = item.map_err(damaged)?;
+        if let Body::Mark(shards) = record.body() {
+            mark::add_needs(shards, record.stamp, &mut needs);
+        }
     }
     Ok(needs)
 }

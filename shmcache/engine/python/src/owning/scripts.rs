@@ -107,7 +107,10 @@ fn state_libraries(owner: &mut PyOwner) -> PyResult<()> {
 
 #[pyfunction]
 fn libraries_in<'py>(py: Python<'py>, data: &[u8]) -> Option<Bound<'py, PyBytes>> {
-    let found = records(data).map_while(Result::ok).filter_map(|(record, _)| record.libraries());
+    let found = records(data).map_while(Result::ok).filter_map(|(record, _)| match record.body() {
+        shm::log::Body::Libraries(found) => Some(found.packed),
+        _ => None,
+    });
     found.last().map(|packed| PyBytes::new(py, packed))
 }
 

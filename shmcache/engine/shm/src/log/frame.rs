@@ -1,27 +1,24 @@
 //! What a tailer ships: whole groups with the positions they span, and the large values in them.
 //!
 //! # Values that the ring does not hold
-//! A SetRef record names a value in the data region. Here it becomes a plain Set, with the value read there under the readers' protocol.
-//! That needs two precautions:
-//! * A record is published before its effect is in the data, so the index may still lack the entry. It is looked for only when
-//!   APPLIED_POSITION has passed the record's group; if that does not happen soon (the owner died in between) the frame is `Busy`.
-//! * The entry may have another stamp or node by now, or be gone: then this record's value exists no more and the record is dropped. What the receiver
-//!   gets instead is a later record, its successor, and that is in the log already: a record is published before the data change. But
-//!   a receiver that had applied a frame with the gap and not yet the successor would have lost a value that its primary acknowledged,
-//!   and would, if promoted just then, lose it for good. So a frame with a gap goes on, beyond the size that was asked for, up to the
-//!   log's head as it was when the gap was seen: all successors lie below that. A gap in what is added moves that goal again.
-//! * The states between the gap and its successor are none that the shard had. So the relay makes one group of the rest of such a frame
-//!   (`Frame::join_gaps`). The AOF instead notes their time (`Frame::note_gaps`), which point-in-time recovery refuses.
-//! * A slot move's drop is sent before that group. A sweep or any other flush ends it: if a value is still missing then, no grouping
-//!   hides those states (`Frame::is_torn`).
+//! A SetRef record refers to a value in the data region. The frame has a plain Set instead, with the value read from there.
+//! * A record is published before it is applied, so the entry is looked up only when APPLIED_POSITION has passed the record's
+//!   group. If that takes long, because the worker has died, the result is `Busy`.
+//! * The entry may have been replaced or deleted since. Then the record is dropped, which leaves a *gap* up to its *successor*,
+//!   the key's later record. A replica that was promoted within a gap would lose an acknowledged value. So the frame is extended
+//!   to the log's head, before which all successors lie. A further gap extends it again.
+//! * The shard never had the states within a gap. So the relay makes one group of the rest of the frame (`Frame::join_gaps`), and
+//!   the AOF notes their time (`Frame::note_gaps`), which point-in-time recovery refuses.
+//! * A slot move's drop is sent before that group. A sweep or any other flush ends the group: if a value is still missing then,
+//!   nothing hides those states (`Frame::is_torn`).
 //!
-//! The successor may be a mere Deadline record, which changes the stamp and has no value. For a key whose value was dropped, such a
-//! record becomes a Set with the value too (or is dropped in turn, for a still later successor).
+//! A successor without a value, such as a Deadline record, also becomes a Set, or is dropped in turn.
 //!
-//! # Receivers of before
-//! do not know patches or splices. A frame for them (`whole`) has the whole value instead, once for all patches in it.
+//! # Receivers that lack partial records
+//! With `whole`, patches and splices are treated like SetRef records, so such a receiver gets whole values.
 
-use super::mark::{self, Needs};
+use super::body::Body;
+use super::mark::{add_needs, Needs};
 use super::merge::join;
 use super::moved::drops_first;
 use super::record::{Effect, Record, Regrouped};
@@ -35,11 +32,11 @@ use std::cell::Cell;
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-/// A frame that would be larger is refused: its receiver is better served by a copy of the shard, slice by slice.
+/// A larger frame is refused, and its receiver takes a full sync instead.
 pub const MAX_FRAME_BYTES: usize = 2 << 30;
 
 /// How long to wait for the owner to apply what it has published.
-const APPLY_PATIENCE: Duration = Duration::from_millis(2);
+const APPLY_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub enum FrameError {
@@ -67,13 +64,12 @@ impl From<Unread> for FrameError {
 pub struct Frame {
     pub from: u64,
     pub to: u64,
-    /// Of the log records between the two positions, the dropped ones included: sequence numbers of frames are dense.
+    /// The sequence numbers include the dropped records, so those of consecutive frames are dense.
     pub first_seq: u64,
     pub last_seq: u64,
     pub last_stamp: u64,
-    /// Records in `records`.
+    /// The number of records in `records`.
     pub count: u64,
-    /// What of other shards' logs belongs to these records.
     pub needs: Needs,
     pub records: Vec<u8>,
     /// A dropped value has its successor only after a sweep or flush. A replica would show the state in between, so it needs a full sync.
@@ -85,8 +81,8 @@ pub struct Frame {
 }
 
 impl LogTailer {
-    /// The next frame, of about `max_bytes`; None if there is nothing new. It ends behind the first group that has a stamp from `until` on, unless large values
-    /// take it further. After an error the position is what it was.
+    /// The next frame, of about `max_bytes`; None if there is nothing new. It ends after the first group with a stamp of at least
+    /// `until`, unless a gap extends it. An error leaves the position unchanged.
     pub fn poll_frame(
         &mut self,
         max_bytes: usize,
@@ -172,32 +168,27 @@ impl Frame {
     /// Append a mark without shards, which every release ignores in a replay. Its stamp and its deadline are `gap_stamps`.
     pub fn note_gaps(mut self) -> Frame {
         if let Some((stamp, deadline)) = self.gap_stamps.filter(|_| self.first_gap.is_some()) {
-            Record { seq: self.last_seq, stamp, deadline, ..Record::deletion(&mark::KEY) }.encode(&mut self.records);
+            let base = Record { seq: self.last_seq, stamp, deadline, ..Record::deletion(&[]) };
+            base.storing(&Body::Mark(&[]), |mark| mark.encode(&mut self.records));
             self.count += 1;
         }
         self
     }
 
-    /// Take the records from byte `start` on into the account; true if there are references among them.
+    /// Count the verified records from byte `start` on. Returns whether one of them needs its value from the data region.
     fn account(&mut self, start: usize, whole: bool) -> bool {
         let mut has_references = false;
-        let mut at = start;
-        // Their checksums were checked when they were read.
-        while at < self.records.len() {
-            let word = |index: usize| {
-                let bytes = &self.records[at + index * 8..at + index * 8 + 8];
-                u64::from_le_bytes(bytes.try_into().expect("eight bytes"))
-            };
-            let (length, seq, stamp, kind) = (word(0) as u32 as usize, word(1), word(2), (word(3) >> 48) as u8);
-            has_references |= kind == Effect::SetRef as u8 || whole && Effect::from_code(kind).is_some_and(Effect::is_partial);
+        for record in skim_all(&self.records[start..]) {
+            has_references |= record.is(Effect::SetRef) || whole && record.effect().is_some_and(Effect::is_partial);
             if self.first_seq == 0 {
-                self.first_seq = seq;
+                self.first_seq = record.seq();
             }
-            self.last_seq = seq;
-            self.last_stamp = self.last_stamp.max(stamp);
+            self.last_seq = record.seq();
+            self.last_stamp = self.last_stamp.max(record.stamp());
             self.count += 1;
-            mark::note(&self.records[at..], kind, &mut self.needs);
-            at += length;
+            if let Body::Mark(shards) = record.body() {
+                add_needs(shards, record.stamp(), &mut self.needs);
+            }
         }
         has_references
     }
@@ -205,7 +196,7 @@ impl Frame {
 
 /// The pairs of stamps that `Frame::note_gaps` has left in these records.
 pub fn noted_gaps(records: &[u8]) -> Vec<(u64, u64)> {
-    let marks = skim_all(records).filter(|record| record.key == mark::KEY).flat_map(|mark| Record::decode(mark.bytes));
+    let marks = skim_all(records).filter(|record| matches!(record.body(), Body::Mark(_))).flat_map(|mark| Record::decode(mark.bytes));
     marks.filter(|(mark, _)| mark.deadline != 0).map(|(mark, _)| (mark.stamp, mark.deadline)).collect()
 }
 
@@ -216,10 +207,10 @@ fn widened(stamps: Option<(u64, u64)>, (first, last): (u64, u64)) -> Option<(u64
 /// Keys whose values were dropped, and have had no successor in the frame yet.
 #[derive(Default)]
 struct Gaps {
-    /// Patches are left out like large values.
+    /// Patches and splices are replaced by whole values.
     whole: bool,
     keys: HashSet<Vec<u8>>,
-    /// The last group had a sweep, which has left some of `keys`.
+    /// The last group had a sweep that did not delete all of `keys`.
     outlast_sweep: bool,
 }
 
@@ -235,7 +226,9 @@ impl Gaps {
             // A flush record directly after a sweep shows that the sweep has deleted all keys of the shard.
             let is_flush = record.effect == Effect::Flush && !record.is_move();
             frame.is_torn |= std::mem::take(&mut self.outlast_sweep) != is_flush && !self.keys.is_empty() && frame.first_gap.is_some();
-            sweep = sweep.or_else(|| record.sweep());
+            if let (Body::Sweep(found), 0) = (record.body(), record.node) {
+                sweep.get_or_insert(found);
+            }
             let wants_value = match record.effect {
                 Effect::SetRef => true,
                 effect if effect.is_partial() && self.whole => true,
@@ -243,7 +236,7 @@ impl Gaps {
                 _ => false,
             };
             if !wants_value {
-                // A flush needs no look: a key that it deletes has its next value by a record of its own.
+                // Any record that sets or deletes a key closes that key's gap.
                 if !self.keys.is_empty() && !record.effect.keeps_value() {
                     self.keys.remove(record.key);
                 }
@@ -253,7 +246,7 @@ impl Gaps {
             } else {
                 self.keys.insert(record.key.to_vec());
                 dropped += 1;
-                // Active-active peers have no common sequence of states.
+                // Active-active peers apply writes in different orders anyway, so their groups are not joined.
                 frame.first_gap = frame.first_gap.or((record.node == 0).then_some(group_start));
             }
             group_stamps = widened(group_stamps, (record.stamp, record.stamp));
@@ -292,7 +285,7 @@ fn write_value(reader: &ShardReader, record: &Record, out: &mut Vec<u8>) -> Resu
         let set = Record {
             effect: Effect::Set,
             kind: Kind::from_code(glimpse.meta.kind_code()).unwrap_or(Kind::String),
-            // A record that keeps the value may not have it.
+            // A record that keeps the value may lack the deadline.
             deadline: map.deadline(glimpse.offset, glimpse.meta),
             value: &[],
             ..*record
@@ -305,13 +298,13 @@ fn write_value(reader: &ShardReader, record: &Record, out: &mut Vec<u8>) -> Resu
     Ok(written == Some(true))
 }
 
-/// The data has all effects below `position`, or will have them in a moment.
+/// Wait briefly until the worker has applied all records before `position`.
 fn wait_until_applied(reader: &ShardReader, position: u64) -> Result<(), Unread> {
     debug_assert!(position.is_multiple_of(WORD));
-    let mut patience: Option<Instant> = None;
+    let mut until: Option<Instant> = None;
     while reader.header_acquire(header::APPLIED_POSITION) < position {
-        match patience {
-            None => patience = Some(Instant::now() + APPLY_PATIENCE),
+        match until {
+            None => until = Some(Instant::now() + APPLY_TIMEOUT),
             Some(end) if Instant::now() > end => return Err(Unread::Busy),
             Some(_) => std::thread::yield_now(),
         }

@@ -1,70 +1,51 @@
 //! Function libraries in the write log, and the files that hold their current state.
 //!
-//! A record has all libraries of the instance. Like a notice, it is the deletion of a subkey that never exists, so it is
-//! routed with slot 0, and releases that do not know it find nothing to delete:
-//! ```text
-//! key       | PREFIX | slot 0 | collection id 0 | 0xf0 |
-//! value     the libraries' texts, as a MessagePack array
-//! created   set if it states the libraries, as in a snapshot, instead of changing them: then its stamp orders nothing
-//! deadline  of such a statement in a log: when it was made, in Unix ms
-//! ```
 //! Shard 0 writes the *pending* file before it logs a record. After the commit it stores the value's digest in its header,
 //! and renames that file to the *current* one. So a pending file with the header's digest is committed, and any other is not.
 
-use super::record::{record_bytes, Effect, Record};
 use super::skim::skim_all;
-use crate::parts::{NAME_AT, PREFIX};
+use super::{Body, Record};
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-pub const KEY: [u8; NAME_AT + 1] = [PREFIX[0], PREFIX[1], PREFIX[2], PREFIX[3], 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xf0];
-/// An empty array.
+/// The packed form of no libraries.
 pub const NONE: &[u8] = b"\x90";
 
-/// Never 0, which in the header means that no libraries were logged.
+/// The result is never 0, because a 0 in the header means that no libraries were logged.
 pub fn digest(packed: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(packed) | 1
 }
 
-pub fn bytes(packed: &[u8]) -> u64 {
-    record_bytes(KEY.len(), packed.len())
+/// All libraries of the instance.
+pub struct Libraries<'a> {
+    /// Their texts, as a MessagePack array.
+    pub packed: &'a [u8],
+    /// Set if the record is a *statement*, which repeats the libraries instead of changing them, so that its stamp orders nothing.
+    /// It is the Unix time of the statement in a log, and 0 in a snapshot.
+    pub stated_ms: Option<u64>,
 }
 
-/// The encoded record that states these libraries.
+/// The encoded statement of these libraries, for a snapshot.
 pub fn statement(packed: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    Record {
-        created: true,
-        value: packed,
-        ..Record::deletion(&KEY)
-    }
-    .encode(&mut out);
+    let (body, mut out) = (Body::Libraries(Libraries { packed, stated_ms: Some(0) }), Vec::new());
+    Record::deletion(&[]).storing(&body, |record| record.encode(&mut out));
     out
 }
 
 /// Whether these records have a statement that was made after this time, whatever its stamp says.
 pub fn stated_after(records: &[u8], time_ms: u64) -> bool {
-    let mut found = skim_all(records).filter(|record| record.key == KEY);
-    found.any(|record| Record::decode(record.bytes).is_ok_and(|(record, _)| record.deadline > time_ms))
-}
-
-impl<'a> Record<'a> {
-    /// An earlier release may pass such a record on without its value. Then it is an ordinary deletion.
-    #[inline]
-    pub fn libraries(&self) -> Option<&'a [u8]> {
-        (self.effect == Effect::Delete && self.key == KEY && !self.value.is_empty()).then_some(self.value)
-    }
+    skim_all(records).any(|record| matches!(record.body(), Body::Libraries(found) if found.stated_ms > Some(time_ms)))
 }
 
 #[derive(Clone)]
 pub struct Files {
-    /// In the runtime directory. All workers read it.
+    /// The file in the runtime directory that all workers read.
     pub current: PathBuf,
     /// A copy in /dev/shm, because the runtime directory can be deleted while the data remain.
     pub spare: PathBuf,
-    /// The group that may read them.
+    /// The Unix group that may read the files.
     pub gid: Option<u32>,
 }
 
@@ -87,7 +68,7 @@ impl Files {
             .filter(|packed| logged == 0 || digest(packed) == logged)
     }
 
-    /// The libraries; None if the instance never had any. `logged`: the header's digest.
+    /// The libraries; None if the instance never had any. `logged` is the digest in the shard's header.
     pub fn read(&self, logged: u64) -> io::Result<Option<Vec<u8>>> {
         match self.committed(logged).map_or_else(|| fs::read(&self.current), Ok) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(self.read_spare(logged)),

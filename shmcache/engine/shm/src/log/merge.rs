@@ -4,23 +4,23 @@
 //! transaction neighbours (`mark.rs`). A run of groups without a cross-shard write is a plain step, whose parts the workers apply
 //! independently. Any other step is one transaction at the replica, and takes the writes between its cross-shard writes along.
 
+use super::body::{Body, Grouping};
 use super::moved::drops_first;
 use super::record::continue_group;
 use super::skim::{skim, skim_all};
 use super::split::{split, Damage};
-use super::{mark, sweep};
 use crate::slots::slot_of;
 use std::collections::HashMap;
 
-/// An atomic step ends after so many bytes, because its shards serve nobody meanwhile.
+/// An atomic step ends after so many bytes, because its shards serve no requests meanwhile.
 const STEP_BYTES: usize = 256 << 10;
-/// It also ends after 20 ms of stamps, because point-in-time recovery cannot split it.
+/// An atomic step also ends after 20 ms of stamps, because point-in-time recovery cannot split it.
 const STEP_STAMPS: u64 = 20 << 16;
 
 pub struct Step {
-    /// For an atomic step, its largest stamp.
+    /// The largest stamp of an atomic step; None for a plain step.
     pub stamp: Option<u64>,
-    /// By the replica's shard.
+    /// The records for each shard of the replica.
     pub parts: Vec<Vec<u8>>,
 }
 
@@ -31,7 +31,7 @@ struct Group<'a> {
     order: (u64, u64),
     /// The stamps of its marks. A group that `join` has made can have several.
     marks: Vec<u64>,
-    /// It needs an atomic step.
+    /// The group must be applied in an atomic step.
     is_atomic: bool,
     is_repeated: bool,
     has_sweep: bool,
@@ -39,7 +39,7 @@ struct Group<'a> {
     is_drop: bool,
 }
 
-/// `frames`: the number of a log and checked records of it, in that log's order. They must have all parts of their transactions.
+/// Each frame has the number of its log and verified records. The frames must contain all parts of their transactions.
 ///
 /// Groups up to the stamp `repeated` may have been applied before. They become one step, because a repeated write brings its key back
 /// until the later deletion is repeated too.
@@ -91,14 +91,15 @@ fn add_groups<'a>(mut records: &'a [u8], slots: &[u16], order: &mut (u64, u64), 
     while let Some(record) = skim(&records[bytes..]) {
         bytes += record.bytes.len();
         *order = (*order).max((record.stamp(), 0));
-        if record.key == mark::KEY {
+        let body = record.body();
+        if let Body::Mark(_) = body {
             group.marks.push(record.stamp());
         } else if record.has_more || first_shard.is_some() {
             let shard = slots[slot_of(record.key) as usize];
             group.is_atomic |= *first_shard.get_or_insert(shard) != shard;
         }
-        group.has_sweep |= record.key == sweep::KEY;
-        group.stands_alone |= record.stands_alone();
+        group.has_sweep |= body.grouping() == Grouping::Last;
+        group.stands_alone |= body.grouping() == Grouping::Alone;
         group.is_drop |= record.dropped_slots().is_some();
         if !record.has_more {
             (group.bytes, records) = records.split_at(bytes);
@@ -128,12 +129,13 @@ fn atomic_end(groups: &[Group], start: usize, last_parts: &HashMap<u64, usize>) 
     end
 }
 
-/// Make one group of these whole groups, so that no state between them is seen. A sweep and what stands alone end a group all the same.
+/// Join these groups into one, as far as their `Grouping` allows, so that readers see no state between them.
 pub fn join(records: &mut [u8]) {
     let (mut at, mut previous, mut has_sweep) = (0, None, false);
     while let Some(record) = skim(&records[at..]) {
-        let (end, stands_alone, has_more) = (at + record.bytes.len(), record.stands_alone(), record.has_more);
-        has_sweep |= record.key == sweep::KEY;
+        let (end, grouping, has_more) = (at + record.bytes.len(), record.body().grouping(), record.has_more);
+        let stands_alone = grouping == Grouping::Alone;
+        has_sweep |= grouping == Grouping::Last;
         if let Some(start) = previous.filter(|_| !stands_alone) {
             continue_group(&mut records[start..at]);
         }
@@ -142,7 +144,7 @@ pub fn join(records: &mut [u8]) {
     }
 }
 
-/// The bytes of the first groups, up to one with a larger stamp.
+/// The length of the leading groups that have no stamp above this one.
 pub fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
     let (mut at, mut end) = (0, 0);
     for record in skim_all(records).take_while(|record| record.stamp() <= stamp) {
@@ -152,7 +154,7 @@ pub fn bytes_up_to_stamp(records: &[u8], stamp: u64) -> usize {
     end
 }
 
-/// The bytes of the first records, up to one with a larger sequence number.
+/// The length of the leading records that have no sequence number above this one.
 pub fn bytes_up_to_seq(records: &[u8], seq: u64) -> usize {
     let earlier = skim_all(records).take_while(|record| record.seq() <= seq);
     earlier.map(|record| record.bytes.len()).sum()

@@ -2,12 +2,12 @@
 
 pub mod annex;
 pub mod block;
+pub mod body;
 pub mod frame;
 pub mod libraries;
 pub mod mark;
 pub mod merge;
 pub mod moved;
-pub mod notice;
 pub mod pacing;
 pub mod pattern_deletion;
 pub mod record;
@@ -24,6 +24,7 @@ pub mod tailer;
 pub mod waiting;
 pub mod writer;
 
+pub use body::Body;
 pub use frame::FrameError;
 pub use record::{Effect, Record};
 pub use tailer::{LogTailer, TailError};

@@ -1,8 +1,8 @@
 //! What a relay needs to know about records during a slot move. It reads only their headers, so their checksums must have been checked.
 
+use super::body::Route;
 use super::record::{Effect, Regrouped};
 use super::skim::skim_all;
-use super::{libraries, mark, sweep};
 use crate::parts::is_reserved;
 use crate::slots::{slot_of, SlotSet};
 
@@ -20,14 +20,14 @@ pub fn dropped_slots(data: &[u8]) -> Option<SlotSet> {
         .reduce(|all, slots| all.or(&slots))
 }
 
-/// The drops among these groups, and the other groups without the records that a later drop undoes.
+/// Separate the *drops*, the flushes of moved slots, from the other groups. Those lose the records that a later drop undoes.
 ///
 /// No group can contain a drop. Applied in this order, the two results have the effect of `data`, and the second can be one group.
 pub fn drops_first(data: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut later: Vec<SlotSet> = skim_all(data).filter_map(|record| record.dropped_slots()).collect();
     let (mut drops, mut rest) = (Vec::new(), Regrouped::onto(Vec::with_capacity(data.len())));
     for record in skim_all(data) {
-        let has_slot = !record.is(Effect::Flush) && ![&mark::KEY[..], &sweep::KEY, &libraries::KEY].contains(&record.key);
+        let has_slot = matches!(record.body().route(), Route::Slot);
         let slot = slot_of(record.key);
         if record.dropped_slots().is_some() {
             later.remove(0);

@@ -1,16 +1,16 @@
 //! The record with which an active-active peer has the other peers delete keys by a pattern (docs/internals/peers.md).
 //!
-//! It has the key of a sweep and an action that no sweep has, so every replay skips it. Only the other peers' relays execute it.
+//! Replay skips it. The other peers' relays have their workers execute it in steps.
 //! ```text
 //! value   | 3 | strings only | 0 | slot bitmap | the pattern | each exception |
 //! pattern | bytes of the glob, u32 | bytes of the value, u32 | glob |
 //! ```
 
-use super::record::{Effect, Record};
 use super::skim::skim_all;
-use super::sweep;
+use super::Body;
 use crate::slots::SlotSet;
 
+/// No sweep's value begins with this byte.
 const ACTION: u8 = 3;
 
 /// Keys that match the glob, and whose value has this length. 0 stands for any length.
@@ -22,7 +22,7 @@ pub struct Pattern<'a> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct PatternDeletion<'a> {
-    /// A bitmap of the slots for which the record's stamp counts.
+    /// A bitmap of the slots in which keys are deleted.
     pub scope: &'a [u8],
     pub is_for_strings: bool,
     pub glob: &'a [u8],
@@ -57,9 +57,9 @@ fn take_pattern<'a>(rest: &mut &'a [u8]) -> Option<Pattern<'a>> {
     })
 }
 
-impl<'a> Record<'a> {
-    pub fn pattern_deletion(&self) -> Option<PatternDeletion<'a>> {
-        let (&[ACTION, is_for_strings, _], rest) = self.value.split_first_chunk().filter(|_| self.is_sweep())? else {
+impl<'a> PatternDeletion<'a> {
+    pub(super) fn decode(value: &'a [u8]) -> Option<Self> {
+        let (&[ACTION, is_for_strings, _], rest) = value.split_first_chunk()? else {
             return None;
         };
         let (scope, mut rest) = rest.split_at_checked(SlotSet::BYTES)?;
@@ -76,10 +76,7 @@ impl<'a> Record<'a> {
 
 /// The records of `data` that are pattern deletions.
 pub fn find_all(data: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let sweeps = skim_all(data).filter(|record| record.is(Effect::Delete) && record.key == sweep::KEY);
-    sweeps
-        .map(|record| record.bytes)
-        .filter(|bytes| Record::decode(bytes).is_ok_and(|(record, _)| record.pattern_deletion().is_some()))
+    skim_all(data).filter(|record| matches!(record.body(), Body::PatternDeletion(_))).map(|record| record.bytes)
 }
 
 #[cfg(test)]
@@ -98,15 +95,11 @@ mod tests {
             }],
         };
         let value = deletion.value();
-        let record = |value| Record {
-            value,
-            ..Record::deletion(&sweep::KEY)
-        };
-        assert_eq!(record(&value).pattern_deletion(), Some(deletion));
-        assert!(record(&value).own_sweep().is_none());
+        assert_eq!(PatternDeletion::decode(&value), Some(deletion));
+        assert!(crate::log::sweep::Sweep::decode(&value, 0, false).is_none());
         let without_exception = value.len() - 8;
         for end in (0..value.len()).filter(|&end| end != without_exception) {
-            assert_eq!(record(&value[..end]).pattern_deletion(), None);
+            assert_eq!(PatternDeletion::decode(&value[..end]), None);
         }
     }
 }

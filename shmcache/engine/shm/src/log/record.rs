@@ -1,4 +1,4 @@
-//! Log records: effects with absolute values, so that applying one twice changes nothing. `docs/internals/log-and-files.md` tells the same in prose.
+//! Log records: effects with absolute values, so that applying one twice changes nothing (docs/internals/log-and-files.md).
 //!
 //! ```text
 //!  word 0   length, bytes, a multiple of 8 (32) | CRC-32C of all that follows (32)
@@ -12,16 +12,15 @@
 //! ```
 //! A filler at the ring's end, where the next record does not fit, is word 0 alone with FILLER in its length's top bit.
 
-use super::mark;
 use crate::layout::{padded, Kind, Origin, MAX_NODE, MAX_VALUE_BYTES, WORD};
 
 pub const HEADER_BYTES: u64 = 6 * WORD;
 pub const FILLER: u32 = 1 << 31;
 /// More records of the same atomic group follow.
 pub const FLAG_MORE: u8 = 1;
-/// The key was not there before.
+/// See `Record::created`.
 pub const FLAG_CREATED: u8 = 2;
-/// The upper half of the flags' byte is the value's kind.
+/// The upper half of the flags byte is the value's kind.
 const KIND_SHIFT: u32 = 4;
 const EVENT_SHIFT: u32 = 41;
 const MAX_EVENT: u8 = 127;
@@ -35,22 +34,22 @@ pub enum Effect {
     Delete = 2,
     /// The key's deadline is now this; its value is unchanged.
     Deadline = 3,
-    /// Deleted because its deadline passed.
+    /// The key was deleted because it expired.
     Expired = 4,
-    /// Deleted to make room.
+    /// The key was evicted to free memory.
     Evicted = 5,
-    /// All keys of the shard are deleted. No key.
+    /// The shard's keys are deleted. The record has no key.
     Flush = 6,
     /// As Set, but the value is too large for the ring: `value` is its offset and length in the data region, 8 bytes each. A tailer
     /// reads the key, and takes the value if it still has this stamp; if not, a later record has a newer one.
     SetRef = 7,
-    /// Parts of the key's large collection changed: its root has this stamp now, and the value and deadline that it had.
+    /// Subkeys of the key's large collection changed. Its root gets this stamp, and keeps its value and deadline.
     Changed = 8,
-    /// A whole group that lies in the annex (`annex.rs`): `value` is its place there and its length, 8 bytes each. No key; stamp and the rest are those of
-    /// its first record. Tailers get the group's records instead.
+    /// Stands for a whole group in the annex (`annex.rs`): `value` is its offset and length there, 8 bytes each. The header is
+    /// that of the group's first record. Tailers get the group's records instead.
     Group = 9,
-    /// A part of the key's string changed: `value` is where, 8 bytes, the place of the whole entry in the owner's region, 8 bytes, and what is there now,
-    /// behind zeros if the string was shorter. Its deadline stays.
+    /// A range of the key's string changed. `value` is the range's offset (8 bytes), the entry's offset in the writer's region
+    /// (8 bytes), and the new bytes. A shorter string is padded with zeros first.
     Patch = 10,
     /// A part of the key's compact collection changed: `value` builds it from its previous version (`splice.rs`).
     Splice = 11,
@@ -107,12 +106,12 @@ pub struct Record<'a> {
     pub epoch: u32,
     pub node: u16,
     pub effect: Effect,
-    /// Of the value; String where there is none.
+    /// The type of the value; String if the record has none.
     pub kind: Kind,
-    /// What the change is called: number of a row of `events.rs`, 0 = nothing but its effect.
+    /// The keyspace event, as a row number in `events.rs`. With 0, the effect names the event.
     pub event: u8,
     pub more: bool,
-    /// Whether a Set made the key, where that is known: who applies a record finds out for itself.
+    /// The write has created its key. Sweeps and libraries store a flag of their own in this bit: read it from `body`.
     pub created: bool,
     pub deadline: u64,
     pub key: &'a [u8],
@@ -125,13 +124,13 @@ pub fn record_bytes(key: usize, value: usize) -> u64 {
 }
 
 impl<'a> Record<'a> {
-    /// A deletion that belongs to no log: its numbers are 0.
+    /// A deletion whose sequence number, stamp, epoch and node are 0.
     pub fn deletion(key: &'a [u8]) -> Record<'a> {
         let (effect, kind) = (Effect::Delete, Kind::String);
         Record { seq: 0, stamp: 0, epoch: 0, node: 0, effect, kind, event: 0, more: false, created: false, deadline: 0, key, value: &[] }
     }
 
-    /// What decides whether it is newer than an entry.
+    /// The version that decides whether the record is newer than an entry.
     #[inline]
     pub fn origin(&self) -> Origin {
         Origin {
@@ -140,25 +139,19 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Whether it is no write, but says what its group belongs to.
-    #[inline]
-    pub fn is_mark(&self) -> bool {
-        self.key == mark::KEY
-    }
-
-    /// Whether it is an import or a drop of a slot move, which no client is told of.
+    /// Whether a slot move has logged the record. Clients are not notified of such records.
     #[inline]
     pub fn is_move(&self) -> bool {
         crate::events::is_move(self.event)
     }
 
-    /// Where something lies that the record only names, and its length.
+    /// The offset and length in the value of a SetRef or Group record.
     pub fn place(&self) -> Option<(u64, u64)> {
         let (at, bytes) = self.value.split_first_chunk::<8>()?;
         Some((u64::from_le_bytes(*at), u64::from_le_bytes(bytes.try_into().ok()?)))
     }
 
-    /// Of a patch: where, and what is there now.
+    /// The offset and the new bytes of a Patch record.
     pub fn patch(&self) -> Option<(usize, &'a [u8])> {
         let (at, rest) = self.value.split_first_chunk::<8>()?;
         let (_, bytes) = rest.split_first_chunk::<8>()?;
@@ -166,7 +159,7 @@ impl<'a> Record<'a> {
         (at <= MAX_VALUE_BYTES && at + bytes.len() <= MAX_VALUE_BYTES).then_some((at, bytes))
     }
 
-    /// Of a patch: the place of the entry that has it. To whoever did not write it that says nothing.
+    /// The offset of the patched entry, which is valid only in the region of the shard that logged the record.
     pub fn patched_entry(&self) -> Option<u64> {
         let (place, _) = self.value.get(8..)?.split_first_chunk::<8>()?;
         Some(u64::from_le_bytes(*place))
@@ -180,7 +173,7 @@ impl<'a> Record<'a> {
         seal(&mut out[start..]);
     }
 
-    /// As `encode`, with a value of `value_bytes` that `fill` writes in place: it may be large, and is copied only once so.
+    /// As `encode`, but `fill` writes the value in place, which saves a copy of a large one.
     pub fn encode_with(&self, value_bytes: usize, out: &mut Vec<u8>, fill: impl FnOnce(&mut [u8])) {
         let start = self.begin(value_bytes, out);
         let value_at = out.len();
@@ -189,7 +182,7 @@ impl<'a> Record<'a> {
         seal(&mut out[start..]);
     }
 
-    /// Header, its checksum still missing, and key; returns where the record starts.
+    /// Append the header, without its checksum, and the key. Returns where the record starts.
     fn begin(&self, value_bytes: usize, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         let length = record_bytes(self.key.len(), value_bytes);
@@ -217,7 +210,7 @@ impl<'a> Record<'a> {
         Record::parse(data, true)
     }
 
-    /// As `decode`. `verifies`: the checksum, too.
+    /// As `decode`, but the checksum is checked only if `verifies` is set.
     #[inline(always)]
     pub fn parse(data: &'a [u8], verifies: bool) -> Result<(Record<'a>, usize), &'static str> {
         let word = |index: usize| u64::from_le_bytes(data[index * 8..index * 8 + 8].try_into().expect("eight bytes"));
@@ -261,16 +254,16 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Put in the checksum of a record that is complete otherwise.
+/// Write the checksum into an encoded record.
 fn seal(record: &mut [u8]) {
     let checksum = crc32c::crc32c(&record[8..]);
     record[4..8].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The flags' byte in a record.
-const FLAGS_AT: usize = 3 * 8 + 7;
+/// The offset of the flags byte in a record.
+pub const FLAGS_AT: usize = 3 * 8 + 7;
 
-/// Groups written anew, after some of their records went elsewhere or were left out: the last record that is left must not say MORE.
+/// Rewrites groups from which records were removed, so that the last remaining record of each has no FLAG_MORE.
 #[derive(Default)]
 pub struct Regrouped {
     pub bytes: Vec<u8>,
@@ -279,7 +272,7 @@ pub struct Regrouped {
 }
 
 impl Regrouped {
-    /// Groups to be appended to these bytes.
+    /// Append groups to these bytes.
     pub fn onto(bytes: Vec<u8>) -> Regrouped {
         Regrouped { bytes, last: None }
     }
@@ -316,7 +309,7 @@ impl Regrouped {
     }
 }
 
-/// Say in an encoded record that its group goes on.
+/// Set FLAG_MORE in an encoded record.
 pub(super) fn continue_group(record: &mut [u8]) {
     if record[FLAGS_AT] & FLAG_MORE == 0 {
         record[FLAGS_AT] |= FLAG_MORE;
@@ -324,7 +317,7 @@ pub(super) fn continue_group(record: &mut [u8]) {
     }
 }
 
-/// The records in `data`, with the byte position behind each; ends with an error at the first that is damaged.
+/// The records in `data`, each with the offset of its end. The first corrupt record gives an error, and is the last item.
 pub fn records(data: &[u8]) -> impl Iterator<Item = Result<(Record<'_>, usize), (usize, &'static str)>> {
     let mut at = 0;
     let mut failed = false;

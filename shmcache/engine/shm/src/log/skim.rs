@@ -1,7 +1,7 @@
 //! Reads the headers and keys of log records without verifying their checksums.
 
+use super::body::{is_special, Body};
 use super::record::{record_bytes, Effect, Record, FLAG_MORE, HEADER_BYTES};
-use crate::parts::{id_in, is_part_key, NAME_AT};
 use crate::slots::SlotSet;
 
 pub struct Skimmed<'a> {
@@ -12,7 +12,7 @@ pub struct Skimmed<'a> {
     effect: u8,
 }
 
-impl Skimmed<'_> {
+impl<'a> Skimmed<'a> {
     #[inline]
     pub fn is(&self, effect: Effect) -> bool {
         self.effect == effect as u8
@@ -30,12 +30,20 @@ impl Skimmed<'_> {
         self.word(2)
     }
 
-    /// Whether it cannot be replayed within a group: a flush, or the tombstone of a collection.
-    pub fn stands_alone(&self) -> bool {
-        self.is(Effect::Flush) || self.key.len() == NAME_AT + 8 && is_part_key(self.key) && id_in(self.key).id == 0
+    pub fn effect(&self) -> Option<Effect> {
+        Effect::from_code(self.effect)
     }
 
-    /// The slots that it empties, if it is the flush of a slot move.
+    /// As `Record::body`. A corrupt record counts as a write, and the worker that applies it reports the error.
+    #[inline]
+    pub fn body(&self) -> Body<'a> {
+        if !self.is(Effect::Flush) && !is_special(self.key) {
+            return Body::Write;
+        }
+        Record::parse(self.bytes, false).map_or(Body::Write, |(record, _)| record.body())
+    }
+
+    /// The slots that the record empties, if it is the flush that ends a slot move.
     #[inline]
     pub fn dropped_slots(&self) -> Option<SlotSet> {
         let (flush, _) = self.is(Effect::Flush).then(|| Record::decode(self.bytes).ok())??;

@@ -1,15 +1,16 @@
-//! A stream of log records divided among the shards of another host, whose number is its own affair.
+//! A stream of log records divided among the shards of another host, which may have another number of shards.
 
-use super::record::{records, Effect, Record, Regrouped};
+use super::body::Route;
+use super::record::{records, Record, Regrouped};
 use crate::layout::SLOT_COUNT;
 use crate::slots::slot_of;
 
 const BITMAP_BYTES: usize = SLOT_COUNT / 8;
 
-/// The input is damaged at this byte, and how.
+/// The offset of a corrupt record, and what is wrong with it.
 pub type Damage = (usize, &'static str);
 
-/// Check all records; how many there are.
+/// Verify all records, and count them.
 pub fn check(data: &[u8]) -> Result<u64, Damage> {
     let mut count = 0;
     for item in records(data) {
@@ -19,13 +20,13 @@ pub fn check(data: &[u8]) -> Result<u64, Damage> {
     Ok(count)
 }
 
-/// Give each record to the shard that owns its slot (`slots`: slot -> shard), but those of node `drop_node` (0: none such) to nobody. Order
-/// is kept within a shard. A group becomes a group in each shard that has a part of it.
+/// Give each record to the shard that `slots` names for its slot, in order. A group becomes one group in each shard that has a
+/// part of it. The records of `drop_node` are left out, unless that is 0.
 pub fn split(data: &[u8], slots: &[u16], shards: usize, drop_node: u16) -> Result<Vec<Vec<u8>>, Damage> {
     split_noting(data, slots, shards, drop_node, |_| false).map(|(parts, _)| parts)
 }
 
-/// As `split`, and whether a group has a part in several shards. `is_known` leaves out more records.
+/// As `split`, but also leaves out the records that `is_known` accepts, and returns whether a group spans several shards.
 pub fn split_noting(
     data: &[u8],
     slots: &[u16],
@@ -36,27 +37,22 @@ pub fn split_noting(
     debug_assert!(slots.len() == SLOT_COUNT && slots.iter().all(|&shard| (shard as usize) < shards));
     let room = data.len() / shards / 8 * 9;
     let mut parts: Vec<Regrouped> = (0..shards).map(|_| Regrouped::onto(Vec::with_capacity(room))).collect();
-    // Shards that have a part of the group under way, if that is of several records.
+    // These shards have got a record of the current group.
     let mut touched: Vec<usize> = Vec::new();
     let mut at = 0;
     let (mut open, mut is_spread) = (false, false);
     for item in records(data) {
         let (record, end) = item?;
         let bytes = &data[at..end];
-        // A mark names the shards of the other host.
-        if !record.is_mark() && (drop_node == 0 || record.node != drop_node) && !is_known(&record) {
-            if record.effect == Effect::Flush || record.is_sweep() {
-                let sweep = record.own_sweep();
-                let scope = sweep.as_ref().map_or(record.value, |sweep| sweep.scope());
-                let scope = record.pattern_deletion().map_or(scope, |deletion| deletion.scope);
-                for shard in shards_in(scope, slots, shards).map_err(|what| (at, what))? {
-                    parts[shard].push(bytes);
-                    touched.push(shard);
-                }
-            } else {
-                let shard = slots[slot_of(record.key) as usize] as usize;
+        if (drop_node == 0 || record.node != drop_node) && !is_known(&record) {
+            let mut give = |shard: usize| {
                 parts[shard].push(bytes);
                 touched.push(shard);
+            };
+            match record.body().route() {
+                Route::Slot | Route::Instance => give(slots[slot_of(record.key) as usize].into()),
+                Route::Slots(scope) => shards_in(scope, slots, shards).map_err(|what| (at, what))?.into_iter().for_each(give),
+                Route::Nowhere => {}
             }
         }
         open = record.more;
@@ -74,7 +70,7 @@ pub fn split_noting(
     Ok((parts.into_iter().map(|part| part.bytes).collect(), is_spread))
 }
 
-/// Shards that own one of the slots that a flush or a sweep is about.
+/// The shards that own a slot of this bitmap.
 fn shards_in(scope: &[u8], slots: &[u16], shards: usize) -> Result<Vec<usize>, &'static str> {
     let named: Box<dyn Fn(usize) -> bool> = match scope.len() {
         0 => Box::new(|_| true),
@@ -91,24 +87,10 @@ fn shards_in(scope: &[u8], slots: &[u16], shards: usize) -> Result<Vec<usize>, &
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::Kind;
-    use crate::log::Record;
+    use crate::log::Effect;
 
     fn record<'a>(key: &'a [u8], effect: Effect, value: &'a [u8], node: u16, more: bool) -> Record<'a> {
-        Record {
-            seq: 1,
-            stamp: 2,
-            epoch: 3,
-            node,
-            effect,
-            kind: Kind::String,
-            event: 0,
-            more,
-            created: false,
-            deadline: 0,
-            key,
-            value,
-        }
+        Record { seq: 1, stamp: 2, epoch: 3, node, effect, more, value, ..Record::deletion(key) }
     }
 
     fn encoded(all: &[Record]) -> Vec<u8> {

@@ -3,10 +3,9 @@
 //! The caller has verified the slice's checksum, and each worker verifies the records that it applies. So a slice that
 //! belongs to one shard is only skimmed.
 
-use super::record::Effect;
+use super::body::Route;
 use super::skim::skim;
 use super::split::{split, Damage};
-use super::{mark, sweep};
 use crate::slots::slot_of;
 use std::borrow::Cow;
 
@@ -18,7 +17,7 @@ pub fn only_shard(mut data: &[u8], slots: &[u16]) -> Option<usize> {
     let (mut only, mut is_open) = (None, false);
     while !data.is_empty() {
         let record =
-            skim(data).filter(|record| !record.is(Effect::Flush) && record.key != mark::KEY && record.key != sweep::KEY)?;
+            skim(data).filter(|record| matches!(record.body().route(), Route::Slot | Route::Instance))?;
         let shard = slots[slot_of(record.key) as usize] as usize;
         if *only.get_or_insert(shard) != shard {
             return None;
@@ -40,7 +39,7 @@ pub fn divide<'a>(data: &'a [u8], slots: &[u16], shards: usize) -> Result<Vec<Sh
     })
 }
 
-/// Whole records, of `bytes` or a little more at a time.
+/// Cut the records into pieces of `bytes`, rounded up to a whole record.
 pub fn pieces(mut records: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let mut end = if records.len() <= bytes { records.len() } else { 0 };
@@ -54,7 +53,7 @@ pub fn pieces(mut records: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Whole groups of a share, at most `max_bytes` at a time. A larger group is a step of its own.
+/// Cut one shard's records between groups into steps of at most `max_bytes`. A larger group is a step of its own.
 pub fn steps(mut share: &[u8], max_bytes: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (mut at, mut end) = (0, 0);

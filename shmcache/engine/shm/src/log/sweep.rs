@@ -1,22 +1,15 @@
 //! Sweeps: FLUSHALL, FLUSHDB and SWAPDB as one log record, which is the whole command for one shard.
 //!
 //! Replay executes the record on all keys that are older, so no kill, snapshot or replica splits the command. The shard then
-//! also logs the effect on each key. Those records serve everything that reads keys from the log, and earlier releases, for which a
-//! sweep deletes a subkey that never exists:
+//! also logs the effect on each key, for tailers that follow single keys and for earlier releases.
 //! ```text
-//! key     | PREFIX | slot 0 | collection id 0 | f1 |
-//! value   | number of databases | first | second | the scope, as in a flush |
+//! value   | number of databases | first | second | slot bitmap, as in a flush |
 //! ```
 
-use super::record::{Effect, Record, HEADER_BYTES};
+use super::record::HEADER_BYTES;
 use crate::databases;
-use crate::parts::{is_part_key, NAME_AT, PREFIX};
+use crate::parts::is_part_key;
 use crate::slots::{in_scope, slot_of, SlotSet};
-
-pub const KEY: [u8; NAME_AT + 1] = {
-    let [a, b, c, d] = PREFIX;
-    [a, b, c, d, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xf1]
-};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -62,12 +55,11 @@ impl Action {
 #[derive(Clone)]
 pub struct Sweep {
     pub action: Action,
-    /// It concerns the keys with a smaller stamp.
+    /// The sweep applies to the keys with a smaller stamp.
     pub stamp: u64,
-    /// None: all slots.
+    /// None stands for all slots.
     pub slots: Option<SlotSet>,
     /// The shard has all earlier writes of all of its slots, so a successor may finish the sweep without knowing `slots`.
-    /// The record has it as its flag `created`.
     pub is_complete: bool,
 }
 
@@ -78,7 +70,7 @@ impl Sweep {
         self.slots.as_ref().map_or(&[], SlotSet::bytes)
     }
 
-    /// A subkey does not say in which database its collection is.
+    /// Whether the sweep deletes this key. For FLUSHDB, a subkey gives false, because it does not name its database.
     pub fn surely_deletes(&self, key: &[u8]) -> bool {
         let is_flushed = match self.action {
             Action::FlushAll => true,
@@ -88,34 +80,16 @@ impl Sweep {
         is_flushed && in_scope(self.scope(), slot_of(key))
     }
 
-    pub fn value(&self) -> Vec<u8> {
+    pub(super) fn value(&self) -> Vec<u8> {
         [&self.action.encode(), self.scope()].concat()
     }
-}
 
-impl Record<'_> {
-    #[inline]
-    pub fn is_sweep(&self) -> bool {
-        self.effect == Effect::Delete && self.key == KEY
-    }
-
-    /// None if it is no sweep, or an active-active peer's. Those are replayed key by key, because each key has its own conflicts.
-    pub fn sweep(&self) -> Option<Sweep> {
-        self.own_sweep().filter(|_| self.node == 0)
-    }
-
-    /// As `sweep`, for the shard that has logged it.
-    pub fn own_sweep(&self) -> Option<Sweep> {
-        let (action, scope) = self.value.split_first_chunk().filter(|_| self.is_sweep())?;
+    pub(super) fn decode(value: &[u8], stamp: u64, is_complete: bool) -> Option<Sweep> {
+        let (action, scope) = value.split_first_chunk()?;
         let slots = match scope {
             [] => None,
             bitmap => Some(SlotSet::of(bitmap.try_into().ok()?)),
         };
-        Some(Sweep {
-            action: Action::decode(*action)?,
-            stamp: self.stamp,
-            slots,
-            is_complete: self.created,
-        })
+        Some(Sweep { action: Action::decode(*action)?, stamp, slots, is_complete })
     }
 }

@@ -5,7 +5,7 @@ use super::suspended::Lack;
 use super::timing::Watch;
 use crate::cross::forecast::PEEK;
 use crate::cross::round::Round;
-use crate::index::EXPECTED;
+use crate::index::PREFETCHED;
 use crate::owner::budget::admission::Reserve;
 use crate::owner::lease_table::Caller;
 use crate::owner::Owner;
@@ -374,9 +374,9 @@ impl Owner {
         let Job { batch, flags, next, out, stopped, is_confined, may_push, has_script_written, .. } = job;
         let (number, before) = (*next, out.len());
         *next += 1;
-        if end > 1 && number.is_multiple_of(EXPECTED) {
-            let coming = (number..batch.count()).take(EXPECTED);
-            self.expect_commands(coming.map(|number| std::array::from_fn(|at| batch.arg(number, at))));
+        if end > 1 && number.is_multiple_of(PREFETCHED) {
+            let coming = (number..batch.count()).take(PREFETCHED);
+            self.prefetch_commands(coming.map(|number| std::array::from_fn(|at| batch.arg(number, at))));
         }
         let args = batch.args(number);
         let requester = match batch.requester(number).transpose() {
@@ -427,7 +427,7 @@ impl Owner {
         }
         if spec.keys.1 != 1 && args.len() > 3 {
             // MSET and its like touch many places.
-            self.expect_keys(spec.key_positions(&args).take(EXPECTED).map(|at| args[at]));
+            self.prefetch_keys(spec.key_positions(&args).take(PREFETCHED).map(|at| args[at]));
         }
         let later = (number + 1..end).map(|number| batch.args(number));
         let count = self.with_reply_room(room, |owner| {
@@ -463,15 +463,15 @@ impl Owner {
         }
         let Job { batch, mut out, .. } = job;
         let outer = self.grant_reserve(reserve);
-        let (mut is_too_large, mut expected_to) = (false, 0);
+        let (mut is_too_large, mut prefetched_to) = (false, 0);
         for number in 0..batch.count() {
             if batch.has_text_name(number) {
                 self.next_unit();
             }
             let args = batch.args(number);
             if args.len() == 2 && args[0] == PEEK.as_bytes() {
-                if number >= expected_to {
-                    expected_to = self.expect_keys_from(&batch, number);
+                if number >= prefetched_to {
+                    prefetched_to = self.prefetch_keys_from(&batch, number);
                 }
                 self.note_operand(args[1]);
                 self.peek(args[1], &mut out);
@@ -480,8 +480,8 @@ impl Owner {
             let before = out.len();
             match resolve(&args) {
                 Ok(spec) => {
-                    if number >= expected_to && spec.command != table::Command::Mset {
-                        expected_to = self.expect_keys_from(&batch, number);
+                    if number >= prefetched_to && spec.command != table::Command::Mset {
+                        prefetched_to = self.prefetch_keys_from(&batch, number);
                     }
                     let (left, event) = (ReplyRoom(room.0.saturating_sub(before)), if event == 0 { spec.event } else { event });
                     self.with_reply_room(left, |owner| owner.run_as(spec, &args, event, &mut out));
@@ -498,17 +498,17 @@ impl Owner {
     }
 
     /// Prefetch the keys of the next commands together. Returns the first command that is not covered.
-    fn expect_keys_from(&self, batch: &Batch, mut number: usize) -> usize {
-        let mut keys: SmallVec<[&[u8]; EXPECTED]> = SmallVec::new();
-        while number < batch.count() && keys.len() < EXPECTED / 2 {
+    fn prefetch_keys_from(&self, batch: &Batch, mut number: usize) -> usize {
+        let mut keys: SmallVec<[&[u8]; PREFETCHED]> = SmallVec::new();
+        while number < batch.count() && keys.len() < PREFETCHED / 2 {
             match table::find(batch.arg(number, 0)).filter(|spec| spec.keys.1 == -1) {
-                Some(spec) => keys.extend(batch.args(number).into_iter().skip(spec.keys.0 as usize).step_by(spec.keys.2 as usize).take(EXPECTED / 2)),
+                Some(spec) => keys.extend(batch.args(number).into_iter().skip(spec.keys.0 as usize).step_by(spec.keys.2 as usize).take(PREFETCHED / 2)),
                 None => keys.push(batch.arg(number, 1)),
             }
             number += 1;
         }
         if keys.len() > 1 {
-            self.expect_keys(keys.into_iter());
+            self.prefetch_keys(keys.into_iter());
         }
         number
     }

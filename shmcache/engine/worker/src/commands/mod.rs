@@ -128,7 +128,7 @@ impl Owner {
         self.note_operands(spec, args);
         let stamp = self.last_stamp();
         let result = self.run_admitted(spec, args, out).inspect_err(|fail| self.note_shortage(fail));
-        if self.node() != 0 && self.last_stamp() == stamp && spec.flags & protocol::table::WRITE != 0 && result.is_ok() {
+        if !self.has_one_writer() && self.last_stamp() == stamp && spec.flags & protocol::table::WRITE != 0 && result.is_ok() {
             self.invalidate_missed(spec, args);
         }
         self.sample_command(spec, args);

@@ -30,7 +30,7 @@ impl Owner {
     #[inline]
     pub(super) fn run_merged<'a>(&mut self, spec: &Spec, args: &Args<'a>, next: impl Commands<'a>, out: &mut impl Sink) -> usize {
         // In active-active mode, and in a group, each change writes a new root.
-        if self.node() != 0 || self.in_group() {
+        if !self.has_one_writer() || self.in_group() {
             return 0;
         }
         let next = next.take(COMMANDS - 1);

@@ -111,7 +111,7 @@ impl Walk for Owner {
 
     fn bucket(&mut self, bucket: u64, mut keep: impl FnMut(&[u8]) -> bool) -> Result<Vec<(Vec<u8>, u8)>, Busy> {
         let mut found = Vec::new();
-        self.expect_bucket(bucket);
+        self.prefetch_bucket(bucket);
         self.bucket_entries(bucket, |entry| {
             let key = self.key_at(entry.offset);
             if keep(key) {
@@ -144,7 +144,7 @@ impl Walk for Owner {
     /// Nothing changes meanwhile, so the buckets are taken in the order in which they lie.
     fn all(&mut self, keep: impl Fn(&[u8]) -> bool, names: &mut Names) -> Result<(), Busy> {
         for bucket in 0..self.index_state().buckets() {
-            self.expect_bucket(bucket + BUCKETS_AHEAD);
+            self.prefetch_bucket(bucket + BUCKETS_AHEAD);
             self.bucket_entries(bucket, |entry| {
                 let key = self.key_at(entry.offset);
                 if keep(key) && self.visible_kind(key, entry.meta).is_some() {

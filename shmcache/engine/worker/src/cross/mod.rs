@@ -133,7 +133,7 @@ impl Owner {
 
     /// Whether there are other shards.
     #[inline]
-    pub fn has_peers(&self) -> bool {
+    pub fn has_other_shards(&self) -> bool {
         self.peers.is_some()
     }
 

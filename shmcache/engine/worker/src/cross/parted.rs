@@ -24,7 +24,7 @@ impl Owner {
             return Err(moved());
         }
         let (mut shards, mut before) = (vec![0], self.last_stamp());
-        if self.has_peers() {
+        if self.has_other_shards() {
             shards = (0..self.peers().shards()).collect();
             let held = self.hold(shards.iter().copied()).and_then(|()| self.check_common_view());
             held.inspect_err(|_| self.drop_others())?;
@@ -53,7 +53,7 @@ impl Owner {
         let shards: Vec<u16> = parts.iter().map(|part| part.0).collect();
         let result = if shards == [0] {
             self.commit_parts(RECORDS, parts, None)
-        } else if !self.has_peers() {
+        } else if !self.has_other_shards() {
             Err(Refused::Wider)
         } else {
             let mut since = self.peers().applies_since;

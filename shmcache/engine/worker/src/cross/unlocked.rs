@@ -86,7 +86,7 @@ impl Owner {
                 _ if reader.syncs().is_running() => return Err(Unread::Busy),
                 None => None,
                 // With active-active peers, an entry may be newer than its stream's state.
-                Some((kind, root)) if kind == Kind::Stream as u8 && self.node() == 0 => {
+                Some((kind, root)) if kind == Kind::Stream as u8 && self.has_one_writer() => {
                     let name = part_key(slot_of(key), root_id(&root).ok_or(Unread::Busy)?, STATE);
                     let (_, state) = moment.peek(reader.route(), &name, copy)?.ok_or(Unread::Busy)?;
                     Some(State::of_value(&state).last)

@@ -47,9 +47,9 @@ pub struct Found {
 }
 
 /// Keys whose memory is fetched at a time: about what a core keeps track of.
-pub const EXPECTED: usize = 16;
+pub const PREFETCHED: usize = 16;
 /// Overflow buckets of a chain that are prefetched. Longer chains are rare.
-pub const EXPECTED_LINKS: usize = 3;
+pub const PREFETCHED_LINKS: usize = 3;
 
 /// Count a step along a chain. A region whose chains have no end is damaged beyond what a repair mends: the owner stops, loudly.
 #[inline(always)]
@@ -124,24 +124,24 @@ impl Index {
     /// Have what keys of these hashes will touch on its way to the cache, all at a time: a bucket each, then the entry that it names, and the rest
     /// of its chain.
     #[inline]
-    pub fn expect(&self, map: &OwnerMap, hashes: &[u64]) {
+    pub fn prefetch_hashes(&self, map: &OwnerMap, hashes: &[u64]) {
         for &hash in hashes {
             self.prefetch(map, hash);
         }
-        let mut chained = SmallVec::<[(Span, u64); EXPECTED]>::new();
+        let mut chained = SmallVec::<[(Span, u64); PREFETCHED]>::new();
         for &hash in hashes {
-            let next = Self::expect_in(map, self.span_of(self.state.bucket_of(hash)), hash);
+            let next = Self::prefetch_in(map, self.span_of(self.state.bucket_of(hash)), hash);
             chained.extend(next.map(|span| (span, hash)));
         }
-        for _ in 0..EXPECTED_LINKS {
-            chained.retain(|(span, hash)| Self::expect_in(map, *span, *hash).map(|next| *span = next).is_some());
+        for _ in 0..PREFETCHED_LINKS {
+            chained.retain(|(span, hash)| Self::prefetch_in(map, *span, *hash).map(|next| *span = next).is_some());
         }
     }
 
     /// Prefetch what a prefetched bucket leads to: the key's entry, and the overflow bucket with its marks.
     #[inline]
-    pub fn expect_behind(&self, map: &OwnerMap, hints: &Hints, hash: u64) {
-        if let Some(next) = Self::expect_in(map, self.span_of(self.state.bucket_of(hash)), hash) {
+    pub fn prefetch_behind(&self, map: &OwnerMap, hints: &Hints, hash: u64) {
+        if let Some(next) = Self::prefetch_in(map, self.span_of(self.state.bucket_of(hash)), hash) {
             hints.prefetch(self.mark_at(next.first_at));
         }
     }
@@ -159,7 +159,7 @@ impl Index {
 
     /// Prefetch what one bucket of a chain has for this hash. Returns the next bucket.
     #[inline(always)]
-    fn expect_in(map: &OwnerMap, span: Span, hash: u64) -> Option<Span> {
+    fn prefetch_in(map: &OwnerMap, span: Span, hash: u64) -> Option<Span> {
         for (_, word) in map.entries_in(span, |word| word.tag() == tag_of(hash)) {
             word.offset().first_lines().for_each(|at| map.prefetch(at));
         }

@@ -21,7 +21,7 @@ pub struct Moved {
 impl Index {
     /// Have all entries of this bucket on their way to the cache, and the next bucket itself: whoever goes on in order asks for that one's entries
     /// next.
-    pub fn expect_bucket(&self, map: &OwnerMap, bucket: u64) {
+    pub fn prefetch_bucket(&self, map: &OwnerMap, bucket: u64) {
         for number in 1..=PLACES as u64 {
             let word = IndexWord(map.load(self.bucket_at(bucket) + number * WORD));
             if !word.is_empty() {
@@ -38,7 +38,7 @@ impl Index {
         let old = self.state.split();
         let new = self.state.buckets();
         self.commit_buckets(map, hints, new + 1)?;
-        self.expect_bucket(map, old + 1);
+        self.prefetch_bucket(map, old + 1);
         let next = self.state.next();
         let mut stay = SmallVec::<[(u64, u8); 16]>::new();
         let mut go = SmallVec::<[(u64, u8); 16]>::new();

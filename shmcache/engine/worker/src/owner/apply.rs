@@ -1,28 +1,28 @@
-//! Replay: applying the effect records of another host, each only if it is newer than what is here. They keep their origin, in the entry
-//! and in this shard's own log. A group takes effect as a group.
+//! Replay applies the records of another host or of the disk, each only if it is newer than the key's entry. Records keep their
+//! stamp and node, in the entry and in this shard's log. Groups stay atomic.
 
 use super::budget::admission::Reserve;
 use super::budget::room::LARGE_COMMAND_BYTES;
-use super::collections::collection_tombstones::deleted_collection;
 use super::{Entry, Owner};
-use crate::index::{Found, EXPECTED};
+use crate::index::{Found, PREFETCHED};
 use protocol::Refused;
 use shm::layout::*;
 use shm::log::record::{record_bytes, records, Effect, Record, HEADER_BYTES};
 use shm::log::sweep::Sweep;
+use shm::log::Body;
 use shm::parts::is_part_key;
 use std::collections::VecDeque;
 
-/// Fewer bytes of records may leave most of a new slab empty.
+/// New slabs are prefaulted only for so many bytes of records, because fewer may leave most of a slab unused.
 const PREFAULT_BYTES_MIN: usize = 16 << 10;
 
 /// Why replayed records were not all applied.
 #[derive(Debug)]
 pub enum ApplyError {
-    /// Damaged at this byte of the input.
+    /// The offset of a corrupt record, and what is wrong with it.
     Corrupt(usize, &'static str),
     Refused(Refused),
-    /// The value stands only in the sender's region.
+    /// The record only refers to a value in the sender's region.
     Reference,
     /// A splice was made for another version of its value, so records before it are missing.
     Gap,
@@ -46,12 +46,12 @@ impl From<Refused> for ApplyError {
 }
 
 impl Owner {
-    /// Replay records; each takes effect only if it is newer than the entry, and goes to this shard's log then. Returns how many did.
+    /// Replay records, and log those that take effect. Returns their number.
     pub fn apply(&mut self, data: &[u8]) -> Result<u64, ApplyError> {
         self.set_time();
         self.refresh_served();
         self.publish_syncs();
-        // The records were admitted where they were written, perhaps into the reserve.
+        // The writer may have used its memory reserve for these records, so this shard may too.
         let outer = self.grant_reserve(Reserve::All);
         self.begin_loading();
         let effective = self.replay_all(data);
@@ -89,7 +89,7 @@ impl Owner {
         Ok(effective)
     }
 
-    /// Give `replay` each record and the position behind it.
+    /// Call `replay` with each record and the offset of its end.
     #[inline]
     pub(super) fn replay_each<'a>(
         &mut self,
@@ -110,11 +110,11 @@ impl Owner {
         data: &'a [u8],
         mut replay: impl FnMut(&mut Owner, Record<'a>, usize) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
-        let mut ahead = VecDeque::with_capacity((data.len() / HEADER_BYTES as usize).min(3 * EXPECTED));
+        let mut ahead = VecDeque::with_capacity((data.len() / HEADER_BYTES as usize).min(3 * PREFETCHED));
         let (mut at, mut damage, mut due) = (0, None, 0);
         loop {
             let known = ahead.len();
-            while at < data.len() && damage.is_none() && ahead.len() < known + EXPECTED {
+            while at < data.len() && damage.is_none() && ahead.len() < known + PREFETCHED {
                 match Record::decode(&data[at..]) {
                     Ok((record, length)) => {
                         at += length;
@@ -131,7 +131,7 @@ impl Owner {
                 self.hints.prefetch(self.index.marks_of(hash));
             }
             for &(_, _, hash) in ahead.range(due..known) {
-                self.index.expect_behind(&self.map, &self.hints, hash);
+                self.index.prefetch_behind(&self.map, &self.hints, hash);
             }
             for (record, end, _) in ahead.drain(..due) {
                 replay(self, record, end)?;
@@ -140,42 +140,51 @@ impl Owner {
         }
     }
 
-    /// Stamps made here are larger than all that were seen.
+    /// Returns the largest stamp before this record.
     #[inline]
-    fn see_stamp(&mut self, stamp: u64) {
-        if stamp > self.last_stamp {
-            self.last_stamp = stamp;
-            self.map.store(header::LAST_STAMP, stamp);
+    fn begin_record(&mut self, record: &Record) -> u64 {
+        self.set_event(record.event);
+        let newest = self.last_stamp;
+        if record.stamp > newest {
+            // Later stamps of this shard must be larger than all that it has seen.
+            self.last_stamp = record.stamp;
+            self.map.store(header::LAST_STAMP, record.stamp);
         }
+        newest
     }
 
+    /// Replay a record that belongs to no group. Returns whether it took effect.
     pub(super) fn replay(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        if self.is_dropped_root(record) || record.is_sweep() || record.libraries().is_some() {
-            return Ok(self.replay_group(&[*record])? > 0);
-        }
-        let result = self.replay_alone(record);
+        let result = match record.body() {
+            Body::Write | Body::PermitGap if !self.is_dropped_root(record) => self.replay_write(record),
+            // Only the commit of a group can execute these.
+            Body::Write | Body::PermitGap | Body::Sweep(_) | Body::PatternDeletion(_) | Body::UnknownSweep(_) | Body::Libraries(_) => {
+                return Ok(self.replay_group(&[*record])? > 0);
+            }
+            Body::Flush(_) => {
+                let newest = self.begin_record(record);
+                Ok(self.replay_flush(record, newest))
+            }
+            Body::CollectionTombstone(collection) => {
+                self.begin_record(record);
+                Ok(!self.comes_too_late(record) && self.replay_collection_tombstone(collection, record.origin()))
+            }
+            Body::Mark(_) | Body::Notice(_) => {
+                self.begin_record(record);
+                Ok(false)
+            }
+        };
         self.end_group_operands();
         result
     }
 
     #[inline]
-    fn replay_alone(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        self.set_event(record.event);
-        let newest = self.last_stamp;
-        self.see_stamp(record.stamp);
-        if record.effect == Effect::Flush {
-            return Ok(self.replay_flush(record, newest));
-        }
-        if record.is_mark() {
+    fn replay_write(&mut self, record: &Record) -> Result<bool, ApplyError> {
+        self.begin_record(record);
+        if self.comes_too_late(record) {
             return Ok(false);
         }
         let origin = record.origin();
-        if self.comes_too_late(record) || record.replaced_write().is_some() {
-            return Ok(false);
-        }
-        if let Some(collection) = deleted_collection(record) {
-            return Ok(self.replay_collection_tombstone(collection, origin));
-        }
         self.prepare_for_root(record);
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
         if self.ignores(record, found.as_ref()) {
@@ -187,7 +196,7 @@ impl Owner {
                 return Ok(false);
             }
             if !self.knows_parts() && self.origin_of(found) == origin && self.is_large_root(found) {
-                // For `follows_hiding`. `tick` reports a corrupt region.
+                // `follows_hiding` needs the subkeys. An error means a corrupt region, which `tick` reports.
                 let _ = self.find_parts();
             }
             if !self.gives_way(found, record) {
@@ -200,7 +209,7 @@ impl Owner {
                     return Ok(true);
                 }
                 let overruled = found.is_some_and(|found| self.overrules(&found, origin));
-                // Older than the record, for whoever reads this log.
+                // If the old entry is deleted to make room, that deletion must be older than the record.
                 let before = Origin {
                     stamp: origin.stamp.saturating_sub(1),
                     ..origin
@@ -220,20 +229,20 @@ impl Owner {
                     self.log.commit();
                 }
                 self.hold_slot(record.key);
-                self.put_entry(record.key, record.value, offset, origin, record.deadline, found.is_some() || self.buries())?;
+                self.put_entry(record.key, record.value, offset, origin, record.deadline, found.is_some() || self.keeps_tombstones())?;
             }
             Effect::Delete | Effect::Expired | Effect::Evicted => match found {
                 Some(found) if self.overrules(&found, origin) => self.erase(&found, record.effect),
                 Some(found) => {
-                    let buries = self.buries_for(record.effect) || self.is_active_active() && !self.is_loading();
-                    if self.buries() && !buries {
+                    let buries = self.leaves_tombstone(record.effect) || self.resolves_conflicts();
+                    if self.keeps_tombstones() && !buries {
                         self.note_forgotten(self.map.stamp(found.offset));
                     }
                     self.erase_as(&found, record.effect, origin, buries);
                 }
                 None => {
                     self.tell_leases(record.key, record.effect);
-                    return Ok(self.buries_for(record.effect) && self.bury_unknown(record));
+                    return Ok(self.leaves_tombstone(record.effect) && self.bury_unknown(record));
                 }
             },
             Effect::Deadline => match found {
@@ -254,7 +263,7 @@ impl Owner {
             Effect::Patch => match found {
                 Some(found) if found.meta.kind_code() == Kind::String as u8 => {
                     if found.meta.is_short() || !self.replay_patch(found, record)? {
-                        // As a whole value the new one may take the old one's memory.
+                        // A Set can reuse the memory of the old value.
                         let (value, deadline) = self.value_with(&found.into(), record);
                         return self.replay(&Record {
                             effect: Effect::Set,
@@ -284,11 +293,11 @@ impl Owner {
     /// True if the key's slot was flushed, or its collection deleted, after the record was made, or if this shard has dropped that collection.
     #[inline]
     fn comes_too_late(&self, record: &Record) -> bool {
-        self.node() != 0 && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
+        !self.has_one_writer() && (self.flush_marks.refuse(record.key, record.origin()) || self.is_for_deleted_subkey(record))
             || self.is_for_dropped_subkey(record)
     }
 
-    /// True if an entry yields to a record of its key: it is older, or stale and thereby worth nothing.
+    /// Whether the record replaces its key's entry, because that is older or a full sync has flagged it as stale.
     #[inline]
     pub(super) fn gives_way(&self, found: &Found, record: &Record) -> bool {
         if self.is_void(found.meta) {
@@ -299,8 +308,8 @@ impl Owner {
         }
     }
 
-    /// True if a stale entry is what the sync says the key has. The stamp alone does not say so: two primaries, of which one was replaced and did
-    /// not know it, may have given the same one to different values.
+    /// Whether a full sync's record equals the stale entry. Values are compared too, because a replaced primary and its successor
+    /// may have given one stamp to different values.
     #[inline]
     fn confirms(&self, found: &Found, record: &Record) -> bool {
         if !found.meta.is_stale() || record.effect != Effect::Set || self.origin_of(found) != record.origin() {
@@ -317,19 +326,19 @@ impl Owner {
             && self.deadline(&entry) == record.deadline
     }
 
-    /// A stale entry loses also to an older record. To readers of the own log an older record says nothing, so they are told of a new deletion first.
-    /// (Not where there are several writers: there it would take other nodes' newer writes with it.)
+    /// Whether an older record replaces this stale entry. This shard's replicas would ignore it, so a deletion is logged first.
+    /// Among active-active peers, that deletion would also remove newer writes of other peers.
     fn overrules(&self, found: &Found, origin: Origin) -> bool {
-        self.node() == 0 && found.meta.is_stale() && self.origin_of(found) >= origin
+        self.has_one_writer() && found.meta.is_stale() && self.origin_of(found) >= origin
     }
 
     // ------------------------------------------------------------ groups
 
-    /// Replay a group whole, in one group of the own log; record by record if that log or /dev/shm is too small for it.
+    /// Replay a group atomically, or record by record if the log or /dev/shm is too small for it.
     pub(super) fn replay_group(&mut self, group: &[Record]) -> Result<u64, ApplyError> {
         group.iter().for_each(|record| self.prepare_for_root(record));
         let bytes: u64 = group.iter().map(|record| record_bytes(record.key.len(), record.value.len())).sum();
-        // Its writer may have had credit for what it replaces. A smaller group fits into the reserve.
+        // A large group may exceed the memory limit until it has freed what it replaces, as it did at its writer.
         let is_large = bytes > LARGE_COMMAND_BYTES;
         let credit = if is_large && self.is_within_reserve() { 2 * bytes } else { 0 };
         let result = self.with_credit(credit, |owner| {
@@ -361,18 +370,25 @@ impl Owner {
         result
     }
 
-    /// `is_complete`: as in `Sweep`.
+    /// `is_complete` goes into the group's `Sweep`, if it has one.
     fn replay_into_group(&mut self, group: &[Record], is_complete: bool) -> Result<u64, ApplyError> {
         let mut effective = 0;
-        for coming in group.chunks(EXPECTED) {
+        for coming in group.chunks(PREFETCHED) {
             if coming.len() > 2 {
-                self.expect(coming.iter().map(|record| self.index.hash(record.key)).collect());
+                self.prefetch_hashes(coming.iter().map(|record| self.index.hash(record.key)).collect());
             }
             for record in coming {
-                if let Some(sweep) = record.sweep() {
-                    self.add_sweep(Sweep { is_complete, ..sweep })?;
+                self.begin_record(record);
+                match record.body() {
+                    Body::Sweep(sweep) if record.node == 0 => self.add_sweep(Sweep { is_complete, ..sweep })?,
+                    // An active-active peer's sweep is replayed from the records of its keys, each of which may have a conflict.
+                    Body::Sweep(_) | Body::PatternDeletion(_) | Body::UnknownSweep(_) | Body::Mark(_) => {}
+                    Body::Libraries(libraries) => self.replay_libraries(record, libraries)?,
+                    _ if self.comes_too_late(record) => {}
+                    Body::Notice(write) => self.replay_notice(&write),
+                    Body::Write | Body::PermitGap | Body::CollectionTombstone(_) => effective += self.replay_in_group(record)? as u64,
+                    Body::Flush(_) => unreachable!("refused by `check`"),
                 }
-                effective += self.replay_in_group(record)? as u64;
                 self.adopt_announced(record);
             }
         }
@@ -380,24 +396,8 @@ impl Owner {
     }
 
     fn replay_in_group(&mut self, record: &Record) -> Result<bool, ApplyError> {
-        self.set_event(record.event);
-        self.see_stamp(record.stamp);
-        // A replica's transactions have marks of their own.
-        if record.is_mark() || record.is_sweep() {
-            return Ok(false);
-        }
-        if record.libraries().is_some() {
-            return Ok(self.replay_libraries(record).map(|()| false)?);
-        }
         let origin = record.origin();
-        if self.comes_too_late(record) {
-            return Ok(false);
-        }
-        if let Some(write) = record.replaced_write() {
-            self.replay_notice(&write);
-            return Ok(false);
-        }
-        // A round has a record for each unit that wrote the key, and this log keeps them all.
+        // A group may have several records of one key, and this shard logs each of them.
         self.next_unit();
         let hash = self.index.hash(record.key);
         let (pending, found) = (self.pending_write(hash, record.key), self.index.find(&self.map, hash, record.key));
@@ -428,11 +428,11 @@ impl Owner {
             Effect::Delete | Effect::Expired | Effect::Evicted => {
                 self.tell_leases(record.key, record.effect);
                 let there = pending.map_or(found.is_some(), |pending| pending.offset.is_some());
-                if self.buries() {
+                if self.keeps_tombstones() {
                     self.hold_slot(record.key);
                 }
                 self.pend(record.key, None, origin, record.effect);
-                return Ok(there || self.buries());
+                return Ok(there || self.keeps_tombstones());
             }
             Effect::Deadline | Effect::Changed | Effect::Patch | Effect::Splice => {
                 let entry = match pending {
@@ -465,7 +465,7 @@ impl Owner {
     }
 }
 
-/// What no owner writes, and what cannot be applied.
+/// Refuse a record that no worker writes, or that cannot be applied here. `single` says that it is in no group.
 #[inline]
 pub(super) fn check(record: &Record, at: usize, single: bool) -> Result<(), ApplyError> {
     if record.kind == Kind::Tombstone {

@@ -209,7 +209,7 @@ impl Owner {
             map,
         };
         owner.flush_marks.dropped = owner.counters.flush_marks_dropped;
-        if owner.is_replica() || owner.node() != 0 {
+        if owner.is_replica() || !owner.has_one_writer() {
             // A full sync may have begun under a former owner.
             owner.walked_until_ms = owner.now_ms + super::role::stale::STEP_WAIT_MS;
         }

@@ -62,7 +62,7 @@ impl Owner {
     /// Delete what lies in the scope and is older. It may have been done in part already.
     pub(super) fn flush_scope(&mut self, origin: Origin, scope: &[u8], all_older: bool) {
         let mut remembered = true;
-        if self.buries() {
+        if self.keeps_tombstones() {
             let ranges = ranges(scope);
             self.flush_marks.add(&mut self.map, origin, &ranges);
             remembered = self.flush_marks.know(origin, &ranges);
@@ -108,7 +108,7 @@ impl Owner {
     /// Replay a flush. `newest` is the largest stamp seen before it. One that would change nothing is not logged again.
     pub(super) fn replay_flush(&mut self, record: &Record, newest: u64) -> bool {
         let all_older = newest < record.stamp;
-        if self.buries() {
+        if self.keeps_tombstones() {
             // Marks tell what was flushed already, so that a flush does not go round between relays for ever.
             let (origin, ranges) = (record.origin(), ranges(record.value));
             let done =

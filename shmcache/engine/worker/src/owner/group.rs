@@ -16,7 +16,7 @@ use super::overlay::{Overlay, Pending};
 use super::patch::drafts::Drafts;
 use super::prepared::Written;
 use super::Owner;
-use crate::index::EXPECTED;
+use crate::index::PREFETCHED;
 use notices::Notices;
 use protocol::Refused;
 use shm::databases;
@@ -272,7 +272,7 @@ impl Owner {
         if self.in_group() {
             return self.nested(|owner| pairs.try_for_each(|(key, value)| owner.put(key, Kind::String, value, 0).map(drop)));
         }
-        let pairs: SmallVec<[(&[u8], &[u8]); EXPECTED]> = pairs.collect();
+        let pairs: SmallVec<[(&[u8], &[u8]); PREFETCHED]> = pairs.collect();
         if self.overwrite_all(&pairs) {
             return Ok(());
         }
@@ -315,7 +315,7 @@ impl Owner {
         if keys.len() == 1 || self.in_group() {
             return remove(self);
         }
-        if self.buries() || bytes > self.log.max_group_bytes() {
+        if self.keeps_tombstones() || bytes > self.log.max_group_bytes() {
             // A deletion is never refused for memory.
             let removed = self.grouped(|owner| Ok::<_, Refused>(remove(owner)));
             return removed.unwrap_or_else(|_| self.together(keys.iter().copied(), remove));

@@ -37,7 +37,7 @@ impl Owner {
         let found = self.index.find(&self.map, self.index.hash(key), key);
         let fits = |found: &Found| found.meta.entry_bytes() > MAX_SLAB_ENTRY_BYTES && !found.meta.is_part();
         // Where deletions are remembered, a tombstone could take the place of the value that a redo has yet to link.
-        let Some(found) = found.filter(|found| fits(found) && !self.in_group() && !(renames && self.buries())) else {
+        let Some(found) = found.filter(|found| fits(found) && !self.in_group() && !(renames && self.keeps_tombstones())) else {
             return Ok(false);
         };
         let value_bytes = found.meta.value_bytes();
@@ -133,7 +133,7 @@ impl Owner {
     /// Give a key's large value another name, in place of what that has. False if the value has to be written anew for it.
     pub fn rename(&mut self, key: &[u8], entry: &Entry, to: &[u8]) -> Result<bool, Refused> {
         let deadline = self.deadline(entry);
-        if self.is_small(entry) || self.in_group() || self.buries() {
+        if self.is_small(entry) || self.in_group() || self.keeps_tombstones() {
             return Ok(false);
         }
         if !self.change_head(key, to, deadline)? {

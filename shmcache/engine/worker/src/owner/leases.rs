@@ -14,7 +14,7 @@ impl Owner {
         if !self.leases.is_empty() {
             let is_harmless = self.leases.keeps_value || matches!(effect, Effect::Expired | Effect::Evicted | Effect::Deadline);
             // Among several writers FILL has its lease's stamp: at the peers it would lose to any record since.
-            self.leases.touch(key, !is_harmless || self.buries());
+            self.leases.touch(key, !is_harmless || self.keeps_tombstones());
         }
     }
 
@@ -25,7 +25,7 @@ impl Owner {
         let Some(stamp) = lease.map(|lease| lease.stamp).filter(|_| !self.is_waiting(key)) else {
             return Ok(None);
         };
-        if !self.buries() {
+        if !self.keeps_tombstones() {
             self.leases.filling = Some(token);
             let written = self.put(key, Kind::String, value, deadline);
             self.leases.filling = None;

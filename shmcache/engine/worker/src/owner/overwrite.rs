@@ -4,7 +4,7 @@
 //! middle of that leaves a torn value with its old stamp. So the bucket stays closed until the next owner has redone the record.
 
 use super::{Entry, Owner};
-use crate::index::{Found, Index, Place, EXPECTED};
+use crate::index::{Found, Index, Place, PREFETCHED};
 use shm::failpoint::{pass, FailPoint};
 use shm::intents::Intents;
 use shm::layout::*;
@@ -94,7 +94,7 @@ impl Owner {
         if self.used_bytes() > self.memory_limit() {
             return false;
         }
-        let mut places = SmallVec::<[(Entry, Place); EXPECTED]>::new();
+        let mut places = SmallVec::<[(Entry, Place); PREFETCHED]>::new();
         let mut intents = Intents::default();
         let mut bytes = 0;
         for (key, value) in pairs {
@@ -109,7 +109,7 @@ impl Owner {
         if bytes > self.log.max_group_bytes() {
             return false;
         }
-        let mut origins = SmallVec::<[Origin; EXPECTED]>::new();
+        let mut origins = SmallVec::<[Origin; PREFETCHED]>::new();
         for (number, ((key, value), (old, _))) in pairs.iter().zip(&places).enumerate() {
             let origin = self.next_origin();
             let flags = if number + 1 < pairs.len() { FLAG_MORE } else { 0 };

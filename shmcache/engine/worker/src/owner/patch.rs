@@ -45,7 +45,7 @@ impl Owner {
         self.expect_value(length as u64)?;
         // Among several writers a change travels with its value: another node may have an older or newer one. (See also `set_deadline`.)
         let short =
-            old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.node() == 0 && !old.meta.is_stale());
+            old.filter(|old| old_bytes >= WHOLE_BYTES && bytes.len() <= old_bytes / 2 && self.has_one_writer() && !old.meta.is_stale());
         let is_done = match short {
             Some(old) if self.in_group() => self.patch_pending(key, old, at, bytes, None).map(|()| true)?,
             // A full shard takes no writes, whatever their size: the usual way makes room, or refuses.

@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use crate::commands::latencies::Latencies;
     use shm::layout::policy::Policy;
-    use shm::log::mark::{KEY, STAMPS_BEFORE};
+    use shm::log::{body::MARK_KEY as KEY, mark::STAMPS_BEFORE};
     use shm::log::record::records;
     use shm::log::tailer::read_groups;
     use std::os::fd::AsFd;

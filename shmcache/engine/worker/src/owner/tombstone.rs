@@ -28,18 +28,6 @@ impl Owner {
         Ok(())
     }
 
-    /// True if deletions are remembered.
-    #[inline]
-    pub(super) fn buries(&self) -> bool {
-        self.node() != 0
-    }
-
-    /// An expiry or eviction does not keep a later write out, whatever its stamp is.
-    #[inline]
-    pub(super) fn buries_for(&self, effect: Effect) -> bool {
-        self.buries() && effect == Effect::Delete
-    }
-
     /// Remember the deletion of a key that has no entry any more.
     pub(super) fn bury(&mut self, key: &[u8], origin: Origin) {
         if let Some(offset) = self.new_tombstone(key, origin) {

@@ -10,6 +10,7 @@ use shm::databases::has_prefix;
 use shm::failpoint::{pass, FailPoint};
 use shm::intents::Intents;
 use shm::layout::*;
+use shm::log::Body;
 use shm::log::record::{FLAG_CREATED, FLAG_MORE};
 use shm::log::{Effect, Record};
 use shm::parts::{is_part_key, is_storable};
@@ -230,6 +231,12 @@ impl Owner {
         }
     }
 
+    /// Stage a record that writes no key. `more` says that its group continues.
+    pub(super) fn stage_body(&mut self, body: &Body, origin: Origin, more: bool) {
+        let base = Record { more, ..self.record(Effect::Delete, origin, &[]) };
+        base.storing(body, |record| self.log.stage(record));
+    }
+
     /// `flags`: as in a record.
     #[inline]
     pub(super) fn stage_set(&mut self, key: &[u8], value: &[u8], offset: Offset, origin: Origin, deadline: u64, flags: u8) {
@@ -397,10 +404,10 @@ impl Owner {
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.tell_leases(key, Effect::Delete);
         let is_there = self.lookup(key).is_some();
-        if !is_there && self.buries() {
+        if !is_there && self.keeps_tombstones() {
             self.expire_if_due(key);
         }
-        if !(is_there || self.buries() && is_storable(key)) {
+        if !(is_there || self.keeps_tombstones() && is_storable(key)) {
             return false;
         }
         if self.group.is_some() {
@@ -425,7 +432,7 @@ impl Owner {
             return self.erase_version(found, effect);
         }
         let origin = self.next_origin();
-        self.erase_as(found, effect, origin, self.buries());
+        self.erase_as(found, effect, origin, self.keeps_tombstones());
     }
 
     /// `bury`: leave a tombstone.
@@ -480,7 +487,7 @@ impl Owner {
         // Among several writers a deadline travels with its value: another node may have the deadline's record but an older or newer value.
         // (A stale entry is replaced as well, for it is no longer what the full sync will find or miss.)
         let in_place =
-            entry.meta.has_deadline() && deadline != 0 && self.group.is_none() && self.node() == 0 && !entry.meta.is_stale();
+            entry.meta.has_deadline() && deadline != 0 && self.group.is_none() && self.has_one_writer() && !entry.meta.is_stale();
         if !in_place || !self.map.can_restamp(entry.offset, self.coming_origin()) {
             self.leases.keeps_value = true;
             let written = self.rewrite_with_deadline(key, entry, deadline);

@@ -4,7 +4,7 @@ mod expiry;
 
 use super::picks;
 use super::write::sum_text;
-use crate::index::EXPECTED;
+use crate::index::PREFETCHED;
 use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::collections::order::Item;
 use crate::owner::{Entry, Owner};
@@ -194,7 +194,7 @@ fn set_parts(owner: &mut Owner, key: &[u8], large: &Large, pairs: &[Pair], lasti
     let is_in_transaction = owner.in_group();
     owner.several(key, pairs.len(), |owner| {
         let mut new = 0;
-        for some in pairs.chunks(EXPECTED) {
+        for some in pairs.chunks(PREFETCHED) {
             owner.prefetch_parts(large, some.iter().map(|(field, _)| *field));
             for (field, value) in some {
                 let old = owner.part(large, field);

@@ -4,7 +4,7 @@ pub(crate) mod algebra;
 
 use super::hashes::remove_parts;
 use super::picks::{self, different_items};
-use crate::index::EXPECTED;
+use crate::index::PREFETCHED;
 use crate::owner::collections::large::{Element, Large, Opened};
 use crate::owner::{Entry, Owner};
 use protocol::number::parse_int;
@@ -121,7 +121,7 @@ fn add_parts(owner: &mut Owner, key: &[u8], large: &Large, members: &[&[u8]]) ->
     owner.expect_parts(large, members.iter().map(|member| (*member, 0)))?;
     owner.several(key, members.len(), |owner| {
         let mut new = 0;
-        for some in members.chunks(EXPECTED) {
+        for some in members.chunks(PREFETCHED) {
             owner.prefetch_parts(large, some.iter().copied());
             for member in some {
                 if owner.part(large, member).is_none() {

@@ -133,7 +133,7 @@ fn add_to(
     value: &[u8],
 ) -> Result<StreamId, Fail> {
     let mut state = owner.stream_state(large);
-    if owner.node() != 0 {
+    if !owner.has_one_writer() {
         // Another node may have added a later entry, and its state lost against an older one of ours.
         let count = owner.entry_count(large);
         let top = owner.entry_at(large, count.wrapping_sub(1)).filter(|_| count > 0);

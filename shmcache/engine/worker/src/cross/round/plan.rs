@@ -153,7 +153,7 @@ impl Round {
             // Outside of transactions, such a command locks what it needs by itself.
             needs.runs_alone = true;
             self.locks_all |= in_transaction;
-            self.is_remote |= in_transaction && owner.has_peers();
+            self.is_remote |= in_transaction && owner.has_other_shards();
         }
         needs.runs_alone |= changes_leases(spec) || matches!(spec.command, Append | Setrange | Setbit | Bitfield);
         (Some(spec), spec.flags & WRITE != 0)

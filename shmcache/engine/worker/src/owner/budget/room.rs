@@ -422,7 +422,7 @@ impl Owner {
     }
 
     pub(super) fn survey_bucket(&self, bucket: u64, survey: &mut Survey) {
-        self.index.expect_bucket(&self.map, (bucket + 1).min(self.index.state.buckets() - 1));
+        self.index.prefetch_bucket(&self.map, (bucket + 1).min(self.index.state.buckets() - 1));
         self.index.for_each(&self.map, bucket, |_, word| {
             let bytes = entry_footprint(self.meta_of(word.offset()).entry_bytes()) + self.order_bytes_of(word.offset());
             if self.may_go(word) {

@@ -4,18 +4,16 @@
 //! collection tombstone covers it. The tombstone covers all subkeys of one collection up to its stamp, which is the
 //! stamp of the write that removed the root. Every host applies it, whether or not it still has the root.
 //!
-//! It is the deletion of a subkey that no collection has, so logs, full syncs and snapshots carry it unchanged:
-//! ```text
-//! | PREFIX | slot | 0 | id |
-//! ```
+//! It is stored like the tombstone of a subkey, so logs, full syncs and snapshots carry it unchanged.
 
 use super::rooted_at;
 use crate::owner::Owner;
 use shm::failpoint::{pass, FailPoint};
 use shm::layout::roots::root_id;
 use shm::layout::*;
+use shm::log::body::collection_tombstone_key as tombstone_key;
 use shm::log::{Effect, Record};
-use shm::parts::{id_in, is_part_key, name_in, part_key, CollectionId, PartKey};
+use shm::parts::{id_in, is_part_key, CollectionId};
 use shm::slots::slot_of;
 
 /// Roots that the current write has removed. `Owner::applied` logs their collection tombstones.
@@ -26,30 +24,7 @@ pub struct RemovedRoots {
     pub deletion_stamp: u64,
 }
 
-fn tombstone_key(collection: CollectionId) -> PartKey {
-    part_key(collection.slot, 0, &collection.id.to_le_bytes())
-}
-
-/// The collection of a collection tombstone; None for any other record.
-#[inline]
-pub fn deleted_collection(record: &Record) -> Option<CollectionId> {
-    if record.effect != Effect::Delete || !is_part_key(record.key) {
-        return None;
-    }
-    let CollectionId { slot, id: 0 } = id_in(record.key) else {
-        return None;
-    };
-    let id = u64::from_le_bytes(name_in(record.key).try_into().ok()?);
-    Some(CollectionId { slot, id })
-}
-
 impl Owner {
-    /// Whether this shard takes writes concurrently with other instances.
-    #[inline]
-    pub fn is_active_active(&self) -> bool {
-        self.node() != 0 && !self.is_replica()
-    }
-
     /// The root at `old` has left the index, replaced by the entry at `new` or deleted.
     pub(super) fn note_removed_root(&mut self, old: Offset, new: Option<Offset>) {
         let Some(collection) = rooted_at(&self.map, old.0) else {
@@ -107,9 +82,9 @@ impl Owner {
             return false;
         }
         let key = tombstone_key(collection);
-        let tombstone = self.buries().then(|| self.new_tombstone(&key, origin)).flatten();
+        let tombstone = self.keeps_tombstones().then(|| self.new_tombstone(&key, origin)).flatten();
         // A record that leaves no trace here would circle between the peers for ever.
-        if self.buries() && tombstone.is_none() && self.collections.get(collection).is_none() {
+        if self.keeps_tombstones() && tombstone.is_none() && self.collections.get(collection).is_none() {
             return false;
         }
         self.log_collection_tombstone(collection, origin, tombstone);

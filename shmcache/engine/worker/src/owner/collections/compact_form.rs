@@ -76,7 +76,7 @@ impl Owner {
     fn logs_splices(&self) -> bool {
         // The keeper paces the log only while it writes an AOF.
         let is_shipped = self.log.has_tailer("relay") || is_paced_by(self.log.map(), "keeper");
-        is_shipped && self.node() == 0 && self.log.map().load(log::SWEEP_STAMP) == 0 && self.log.takes(RECORDS_VERSION)
+        is_shipped && self.has_one_writer() && self.log.map().load(log::SWEEP_STAMP) == 0 && self.log.takes(RECORDS_VERSION)
     }
 
     /// The value that a Splice record makes of an entry.

@@ -165,7 +165,7 @@ impl Owner {
         let collection = rooted_at(&self.map, found.offset.0);
         if self.is_loading() {
             self.counters.evicted += 1;
-            if self.buries() {
+            if self.keeps_tombstones() {
                 self.forget_version(self.index.hash(self.key_at(found.offset)), self.map.stamp(found.offset));
             }
             self.unlink(found);

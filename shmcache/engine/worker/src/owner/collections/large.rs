@@ -7,7 +7,7 @@
 use super::long_names::key_of;
 use super::order::{Item, Order, Position};
 use super::{name_at, value_at};
-use crate::index::{Found, EXPECTED};
+use crate::index::{Found, PREFETCHED};
 use crate::owner::{Entry, Owner};
 use protocol::Refused;
 use shm::compact::{string_bytes, Builder, Compact};
@@ -281,7 +281,7 @@ impl Owner {
     /// As `known_order(large).iter()`, for who looks at each entry: they are on their way to the cache before their turn.
     pub fn each_item(&self, large: &Large) -> impl Iterator<Item = Item> + '_ {
         let order = self.known_order(large);
-        let mut ahead = order.iter().skip(EXPECTED);
+        let mut ahead = order.iter().skip(PREFETCHED);
         order.iter().inspect(move |_| {
             if let Some(next) = ahead.next() {
                 self.map.prefetch(next.at());
@@ -349,7 +349,7 @@ impl Owner {
     pub fn put_root(&mut self, key: &[u8], large: &Large) -> Result<(), Refused> {
         let value = root_value(large.id, self.has_long_names(large));
         // In place where nobody else writes, as a deadline (`set_deadline`): what may be another node's root must come with its value.
-        if self.node() == 0 && !self.in_group() {
+        if self.has_one_writer() && !self.in_group() {
             let found = self.index.find(&self.map, self.index.hash(key), key);
             if let Some(found) = found.filter(|found| self.is_root_of(found, large, &value)) {
                 let origin = self.next_origin();
@@ -467,7 +467,7 @@ impl Owner {
         if large.kind == Kind::List {
             return self.put_elements(large, elements);
         }
-        for some in elements.chunks(EXPECTED) {
+        for some in elements.chunks(PREFETCHED) {
             self.prefetch_parts(large, some.iter().map(|element| &element.name[..]));
             for element in some {
                 self.put_part(large, &element.name, &element.value, element.deadline)?;
@@ -498,7 +498,7 @@ impl Owner {
         let room = bytes.len() as u64 + parts.len() as u64 * PART_BYTES;
         self.build_large(key, from.kind, from.deadline, room, |owner, large| {
             let mut rest = &bytes[..];
-            for some in parts.chunks(EXPECTED) {
+            for some in parts.chunks(PREFETCHED) {
                 let mut left = rest;
                 owner.prefetch_parts(large, some.iter().map(|&(name, value, ..)| cut(&mut left, name, value).0));
                 for &(name, value, kind, deadline) in some {

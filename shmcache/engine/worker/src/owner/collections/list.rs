@@ -49,7 +49,7 @@ impl Owner {
     /// What the elements of a part may take together. Among several writers each has a part to itself: the last write of a part wins, and what another
     /// writer did to its neighbours must not be lost with it.
     fn chunk_bytes(&self) -> usize {
-        if self.node() == 0 {
+        if self.has_one_writer() {
             CHUNK_BYTES
         } else {
             0

@@ -111,7 +111,7 @@ impl Owner {
         for _ in 0..BUCKETS_MAX.max(count) {
             let bucket = state.bucket_of(cursor);
             let next = next_cursor(cursor, state.local_level(bucket));
-            self.expect_bucket(state.bucket_of(next));
+            self.prefetch_bucket(state.bucket_of(next));
             self.index.for_each(&self.map, bucket, |_, word| {
                 let linked = word.offset();
                 if !is_part_entry(&self.map, linked.0) || id_at(&self.map, linked.0) != large.collection() {

@@ -121,7 +121,7 @@ impl Evictor {
 
     /// A key with this hash may be about to be added.
     #[inline]
-    pub fn expect_key(&self, hash: u64) {
+    pub fn prefetch_key(&self, hash: u64) {
         self.density.ghosts.prefetch(hash);
     }
 

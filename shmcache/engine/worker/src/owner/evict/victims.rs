@@ -5,7 +5,7 @@
 //! Victims are chosen in groups and prefetched, but each is checked again and evicted only when its memory is needed.
 
 use super::density::IDLE_SCORE;
-use crate::index::{Found, Place, EXPECTED_LINKS};
+use crate::index::{Found, Place, PREFETCHED_LINKS};
 use crate::owner::Owner;
 use shm::layout::policy::Policy;
 use shm::layout::*;
@@ -273,11 +273,11 @@ impl Owner {
     /// For the buckets after this one. A link of a chain is known only when the bucket before it has arrived.
     #[inline]
     fn prefetch_chains(&self, bucket: u64, last: u64) {
-        let ahead = |depth: usize| (bucket + BUCKETS_AHEAD * (EXPECTED_LINKS + 1 - depth) as u64).min(last);
+        let ahead = |depth: usize| (bucket + BUCKETS_AHEAD * (PREFETCHED_LINKS + 1 - depth) as u64).min(last);
         let first_at = self.index.bucket_at(ahead(0));
         self.map.prefetch(first_at);
         self.hints.prefetch(self.index.mark_at(first_at));
-        (0..EXPECTED_LINKS).for_each(|depth| self.prefetch_link(ahead(depth + 1), depth));
+        (0..PREFETCHED_LINKS).for_each(|depth| self.prefetch_link(ahead(depth + 1), depth));
     }
 
     #[inline]

@@ -1,7 +1,7 @@
 //! The state of the running command.
 
 mod aside;
-pub mod expecting;
+pub mod prefetching;
 pub(super) mod needed;
 mod operands;
 
@@ -20,7 +20,7 @@ pub(super) struct Execution {
     reply_room: ReplyRoom,
     needed: needed::Needed,
     operands: operands::Operands,
-    lately: expecting::Lately,
+    lately: prefetching::Lately,
 }
 
 impl Owner {

@@ -2,7 +2,7 @@
 
 use super::notices::Notice;
 use super::{is_large, Group, Listed, KEPT_VALUE_BYTES_MAX};
-use crate::index::{Found, Place, EXPECTED};
+use crate::index::{Found, Place, PREFETCHED};
 use crate::owner::overlay::Pending;
 use crate::owner::patch::drafts::Drafts;
 use crate::owner::Owner;
@@ -14,7 +14,7 @@ use shm::log::annex::MAX_GROUP_BYTES;
 use shm::log::mark::Mark;
 use shm::log::record::{record_bytes, FLAG_CREATED, FLAG_MORE};
 use shm::log::sweep::Sweep;
-use shm::log::{mark, splice, Effect, Record};
+use shm::log::{splice, Body};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
@@ -100,9 +100,9 @@ impl Owner {
     /// Encode the group's mark, and its writes in the order of their stamps, without those that change nothing. False if there is no record.
     pub(in crate::owner) fn stage_group(&mut self, group: &mut Group) -> bool {
         let overlay = &group.overlay;
-        for coming in overlay.writes.chunks(EXPECTED).filter(|coming| coming.len() > 1) {
+        for coming in overlay.writes.chunks(PREFETCHED).filter(|coming| coming.len() > 1) {
             // A replaced field has just been looked up.
-            self.expect(
+            self.prefetch_hashes(
                 coming
                     .iter()
                     .filter(|write| !write.pending.keeps_order)
@@ -125,7 +125,7 @@ impl Owner {
                 return overlay.find(write.hash, key) == Some(at);
             }
             let has_event = write.pending.offset.is_some() || write.pending.announced.is_some();
-            has_event || self.buries() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
+            has_event || self.keeps_tombstones() || write.pending.existed.unwrap_or_else(|| self.linked(key).is_some())
         };
         group.listed = (0..overlay.writes.len()).filter(changes).collect();
         let unlisted = self.unlisted_notices(group);
@@ -142,19 +142,7 @@ impl Owner {
     fn stage_mark(&mut self, mark: Option<&Mark>, more: bool) {
         if let Some(mark) = mark {
             self.note_stamp(mark.stamp);
-            self.log.stage(Record {
-                event: 0,
-                more,
-                value: &mark.value,
-                ..self.record(
-                    Effect::Delete,
-                    Origin {
-                        stamp: mark.stamp,
-                        node: mark.node,
-                    },
-                    &mark::KEY,
-                )
-            });
+            self.stage_body(&Body::Mark(&mark.value), Origin { stamp: mark.stamp, node: mark.node }, more);
         }
     }
 
@@ -246,7 +234,7 @@ impl Owner {
                     if let Some(found) = self.index.find(&self.map, self.index.hash(key), key) {
                         self.unlink(&found);
                     }
-                    let buries = self.buries_for(pending.effect) || self.is_active_active() && !self.is_loading();
+                    let buries = self.leaves_tombstone(pending.effect) || self.resolves_conflicts();
                     if buries && pending.event != shm::events::MISSED {
                         self.bury(key, pending.origin);
                     }
@@ -306,7 +294,7 @@ impl Owner {
         let writes = group.overlay.writes.iter();
         writes
             .map(|write| record_bytes(write.key_bytes as usize, logged_bytes(&write.pending)))
-            .chain(group.mark.iter().map(|mark| record_bytes(mark::KEY.len(), mark.value.len())))
+            .chain(group.mark.iter().map(Mark::record_bytes))
             .chain(group.sweep.iter().map(|_| Sweep::RECORD_BYTES_MAX))
             .chain([group.notices.bytes, self.libraries.bytes()])
             .sum()

@@ -4,8 +4,9 @@ use crate::owner::Owner;
 use protocol::Refused;
 use shm::clock::now_ms;
 use shm::layout::{header, Origin};
-use shm::log::libraries::{self, digest, Files, KEY, NONE};
-use shm::log::{Effect, Record};
+use shm::log::body::special_bytes;
+use shm::log::libraries::{self, digest, Files, NONE};
+use shm::log::{Body, Record};
 use std::io;
 
 struct Change {
@@ -33,7 +34,7 @@ impl Libraries {
 
     /// What the open group's change takes in the log.
     pub(in crate::owner) fn bytes(&self) -> u64 {
-        self.change.as_ref().map_or(0, |change| libraries::bytes(&change.packed))
+        self.change.as_ref().map_or(0, |change| special_bytes(&change.packed))
     }
 }
 
@@ -110,16 +111,16 @@ impl Owner {
 
     /// A primary takes no libraries from its active-active peers, or from the source of a slot move.
     #[cold]
-    pub(in crate::owner) fn replay_libraries(&mut self, record: &Record) -> Result<(), Refused> {
+    pub(in crate::owner) fn replay_libraries(&mut self, record: &Record, found: libraries::Libraries) -> Result<(), Refused> {
         let is_wanted = (self.is_replica() || self.is_loading()) && !record.is_move();
         let Some(files) = self.libraries.files.as_ref().filter(|_| is_wanted) else {
             return Ok(());
         };
         let (epoch, stamp) = self.libraries.newest;
-        let is_known = if record.created {
+        let is_known = if found.stated_ms.is_some() {
             self.libraries.newest = (0, 0);
             let own = files.read(self.map.load(header::LIBRARIES));
-            !self.libraries.is_changed() && own.is_ok_and(|own| own.as_deref().unwrap_or(NONE) == record.value)
+            !self.libraries.is_changed() && own.is_ok_and(|own| own.as_deref().unwrap_or(NONE) == found.packed)
         } else {
             epoch == self.epoch() && record.stamp <= stamp
         };
@@ -127,33 +128,19 @@ impl Owner {
             return Ok(());
         }
         // Point-in-time recovery must not take a statement for older than the records before it.
-        let stamp = if record.created { self.last_stamp } else { record.stamp };
-        self.prepare_libraries(
-            record.value,
-            Origin {
-                stamp,
-                node: record.node,
-            },
-            record
-                .created
-                .then(|| if record.deadline == 0 { now_ms() } else { record.deadline }),
-        )
+        let stamp = found.stated_ms.map_or(record.stamp, |_| self.last_stamp);
+        let stated_ms = found.stated_ms.map(|time| if time == 0 { now_ms() } else { time });
+        self.prepare_libraries(found.packed, Origin { stamp, node: record.node }, stated_ms)
         .map_err(|_| Refused::NoSpace)
     }
 
     /// Encode the open group's change, if it has one.
     #[inline]
     pub(in crate::owner) fn stage_libraries(&mut self, more: bool) {
-        if let Some(change) = &self.libraries.change {
-            let record = self.record(Effect::Delete, change.origin, &KEY);
-            self.log.stage(Record {
-                event: 0,
-                more,
-                created: change.stated_ms.is_some(),
-                deadline: change.stated_ms.unwrap_or(0),
-                value: &change.packed,
-                ..record
-            });
+        if let Some(change) = self.libraries.change.take() {
+            let (packed, stated_ms) = (&change.packed, change.stated_ms);
+            self.stage_body(&Body::Libraries(libraries::Libraries { packed, stated_ms }), change.origin, more);
+            self.libraries.change = Some(change);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The keyspace events of writes that a group does not log, because it writes their keys again (`shm::log::notice`).
+//! The keyspace events of writes that a group does not log, because it writes their keys again (`Body::Notice`).
 
 use super::Group;
 use crate::owner::overlay::Pending;
@@ -6,7 +6,8 @@ use crate::owner::Owner;
 use shm::events::event;
 use shm::layout::Origin;
 use shm::log::annex::MAX_GROUP_BYTES;
-use shm::log::{notice, Effect, Record};
+use shm::log::body::{special_bytes, EVENTS_TAILER};
+use shm::log::{Body, Effect, Record};
 use shm::parts::is_part_key;
 use smallvec::SmallVec;
 
@@ -33,7 +34,7 @@ pub struct Notices {
 
 impl Notices {
     fn push(&mut self, notice: Notice) {
-        self.bytes += notice::bytes(&notice.key);
+        self.bytes += special_bytes(&notice.key);
         if self.bytes <= MAX_GROUP_BYTES {
             self.list.push(notice);
         }
@@ -60,7 +61,7 @@ impl Owner {
     /// Whether keyspace notifications are on. Only records cause them, so a command then also logs a write that changes nothing.
     #[inline]
     pub(crate) fn notifies(&self) -> bool {
-        self.log.has_tailer(notice::TAILER_NAME)
+        self.log.has_tailer(EVENTS_TAILER)
     }
 
     /// Another command begins, perhaps within a group.
@@ -99,7 +100,7 @@ impl Owner {
     /// Keep the event of the write at this position, which is about to be replaced. Returns `announced` for its successor.
     pub(super) fn keep_event(&mut self, at: usize) -> Option<bool> {
         let are_wanted = &mut self.group.as_mut()?.notices.are_wanted;
-        let is_wanted = *are_wanted.get_or_insert_with(|| self.log.has_tailer(notice::TAILER_NAME));
+        let is_wanted = *are_wanted.get_or_insert_with(|| self.log.has_tailer(EVENTS_TAILER));
         let group = self.group.as_ref()?;
         let write = group.overlay.writes[at].pending;
         // A command has one event for a key, except MSET, which may name it twice.
@@ -122,15 +123,13 @@ impl Owner {
 
     /// A write of the group must follow.
     pub(super) fn stage_notice(&mut self, notice: &Notice) {
-        let key = notice::key(&notice.key, notice.effect);
-        self.log.stage(Record {
+        let write = Record {
             event: notice.event,
-            more: true,
             created: notice.created,
             deadline: notice.deadline,
-            value: &notice.key,
-            ..self.record(Effect::Delete, notice.origin, &key)
-        });
+            ..self.record(notice.effect, notice.origin, &notice.key)
+        };
+        self.stage_body(&Body::Notice(write), notice.origin, true);
     }
 
     /// Pass another host's notice on to this log, unless the key has a newer write.

@@ -17,8 +17,8 @@ use shm::intents::Intents;
 use shm::layout::classes::entry_footprint;
 use shm::layout::{log, Meta, Origin, MAX_KEY_BYTES, SLOT_COUNT};
 use shm::log::record::FLAG_MORE;
-use shm::log::sweep::{self, Action, Sweep};
-use shm::log::{Effect, Record};
+use shm::log::sweep::{Action, Sweep};
+use shm::log::{Body, Effect, Record};
 use shm::slots::{in_scope, slot_of};
 use shm::sync::Ordering;
 use std::sync::LazyLock;
@@ -91,13 +91,7 @@ impl Owner {
     pub(in crate::owner) fn stage_sweep(&mut self, sweep: Option<&Sweep>, more: bool) {
         let Some(sweep) = sweep else { return };
         self.note_stamp(sweep.stamp);
-        self.log.stage(Record {
-            event: 0,
-            more,
-            created: sweep.is_complete,
-            value: &sweep.value(),
-            ..self.record(Effect::Delete, self.origin_for(sweep), &sweep::KEY)
-        });
+        self.stage_body(&Body::Sweep(sweep.clone()), self.origin_for(sweep), more);
     }
 
     fn origin_for(&self, sweep: &Sweep) -> Origin {
@@ -158,7 +152,7 @@ impl Owner {
         }
         if sweep.action == Action::FlushAll || sweep.action == Action::Flush(0) && !self.has_databases() {
             // A peer's flush must be newer than what it has received since.
-            let origin = if self.buries() {
+            let origin = if self.keeps_tombstones() {
                 self.next_origin()
             } else {
                 self.origin_for(sweep)
@@ -185,7 +179,7 @@ impl Owner {
                         } else {
                             self.next_origin()
                         };
-                        self.erase_as(&found, Effect::Delete, origin, self.buries());
+                        self.erase_as(&found, Effect::Delete, origin, self.keeps_tombstones());
                         self.wait_for_tailers();
                     }
                 }
@@ -208,7 +202,7 @@ impl Owner {
             return;
         }
         for bucket in 0..buckets {
-            self.index.expect_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
+            self.index.prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
             self.index.for_each(&self.map, bucket, |_, word| {
                 let (offset, key) = (word.offset(), self.key_at(word.offset()));
                 let meta = self.map.meta(offset);

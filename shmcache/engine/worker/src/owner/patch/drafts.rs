@@ -132,7 +132,7 @@ impl Owner {
     }
 
     fn takes_changes(&self, old: &Entry) -> bool {
-        let is_plain = old.meta.kind_code() == Kind::String as u8 && !old.meta.is_stale() && self.node() == 0;
+        let is_plain = old.meta.kind_code() == Kind::String as u8 && !old.meta.is_stale() && self.has_one_writer();
         if !is_plain || old.meta.value_bytes() < WHOLE_BYTES as u64 || self.is_lock(old) {
             return false;
         }

@@ -56,7 +56,7 @@ impl Owner {
         let all = self.index.state.buckets();
         let end = (next_bucket + buckets).min(all);
         for bucket in next_bucket..end {
-            self.index.expect_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(all - 1));
+            self.index.prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(all - 1));
             self.walk_bucket(bucket, &mut tally)?;
         }
         if let Some(walk) = &mut self.walk {

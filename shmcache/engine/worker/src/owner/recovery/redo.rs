@@ -1,38 +1,39 @@
-//! Redo: doing again, after a kill, what the log says and the data may have already, in part or not at all.
+//! After a kill, the new worker redoes the last records of its log, which the data may have completely, in part or not at all.
 
 use crate::owner::head::Head;
 use crate::owner::Owner;
 use protocol::Refused;
 use shm::layout::check::OwnError;
 use shm::layout::*;
-use shm::log::record::{Effect, Record};
+use shm::log::{Body, Effect, Record};
 
 impl Owner {
-    /// A record of our own log was found good when it was written, so it is done unless the entry says that it was.
     pub(in crate::owner) fn redo(&mut self, record: &Record) -> Result<(), OwnError> {
-        if record.is_mark() || record.replaced_write().is_some() || record.event == shm::events::DROPPING {
-            return Ok(());
+        match record.body() {
+            _ if record.event == shm::events::DROPPING => {}
+            Body::Mark(_) | Body::Notice(_) => {}
+            // `finish_sweep` executes it. The relay repeats a sweep that is not complete.
+            Body::Sweep(sweep) => self.note_sweep(Some(&sweep)),
+            Body::Libraries(libraries) => self.note_libraries(libraries.packed),
+            // A pattern deletion changes no data here, so it is redone as the deletion that stores it.
+            Body::Write | Body::Flush(_) | Body::CollectionTombstone(_) | Body::PermitGap | Body::PatternDeletion(_) | Body::UnknownSweep(_) => self.redo_effect(record)?,
         }
-        if let Some(sweep) = record.own_sweep() {
-            // `finish_sweep` runs it. The relay repeats one that is not complete.
-            self.note_sweep(Some(&sweep));
-            return Ok(());
-        }
-        if let Some(packed) = record.libraries() {
-            self.note_libraries(packed);
-            return Ok(());
-        }
+        Ok(())
+    }
+
+    /// The record was checked when it was logged, so it is applied unless the entry is as new.
+    fn redo_effect(&mut self, record: &Record) -> Result<(), OwnError> {
         let refused = |refused: Refused| OwnError::NoSpace(format!("redoing record {}: {refused:?}", record.seq));
         let origin = record.origin();
         let found = self.index.find(&self.map, self.index.hash(record.key), record.key);
         let newer = found.is_none_or(|found| self.origin_of(&found) < origin);
         match record.effect {
             Effect::Flush => {
-                // With several nodes another's entry may have the very stamp: then each is looked at.
+                // Another peer's entry may have the flush's own stamp, so a peer compares each entry.
                 let all_older = record.node == 0 && self.last_stamp <= record.stamp;
                 self.flush_scope(origin, record.value, all_older);
             }
-            // Without memory of its own if it can be: making room would change buckets, of which one may be half written over.
+            // Overwrite in place if possible: making room would change buckets, and one of them may be half written.
             Effect::Set if newer && self.redo_over(found, record) => {}
             Effect::Set if newer => {
                 let offset = self
@@ -56,9 +57,9 @@ impl Owner {
                 match found.filter(|old| old.offset.at() + old.meta.value_at() == value_at) {
                     Some(old) => self.put_head(&old, &head),
                     None => {
-                        // The value is there; its head may have been written over an older one, and not to the end.
+                        // The value is complete, but the kill may have interrupted the writing of the entry's header.
                         self.write_head(offset, &head);
-                        // Linked by nothing that the walk could find in a bucket it has passed.
+                        // The scan that rebuilds the heap may have passed this entry's bucket already.
                         self.heap.adopt(offset, head.meta.entry_bytes());
                         let place = self.place_for(record.key).map_err(refused)?;
                         self.link(place, record.key, offset);
@@ -69,8 +70,8 @@ impl Owner {
                 if let (Some(found), true) = (found, newer) {
                     self.unlink(&found);
                 }
-                // A sweep of stale entries buries none.
-                let buries = self.buries_for(record.effect) && record.event != shm::events::MISSED;
+                // A MISSED deletion and the deletion of a stale entry leave no tombstone.
+                let buries = self.leaves_tombstone(record.effect) && record.event != shm::events::MISSED;
                 if newer && buries && !found.is_some_and(|found| self.is_void(found.meta)) {
                     self.bury(record.key, origin);
                 }

@@ -1,6 +1,6 @@
 //! A replica in a full sync drops stale entries early when it has no room for the old and the new data.
 //!
-//! That is the sweep's deletion ahead of its time (`stale.rs`), and is logged like it. The sync brings every entry that the
+//! It is logged like the deletion of stale entries at the end (`stale.rs`). The sync brings every entry that the
 //! primary has, so a dropped key is missing only until its turn.
 //!
 //! A large collection loses its stale roots before its first subkey, so readers do not see it shrink. Its confirmed subkeys stay
@@ -11,13 +11,13 @@ use protocol::Refused;
 use shm::layout::*;
 use shm::slots::SlotSet;
 
-/// Buckets searched for one record that exceeds the ceiling, or between two looks at the clock.
+/// One search for stale entries visits so many buckets, unless a record was refused for lack of memory.
 const SLICE_BUCKETS: u64 = 64;
 
 pub(super) struct Displacing {
-    /// The slots in the sync. Others may have marks of a sync that a promotion has ended.
+    /// The slots in the sync. Others may have stale flags of a sync that a promotion has ended.
     slots: SlotSet,
-    /// The shard keeps within this: its limit when the sync began, or what it used then.
+    /// Above this use, stale entries are dropped. It is the larger of the shard's limit and its use when the sync began.
     ceiling_bytes: u64,
     stage: Stage,
     /// Where the search goes on, and whether it has dropped anything since bucket 0.
@@ -34,7 +34,7 @@ enum Stage {
 }
 
 impl Owner {
-    /// At each step of the marking.
+    /// Allow the dropping of stale entries in these slots.
     pub(super) fn begin_displacing(&mut self, scope: &[u8]) {
         if !self.is_replica() {
             return;
@@ -57,7 +57,7 @@ impl Owner {
         self.role.displacing.is_some()
     }
 
-    /// These slots are swept.
+    /// These slots have no stale entries any more.
     pub(super) fn end_displacing(&mut self, scope: &[u8]) {
         if let Some(displacing) = &mut self.role.displacing {
             displacing.slots = displacing.slots.without(&SlotSet::of_scope(scope));
@@ -65,7 +65,7 @@ impl Owner {
         self.role.displacing.take_if(|displacing| displacing.slots.is_empty());
     }
 
-    /// Replay a record or a group, which changes nothing if it is refused.
+    /// Run `replay`. While it is refused for lack of memory, drop stale entries and repeat it.
     #[inline]
     pub(in crate::owner) fn displacing_stale<T>(
         &mut self,
@@ -83,7 +83,7 @@ impl Owner {
                 }
                 return result;
             }
-            // A damaged region is found and told by `tick`.
+            // An error means a corrupt region, which `tick` reports.
             let _ = self.finish_walk();
             let before = self.used_bytes();
             self.drop_stale(before.saturating_sub(wanted_bytes), Stage::SubkeysOfCurrentRoots, u64::MAX);
@@ -120,7 +120,7 @@ impl Owner {
                 break;
             }
             if search.bucket < self.index.state.buckets() {
-                self.expect_walk(search.bucket);
+                self.prefetch_walk(search.bucket);
                 for word in self.words_where(search.bucket, search.slots.bytes(), Meta::is_stale) {
                     search.has_dropped |= self.drop_word(search.bucket, word, search.stage);
                 }
@@ -139,7 +139,7 @@ impl Owner {
         has_more
     }
 
-    /// False if the entry stays, or has gone with another one.
+    /// Drop a stale entry if this stage allows it. Returns whether it did.
     fn drop_word(&mut self, bucket: u64, word: IndexWord, stage: Stage) -> bool {
         let Some(found) = self.found_word(bucket, word) else {
             return false;

@@ -5,9 +5,9 @@
 
 use crate::owner::Owner;
 use shm::clock::boot_us;
+use shm::log::body::permit_gap_key;
 use shm::log::Effect;
 use shm::memory::Pages;
-use shm::parts::part_key;
 use shm::served::{LEASE_EPOCH_AT, LEASE_UNTIL_AT};
 use shm::slots::{slot_of, SlotSet};
 
@@ -15,15 +15,13 @@ use shm::slots::{slot_of, SlotSet};
 const UNFENCED: u64 = 1;
 /// How long a shard that resumes writing, or gains a slot, grants permits only to their former holders.
 const RECLAIM_US: u64 = 2_000_000;
-/// The name of the subkey that `log_permit_gap` deletes. Notices, libraries and sweeps have other names.
-const PERMIT_GAP: [u8; 1] = [0xf2];
 
 #[derive(Default)]
 pub(super) struct Fence {
     /// The clock at the latest exact check.
     checked_us: u64,
-    /// The result of the latest check. It does not change within a batch.
-    is_closed: bool,
+    /// The lease had ended at the latest check. This does not change within a batch.
+    pub is_closed: bool,
     /// The epoch at the latest check; 0 if the shard was fenced.
     epoch: u64,
     /// When the shard last resumed writing.
@@ -113,13 +111,12 @@ impl Owner {
 
     /// Before a new permit: log a record if it may take the place of a permit that was not released.
     ///
-    /// Successors then know from the last stamp until when other holders may have had permits. The record deletes a subkey
-    /// that never exists.
+    /// Successors then know from the last stamp until when other holders may have had permits.
     pub fn log_permit_gap(&mut self, key: &[u8]) {
         if !self.leases.has_permit_gap {
             return;
         }
-        let (subkey, origin) = (part_key(slot_of(key), 0, &PERMIT_GAP), self.next_origin());
+        let (subkey, origin) = (permit_gap_key(slot_of(key)), self.next_origin());
         if self.in_group() {
             // The group may be abandoned.
             return self.pend(&subkey, None, origin, Effect::Delete);
@@ -160,11 +157,5 @@ impl Owner {
     /// The shard takes part in a batch that another shard has admitted.
     pub fn admit_part(&mut self) {
         self.role.fence.is_closed = false;
-    }
-
-    /// Whether the shard deletes expired keys and evicts.
-    #[inline]
-    pub(in crate::owner) fn removes_keys(&self) -> bool {
-        !self.role.replica && !self.role.fence.is_closed && self.role.import_lock == 0
     }
 }

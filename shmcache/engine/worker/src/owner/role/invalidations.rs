@@ -20,9 +20,9 @@ const SET: u8 = event("set");
 #[derive(Default)]
 pub(in crate::owner) struct Invalidations {
     pub(super) region: Option<Arc<Caches>>,
-    /// A new mark needs it to take memory.
+    /// The region's descriptor, with which a new mark allocates memory.
     fd: Option<OwnedFd>,
-    /// The shard's counter there.
+    /// The region's count of changes for this shard, when it was last read.
     changes: u64,
     /// Some marks have not been examined while this shard could write.
     is_due: bool,
@@ -31,7 +31,7 @@ pub(in crate::owner) struct Invalidations {
 }
 
 impl Owner {
-    /// Before the worker serves.
+    /// Open the caches region and execute its marks, before the worker serves requests.
     pub fn set_caches(&mut self, fd: BorrowedFd) -> io::Result<()> {
         self.invalidations.fd = Some(fd.try_clone_to_owned()?);
         self.invalidations.region = Some(Arc::new(Caches::open(fd)?));
@@ -56,7 +56,7 @@ impl Owner {
         self.caches().inspect(|caches| caches.count(row, counts));
     }
 
-    /// Before a key's version with this stamp is logged. `value` is None if only the TTL changes.
+    /// Keep an outdated value hidden if a write only renews it with this stamp. `value` is None if only the TTL changes.
     #[inline]
     pub(in crate::owner) fn keep_hidden(&self, key: &[u8], value: Option<&[u8]>, stamp: u64) {
         if let Some(region) = self.caches().filter(|region| region.has_marks()) {
@@ -84,7 +84,7 @@ impl Owner {
         }
     }
 
-    /// Before each batch, and after the clock was read. So a batch that comes before a mark has stamps within the mark's range.
+    /// Execute new marks. Call it before each batch, after reading the clock: then a mark covers the stamps of all earlier batches.
     #[inline]
     pub(crate) fn follow_invalidations(&mut self) {
         let Some(changes) = self.caches().map(|region| region.changes(self.shard().0)) else {

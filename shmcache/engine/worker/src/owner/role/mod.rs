@@ -1,11 +1,12 @@
-//! The shard's role: primary, replica or one of several writers.
+//! The shard's role in replication. `mode.rs` has the rules of each role.
 
 mod displacing;
 mod failed_patterns;
 mod fencing;
 mod import_lock;
-mod invalidating;
 pub(super) mod invalidations;
+mod mode;
+mod peer_deletions;
 pub(super) mod peers;
 mod replica;
 pub(super) mod stale;
@@ -17,24 +18,23 @@ use shm::memory::OwnerMap;
 
 #[derive(Default)]
 pub(super) struct Role {
-    /// See `replica.rs`.
     replica: bool,
     fence: fencing::Fence,
-    /// See `import_lock.rs`.
+    /// The token of the import that has locked the shard, or 0.
     import_lock: u64,
-    /// Address of the primary, for refusals.
+    /// The primary's address, which a refused write is told.
     primary: String,
     epoch: u32,
-    /// Own number among several writers; 0 = there is one.
+    /// This instance's number among active-active peers; 0 without peers.
     node: u16,
     peer: peers::Peer,
-    /// Entries up to this stamp are marked by the marking under way: see `stale.rs`.
+    /// The running full sync flags the entries up to this stamp as stale (`stale.rs`).
     stale_to: u64,
-    /// No entry is stale, as far as this owner has seen all marking.
-    is_unmarked: bool,
-    /// None unless a full sync of a replica has marked entries.
+    /// The shard was empty when the full sync began, so no entry is stale.
+    has_no_stale: bool,
+    /// Set while a replica may drop stale entries to make room for a full sync.
     displacing: Option<displacing::Displacing>,
-    /// The replication region: see `syncing.rs`.
+    /// The replication region, in which the relay counts its full syncs.
     region: Option<shm::acks::Acks>,
 }
 
@@ -53,11 +53,6 @@ impl Role {
 
 impl Owner {
     #[inline]
-    pub fn is_replica(&self) -> bool {
-        self.role.replica
-    }
-
-    #[inline]
     pub fn epoch(&self) -> u32 {
         self.role.epoch
     }
@@ -72,7 +67,7 @@ impl Owner {
         self.map.store(header::EPOCH, epoch as u64);
     }
 
-    /// Be writer number `node` of several, 0: the only one.
+    /// Set this instance's number among active-active peers; 0 without peers.
     pub fn set_node(&mut self, node: u64) -> Result<(), String> {
         if node > MAX_NODE as u64 {
             return Err(format!("node is {node}, it must be 0 to {MAX_NODE}"));

@@ -13,12 +13,12 @@ use shm::log::{Effect, Record};
 use shm::parts::is_part_key;
 use smallvec::SmallVec;
 
-/// A write that shares its cell with a newer forgotten version counts as evicted too.
+/// The size of the table `Peer::forgotten`. Keys that collide in it are treated as evicted together, which only causes misses.
 const CELLS: usize = 1 << 16;
 /// Readers load the header's line all the time, so `header::FORGOTTEN_MS` changes in such steps.
 const FORGOTTEN_STEP_MS: u64 = 64;
 
-/// The writes that a peer has had: node, first and last Unix ms of their stamps.
+/// The writes that a peer has received, as spans: the writer's node, and the first and last Unix ms of the stamps.
 #[derive(Default)]
 pub struct Seen(Vec<[u64; 3]>);
 
@@ -33,7 +33,7 @@ impl Seen {
         self.0.iter().any(covers)
     }
 
-    /// Whether a record in another peer's log has such a write, and came to that peer in a full sync. Those have no event.
+    /// Whether the record is one of these writes, and its sender got it in a full sync. Such records have no event.
     #[inline]
     pub fn has_copy(&self, record: &Record) -> bool {
         record.event == 0 && record.effect == Effect::Set && self.has(record.origin())
@@ -44,18 +44,18 @@ impl Seen {
 pub(super) struct Peer {
     /// By key hash: the newest stamp of a version that was dropped for lack of memory. Empty before the first.
     forgotten: Vec<u64>,
-    /// The same for all keys, under earlier owners.
+    /// The newest stamp that an earlier worker of this shard has dropped, of any key.
     forgotten_before: u64,
-    /// Any key up to this stamp may be missing although another peer has it: after a start, or after the sweep of a sync.
+    /// Any key up to this stamp may be missing although another peer has it: after a start, or after a full sync.
     unknown_until: u64,
-    /// The own one, while the records of a full sync are applied.
+    /// The writes that this instance has received. It is set only while the records of a full sync are applied.
     seen: Seen,
     /// Readers are sent to the worker, because the instance has not caught up with its peers.
     pub is_catching_up: bool,
 }
 
 impl Owner {
-    /// Before the worker serves.
+    /// Load what earlier workers of this shard have forgotten, before this one serves requests.
     pub(super) fn recall_forgotten(&mut self) {
         self.role.peer.unknown_until = self.last_stamp;
         if self.counters.evicted + self.counters.tombstones_dropped > 0 {
@@ -85,7 +85,7 @@ impl Owner {
         result
     }
 
-    /// Nothing here shows any more that a key had this version.
+    /// Note in the header that a version with this stamp is gone, and has left no tombstone.
     pub(in crate::owner) fn note_forgotten(&mut self, stamp: u64) {
         let forgotten_ms = ((stamp >> 16) + 1).next_multiple_of(FORGOTTEN_STEP_MS);
         let word = self.map.load(header::FORGOTTEN_MS);
@@ -95,13 +95,13 @@ impl Owner {
         }
     }
 
-    /// The other peers keep that collection, so the relay must not claim to have seen its writes.
+    /// The load has dropped a collection that the other peers keep, so the relay must not claim to have its writes.
     pub(in crate::owner) fn note_dropped_at_load(&mut self) {
         let word = self.map.load(header::FORGOTTEN_MS);
         self.map.store(header::FORGOTTEN_MS, word | header::DROPPED_AT_LOAD);
     }
 
-    /// The same for lack of memory, so an older write may still be on its way.
+    /// As `note_forgotten`, for an eviction. The key's hash is noted too, to keep out older writes that are still on their way.
     pub(in crate::owner) fn forget_version(&mut self, hash: u64, stamp: u64) {
         self.note_forgotten(stamp);
         self.role.peer.forgotten.resize(CELLS, 0);
@@ -126,7 +126,7 @@ impl Owner {
         if record.event == MISSED {
             return !found.is_some_and(|found| self.yields_to_miss(found));
         }
-        if !self.is_active_active() || self.is_loading() {
+        if !self.resolves_conflicts() {
             return false;
         }
         match record.effect {
@@ -137,14 +137,14 @@ impl Owner {
         }
     }
 
-    /// A write that has missed its key at another peer removes only what this one could evict as well. Replicas and files follow.
+    /// Whether a MISSED deletion removes this entry. A peer removes only what it could evict; a replica or a load always does.
     #[cold]
     fn yields_to_miss(&self, found: &Found) -> bool {
         let policy = self.evictor.policy;
         let is_evictable =
             policy != Policy::NoEviction && (!policy.volatile_only() || self.map.deadline(found.offset, found.meta) != 0);
         !found.meta.is_tombstone()
-            && (!self.is_active_active() || self.is_loading() || is_evictable && !self.is_large_root(found))
+            && (!self.resolves_conflicts() || is_evictable && !self.is_large_root(found))
     }
 
     /// Whether this shard may have forgotten a later version, and its policy could evict the record's.
@@ -182,7 +182,7 @@ impl Owner {
     pub(in crate::owner) fn erase_version(&mut self, found: &Found, effect: Effect) {
         let (version, is_root) = (self.origin_of(found), self.is_large_root(found));
         let key = SmallVec::<[u8; 64]>::from_slice(self.key_at(found.offset));
-        // A root's record has to cover its subkeys.
+        // The deletion of a root needs a stamp above those of all its subkeys.
         let origin = if is_root {
             self.next_origin()
         } else {
@@ -193,7 +193,7 @@ impl Owner {
             return self.erase_as(found, effect, origin, is_root);
         }
         self.erase_as(found, effect, origin, false);
-        // With the root's own origin, it would pass for a hidden root.
+        // A tombstone with the root's own stamp would be taken for a hidden root (`hidden_roots.rs`).
         let stamp = version.stamp + u64::from(is_root);
         self.bury(&key, Origin { stamp, ..version });
     }
@@ -207,7 +207,7 @@ impl Owner {
         self.counters.evicted = evicted;
     }
 
-    /// It beats this version, and no later write.
+    /// The smallest origin that wins against this version.
     fn origin_after(&mut self, version: Origin) -> Origin {
         self.note_stamp(version.stamp + 1);
         Origin {

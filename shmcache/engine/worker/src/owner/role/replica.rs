@@ -1,11 +1,10 @@
-//! Replica mode: the shard repeats what a primary writes, and decides nothing by itself. It neither expires nor evicts (the primary's records
-//! say what went), refuses writing commands, and is held to what region and system can give rather than to the memory limit: evicting would make
-//! it another cache than its primary.
+//! Becoming a replica, and being promoted. A replica ignores its memory limit as far as the system allows, because an eviction
+//! would make its data differ from its primary's.
 
 use crate::owner::Owner;
 use shm::layout::*;
 
-/// Longest address that a refusal names.
+/// The longest address of a primary that an error message names.
 pub const MAX_PRIMARY_BYTES: usize = 256;
 
 impl Owner {
@@ -23,7 +22,7 @@ impl Owner {
             self.note_loaded_data();
             self.take_over_consumers();
             self.evict_excess_gradually();
-            if self.role.node == 0 {
+            if self.has_one_writer() {
                 // A promotion ends the full sync, so its walks no longer keep the index from shrinking.
                 self.walked_until_ms = 0;
                 self.condemn_rootless_at_tick();
@@ -33,7 +32,7 @@ impl Owner {
         self.limit_pages();
     }
 
-    /// Where to write instead, for the refusal. It is not kept in the region.
+    /// Set the address that `refusal` names. A new worker has to be given it again.
     pub fn set_primary(&mut self, address: &str) -> Result<(), String> {
         if address.len() > MAX_PRIMARY_BYTES {
             return Err(format!("an address has at most {MAX_PRIMARY_BYTES} bytes"));
@@ -42,7 +41,7 @@ impl Owner {
         Ok(())
     }
 
-    /// What a writing command is told.
+    /// The error message for a write at a replica.
     pub fn refusal(&self) -> String {
         if self.role.primary.is_empty() {
             return "this instance is a replica: write to its primary".into();

@@ -1,11 +1,10 @@
-//! The marks of a full sync: first every entry is marked stale, then the primary's snapshot and records come in and clear what they confirm or
-//! replace, at last what is still marked is deleted. Readers go on being served from the old entries meanwhile.
+//! How a full sync removes old data. First every entry is flagged as *stale*. Then the primary's records confirm or replace
+//! entries, and at the end those that are still stale are deleted. Meanwhile, readers are served from the old entries.
 //!
-//! A mark is one bit of the entry's header, changed by a plain store without touching the bucket's version. Readers may do without: they load the
-//! word once, old and new one describe the same entry, and no reader looks at the bit.
+//! The flag is a bit in the entry's header. Readers ignore it, so it changes without a new version of the bucket.
 //!
-//! Both walks go up the bucket numbers. A split moves entries only to the index's end, so what is there from the first step to the
-//! last is met however the index grows. It does not shrink meanwhile.
+//! Each walk visits the buckets in ascending order. A split moves entries only to the end of the index, and the index does not
+//! shrink meanwhile, so the walk finds every entry that exists from its first step to its last.
 
 use super::peers::Seen;
 use crate::index::Found;
@@ -17,31 +16,31 @@ use shm::slots::{slot_of, SlotSet};
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// Buckets walked between two looks at the clock.
+/// A walk reads the clock after so many buckets.
 const SLICE_BUCKETS: u64 = 64;
 const BUCKETS_AHEAD: u64 = 2;
-/// How long the next step of a walk may take to come.
+/// After a step of a walk, the index does not shrink for so long.
 pub(in crate::owner) const STEP_WAIT_MS: u64 = 60_000;
 
-/// Empty for all slots, which saves computing the slot of each key.
+/// Replace a bitmap of all slots by the empty one, which saves computing the slot of each key.
 fn simplified(scope: &[u8]) -> &[u8] {
     if scope.iter().all(|&byte| byte == u8::MAX) { &[] } else { scope }
 }
 
 impl Owner {
-    /// Mark the entries of these slots (empty: all) from bucket `cursor` on. The next cursor, 0 when all is done.
+    /// Flag the entries of these slots as stale, from bucket `cursor` on. Returns the next cursor, which is 0 at the end.
     pub fn mark_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> u64 {
         self.publish_syncs();
         if cursor == 0 || self.role.stale_to == 0 {
-            // What is written while the marking is under way is not older than the sync. A successor of the owner that began it does not know when
-            // that was, and takes all that is there by now: on a replica nothing is written into the slots of the sync meanwhile.
+            // Later writes are not stale. A restarted worker takes its present stamp, which is safe because a replica gets no
+            // writes for these slots during this walk.
             self.role.stale_to = self.last_stamp;
             self.collections.set_syncing(scope, true);
-            // The sync may skip the end of a drop.
+            // The sync may skip the record that ends a slot move's drop of these slots.
             self.keep_slots(&SlotSet::of_scope(scope));
         }
-        self.role.is_unmarked = self.walk.is_none() && self.tally.entries() == 0;
-        if self.role.is_unmarked {
+        self.role.has_no_stale = self.walk.is_none() && self.tally.entries() == 0;
+        if self.role.has_no_stale {
             return 0;
         }
         self.begin_displacing(scope);
@@ -56,11 +55,11 @@ impl Owner {
         })
     }
 
-    /// Delete the entries of these slots that are still marked, from bucket `cursor` on. The next cursor, and how many were deleted.
+    /// Delete the entries of these slots that are still stale, from bucket `cursor` on. Returns the next cursor, and how many were deleted.
     pub fn sweep_stale(&mut self, cursor: u64, scope: &[u8], budget: Duration) -> (u64, u64) {
         self.set_time();
         let mut deleted = 0;
-        let first = if self.role.is_unmarked { u64::MAX } else { cursor };
+        let first = if self.role.has_no_stale { u64::MAX } else { cursor };
         let next = self.walk_buckets(first, budget, |owner, bucket| {
             for word in owner.words_where(bucket, scope, Meta::is_stale) {
                 if let Some(found) = owner.found_word(bucket, word) {
@@ -77,7 +76,7 @@ impl Owner {
         (next, deleted)
     }
 
-    /// Undo a sync that has only marked entries. The next cursor, 0 when all is done.
+    /// Undo a sync that has only flagged entries. Returns the next cursor, which is 0 at the end.
     pub fn unmark_stale(&mut self, cursor: u64, budget: Duration) -> u64 {
         let next = self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, &[], Meta::is_stale) {
@@ -91,7 +90,7 @@ impl Owner {
         next
     }
 
-    /// At an active-active peer: mark the entries whose writes the other peer has seen. It takes writes meanwhile.
+    /// As `mark_stale` for an active-active peer, which flags only the entries whose writes the other peer has seen.
     pub fn mark_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> u64 {
         self.walk_buckets(cursor, budget, |owner, bucket| {
             for word in owner.words_where(bucket, simplified(scope), |meta| !meta.is_stale()) {
@@ -102,7 +101,7 @@ impl Owner {
         })
     }
 
-    /// As `sweep_stale`, after `mark_seen`. A mark may be left from a sync with another peer.
+    /// As `sweep_stale`, after `mark_seen`. `seen` is checked again, because a sync with a third peer may have left flags.
     pub fn sweep_seen(&mut self, cursor: u64, scope: &[u8], seen: &Seen, budget: Duration) -> (u64, u64) {
         self.set_time();
         let mut deleted = 0;
@@ -118,19 +117,18 @@ impl Owner {
         (next, deleted)
     }
 
-    /// Whether an entry is worth nothing until a sync confirms it. At an active-active peer, a marked entry counts as ever.
+    /// Whether any record replaces this entry, whatever their stamps. At an active-active peer, stale entries keep their rank.
     #[inline]
     pub(in crate::owner) fn is_void(&self, meta: Meta) -> bool {
         meta.is_stale() && !self.is_active_active()
     }
 
-    /// It leaves no tombstone: what the sync does not have may yet come from another node.
+    /// Delete a stale entry without a tombstone, because another peer may still send the key.
     pub(super) fn erase_stale(&mut self, found: &Found) {
         let origin = self.next_origin();
         self.erase_as(found, Effect::Delete, origin, false);
     }
 
-    /// The sync confirmed the entry.
     pub(in crate::owner) fn clear_stale(&mut self, found: &Found) {
         self.map.set_stale(found.offset, false);
     }
@@ -139,7 +137,7 @@ impl Owner {
         let begun = Instant::now();
         let mut bucket = cursor;
         while bucket < self.index.state.buckets() {
-            self.expect_walk(bucket);
+            self.prefetch_walk(bucket);
             visit(self, bucket);
             bucket += 1;
             if bucket.is_multiple_of(SLICE_BUCKETS) && begun.elapsed() >= budget {
@@ -156,8 +154,8 @@ impl Owner {
     }
 
     /// Prefetch for a walk that is at this bucket: the entries of a later one, and those behind the links of a nearer one.
-    pub(super) fn expect_walk(&self, bucket: u64) {
-        self.expect_bucket(bucket + 2 * BUCKETS_AHEAD);
+    pub(super) fn prefetch_walk(&self, bucket: u64) {
+        self.prefetch_bucket(bucket + 2 * BUCKETS_AHEAD);
         if bucket + BUCKETS_AHEAD < self.index.state.buckets() {
             for span in self.index.chain(&self.map, bucket + BUCKETS_AHEAD).skip(1) {
                 let words = span.places().map(|at| IndexWord(self.map.load(at)));

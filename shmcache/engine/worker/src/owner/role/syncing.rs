@@ -1,4 +1,4 @@
-//! Reads at a replica whose data are incomplete: one entry is a value that the primary had, but two need not belong together.
+//! Reads at a replica during a full sync. Each entry is a value that the primary had, but two may be from different times.
 //!
 //! The relay's count of syncs decides (`Acks::syncs`). Each shard copies it into its header before it changes an entry, so that
 //! lock-free readers leave these reads to the worker (`shm/src/reader/syncs.rs`).
@@ -23,7 +23,7 @@ fn has_several_keys(spec: &Spec, args: &Args) -> bool {
 }
 
 impl Owner {
-    /// Give it the replication region, once the instance has one.
+    /// Start to follow the relay's count of full syncs in the replication region.
     pub fn follow_syncs(&mut self, region: Acks) {
         self.role.region = Some(region);
         self.publish_syncs();
@@ -37,7 +37,7 @@ impl Owner {
 
     #[inline]
     pub(crate) fn is_syncing(&self) -> bool {
-        self.role.replica && self.role.region.as_ref().map(Acks::syncs).is_some_and(Syncs::is_running)
+        self.is_replica() && self.role.region.as_ref().map(Acks::syncs).is_some_and(Syncs::is_running)
     }
 
     /// Refuse a script during a sync.

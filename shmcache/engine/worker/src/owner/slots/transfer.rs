@@ -7,7 +7,7 @@ use crate::owner::{ApplyError, Owner};
 use protocol::{Fail, Refused, WRONG_SET};
 use shm::events::{DROPPED, DROPPING, IMPORTED};
 use shm::layout::Origin;
-use shm::log::record::{Effect, Record};
+use shm::log::{Body, Effect, Record};
 use shm::slots::{slot_of, SlotSet};
 use std::time::{Duration, Instant};
 
@@ -122,19 +122,20 @@ impl Owner {
             };
             let scope;
             let slot = slot_of(record.key);
-            match record.effect {
-                Effect::Flush => {
-                    scope = SlotSet::of_scope(record.value).and(own);
+            match record.body() {
+                Body::Flush(bitmap) => {
+                    scope = SlotSet::of_scope(bitmap).and(own);
                     if scope.is_empty() {
                         return Ok(());
                     }
                     record.value = scope.bytes();
                 }
-                _ if record.is_mark() || record.is_sweep() || !slots.has(slot) => return Ok(()),
+                Body::Mark(_) | Body::Sweep(_) | Body::PatternDeletion(_) | Body::UnknownSweep(_) => return Ok(()),
+                _ if !slots.has(slot) => return Ok(()),
                 _ if !own.has(slot) => return Err(ApplyError::Corrupt(at, "its key belongs to another shard")),
                 // The source has counted them.
-                Effect::Expired | Effect::Evicted => record.effect = Effect::Delete,
-                _ => {}
+                Body::Write if matches!(record.effect, Effect::Expired | Effect::Evicted) => record.effect = Effect::Delete,
+                Body::Write | Body::Libraries(_) | Body::Notice(_) | Body::CollectionTombstone(_) | Body::PermitGap => {}
             }
             effective += u64::from(owner.replay(&record)?);
             Ok(())
@@ -225,7 +226,7 @@ impl Owner {
         let end = (first + SLICE_BUCKETS).min(buckets);
         dropping.bucket = end;
         for bucket in first..end {
-            self.index.expect_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
+            self.index.prefetch_bucket(&self.map, (bucket + BUCKETS_AHEAD).min(buckets - 1));
             self.flush_bucket(bucket, LATEST, slots.bytes(), false);
         }
         true

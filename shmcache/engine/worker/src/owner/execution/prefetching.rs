@@ -1,7 +1,7 @@
 //! Memory that the next commands will touch, asked for ahead. Each waits for a few places that nobody has read lately, and that takes as long as
 //! all else that a small command does; asked for together they come together. Nothing here is ever wrong, only useless.
 
-use crate::index::EXPECTED;
+use crate::index::PREFETCHED;
 use crate::owner::collections::large::Large;
 use crate::owner::Owner;
 use shm::layout::{tag_of, Kind, WORD};
@@ -31,15 +31,15 @@ impl Owner {
 
     /// These keys will be looked for.
     #[inline]
-    pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.expect(keys.map(|key| self.index.hash(key)).collect());
+    pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.prefetch_hashes(keys.map(|key| self.index.hash(key)).collect());
     }
 
     /// The entries of this bucket, if there is one, will be looked at.
     #[inline]
-    pub fn expect_bucket(&self, bucket: u64) {
+    pub fn prefetch_bucket(&self, bucket: u64) {
         if bucket < self.index.state.buckets() {
-            self.index.expect_bucket(&self.map, bucket);
+            self.index.prefetch_bucket(&self.map, bucket);
         }
     }
 
@@ -49,7 +49,7 @@ impl Owner {
         if names.len() < 2 {
             return;
         }
-        self.expect(
+        self.prefetch_hashes(
             names
                 .filter(|name| name.len() <= MAX_NAME_BYTES)
                 .map(|name| self.index.hash(&part_key(large.slot, large.id, name)))
@@ -57,10 +57,10 @@ impl Owner {
         );
     }
 
-    /// These commands come next, EXPECTED at most.
+    /// These commands come next, PREFETCHED at most.
     #[inline]
-    pub fn expect_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
-        let mut sets = SmallVec::<[(u64, usize); EXPECTED]>::new();
+    pub fn prefetch_commands<'a>(&self, commands: impl Iterator<Item = Head<'a>>) {
+        let mut sets = SmallVec::<[(u64, usize); PREFETCHED]>::new();
         let hashes = commands.filter_map(|head| match &self.execution.lately.large {
             Some(large) if head[1] == &self.execution.lately.key[..] => self.part_hash(large, &head),
             // EVAL and FCALL have their first key behind the script and a number.
@@ -69,26 +69,26 @@ impl Owner {
             // Nearly always a command's first argument is its key.
             _ => Some(self.index.hash(head[1])),
         });
-        self.expect(hashes.collect());
-        sets.iter().for_each(|&(hash, _)| self.evictor.expect_key(hash));
-        self.expect_resizes(&sets);
+        self.prefetch_hashes(hashes.collect());
+        sets.iter().for_each(|&(hash, _)| self.evictor.prefetch_key(hash));
+        self.prefetch_resizes(&sets);
     }
 
     /// A SET of another size frees its key's place, which takes three cache misses in a row. `sets`: hash, and bytes of key and value.
     #[inline]
-    fn expect_resizes(&self, sets: &[(u64, usize)]) {
+    fn prefetch_resizes(&self, sets: &[(u64, usize)]) {
         let resized = sets.iter().filter_map(|&(hash, bytes)| {
             let span = self.index.span_of(self.index.state.bucket_of(hash));
             let offset = self.map.entries_in(span, |word| word.tag() == tag_of(hash)).next()?.1.offset();
             // Header, deadline and padding take up to three words.
             (offset.short_bytes()?.wrapping_sub(bytes as u64) >= 3 * WORD).then_some(offset)
         });
-        resized.collect::<SmallVec<[_; EXPECTED]>>().into_iter().for_each(|offset| self.heap.prefetch_place(offset));
+        resized.collect::<SmallVec<[_; PREFETCHED]>>().into_iter().for_each(|offset| self.heap.prefetch_place(offset));
     }
 
     #[inline]
-    pub(in crate::owner) fn expect(&self, hashes: SmallVec<[u64; EXPECTED]>) {
-        self.index.expect(&self.map, &hashes);
+    pub(in crate::owner) fn prefetch_hashes(&self, hashes: SmallVec<[u64; PREFETCHED]>) {
+        self.index.prefetch_hashes(&self.map, &hashes);
         for &hash in &hashes {
             self.hints.prefetch(self.index.marks_of(hash));
         }

@@ -9,18 +9,18 @@ use reads::scan::is_wanted;
 use shm::events::{event, MISSED};
 use shm::layout::{Kind, Meta, Origin};
 use shm::log::pattern_deletion::{Pattern, PatternDeletion};
-use shm::log::{sweep, Effect, Record};
+use shm::log::{Body, Effect, Record};
 use shm::parts::is_storable;
 use shm::slots::{in_scope, slot_of, SlotSet};
 use shm::{databases, glob};
 use std::time::Duration;
 
 const DEL: u8 = event("del");
-/// Each shard makes its own stamps, and a transaction's later writes must survive its flush.
+/// A flush in a transaction is dated back so far at peers. Its later writes must survive, and their shards' clocks may lag.
 const OTHER_SHARDS_LAG_MS: u64 = 1_000;
 
 impl Owner {
-    /// PEERDEL.
+    /// Execute PEERDEL: log a deletion by pattern for the other peers.
     pub(crate) fn delete_at_peers(&mut self, args: &Args) -> Result<(), Fail> {
         let (mut is_for_strings, mut exceptions, mut options) = (false, Vec::new(), &args[2..]);
         while let [name, rest @ ..] = options {
@@ -40,23 +40,22 @@ impl Owner {
         }
         if self.is_active_active() {
             let slots = self.slots.owned.clone().unwrap_or_else(|| SlotSet::of_scope(&[]));
-            let value = PatternDeletion {
+            let deletion = PatternDeletion {
                 scope: slots.bytes(),
                 is_for_strings,
                 glob: args[1],
                 exceptions,
-            }
-            .value();
-            if value.len() > self.log.max_value_bytes() {
+            };
+            if deletion.value().len() > self.log.max_value_bytes() {
                 return Err(Fail::err("the patterns do not fit into a record of the write log"));
             }
             let origin = self.next_origin();
-            self.log_pattern_deletion(&value, origin);
+            self.log_pattern_deletion(deletion, origin);
         }
         Ok(())
     }
 
-    /// For FLUSHDB and SWAPDB, which handle only the keys that this instance has.
+    /// Have the other peers empty a database. FLUSHDB and SWAPDB themselves log only the keys that this instance has.
     pub(in crate::owner) fn empty_at_peers(&mut self, database: u8, scope: &[u8], stamp: u64) {
         let (slots, glob) = (SlotSet::of_scope(scope), [&databases::prefix(database)[..], b"*"].concat());
         let deletion = PatternDeletion {
@@ -66,7 +65,7 @@ impl Owner {
             exceptions: Vec::new(),
         };
         self.log_pattern_deletion(
-            &deletion.value(),
+            deletion,
             Origin {
                 stamp,
                 node: self.node(),
@@ -74,7 +73,7 @@ impl Owner {
         );
     }
 
-    /// The same for all shards, once the open transaction has committed.
+    /// As `empty_at_peers` for all slots, once the open transaction has committed.
     pub(crate) fn empty_at_peers_later(&mut self, databases: impl IntoIterator<Item = u8>) {
         let (stamp, is_peer) = (self.now_ms.saturating_sub(OTHER_SHARDS_LAG_MS) << 16, self.is_active_active());
         if let Some(group) = self.group.as_mut().filter(|_| is_peer) {
@@ -85,14 +84,10 @@ impl Owner {
         }
     }
 
-    fn log_pattern_deletion(&mut self, value: &[u8], origin: Origin) {
+    fn log_pattern_deletion(&mut self, deletion: PatternDeletion, origin: Origin) {
         // A peer that misses the record loses these keys in its full sync.
         self.note_forgotten(self.coming_origin().stamp);
-        self.log.stage(Record {
-            event: 0,
-            value,
-            ..self.record(Effect::Delete, origin, &sweep::KEY)
-        });
+        self.stage_body(&Body::PatternDeletion(deletion), origin, false);
         self.log.commit();
         self.applied();
     }
@@ -100,7 +95,7 @@ impl Owner {
     /// Execute another peer's pattern deletion, from bucket `cursor` on. Returns the next cursor, which is 0 at the end.
     pub fn delete_by_pattern(&mut self, record: &Record, cursor: u64, budget: Duration) -> u64 {
         // A replica gets the single deletions from its primary.
-        let Some(deletion) = record.pattern_deletion().filter(|_| self.is_active_active()) else {
+        let (Body::PatternDeletion(deletion), true) = (record.body(), self.is_active_active()) else {
             return 0;
         };
         self.set_time();
@@ -138,7 +133,7 @@ impl Owner {
         next
     }
 
-    /// After a write command that has changed nothing. If its key is evicted here, the other peers evict it too.
+    /// A write command has changed nothing. If that may be because its key was evicted here, have the other peers evict it too.
     #[cold]
     pub(crate) fn invalidate_missed(&mut self, spec: &Spec, args: &Args) {
         if !outdates_its_key(spec.command) {
