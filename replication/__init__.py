@@ -1,1 +1,1 @@
-"""Readers of the write log: what replication, persistence and invalidation are made of."""
+"""The relay's logic: shipping and applying write logs, role changes and slot moves."""

@@ -12,8 +12,9 @@ from .backlog import Backlog
 from .context import Context
 from .copying import CopyPool
 from .libraries import Libraries, Store
-from .receiving.applying import Applier, Batch
+from .receiving.applying import Applier
 from .receiving.arrivals import Arrivals
+from .receiving.jobs import Batch
 from .settings import RelayOptions
 from .shipping import OwnLogs, Publisher
 from .state import Promotion, State

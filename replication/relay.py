@@ -32,7 +32,7 @@ from .effects import Answer, Caller, Effect, Notify, Peer, Ready, SaveLost, Stor
 from .followers import Followers
 from .lineage import Lineage
 from .node import Node
-from .receiving.applying import ApplyFailed
+from .receiving.jobs import ApplyFailed
 from .receiving.link import Link
 from .receiving.stream import Stream
 from .restarts import Restarts

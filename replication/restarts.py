@@ -15,7 +15,7 @@ from .effects import Answer, Caller, Future
 from .events import Restarting
 from .messages import Absence
 from .node import Node
-from .receiving.applying import Batch
+from .receiving.jobs import Batch
 from .receiving.stream import Stream
 
 

@@ -22,7 +22,7 @@ from .effects import Answer, Caller, Future, Ready
 from .greeting import Cycle, TooOld, Vacancy
 from .messages import Ancestors, Confirm, Confirmed, Detach, Promote, Promoted
 from .node import Node
-from .receiving.applying import Batch
+from .receiving.jobs import Batch
 from .receiving.link import Link
 from .receiving.stream import Stream
 from .state import Primary, Promotion, Replica

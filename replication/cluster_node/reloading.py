@@ -15,7 +15,8 @@ from shmcache.errors import ShmcacheError
 from ..context import Context
 from ..effects import Future
 from ..node import Node
-from ..receiving.applying import Applier, ApplyFailed, Batch, Steps, WorkerCall
+from ..receiving.applying import Applier, Steps, WorkerCall
+from ..receiving.jobs import ApplyFailed, Batch
 from ..receiving.walks import Walk
 from ..shipping import OwnLogs
 

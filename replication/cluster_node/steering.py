@@ -20,7 +20,7 @@ from .. import messages
 from ..effects import Caller
 from ..followers import Followers
 from ..node import Node
-from ..receiving.applying import Batch
+from ..receiving.jobs import Batch
 from ..roles import Roles
 from ..slot_moves.move_durability import Disk
 from ..slot_moves.moving import Mover

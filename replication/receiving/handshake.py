@@ -24,8 +24,8 @@ from ..greeting import (
 from ..messages import Ancestors, Endpoints, Hello, Locate, Message, Missed, Welcome, decode
 from ..node import Node
 from ..siblings import CatchUp, PartialSync, partial_syncs
-from .applying import Batch
 from .following import ShardFollower
+from .jobs import Batch
 from .positions import Positions, ShardLink
 
 Stage = Locate | Hello | CatchUp | Batch | Welcome | Refusal

@@ -19,8 +19,8 @@ from ..greeting import LinkError, Refusal, Resync
 from ..messages import Locate, Welcome
 from ..node import Node
 from ..succession.adopting import adopt
-from .applying import Batch
 from .handshake import Handshake
+from .jobs import Batch
 from .stream import Stream
 
 State = Literal["resolving", "greeting", "following", "refused", "down"]

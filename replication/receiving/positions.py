@@ -8,8 +8,8 @@ from shmcache.limits import FETCH_BYTES_MAX, HEARTBEATS_KEPT_MAX
 from shmcache.protocol.shm.replication import Followed
 
 from ..pieces import Pieces
-from .applying import Batch
 from .following import ShardFollower
+from .jobs import Batch
 
 Phase = Literal["following", "marking", "copying", "sweeping"]
 

@@ -1,13 +1,11 @@
-"""Keeping together what belongs together: a transaction over several shards comes by several logs, and is applied when all of it is at hand. Pure decisions.
+"""Holds frames back until all parts of their cross-shard transactions have arrived. It does no I/O.
 
-    hold(shard, frame)  a frame that has a part of one, or that comes after such a frame
-    release()           what can be applied now
+Each part comes through another log, and each frame says up to which stamp it needs the other logs. `release`
+returns the most frames, from the front of each log, that need nothing outside of them. The upstream
+publishes in rounds (`shmcache/protocol/shm/rounds.py`), and a whole round needs nothing else.
 
-Each frame says up to which stamp it needs the other logs (`LogFrame.needs`). What is released is the largest set of frames from each log's beginning that needs nothing outside
-of it. The upstream's relay publishes in rounds (shmcache/protocol/shm/rounds.py), so every few frames all of them are such a set.
-
-When the upstream dies in the middle of a round what is held is never applied: a promoted replica has nothing in part.
-A missing part is awaited: it is fetched, or its shard takes a full sync.
+A missing part is fetched, or its shard takes a full sync. If the upstream dies, held frames are never
+applied, so a promoted replica has no partial transaction.
 """
 
 from collections import deque
@@ -27,18 +25,18 @@ _ALL: Final = (1 << 64) - 1
 
 @dataclass(slots=True)
 class _Log:
-    """One shard's. `stamp`: it is applied up to there."""
+    """The log of one upstream shard, which is applied up to `stamp`."""
 
     stamp: int = 0
     held: deque[tuple[Frame, list[tuple[int, int]]]] = field(default_factory=deque)
-    """With what each needs."""
+    """Each frame comes with the shards and stamps that it needs."""
 
 
 class Together:
-    """Of one upstream."""
-
     def __init__(self, shards: int, repeated: int = 0, heads: Sequence[int] = ()) -> None:
-        """Before `heads`, records up to the stamp `repeated` may have been applied already. They are released all at once."""
+        """After a reconnect, records before the positions `heads` and up to the stamp `repeated` may have
+        been applied already. They are released together.
+        """
         self._logs = [_Log() for _ in range(shards)]
         self._repeated, self._heads = repeated, heads
         self._bytes = 0
@@ -46,29 +44,32 @@ class Together:
         """The shards whose logs the held frames wait for."""
 
     def admits(self, shard: int) -> bool:
-        """Whether there is room for more of this log."""
         return self._bytes <= TOGETHER_BYTES_MAX or shard in self._lacking
 
     def passes(self, shard: int, frame: Frame) -> bool:
-        """Whether a frame has nothing to do with others: it can be applied at once, and then be `noted`."""
-        return not (frame.is_marked or self._logs[shard].held or (self._repeated and self._may_repeat(shard, frame)))
+        """Whether a frame needs no other one. The caller then applies it at once, and calls `noted`."""
+        return not (
+            frame.is_marked or self._logs[shard].held or (self._repeated and self._may_repeat(shard, frame))
+        )
 
     def _may_repeat(self, shard: int, frame: Frame) -> bool:
-        return frame.from_position < self._heads[shard] and bytes_up_to_stamp(frame.records, self._repeated) > 0
+        return (
+            frame.from_position < self._heads[shard] and bytes_up_to_stamp(frame.records, self._repeated) > 0
+        )
 
     def noted(self, shard: int, stamp: int) -> None:
-        """The log of a shard is applied up to this stamp."""
+        """Note that a shard's log is applied up to this stamp."""
         log = self._logs[shard]
         if stamp > log.stamp:
             log.stamp = stamp
 
     def copying(self, shard: int, is_copying: bool) -> None:
-        """A shard that is copied whole has parts of everything; nobody waits for it."""
+        """A shard begins or ends a full sync. Meanwhile no transaction waits for that shard's part."""
         self._logs[shard] = _Log(_ALL if is_copying else 0)
         self._bytes = sum(len(frame.records) for log in self._logs for frame, _ in log.held)
 
     def heard(self, shard: int, stamp: int) -> None:
-        """A heartbeat of a log of which nothing is missing: no part up to this stamp is still to come."""
+        """Note from a heartbeat that all of a shard's records up to this stamp have arrived."""
         log = self._logs[shard]
         if log.held:
             frame, needs = log.held[-1]
@@ -77,7 +78,7 @@ class Together:
             log.stamp = stamp
 
     def hold(self, shard: int, frame: Frame) -> None:
-        """Raises EngineError if it is damaged."""
+        """Raises EngineError if the frame is corrupt."""
         log = self._logs[shard]
         needs = needs_of(frame.records)
         if self._repeated and self._may_repeat(shard, frame):
@@ -86,7 +87,9 @@ class Together:
         self._bytes += len(frame.records)
 
     def close(self, ends: list[int], arrived: list[int]) -> None:
-        """`ends`: those of a round. If a log has arrived up to there, the round's frames wait for no further part in it."""
+        """The upstream has published all logs up to `ends`. Earlier frames stop waiting for the logs that
+        have `arrived` that far.
+        """
         stamps = self._stamps([len(log.held) for log in self._logs])
         is_closed = list(map(ge, arrived, ends))
         for log, end in zip(self._logs, ends, strict=True):
@@ -95,12 +98,16 @@ class Together:
                     needs[:] = [need for need in needs if not (_lacks(*need, stamps) and is_closed[need[0]])]
 
     def release(self) -> list[tuple[int, Frame]]:
-        """(Shard, frame): in the order of each log. The first records of a frame that stays held have no `to_position`."""
+        """The shards and frames to apply now, in log order. If only the start of a frame is released, that
+        has no `to_position`.
+        """
         if not self._bytes:
             return []
         counts = [len(log.held) for log in self._logs]
         stamps = self._stamps(counts)
-        self._lacking = {need[0] for log in self._logs for _, needs in log.held for need in needs if _lacks(*need, stamps)}
+        self._lacking = {
+            need[0] for log in self._logs for _, needs in log.held for need in needs if _lacks(*need, stamps)
+        }
         if self._lacking and self._bytes > TOGETHER_BYTES_MAX:
             # Fetched frames do not end with a round, so under a flood each needs a later one of another log.
             return self._release_up_to(min(stamps[shard] for shard in self._lacking))
@@ -118,7 +125,9 @@ class Together:
                 rest = frame.records[size:]
                 log.held[0] = frame._replace(records=rest), needs_of(rest)
                 self._bytes -= size
-                found.append((shard, frame._replace(records=frame.records[:size], to_position=0, last_stamp=0)))
+                found.append(
+                    (shard, frame._replace(records=frame.records[:size], to_position=0, last_stamp=0))
+                )
         return found
 
     def _pop(self, shard: int) -> Frame:
@@ -128,7 +137,7 @@ class Together:
         return frame
 
     def _leave_out(self, counts: list[int]) -> None:
-        """Take back from the counts of frames what lacks something, until nothing does."""
+        """Lower the number of frames to release from each log until none of them lacks a part."""
         is_changed = True
         while is_changed:
             is_changed = False
@@ -140,9 +149,12 @@ class Together:
                         break
 
     def _stamps(self, counts: list[int]) -> list[int]:
-        """Up to which stamp each log is applied once so many of its held frames are."""
+        """Up to which stamp each log is applied after this many of its held frames."""
         pairs = zip(self._logs, counts, strict=True)
-        return [max([log.stamp, *(frame.last_stamp for frame, _ in islice(log.held, count))]) for log, count in pairs]
+        return [
+            max([log.stamp, *(frame.last_stamp for frame, _ in islice(log.held, count))])
+            for log, count in pairs
+        ]
 
 
 def _lacks(shard: int, stamp: int, stamps: list[int]) -> bool:
@@ -150,14 +162,14 @@ def _lacks(shard: int, stamp: int, stamps: list[int]) -> bool:
 
 
 class RoundEnds:
-    """Collects the upstream's heartbeats. Unless they are marked, those of one round name positions that split no transaction."""
+    """Collects one heartbeat of each shard, to learn log positions that split no transaction."""
 
     def __init__(self, shards: int) -> None:
         self._shards, self._sent_ms = shards, 0
         self._ends: list[int] = []
 
     def add(self, heartbeat: Frame) -> list[int] | None:
-        """Returns the positions of all shards after the last one's heartbeat."""
+        """Returns the positions of all shards once the last shard's heartbeat has arrived."""
         if heartbeat.shard == 0:
             self._ends, self._sent_ms = [], heartbeat.sent_ms
         if (heartbeat.shard, heartbeat.sent_ms) != (len(self._ends), self._sent_ms) or heartbeat.is_marked:

@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 
-from .applying import Applier, ApplyFailed, Batch, WorkerCall
+from .applying import Applier, WorkerCall
+from .jobs import ApplyFailed, Batch
 
 
 class Walk:

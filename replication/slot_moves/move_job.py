@@ -7,7 +7,7 @@ from shmcache.protocol.wire.moves import MoveOrders, MoveReport
 from shmcache.protocol.wire.slot_owners import bitmap_of, mask_of
 
 from ..node import Node
-from ..receiving.applying import Batch
+from ..receiving.jobs import Batch
 from ..receiving.walks import Walk
 
 

@@ -18,7 +18,7 @@ from ..copying import Copy, CopyPool
 from ..effects import Caller
 from ..messages import GetMoveSlice, MoveBegun
 from ..node import Node
-from ..receiving.applying import Batch
+from ..receiving.jobs import Batch
 from ..shipping import OwnLogs
 from .move_job import Job
 

@@ -35,7 +35,7 @@ from ..messages import (
     decode,
 )
 from ..node import Node
-from ..receiving.applying import Batch
+from ..receiving.jobs import Batch
 from ..receiving.patience import Questions
 from ..receiving.pulling import Prepared, Puller
 from ..receiving.walks import Walk

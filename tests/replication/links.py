@@ -10,7 +10,8 @@ from shmcache.replication.effects import Answer, Run, Send
 from shmcache.replication.events import Replied
 from shmcache.replication.frames import Encoder, Frame
 from shmcache.replication.messages import encode
-from shmcache.replication.receiving.applying import Batch, Steps, WorkerReply
+from shmcache.replication.receiving.applying import Steps
+from shmcache.replication.receiving.jobs import Batch, WorkerReply
 from shmcache.replication.receiving.link import Link
 from shmcache.replication.state import State
 from shmcache.replication.succession.rules import Copy

@@ -8,7 +8,7 @@ import shmcache
 from cli.replication import relay_call
 from shmcache.errors import ResponseError
 from shmcache.protocol.shm.replication import ReplicationRegion
-from shmcache.replication.receiving.applying import ApplyFailed, Batch
+from shmcache.replication.receiving.jobs import ApplyFailed, Batch
 from tests.replication.links import Following, Workers, finish
 from tests.replication.pairs import primary, replica, status, wait_caught_up, wait_equal
 from tests.support.instance import wait_until

@@ -12,7 +12,7 @@ from shmcache.protocol.shm.replication import INDIRECT, Followed, Fork, Identity
 from shmcache.replication.acks import Follower
 from shmcache.replication.frames import Encoder, Frame
 from shmcache.replication.greeting import Welcome, positions_to_follow
-from shmcache.replication.receiving.applying import Batch
+from shmcache.replication.receiving.jobs import Batch
 from shmcache.replication.switchover import Switchover
 from tests.replication.links import EPOCH, HISTORY, Following, Workers, finish
 from tests.replication.pairs import (

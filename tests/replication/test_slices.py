@@ -27,7 +27,8 @@ from shmcache.replication import copying
 from shmcache.replication.copying import Copies, Copy, CopyPool
 from shmcache.replication.effects import Caller
 from shmcache.replication.messages import GetSyncSlice, decode
-from shmcache.replication.receiving.applying import Applier, Batch
+from shmcache.replication.receiving.applying import Applier
+from shmcache.replication.receiving.jobs import Batch
 from shmcache.replication.receiving.pulling import Pace
 from shmcache.replication.shipping import OwnLogs
 from tests.replication.links import HISTORY, Following, Workers, answers, finish, new_context, run_jobs

@@ -107,6 +107,13 @@ def encode_control(call: str, arguments: dict[str, Any]) -> bytes:
     return _packb([call, arguments])
 
 
+def control_head(call: str, arguments: dict[str, Any], last: str) -> bytes:
+    """A control call up to the value of one more argument, which the caller appends."""
+    packer = msgpack.Packer()
+    entries = map(packer.pack, (*(each for pair in arguments.items() for each in pair), last))
+    return b"".join((packer.pack_array_header(2), packer.pack(call), packer.pack_map_header(len(arguments) + 1), *entries))
+
+
 def decode_control(data: bytes) -> tuple[str, dict[str, Any]]:
     """`(call, arguments)`."""
     match _unpack(data, "control call"):
